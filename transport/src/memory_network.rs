@@ -25,6 +25,7 @@ struct State {
     listeners: BTreeMap<String, (Process, UnboundedSender<Stream>)>,
     shapes: BTreeMap<u64, Shape>,
     received_bytes: BTreeMap<u64, u64>,
+    packets: u64,
 }
 
 #[derive(Debug, Default)]
@@ -110,6 +111,12 @@ impl MemoryNetwork {
         self.state().received_bytes.get(&host).copied().unwrap_or(0)
     }
 
+    /// Returns the number of packets that have been delivered to all hosts.
+    #[must_use]
+    pub fn packets(&self) -> u64 {
+        self.state().packets
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -181,6 +188,7 @@ impl Interface {
                 sleep_until(arrival).await;
                 self.network.wait_for(|faults| !faults.cuts.contains(&(from, to))).await;
                 *self.network.state().received_bytes.entry(to).or_default() += packet.len() as u64;
+                self.network.state().packets += 1;
                 let _ = sink.write_all(&packet).await;
             }
             let _ = sink.shutdown().await;

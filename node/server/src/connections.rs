@@ -10,6 +10,8 @@
 //! A response after which the member closes the connection always has `Connection: close`.
 
 mod abort;
+#[cfg(all(test, debug_assertions))]
+mod counts;
 mod fast_path;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
@@ -526,7 +528,7 @@ mod tests {
         Slots::new(&Limits::default()).acquire(CALLER.address, Descriptor::Plentiful).expect("free")
     }
 
-    struct Member {
+    pub(super) struct Member {
         server: HttpServer,
         node: Node<Store>,
         stop: watch::Sender<bool>,
@@ -539,6 +541,10 @@ mod tests {
             let builder =
                 Cluster::<Store>::new(1).builder(1).form_if_new(start == Start::Bootstrap);
             let node = builder.open(Store::default()).await.expect("it opens");
+            Self::serve(node, gate)
+        }
+
+        pub(super) fn serve(node: Node<Store>, gate: Gate) -> Self {
             let (gate, stop) = (Arc::new(gate), watch::Sender::new(false));
             let http = Dispatcher::new(Arc::clone(&gate), node.clone());
             let http = super::Routes::Member(http);
@@ -560,7 +566,7 @@ mod tests {
         }
 
         /// Sends bytes on a new connection.
-        async fn send(&self, bytes: &[u8]) -> DuplexStream {
+        pub(super) async fn send(&self, bytes: &[u8]) -> DuplexStream {
             let (mut client, io) = duplex(1 << 20);
             client.write_all(bytes).await.expect("there is space");
             tokio::spawn(self.server.clone().serve_connection(io, CALLER, slot()));

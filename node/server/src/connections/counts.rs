@@ -1,0 +1,102 @@
+//! Counts the work of three members for common HTTP requests, in virtual time, so that a feature
+//! that makes every request more expensive fails a test. `UPDATE=1` rewrites `counts.csv`.
+
+use super::tests::Member;
+use crate::http::Gate;
+use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, Term};
+use holm_runtime::handle::NodeInternals;
+use holm_runtime::store::Store;
+use holm_runtime::testing::Cluster;
+use holm_state::usage::LimitCause;
+use holm_wal::{Batch, Identity, Options, SimDisk, Wal};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::{Instant, sleep};
+
+const HEADER: &str = "case,allocations,messages,disk operations\n";
+const REPETITIONS: u32 = 200;
+
+/// Returns the counts of `HEADER` for one call of `work`, and then its duration in seconds.
+fn count(runtime: &Runtime, cluster: &Cluster<Store>, mut work: impl AsyncFnMut()) -> [f64; 4] {
+    let totals = || {
+        let operations: u64 = (1..=3).map(|id| cluster.disk(id).operations()).sum();
+        (cluster.network.packets(), operations, Instant::now())
+    };
+    runtime.block_on(work());
+    let before = totals();
+    let repeat = || (0..REPETITIONS).for_each(|_| runtime.block_on(work()));
+    let (allocations, after) = (allocation_counter::measure(repeat).count_total, totals());
+    let (messages, operations) = ((after.0 - before.0) as f64, (after.1 - before.1) as f64);
+    let totals = [allocations as f64, messages, operations, (after.2 - before.2).as_secs_f64()];
+    totals.map(|total| total / f64::from(REPETITIONS))
+}
+
+/// Counts a synced append of 64 entries.
+fn count_log_append() -> [f64; 3] {
+    let disk = SimDisk::new(1, SimDisk::inline_runner());
+    let options = Options { segment_bytes: 1 << 20 };
+    let mut wal = Wal::create(disk.attach(), options, Identity::default()).unwrap();
+    let mut append = || {
+        let entries: [Entry; 64] = std::array::from_fn(|position| {
+            let id = EntryId::new(Term(1), Index(wal.last().index.0 + 1 + position as u64));
+            Entry { id, time: LogTime(0), kind: EntryKind::Command, data: "command".into() }
+        });
+        wal.append(&Batch { entries: &entries, ..Batch::default() }).unwrap();
+        wal.sync().unwrap();
+    };
+    let before = disk.operations();
+    let allocations = allocation_counter::measure(|| (0..REPETITIONS).for_each(|_| append()));
+    [allocations.count_total, 0, disk.operations() - before]
+        .map(|it| it as f64 / f64::from(REPETITIONS))
+}
+
+fn count_all() -> Vec<(&'static str, [f64; 3])> {
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let _context = runtime.enter();
+    let cluster = runtime.block_on(Cluster::<Store>::start(3));
+    cluster.nodes().for_each(|node| node.set_store_bytes_max(1 << 30, LimitCause::StoreBytesMax));
+    runtime.block_on(sleep(Duration::from_secs(5)));
+    let leader = cluster[runtime.block_on(cluster.leader())].clone();
+    let member = Member::serve(leader, Gate::default());
+    let idle = count(&runtime, &cluster, async || sleep(Duration::from_millis(50)).await);
+    let idle = [0, 1, 2].map(|unit| idle[unit] / idle[3]);
+    let puts: Vec<_> = (0..64).map(|key| format!(r#""{key}":{{"text":"value"}}"#)).collect();
+    let mut counts = vec![("idle second", idle), ("log append", count_log_append())];
+    for (case, line, body) in [
+        ("put", "PUT /v1/kv/key", "value".into()),
+        ("read", "GET /v1/kv/key", String::new()),
+        ("batch of 64 puts", "POST /v1/kv", format!(r#"{{"put":{{{}}}}}"#, puts.join(","))),
+    ] {
+        let request =
+            format!("{line} HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let (mut client, mut response) = (runtime.block_on(member.send(b"")), [0; 4_096]);
+        let total = count(&runtime, &cluster, async || {
+            client.write_all(request.as_bytes()).await.unwrap();
+            let length = client.read(&mut response).await.unwrap();
+            assert!(response[..length].starts_with(b"HTTP/1.1 200"), "{case}");
+        });
+        counts.push((case, [0, 1, 2].map(|unit| total[unit] - idle[unit] * total[3])));
+    }
+    counts
+}
+
+#[test]
+fn counts_match_the_record() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/connections/counts.csv");
+    let counts = count_all();
+    let row =
+        |(case, it): &(&str, [f64; 3])| format!("{case},{:.1},{:.1},{:.1}\n", it[0], it[1], it[2]);
+    let table = HEADER.to_owned() + &counts.iter().map(row).collect::<String>();
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(path, &table).unwrap();
+    }
+    let record = std::fs::read_to_string(path).unwrap();
+    let mut recorded = record.lines().skip(1).flat_map(|line| line.split(',').skip(1));
+    for count in counts.iter().flat_map(|(_, counts)| counts) {
+        let recorded: f64 = recorded.next().unwrap().parse().unwrap();
+        // Timers add fractions, but one more allocation for each put or read exceeds the margin.
+        let is_close = (count - recorded).abs() <= (recorded / 200.0).max(0.5);
+        assert!(is_close, "recorded:\n{record}\nnow:\n{table}\nif intended, rerun with UPDATE=1");
+    }
+}
