@@ -94,7 +94,10 @@ impl Cluster {
             no_snapshots: self.no_snapshots,
             restarted,
         };
-        let command = self.subject.command(&self.executables, &start);
+        let mut command = self.subject.command(&self.executables, &start);
+        if self.executables.is_instrumented {
+            command = crate::counts::instrument(&command, &dir);
+        }
         let process = Process::start(command, &log);
         let process = process.map_err(|error| format!("{}: {error}", self.subject.name()))?;
         self.processes[position(id)] = Some(process);
@@ -177,7 +180,7 @@ impl Cluster {
                 std::net::TcpStream::connect(("127.0.0.1", port)).ok().map(|_| 1)
             }
             Subject::Etcd => running.into_iter().find(|id| etcd_leads(self.port(*id))),
-            Subject::HolmHttp => {
+            Subject::HolmHttp | Subject::HolmRelease => {
                 let mut leaders = running.iter().map(|id| http_status(self.port(*id), "leader"));
                 let first = leaders.next()??;
                 leaders.all(|other| other == Some(first)).then_some(first)
@@ -298,6 +301,10 @@ impl Process {
             }
         });
         Ok(Self { child, input, responses, leader })
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.child.id()
     }
 
     pub(crate) fn leader(&self) -> KnownLeader {

@@ -51,41 +51,42 @@ pub(crate) fn run(
     executables: &Executables,
     directory: &Path,
     sizes: Sizes,
+    rounds: usize,
 ) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
-    println!("\ndistributed data");
-    for subject in subjects {
-        let mut cluster = Cluster::start(*subject, executables, directory, false)?;
-        let name = subject.name();
-        let describe = |error: io::Error| format!("{name}: {error}");
-        let ports = cluster.clients().to_vec();
-        let leader = cluster.leader()?;
-        let port = cluster.port(leader);
-        let is_etcd = *subject == Subject::Etcd;
-        let changes = runtime.block_on(changes(port, is_etcd)).map_err(describe)?;
-        println!(
-            "{name:<26} {changes:>9.0} two-key transactions per second, {TRANSACTION_CLIENTS} clients"
-        );
-        let mut latencies =
-            runtime.block_on(watch_latencies(&ports, is_etcd, sizes.waiting)).map_err(describe)?;
+    println!("\ndistributed data, with {} watchers and {} keys", sizes.waiting, sizes.keys);
+    let start =
+        |it: &Subject| Ok((*it, Cluster::start(*it, executables, directory, false)?, vec![]));
+    let mut clusters = subjects.iter().map(start).collect::<Result<Vec<_>, String>>()?;
+    for position in (0..rounds).flat_map(|_| 0..subjects.len()) {
+        let (subject, cluster, figures) = &mut clusters[position];
+        let describe = |error: io::Error| format!("{}: {error}", subject.name());
+        let (leader, is_etcd) = (cluster.leader()?, *subject == Subject::Etcd);
+        let changes = runtime.block_on(changes(cluster.port(leader), is_etcd)).map_err(describe)?;
+        let latencies =
+            runtime.block_on(watch_latencies(cluster.clients(), is_etcd, sizes.waiting));
+        let mut latencies = latencies.map_err(describe)?;
         latencies.sort_unstable();
         let quantile = |permille| count(percentile(&latencies, permille)) / 1e6;
-        println!(
-            "{name:<26} {:>9.2} ms p50 notification latency with {} watchers, {:.2} ms p99",
-            quantile(500),
-            sizes.waiting,
-            quantile(990)
-        );
-        if !is_etcd {
+        figures.push([changes, quantile(500), quantile(990)]);
+    }
+    for (subject, mut cluster, figures) in clusters {
+        let report = |case, unit, rounds: Vec<f64>| {
+            csv::record(case, subject.name(), unit, &rounds);
+            println!("{:<26} {:>9.2} {case}, {unit}", subject.name(), median(rounds));
+        };
+        let column = |position: usize| figures.iter().map(|round| round[position]).collect();
+        report("two-key transactions", "per second", column(0));
+        report("notification", "p50, ms", column(1));
+        report("notification", "p99, ms", column(2));
+        let (ports, leader) = (cluster.clients().to_vec(), cluster.leader()?);
+        if subject == Subject::HolmHttp && sizes.idle > 0 {
             idle(&mut cluster, &runtime, &ports, sizes.idle)?;
         }
-        let listed = runtime.block_on(list(port, is_etcd, sizes.keys)).map_err(describe)?;
-        println!("{name:<26} {:>9.2} s to list {} keys", listed.as_secs_f64(), sizes.keys);
-        csv::record("two-key transactions", name, "per second", &[changes]);
-        csv::record("notification", name, "p50, ms", &[quantile(500)]);
-        csv::record("notification", name, "p99, ms", &[quantile(990)]);
-        csv::record("listing", name, "seconds", &[listed.as_secs_f64()]);
+        let listing = list(cluster.port(leader), subject == Subject::Etcd, sizes.keys);
+        let time = runtime.block_on(listing).map_err(|it| format!("{}: {it}", subject.name()))?;
+        report("listing", "seconds", vec![time.as_secs_f64()]);
     }
     Ok(())
 }

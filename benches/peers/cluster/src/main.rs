@@ -5,6 +5,7 @@
 
 mod baseline;
 mod cluster;
+mod counts;
 mod couriers;
 mod data;
 mod durable;
@@ -38,11 +39,17 @@ enum Command {
     /// Run one member process of an SQLite cluster (started by `run`)
     #[command(hide = true)]
     SqliteMember(durable::member::SqliteArgs),
+    /// Append to a log, for counting (started by `run`)
+    #[command(hide = true)]
+    Append { count: u64, directory: std::path::PathBuf },
 }
 
 fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Run(args) => run::run(&args),
+        Command::Append { count, directory } => {
+            counts::append(count, &directory).map_err(|it| it.to_string())
+        }
         Command::Member(args) => member::run(args),
         Command::SqliteMember(args) => durable::member::run(&args).map_err(|it| it.to_string()),
     };

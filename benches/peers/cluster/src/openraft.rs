@@ -126,7 +126,9 @@ impl Client for Task {
             Workload::Put | Workload::Put16 => put(key),
             Workload::Batch16 | Workload::Batch128 | Workload::Change128 => {
                 let puts = self.work.keys(self.client, number).map(put);
-                let Ok(results) = self.raft.client_write_many(puts).await else { return false };
+                let Ok(results) = self.raft.client_write_many(puts, <_>::default()).await else {
+                    return false;
+                };
                 return results.all(|result| std::future::ready(matches!(result, Ok(Ok(_))))).await;
             }
             Workload::Read => {

@@ -4,7 +4,7 @@
 use crate::cluster::Cluster;
 use crate::load::{Load, Workload};
 use crate::subject::{Executables, Subject};
-use crate::{couriers, data, durable, failover, restart, scale, speed};
+use crate::{counts, couriers, data, durable, failover, restart, scale, speed};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,6 +18,9 @@ pub(crate) struct RunArgs {
     /// The holm binary
     #[arg(long, env = "HOLM")]
     holm: Option<PathBuf>,
+    /// The holm binary of an earlier release, for the subject `holm-release`
+    #[arg(long, env = "HOLM_RELEASE")]
+    release: Option<PathBuf>,
     /// Another build of this program, such as that of a release, for the subject `holm-other`
     #[arg(long)]
     other: Option<PathBuf>,
@@ -99,6 +102,8 @@ enum Part {
     Couriers,
     /// Replicated SQLite that is larger than the heap limit; not run by default
     Durable,
+    /// Instructions and system calls, which needs valgrind; not run by default
+    Counts,
 }
 
 /// Locates the executables of the subjects (the systems under benchmark), and runs the selected
@@ -113,6 +118,8 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
         etcd: find_program(&args.etcd),
         redis: find_program(&args.redis),
         workers: args.workers,
+        release: args.release.clone(),
+        is_instrumented: false,
     };
     holm_benches::csv::create("cluster").map_err(|error| error.to_string())?;
     let requested = if args.subjects.is_empty() { &Subject::ALL[..] } else { &args.subjects };
@@ -129,6 +136,10 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
     if args.parts.contains(&Part::Speed) {
         measure_speed(args, &executables, &subjects)?;
     }
+    if args.parts.contains(&Part::Counts) {
+        let measured = selected(&[Subject::HolmHttp, Subject::HolmRelease]);
+        counts::run(&measured, &executables, &args.directory).map_err(|error| error.to_string())?;
+    }
     if args.parts.contains(&Part::Failover) {
         let measured =
             selected(&[Subject::Holm, Subject::HolmOther, Subject::Openraft, Subject::Etcd]);
@@ -139,9 +150,9 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
         restart::run(&measured, &executables, &args.directory, args.entries)?;
     }
     if args.parts.contains(&Part::Data) {
-        let measured = selected(&[Subject::HolmHttp, Subject::Etcd]);
+        let measured = selected(&[Subject::HolmHttp, Subject::HolmRelease, Subject::Etcd]);
         let sizes = data::Sizes { keys: args.keys, waiting: args.waiting, idle: args.idle };
-        data::run(&measured, &executables, &args.directory, sizes)?;
+        data::run(&measured, &executables, &args.directory, sizes, args.rounds)?;
     }
     if args.parts.contains(&Part::Scale) && !selected(&[Subject::HolmHttp]).is_empty() {
         let seconds = Duration::from_secs(args.seconds);

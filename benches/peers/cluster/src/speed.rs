@@ -76,15 +76,15 @@ impl Results {
             rounds
         };
         let Some(summary) = Summary::of(record("per second", &|it| rate(load, it))) else { return };
-        let puts = Load { work: Workload::Put, ..load };
-        let baseline = median(self.of(Subject::Floor, puts, |it| it.result.rate()));
+        // The baseline only runs puts, and a ratio to other work would mean nothing.
+        let baseline = Summary::of(self.of(Subject::Floor, load, |it| rate(load, it)));
         let operations = |it: &Measurement| count(it.result.total.max(1) * load.work.batch_size());
         let failed: f64 = self.of(subject, load, |it| count(it.result.failed)).iter().sum();
         println!(
-            "{:<28}{:>4}{summary}{:>6.2}{:>8.0}{:>8.0}{:>8.0}{:>7.1}{:>7.1}{}",
+            "{:<28}{:>4}{summary}{:>6}{:>8.0}{:>8.0}{:>8.0}{:>7.1}{:>7.1}{}",
             subject.name(),
             load.clients,
-            if baseline > 0.0 { summary.median / baseline } else { 0.0 },
+            baseline.map_or("-".into(), |it| format!("{:.2}", summary.median / it.median)),
             median(record("p50, us", &|it| count(it.result.p50) / 1e3)),
             median(record("p99, us", &|it| count(it.result.p99) / 1e3)),
             median(record("p99.9, us", &|it| count(it.result.p999) / 1e3)),

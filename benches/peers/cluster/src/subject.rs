@@ -22,6 +22,8 @@ pub(crate) enum Subject {
     HolmSealed,
     /// Holm's binary over HTTP
     HolmHttp,
+    /// The binary that --release names, over HTTP
+    HolmRelease,
     /// Holm, embedded, in the build that --other names; not run by default
     HolmOther,
     /// hashicorp/raft with BoltDB, embedded
@@ -52,12 +54,15 @@ pub(crate) enum Clients {
 pub(crate) struct Executables {
     pub(crate) own: PathBuf,
     pub(crate) holm: Option<PathBuf>,
+    pub(crate) release: Option<PathBuf>,
     pub(crate) other: Option<PathBuf>,
     pub(crate) hashicorp: Option<PathBuf>,
     pub(crate) etcd: Option<PathBuf>,
     pub(crate) redis: Option<PathBuf>,
     /// The number of worker threads of embedded members; 0 for a single-threaded runtime.
     pub(crate) workers: usize,
+    /// Whether members run under callgrind.
+    pub(crate) is_instrumented: bool,
 }
 
 /// The parameters for starting one member.
@@ -71,7 +76,7 @@ pub(crate) struct Start<'a> {
 }
 
 impl Subject {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::Floor,
         Self::Holm,
         Self::HolmSealed,
@@ -79,6 +84,7 @@ impl Subject {
         Self::Openraft,
         Self::Hashicorp,
         Self::HolmHttp,
+        Self::HolmRelease,
         Self::OpenraftTcp,
         Self::Etcd,
         Self::Redis,
@@ -95,8 +101,9 @@ impl Subject {
             Self::HolmOther => "holm, embedded, other build",
             Self::Hashicorp => "hashicorp/raft, embedded",
             Self::HolmHttp => "holm over HTTP",
-            Self::Openraft => "openraft 0.10, embedded",
-            Self::OpenraftTcp => "openraft 0.10 over TCP",
+            Self::HolmRelease => "holm over HTTP, release",
+            Self::Openraft => "openraft, embedded",
+            Self::OpenraftTcp => "openraft over TCP",
             Self::Etcd => "etcd over gRPC",
             Self::Redis => "Redis alone",
         }
@@ -112,7 +119,7 @@ impl Subject {
             | Self::Hashicorp
             | Self::Openraft => Clients::InLeader,
             Self::HolmFollower => Clients::InFollower,
-            Self::HolmHttp => Clients::Outside(Protocol::Http),
+            Self::HolmHttp | Self::HolmRelease => Clients::Outside(Protocol::Http),
             Self::OpenraftTcp => Clients::Outside(Protocol::Frames),
             Self::Etcd => Clients::Outside(Protocol::Grpc),
             Self::Redis => Clients::Outside(Protocol::Resp),
@@ -131,7 +138,7 @@ impl Subject {
             Workload::Put16 | Workload::Batch16 | Workload::Batch128 => {
                 matches!(self, Self::Holm | Self::Openraft | Self::Hashicorp)
             }
-            Workload::Change128 => matches!(self, Self::HolmHttp),
+            Workload::Change128 => matches!(self, Self::HolmHttp | Self::HolmRelease),
         }
     }
 
@@ -141,6 +148,7 @@ impl Subject {
             Self::HolmHttp if executables.holm.is_none() => {
                 Some("pass the holm binary with --holm")
             }
+            Self::HolmRelease if executables.release.is_none() => Some("pass it with --release"),
             Self::HolmOther if executables.other.is_none() => Some("pass the build with --other"),
             Self::Hashicorp if executables.hashicorp.is_none() => Some(
                 "install golang-go and golang-github-hashicorp-raft-boltdb-dev, and use `cargo xtask cluster`",
@@ -159,7 +167,8 @@ impl Subject {
     pub(crate) fn command(self, executables: &Executables, start: &Start<'_>) -> Command {
         let position = usize::try_from(start.id - 1).unwrap_or(0);
         match self {
-            Self::HolmHttp => holm_serve(executables, start, position),
+            Self::HolmHttp => holm_serve(executables.holm.as_deref(), start, position),
+            Self::HolmRelease => holm_serve(executables.release.as_deref(), start, position),
             Self::Etcd => etcd(executables, start, position),
             Self::Redis => redis(executables, start, position),
             _ => self.own(executables, start, position),
@@ -206,7 +215,7 @@ impl Subject {
 }
 
 /// Writes a configuration file for one Holm member, and builds its `holm serve` command.
-fn holm_serve(executables: &Executables, start: &Start<'_>, position: usize) -> Command {
+fn holm_serve(program: Option<&Path>, start: &Start<'_>, position: usize) -> Command {
     let mut text = format!(
         "cluster = \"bench\"\nnode = {}\ndata_dir = \"data\"\ninsecure = true\n\
          listen = \"127.0.0.1:{}\"\nhttp = \"127.0.0.1:{}\"\n",
@@ -225,7 +234,7 @@ fn holm_serve(executables: &Executables, start: &Start<'_>, position: usize) -> 
     let file = start.dir.join("holm.toml");
     // If the write fails, holm reports that it cannot read the file.
     let _ = std::fs::write(&file, text);
-    let mut command = Command::new(executables.holm.as_deref().unwrap_or(Path::new("holm")));
+    let mut command = Command::new(program.unwrap_or(Path::new("holm")));
     command.arg("serve").arg("--config").arg(file).arg("--stop-with-stdin");
     if !start.restarted {
         command.arg("--bootstrap");

@@ -5,15 +5,31 @@ use super::Types;
 use ::openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use ::openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use ::openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, VoteRequest,
+    VoteResponse,
 };
-use ::openraft::type_config::alias::{SnapshotOf, VoteOf};
+use ::openraft::type_config::alias::{LogIdOf, SnapshotOf, VoteOf};
 use ::openraft::{BasicNode, OptionalSend};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+
+/// Makes openraft's `AppendError` serializable.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Rejection(#[serde(with = "AppendErrorFields")] pub(crate) AppendError<Types>);
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "AppendError<Types>")]
+enum AppendErrorFields {
+    Conflict {
+        log_id: LogIdOf<Types>,
+        #[serde(skip)]
+        hint: Option<ConflictHint<Types>>,
+    },
+    HigherVote(VoteOf<Types>),
+}
 
 /// A request between members.
 #[derive(Serialize, Deserialize)]
@@ -105,8 +121,9 @@ impl RaftNetworkV2<Types> for PeerConnection {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        self.send_request(&PeerRequest::Append(rpc)).await
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let response: Result<_, Rejection> = self.send_request(&PeerRequest::Append(rpc)).await?;
+        Ok(response.map_err(|rejection| rejection.0))
     }
 
     async fn vote(

@@ -2,7 +2,7 @@
 //! one request in flight.
 
 use super::Machine;
-use super::network::{Framed, PeerRequest};
+use super::network::{Framed, PeerRequest, Rejection};
 use super::{Raft, Request, confirm};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -41,7 +41,7 @@ async fn serve_member(raft: &Raft, framed: &mut Framed) -> io::Result<()> {
         match framed.read().await? {
             PeerRequest::Append(rpc) => {
                 let response = raft.append_entries(rpc).await.map_err(io::Error::other)?;
-                framed.write(&response).await?;
+                framed.write(&response.map_err(Rejection)).await?;
             }
             PeerRequest::Vote(rpc) => {
                 let response = raft.vote(rpc).await.map_err(io::Error::other)?;

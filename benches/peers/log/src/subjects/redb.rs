@@ -7,7 +7,7 @@ use bytes::Bytes;
 use redb::{Database, TableDefinition};
 
 pub(super) const SUBJECT: Subject = Subject {
-    name: "redb 4.6",
+    name: "redb 5.0",
     syncs: Syncs::Always,
     create: |path, _| {
         std::fs::create_dir_all(path)?;
