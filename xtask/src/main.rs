@@ -5,6 +5,7 @@ mod flakey;
 mod fuzz;
 mod ignored;
 mod lab;
+mod performance;
 mod sim_coverage;
 mod wal;
 
@@ -64,6 +65,13 @@ enum Task {
     /// Run the test data of other consensus crates against the core, random inputs against both,
     /// and openraft's log tests against the log.
     Outside,
+    /// Measure every figure of the performance page, and rewrite its tables (half an hour; needs
+    /// root, valgrind and the programs that `cluster` compares).
+    Performance {
+        /// Only rewrite the tables, from the recorded results.
+        #[arg(long)]
+        tables_only: bool,
+    },
     /// Compare the core's speed with other consensus crates.
     Peers,
     /// Simulate how long three consensus cores need to recover from partial partitions, with and
@@ -142,6 +150,9 @@ fn main() -> ExitCode {
         Task::Mutants => mutants(),
         Task::Outside => {
             run(cargo(&["test", "--release", "--workspace", "--manifest-path", PEERS]))
+        }
+        Task::Performance { tables_only } => {
+            performance::performance(tables_only).map_err(|error| error.to_string())
         }
         Task::Peers => run(cargo(&["run", "--release", "--manifest-path", PEERS])),
         Task::Partitions => {
@@ -246,7 +257,7 @@ fn campaign(core: u64, node: u64, first_seed: Option<u64>) -> Result<(), String>
 
 /// Builds Holm's release binary and runs the cluster benchmark with it.
 fn cluster(arguments: &[OsString]) -> Result<(), String> {
-    run(cargo(&["build", "--release", "--locked", "-p", "holm"]))?;
+    run(cargo(&["build", "--release", "--locked", "--bin", "holm"]))?;
     let target = target();
     let package = "holm-cluster-bench";
     let mut command =
