@@ -45,6 +45,9 @@ pub struct Announcement {
     pub can_lead: bool,
     /// The target of a recent manual leadership transfer by this member.
     pub chosen_leader: Option<NodeId>,
+    /// Whether a quorum can rely on the member. A driver may clear `can_lead` alone, for a problem
+    /// that only matters in a leader.
+    pub can_follow: bool,
 }
 
 /// The latest measurements and announcements.
@@ -90,6 +93,7 @@ impl Raft {
             priority: core.preference.priority,
             can_lead: core.can_lead(),
             chosen_leader: core.preference.chosen_leader(),
+            can_follow: core.can_lead(),
         }
     }
 }

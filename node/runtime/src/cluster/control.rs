@@ -463,7 +463,9 @@ fn encode_announcement(announcement: &Announcement, buffer: &mut BytesMut) {
     buffer.put_u64_le(announcement.effective_timeout_millis);
     buffer.put_u64_le(announcement.heartbeat_millis);
     buffer.put_u64_le(announcement.chosen_leader.map_or(0, |node| node.0));
-    buffer.put_slice(&[announcement.priority, u8::from(announcement.can_lead)]);
+    // 1: can lead, 2: can only follow, 0: neither. Version 0.1.2 reads 2 as 0.
+    let health = if announcement.can_lead { 1 } else { 2 * u8::from(announcement.can_follow) };
+    buffer.put_slice(&[announcement.priority, health]);
 }
 
 /// Decodes an announcement. Further bytes are ignored, so that a later version can add fields.
@@ -475,7 +477,8 @@ fn decode_announcement(mut buffer: Bytes) -> Option<Announcement> {
     let chosen = buffer.try_get_u64_le().ok()?;
     announcement.chosen_leader = (chosen != 0).then_some(NodeId(chosen));
     announcement.priority = buffer.try_get_u8().ok()?;
-    announcement.can_lead = buffer.try_get_u8().ok()? == 1;
+    let health = buffer.try_get_u8().ok()?;
+    (announcement.can_lead, announcement.can_follow) = (health == 1, health != 0);
     Some(announcement)
 }
 
@@ -616,7 +619,7 @@ mod tests {
         let mut announcement = Announcement::default();
         (announcement.base_timeout_millis, announcement.effective_timeout_millis) = (150, 2_400);
         (announcement.heartbeat_millis, announcement.chosen_leader) = (480, Some(NodeId(3)));
-        (announcement.priority, announcement.can_lead) = (70, true);
+        (announcement.priority, announcement.can_lead, announcement.can_follow) = (70, true, true);
         let message = ControlMessage::Announcement(announcement);
         let encoded =
             |rest| Bytes::from(bytes(17, &[0, u64::MAX], &bytes(0, &[150, 2_400, 480, 3], rest)));

@@ -18,7 +18,7 @@ use crate::config::time::millis;
 use crate::state::system::SharedState;
 use bytes::Bytes;
 use holm_raft_core::{
-    Body, Boot, EntryId, Event, MemberId, Message, NodeId, Raft, RequestNumber, bug,
+    Announcement, Body, Boot, EntryId, Event, MemberId, Message, NodeId, Raft, RequestNumber, bug,
 };
 use holm_transport::{KeyPair, KeyRing, Reachability, Transport};
 use holm_wal::JobCallback;
@@ -148,6 +148,15 @@ impl Context {
     /// Whether a graceful shutdown is in progress.
     pub(super) const fn is_stopping(&self) -> bool {
         self.shutdown.is_some()
+    }
+
+    /// Returns the core's announcement, with the health of the state machine.
+    pub(super) fn announcement(&self) -> Announcement {
+        let mut announcement = self.raft.announcement();
+        announcement.can_lead &= !self.is_stopping() && self.problem.is_none();
+        announcement.can_follow &=
+            !self.is_stopping() && !self.problem.iter().any(StateProblem::blocks_requests);
+        announcement
     }
 
     /// Reads the clock, passes the time to the Raft core, and returns the time in milliseconds.

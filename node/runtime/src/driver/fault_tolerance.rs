@@ -47,8 +47,8 @@ impl SituationMonitor {
                 let is_present = is_connected(cx, peers, id)
                     && rollbacks.rollback_of(id).is_none()
                     && cx.capabilities.other_state_machine(id.node).is_none();
-                let own = (id == cx.me).then(|| cx.raft.announcement());
-                let is_fit = |it: Announcement| it.can_lead || configuration.is_witness(id);
+                let own = (id == cx.me).then(|| cx.announcement());
+                let is_fit = |it: Announcement| it.can_follow || configuration.is_witness(id);
                 Health {
                     is_up: is_present
                         && own.or(cx.raft.announcement_of(id.node)).is_none_or(is_fit),

@@ -147,8 +147,7 @@ impl LinkMonitor {
     /// Sends this member's announcement to the leader, and to the voters, one of which may be the
     /// next leader. To keep idle links quiet, a learner that has a leader tells only the leader.
     fn announce(&mut self, cx: &Context) {
-        let mut announcement = cx.raft.announcement();
-        announcement.can_lead &= !cx.is_stopping() && cx.problem.is_none();
+        let announcement = cx.announcement();
         let (configuration, leader) = (cx.raft.configuration(), cx.raft.leader());
         let tells_voters = leader.is_none() || configuration.is_voter(cx.me);
         let voters = configuration.voters().map(|member| member.id).filter(|_| tells_voters);
