@@ -1,18 +1,19 @@
 //! Request dispatch for HTTP connections. [`Dispatcher`] calls the handlers for single-key and
-//! single-counter requests directly, because the router would cost more than those handlers. All
-//! other requests may be slow, so they go through the router, on a separate runtime if one is set.
-//! If members have their own host names, requests for another member are forwarded.
+//! single-counter requests and for long polls directly, because the router would cost more than
+//! those handlers. All other requests may be slow, so they go through the router, on a separate
+//! runtime if one is set. If members have their own host names, requests for another member are
+//! forwarded.
 
 use super::quotas::check_key_quota;
-use super::store::{counters, keys};
-use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, body, build_router, page};
+use super::store::{changes, counters, keys};
+use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, body, build_router, may_long_poll, page};
 use crate::member_thread::run_on;
 use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
 use crate::web::access::{ForwardedClient, Role};
 use crate::web::response::Problem;
 use axum::Router;
 use axum::body::{Bytes, HttpBody};
-use axum::extract::{Path, RawQuery, Request, State};
+use axum::extract::{Extension, Path, RawQuery, Request, State};
 use axum::http::Method;
 use axum::http::header::AUTHORIZATION;
 use axum::middleware::{self, Next};
@@ -202,6 +203,9 @@ impl Dispatcher {
     /// Serves a request on this member, directly if the request type allows it and through the
     /// router otherwise.
     fn serve_locally(&self, mut request: Request) -> ResponseFuture {
+        if request.method() == Method::GET && may_long_poll(&request) {
+            return Box::pin(self.clone().long_poll(request));
+        }
         let Some(fast_route) = FastRoute::classify(&request) else {
             let this = self.clone();
             return Box::pin(async move {
@@ -211,6 +215,26 @@ impl Dispatcher {
         };
         let app = Arc::clone(&self.app);
         Box::pin(async move { handle_fast_route(&app, fast_route, &mut request, None).await })
+    }
+
+    /// Serves a long poll. One change may wake hundreds, so only a large page changes the thread.
+    async fn long_poll(self, mut request: Request) -> Response {
+        const ROUTE: &str = "/v1/kv";
+        let (app, started) = (&self.app, Instant::now());
+        let page = async {
+            let recheck = app.gate.recheck(&request);
+            let grant = Extension(app.admit(&mut request, Some(ROUTE))?);
+            let connection = request.extensions().get().cloned().map(Extension);
+            let query = RawQuery(request.uri().query().map(str::to_owned));
+            let page = changes::changes(State(Arc::clone(app)), connection, query, grant).await;
+            recheck().and(page)
+        };
+        let mut response = match page.await {
+            Ok(page) if !page.is_small() => self.run_slow(async { page.into_response() }).await,
+            page => page.into_response(),
+        };
+        app.record_response(ROUTE, &Method::GET, &mut response, started.elapsed());
+        response
     }
 
     /// Runs a possibly slow future on the runtime for slow requests, or inline if there is none.

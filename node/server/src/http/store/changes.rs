@@ -34,6 +34,12 @@ use tokio::time::Instant;
 /// link.
 const FINAL_READ_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// The most keys in a page that counts as small.
+const SMALL_PAGE_KEYS_MAX: usize = 8;
+
+/// A page that is not encoded yet, so that the caller can choose the thread for that.
+pub(crate) struct PageResponse(ChangesQuery, App, PageRead);
+
 /// The parameters of one attempt to serve a request.
 struct ChangesQuery {
     selection: Selection,
@@ -88,7 +94,7 @@ pub(crate) async fn changes(
     connection: Option<Extension<Arc<Slot>>>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
-) -> Result<Response, Problem> {
+) -> Result<PageResponse, Problem> {
     let allowed_params =
         ["prefix", "key", "since", "of", "values", "consistency", "at_least", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &allowed_params)?;
@@ -135,7 +141,7 @@ pub(crate) async fn changes(
         };
         attempt_query.generation = attempt_query.read_generation(&app).await?;
         match attempt_query.attempt(&app, since.clone()).await {
-            Ok(response) => return Ok(response),
+            Ok(page) => return Ok(PageResponse(attempt_query, app, page)),
             Err(AttemptError::Problem(problem)) => return Err(problem),
             Err(AttemptError::HistoryChanged) => {}
         }
@@ -190,15 +196,15 @@ impl ChangesQuery {
         &self,
         app: &App,
         since: Option<SinceCursor>,
-    ) -> Result<Response, AttemptError> {
-        let Some(since) = since else { return self.read_and_respond(app, None).await };
+    ) -> Result<PageRead, AttemptError> {
+        let Some(since) = since else { return self.read_final_page(app, None).await };
         // `self.epoch` is `None` while this member belongs to no cluster. A cursor records that as
         // 0.
         if since.epoch != self.epoch.unwrap_or(0) {
             if self.epoch.is_none() && self.consistency == Consistency::Local {
                 return Err(member_behind_error().into());
             }
-            return self.read_and_respond(app, None).await;
+            return self.read_final_page(app, None).await;
         }
         // The cursor is from a later generation. Unless the read went through the leader, this
         // member may merely not have applied the latest replacement yet.
@@ -206,12 +212,12 @@ impl ChangesQuery {
             return Err(member_behind_error().into());
         }
         if since.generation != self.generation {
-            return self.read_and_respond(app, None).await;
+            return self.read_final_page(app, None).await;
         }
         let mut cursor = since.position;
         match self.wait_for_changes(app, &mut cursor).await? {
-            Some(read_result) => Ok(self.page_response(app, read_result)),
-            None => self.read_and_respond(app, Some(cursor)).await,
+            Some(read_result) => Ok(read_result),
+            None => self.read_final_page(app, Some(cursor)).await,
         }
     }
 
@@ -279,21 +285,21 @@ impl ChangesQuery {
         matches!(self.consistency, Consistency::Linearizable | Consistency::Lease)
     }
 
-    /// Reads the page after `cursor` at the requested consistency level, and responds with it even
-    /// if it is empty.
-    async fn read_and_respond(
+    /// Reads the page after `cursor` at the requested consistency level, and returns it even if it
+    /// is empty.
+    async fn read_final_page(
         &self,
         app: &App,
         cursor: Option<Cursor>,
-    ) -> Result<Response, AttemptError> {
+    ) -> Result<PageRead, AttemptError> {
         let read_result = self.read_page(app, self.consistency, cursor).await?;
         if read_result.value.is_some() {
-            return Ok(self.page_response(app, read_result));
+            return Ok(read_result);
         }
         if self.reads_through_leader() {
             // Even the leader is behind the cursor, so the cursor is from another cluster. Restart
             // the listing.
-            return Ok(self.page_response(app, self.read_page(app, self.consistency, None).await?));
+            return self.read_page(app, self.consistency, None).await;
         }
         Err(member_behind_error().into())
     }
@@ -350,18 +356,30 @@ impl ChangesQuery {
             return Ok(ReadResult { value, index });
         }
     }
+}
 
-    /// Builds the JSON response for a page, including the cursor for the client's next request.
-    fn page_response(&self, app: &App, ReadResult { value, index }: PageRead) -> Response {
+impl PageResponse {
+    /// Whether encoding the page takes less time than passing it to another thread.
+    pub(crate) fn is_small(&self) -> bool {
+        self.2.value.iter().all(|(page, _, allocation)| {
+            page.keys.len() <= SMALL_PAGE_KEYS_MAX && allocation.values.is_empty()
+        })
+    }
+}
+
+impl IntoResponse for PageResponse {
+    /// Encodes the page as JSON, with the cursor for the client's next request.
+    fn into_response(self) -> Response {
+        let Self(query, app, ReadResult { value, index }) = self;
         let (page, expiries, Allocation { reservation, values }) = value.expect("a page");
         // Epoch 0 stands for a member that belongs to no cluster yet.
-        let (epoch, generation) = (self.epoch.unwrap_or(0), self.generation);
+        let (epoch, generation) = (query.epoch.unwrap_or(0), query.generation);
         let (position, min_revision) = (page.next.clone(), page.revision);
         let since = SinceCursor { epoch, generation, position, min_revision };
-        let since = self.selection.export_cursor(since, &page.keys).to_string();
+        let since = query.selection.export_cursor(since, &page.keys).to_string();
         let ttl_ms = |key: &str| expiries.get(key).map(|expiry| app.ttl_ms(*expiry));
         let body =
-            Body::new(PageBody::new(&page, &since, self.has_values.then_some(values), ttl_ms));
+            Body::new(PageBody::new(&page, &since, query.has_values.then_some(values), ttl_ms));
         let content_type = [(CONTENT_TYPE, "application/json")];
         reservation.attach((content_type, [index_header(index)], body).into_response())
     }

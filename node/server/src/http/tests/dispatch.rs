@@ -36,6 +36,7 @@ async fn direct_dispatch_matches_router() {
         ("GET", "/v1/kv/a?consistency=local", ""),
         ("GET", "/v1/kv/a?unknown=1", ""),
         ("GET", "/v1/kv/b", ""),
+        ("GET", "/v1/kv?since=malformed", ""),
         ("HEAD", "/v1/kv/a", ""),
         ("POST", "/v1/kv/a", ""),
         ("DELETE", "/v1/kv/a", ""),
@@ -78,6 +79,22 @@ async fn direct_dispatch_matches_router() {
     assert_eq!(http_metrics(direct.app()), http_metrics(&app));
 }
 
+/// Cursors name their cluster, so both paths serve the same one here.
+#[tokio::test(start_paused = true)]
+async fn small_and_large_pages_match_router() {
+    let direct = leader_api().await;
+    let router = build_router(direct.app().clone());
+    let poll = || Request::get("/v1/kv?since=a0").body(Body::empty()).expect("sound");
+    for key in 0..10 {
+        let put = Request::put(format!("/v1/kv/{key}")).body(Body::empty()).expect("sound");
+        assert_eq!(direct.dispatch(put).await.status(), StatusCode::OK);
+        let Ok(by_router) = router.clone().oneshot(poll()).await;
+        let [body, own_body] =
+            [by_router, direct.dispatch(poll()).await].map(|it| to_bytes(it.into_body(), 4_096));
+        assert_eq!(own_body.await.expect("a body"), body.await.expect("a body"));
+    }
+}
+
 /// A request extension that reports the name of the thread on which it is dropped.
 struct DropProbe(std::sync::mpsc::Sender<Option<String>>);
 
@@ -100,6 +117,7 @@ async fn routed_requests_use_slow_runtime() {
         ("GET", "/v1/counters/n", &this_thread),
         ("GET", "/v1/backup", &slow_thread_name),
         ("PUT", "/v1/kv/a%2Fb", &this_thread),
+        ("GET", "/v1/kv?since=a0", &this_thread),
         ("DELETE", "/v1/kv/a", &slow_thread_name),
     ] {
         let (sender, dropped_on) = std::sync::mpsc::channel();
