@@ -13,8 +13,8 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const CLUSTER_PARTS: [&str; 6] = [
     "speed --work put,read,batch16 --clients 1,64,256 --rounds 7 --millis 500 --subjects \
-     floor,holm,holm-sealed,openraft,hashicorp,holm-http,holm-release,openraft-tcp,etcd",
-    "data --idle 0 --keys 200000",
+     floor,holm,holm-sealed,openraft,hashicorp,holm-http,holm-release,openraft-tcp,etcd,redis",
+    "data --idle 0 --keys 200000 --rounds 5 --subjects holm-http,etcd",
     "failover --kills 11",
     "scale --scales 10000,1000000 --seconds 20",
     "couriers",
@@ -23,7 +23,10 @@ const CLUSTER_PARTS: [&str; 6] = [
 const VERSIONS: &str = r#"echo component,version
 echo "machine,$(nproc) cores of$(grep -m1 'model name' /proc/cpuinfo | cut -d: -f2)"
 echo "system,Linux $(uname -r | cut -d- -f1) with $(findmnt -no FSTYPE -T .)"
-echo "openraft,$(grep -A1 'name = "openraft"' benches/peers/Cargo.lock | tail -1 | cut -d\" -f2)"
+for crate in openraft raft-engine okaywal walrus-rust commitlog raft-log fjall redb; do
+echo "$crate,$(grep -A1 "name = .$crate.$" benches/peers/Cargo.lock | tail -1 | cut -d\" -f2)"
+done
+echo "Redis,$(redis-server --version | grep -o 'v=[0-9.]*' | cut -c3-)"
 echo "etcd,$(etcd --version | head -1 | cut -d' ' -f3)"
 echo "hashicorp/raft,$(dpkg-query -Wf '${Version}' golang-github-hashicorp-raft-dev)""#;
 
@@ -55,6 +58,7 @@ pub(crate) fn performance(tables_only: bool) -> Result<()> {
 }
 
 fn measure() -> Result<()> {
+    std::env::var_os("HOLM_RELEASE").ok_or("set HOLM_RELEASE to the binary of version 0.1.1")?;
     let result = |name: &str| format!("benches/results/{name}.csv");
     let keep = |from: &str, to: &str| fs::copy(format!("target/bench/{from}.csv"), result(to));
     fs::create_dir_all("benches/results")?;
@@ -111,7 +115,8 @@ fn pivot(text: &str, prefix: &str, unit: Option<&str>) -> Vec<Vec<String>> {
         let position = rows[0].iter().position(|it| *it == column).unwrap_or(rows[0].len());
         rows.iter_mut().for_each(|it| it.resize(it.len().max(position + 1), String::new()));
         rows[0][position] = column;
-        let spread = figure[4].parse().map_or(String::new(), |it: f64| format!(" ({it:.0}%)"));
+        let spread = figure[4].parse().ok().filter(|it: &f64| it.is_finite());
+        let spread = spread.map_or(String::new(), |it| format!(" ({it:.0}%)"));
         rows.iter_mut().find(|it| it[0] == row).expect("added above")[position] =
             round(figure[3].parse().unwrap_or(f64::NAN)) + &spread;
     }
@@ -130,7 +135,7 @@ fn round(value: f64) -> String {
 mod tests {
     #[test]
     fn figures_are_selected_arranged_and_rounded() {
-        let text = "header\n\"put, 1\",a,ms,1234567,9.6,7\n\"put, 2\",b,ms,0.12345,,1\n\
+        let text = "header\n\"put, 1\",a,ms,1234567,9.6,7\n\"put, 2\",b,ms,0.12345,NaN,1\n\
                     \"put, 1\",a,MB,5,,1\nread,a,ms,5,,1";
         let expected = [["ms", "1", "2"], ["a", "1,230,000 (10%)", ""], ["b", "", "0.123"]];
         assert_eq!(super::pivot(text, "put,", Some("ms")), expected);

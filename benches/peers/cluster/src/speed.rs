@@ -76,8 +76,9 @@ impl Results {
             rounds
         };
         let Some(summary) = Summary::of(record("per second", &|it| rate(load, it))) else { return };
-        // The baseline only runs puts, and a ratio to other work would mean nothing.
-        let baseline = Summary::of(self.of(Subject::Floor, load, |it| rate(load, it)));
+        // The baseline only replicates and syncs puts. A ratio to other work would mean nothing.
+        let baseline = Summary::of(self.of(Subject::Floor, load, |it| rate(load, it)))
+            .filter(|_| !matches!(subject, Subject::Redis | Subject::HolmMemory));
         let operations = |it: &Measurement| count(it.result.total.max(1) * load.work.batch_size());
         let failed: f64 = self.of(subject, load, |it| count(it.result.failed)).iter().sum();
         println!(
