@@ -35,11 +35,11 @@ excuses! {
     CourierClock: "docs/guide/guarantees.md", "the older branch may be taken for the newer one";
     CourierEffectLost: "docs/guide/couriers.md",
         "A reset does not bring back the requests, or their effects, that the recovery lost.";
-    CourierGap: "docs/guide/couriers.md",
+    CourierGap: "docs/internals/bundle-format.md",
         "If A > C, the bundle is rejected, and the sender must `export --whole`.";
     CourierResponseLost: "docs/guide/couriers.md",
         "If a request was applied before the reset, its response may be lost";
-    CourierTooOld: "docs/guide/couriers.md",
+    CourierTooOld: "docs/internals/bundle-format.md",
         "Version 0.1.1 cannot decode `Step::Checkpoint`, `Step::TakeChecked`, \
          `Step::RequestWithId` and `Step::ReplaceKey`";
     DatabaseNotSaved: "node/runtime/src/handle/backup.rs",

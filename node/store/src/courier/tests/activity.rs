@@ -1,4 +1,4 @@
-//! Tests of rules 15 and 16 in docs/guide/couriers.md, of the list of requests, and of log
+//! Tests of rules 15 and 16 in docs/internals/bundle-format.md, of the list of requests, and of log
 //! messages.
 
 use super::rollbacks::{Flags, next};

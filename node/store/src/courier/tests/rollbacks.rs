@@ -1,5 +1,5 @@
-//! Tests of rules 12 to 14 in docs/guide/couriers.md. A clone of a site represents a copy of its
-//! disk.
+//! Tests of rules 12 to 14 in docs/internals/bundle-format.md. A clone of a site represents a copy
+//! of its disk.
 
 use super::*;
 use crate::couriers::limits::CHECKPOINTS_SENT_MIN;

@@ -1,5 +1,5 @@
-//! Tests of the rules in docs/guide/couriers.md. Rule 1 needs real processes, and rules 10 and 11
-//! are tested in `files`.
+//! Tests of the rules in docs/internals/bundle-format.md. Rule 1 needs real processes, and rules 10
+//! and 11 are tested in `files`.
 
 use super::*;
 use crate::store::{Change, Put};
