@@ -354,10 +354,8 @@ fn dashboard_and_docs_match_metrics() {
             || of_histogram.is_some_and(|family| family.kind == "histogram");
         assert!(exists, "the dashboard asks for {name}");
     }
-    let document = include_str!("../../../docs/guide/operating.md");
-    let (_, metrics) = document.split_once("\n## Metrics\n").expect("a section");
-    let (metrics, _) = metrics.split_once("\n## ").expect("another one behind it");
-    assert_eq!(names(metrics), families, "docs/guide/operating.md and what is there");
+    let document = include_str!("../../../docs/reference/metrics.md");
+    assert_eq!(names(document), families, "docs/reference/metrics.md and what is there");
 }
 
 /// Returns the unit in which Grafana should display a PromQL expression.
