@@ -136,7 +136,7 @@ pub(super) struct MemberSettings {
     /// Address that other members dial [default port: 7600]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_member_address)]
     address: Option<String>,
-    /// The member's island [default: the leader's island, or `witness` for a witness]
+    /// The member's island [default: unchanged; for a new member, the leader's or `witness`]
     #[arg(long, value_name = "NAME")]
     island: Option<String>,
     /// The member's public key
