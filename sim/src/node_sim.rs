@@ -7,7 +7,7 @@
 //! invariant may be violated at any point.
 //!
 //! An *island* is a group of members with the same dialling rules. The *founders* are the members
-//! of the first configuration, and the *nemesis* injects the faults. Holm's glossary has the other
+//! of the first configuration, and the *nemesis* injects the faults. Holm's manual has the other
 //! terms.
 //!
 //! Any build can generate, parse and format plans. Running a plan requires `--cfg madsim`.

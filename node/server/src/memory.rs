@@ -1,6 +1,5 @@
 //! The limits that follow from the memory that the process may use: the default of
-//! `store_bytes_max`, and the budget for HTTP bodies. docs/guide/memory.md has the measurements
-//! behind the constants.
+//! `store_bytes_max`, and the budget for HTTP bodies. docs/guide/memory.md explains the constants.
 
 mod pressure;
 

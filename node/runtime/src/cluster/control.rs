@@ -17,7 +17,7 @@
 //! 17  response             │ boot │ number │ 0 u8 │ response, or 1: not served, 2: busy
 //! 17  announcement         │ 0 │ u64::MAX │ 0 u8 │ base timeout │ effective timeout │ heartbeat
 //!                          │ (all in milliseconds) │ chosen leader, or 0 │ priority u8
-//!                          │ can lead u8 │ ignored bytes
+//!                          │ health u8 (1: can lead, 2: can only follow) │ ignored bytes
 //! 17  report               │ 0 │ u64::MAX │ 1 u8 │ epoch │ Report (`holm_raft_core`)
 //! 18  call for the status  │ boot │ number
 //! 18  maintenance call     │ boot │ number │ request (postcard)
