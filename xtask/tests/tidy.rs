@@ -4,6 +4,8 @@
 
 #[path = "tidy/guarantees.rs"]
 mod guarantees;
+#[path = "tidy/manual.rs"]
+mod manual;
 #[path = "tidy/simulated_calls.rs"]
 mod simulated_calls;
 

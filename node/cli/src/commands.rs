@@ -14,6 +14,8 @@ mod keygen;
 mod keys;
 mod kv;
 mod lock;
+#[cfg(test)]
+mod manual;
 mod members;
 mod output;
 mod recover;
