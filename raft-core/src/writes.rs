@@ -276,7 +276,7 @@ impl Writes {
         self.requeue(persist);
     }
 
-    /// Puts a refused write in front of the next write's entries and messages.
+    /// Puts a write that a full disk has refused in front of the next write's entries and messages.
     fn requeue(&mut self, mut refused: Persist) {
         bug!(RefusedWriteLosesItsVote => refused.hard_state = None);
         refused.entries.append(&mut self.next.entries);

@@ -254,8 +254,8 @@ impl ProxiedNetwork {
         result.map_err(|error| io::Error::other(describe(&error)))
     }
 
-    /// Repeats the last authentication failure during its backoff. Otherwise returns the backoff
-    /// that applies if this attempt is rejected.
+    /// Fails with the last authentication error, without dialling, until its backoff has passed.
+    /// Otherwise returns the backoff that applies if this attempt is rejected.
     fn begin_login(&self) -> io::Result<Duration> {
         let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(backoff) = backoff.as_mut() else { return Ok(LOGIN_BACKOFF_MIN) };
