@@ -111,6 +111,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
             runtime.shutdown_background();
             return result.map(ExitCode::from);
         }
+        #[cfg(unix)]
         Command::LockHelper(helper) => helper.run(),
         Command::Inspect { target: Inspect::Wal(args) } => return inspect::wal(&args),
         Command::Inspect { target: Inspect::Backup(args) } => backup::inspect(&args),
@@ -243,6 +244,7 @@ enum Command {
     #[command(after_help = lock::EXAMPLES)]
     Lock(lock::LockArgs),
     /// Internal to `holm lock`
+    #[cfg(unix)]
     #[command(subcommand, hide = true)]
     LockHelper(lock::job::Helper),
     /// Exchange keys and requests with an air-gapped cluster through files

@@ -209,7 +209,8 @@ pub(crate) fn classify_descriptor(connection: &TcpStream, lowest: &mut usize) ->
 
 /// Does nothing: Windows has no limit on open files to raise.
 #[cfg(windows)]
-pub(crate) fn raise_open_files_limit() {}
+#[doc(hidden)]
+pub fn raise_open_files_limit() {}
 
 #[cfg(windows)]
 pub(crate) fn classify_descriptor(_: &TcpStream, _: &mut usize) -> Descriptor {

@@ -37,7 +37,7 @@ struct MemoryBound {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux reads rlimits"))]
+#[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only Linux reads rlimits"))]
 enum Kind {
     Physical,
     Cgroup,

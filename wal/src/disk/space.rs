@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Allocation {
     /// Every write goes to preallocated space.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only Linux preallocates"))]
     Allocated,
     /// Only the first write to each block uses preallocated space; later writes need new space.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only detected on Linux"))]

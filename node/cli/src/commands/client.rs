@@ -338,6 +338,7 @@ impl ClientArgs {
     }
 
     /// Like [`send`](Self::send), but with the request's own idempotency key and this timeout.
+    #[cfg(unix)]
     pub(super) async fn send_within(
         &self,
         request: &ClientRequest,

@@ -19,7 +19,6 @@ use holm_server::http::VALUE_BYTES_MAX;
 use holm_server::units::{TTL_MAX, parse_duration};
 use listing::{Fields, list, print_ttl};
 use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use watch::watch;
 
@@ -280,7 +279,7 @@ fn read_changes(path: &Path) -> Result<String, Failure> {
 /// Returns the argument's bytes, or the contents of standard input if the argument is `-`.
 fn read_value(argument: &OsStr) -> Result<Bytes, Failure> {
     if argument != "-" {
-        return Ok(Bytes::copy_from_slice(argument.as_bytes()));
+        return Ok(Bytes::copy_from_slice(argument.as_encoded_bytes()));
     }
     Ok(read_limited("-".as_ref(), VALUE_BYTES_MAX)?.into())
 }

@@ -3,9 +3,9 @@
 
 use super::{Failure, Output};
 use holm_server::terminal::{escape, escape_lines, hide_secrets};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 use std::io::{self, ErrorKind, IsTerminal, Stdout, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The maximum number of characters of a table cell on a terminal.
 const CELL_CHARS_MAX: usize = 60;
@@ -65,25 +65,36 @@ pub(super) fn table_cell(text: &str) -> String {
     }
 }
 
+/// Whether a write has found that the reader of standard output has closed the pipe.
+static IS_PIPE_CLOSED: AtomicBool = AtomicBool::new(false);
+
 /// A writer for standard output that discards its data once the reader has closed the pipe, as
 /// `| head` does. It does not escape anything.
-pub(super) enum StdoutWriter {
-    Open(Stdout),
-    Closed,
-}
+pub(super) struct StdoutWriter(Stdout);
 
 impl StdoutWriter {
     pub(super) fn new() -> Self {
-        Self::Open(io::stdout())
+        Self(io::stdout())
     }
 
     /// Returns false if standard output is a pipe whose read end has been closed.
+    #[cfg(unix)]
     pub(super) fn has_reader() -> bool {
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+        // macOS reports nothing unless an event is requested.
         let stdout = io::stdout();
-        let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
-        // `poll` reports errors even if no events are requested.
-        let poll_result = poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
-        poll_result.is_err() || !fds[0].revents().contains(PollFlags::ERR)
+        let mut fds = [PollFd::new(&stdout, PollFlags::OUT)];
+        let result = poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
+
+        // Linux reports a closed pipe as an error, and macOS as a hang-up.
+        result.is_err() || !fds[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
+    }
+
+    /// Returns false once a write has found the pipe closed. Windows can't poll a pipe.
+    #[cfg(windows)]
+    pub(super) fn has_reader() -> bool {
+        !IS_PIPE_CLOSED.load(Ordering::Relaxed)
     }
 
     /// Runs `write` on standard output. If the pipe is closed, returns `Ok(result_if_closed)`
@@ -93,10 +104,12 @@ impl StdoutWriter {
         result_if_closed: T,
         write: impl FnOnce(&mut Stdout) -> io::Result<T>,
     ) -> io::Result<T> {
-        let Self::Open(stdout) = self else { return Ok(result_if_closed) };
-        match write(stdout) {
+        if IS_PIPE_CLOSED.load(Ordering::Relaxed) {
+            return Ok(result_if_closed);
+        }
+        match write(&mut self.0) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => {
-                *self = Self::Closed;
+                IS_PIPE_CLOSED.store(true, Ordering::Relaxed);
                 Ok(result_if_closed)
             }
             result => result,

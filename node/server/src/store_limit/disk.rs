@@ -4,7 +4,6 @@
 use bytesize::ByteSize;
 use holm_runtime::config::settings::SEGMENT_BYTES;
 use holm_runtime::config::{Config, Storage};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -71,7 +70,10 @@ impl DiskSpace {
 }
 
 /// Returns `None` if the file system reports no size, or if the member's files changed meanwhile.
+#[cfg(unix)]
 fn available_bytes(directory: &Path) -> Option<u64> {
+    use std::os::unix::fs::MetadataExt;
+
     let own_bytes = || -> u64 {
         let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
         files.filter_map(|file| file.metadata().ok()).map(|file| file.blocks() * 512).sum()
@@ -81,4 +83,10 @@ fn available_bytes(directory: &Path) -> Option<u64> {
     let volume = directory.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
     let space = volume.f_bavail.saturating_mul(volume.f_frsize).saturating_add(before);
     (volume.f_blocks > 0 && own_bytes() == before).then_some(space)
+}
+
+/// Returns `None`: the standard library does not report free space on Windows.
+#[cfg(windows)]
+const fn available_bytes(_: &Path) -> Option<u64> {
+    None
 }

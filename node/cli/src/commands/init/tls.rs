@@ -11,16 +11,17 @@ use holm_runtime::config::setup::{
 use holm_server::setup::write_new;
 use holm_server::terminal::{shell_path, shell_word};
 use holm_server::web::access::Token;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use zeroize::Zeroizing;
 
 /// Atomically creates `dir` with all files. Returns the instructions for clients.
 pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
     let mut builder = tempfile::Builder::new();
-    builder.prefix(".holm-init-").permissions(Permissions::from_mode(0o700));
+    builder.prefix(".holm-init-");
+    #[cfg(unix)]
+    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
     let temporary = builder.tempdir_in(parent_directory(dir))?;
     let (root, client) = (temporary.path(), temporary.path().join("client"));
     let addresses = |member: &Member| ListenAddresses {

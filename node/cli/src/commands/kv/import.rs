@@ -4,6 +4,7 @@ use super::export_file::{Reader, Record};
 use super::write_request;
 use crate::client::ClientRequest;
 use crate::commands::client::send_request;
+use crate::commands::input::Input;
 use crate::commands::{ClientArgs, Failure, print};
 use axum::http::Method;
 use base64ct::{Base64, Encoding};
@@ -13,7 +14,6 @@ use serde_json::{Map, json};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
-use std::os::fd::AsFd;
 use std::path::Path;
 
 /// An upper bound on the JSON around one record in a request.
@@ -21,13 +21,8 @@ const RECORD_OVERHEAD_BYTES: usize = 128;
 
 /// Imports the file at `path`, or standard input if `path` is `-`.
 pub(super) async fn import(client_args: &ClientArgs, path: &Path) -> Result<(), Failure> {
-    let (name, file) = if path == Path::new("-") {
-        ("standard input".to_owned(), io::stdin().as_fd().try_clone_to_owned().map(File::from))
-    } else {
-        (path.display().to_string(), File::open(path))
-    };
     let hint = "specify a readable file, or - for standard input";
-    let file = file.map_err(|error| format!("{name} cannot be read: {error}; {hint}"))?;
+    let Input { name, file } = Input::open(path).map_err(|problem| format!("{problem}; {hint}"))?;
     let (file, total) =
         validate(file).map_err(|problem| format!("nothing was imported: {name}: {problem}"))?;
     let mut importer =
@@ -45,7 +40,9 @@ pub(super) async fn import(client_args: &ClientArgs, path: &Path) -> Result<(), 
 /// Checks all records of `input`. Returns a file from which they can be read again, and their
 /// number. A pipe is copied to an unnamed temporary file.
 fn validate(mut input: File) -> Result<(File, u64), String> {
-    let start = input.stream_position().ok();
+    // On Windows, seeking in a pipe may succeed without an effect.
+    let is_file = input.metadata().is_ok_and(|metadata| metadata.is_file());
+    let start = input.stream_position().ok().filter(|_| is_file);
     let copy = start.is_none().then(tempfile::tempfile).transpose().map_err(|error| {
         format!("can't create a temporary file: {error}; set TMPDIR, or specify a file")
     })?;

@@ -3,7 +3,9 @@
 //! The watchdog is a separate process, so that the group ends in time even if `holm lock` is
 //! stopped or killed.
 
-use super::{Failure, GRACE_PERIOD, LockArgs, now};
+use super::LockArgs;
+use super::holder::{GRACE_PERIOD, now};
+use crate::commands::Failure;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions};
