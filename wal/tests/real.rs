@@ -11,6 +11,7 @@ use std::io::{self, Seek, SeekFrom, Write};
 #[cfg(unix)]
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+#[cfg(unix)]
 use std::process::Command;
 use std::sync::{Arc, mpsc};
 
@@ -25,6 +26,16 @@ fn disk(path: &PathBuf) -> Arc<dyn Disk> {
 #[cfg(unix)]
 fn is_mapped() -> bool {
     cfg!(target_os = "linux") && std::env::var_os("TEST_PORTABLE_DISK").is_none()
+}
+
+/// Returns whether segments are mapped too. With a limited address space, only other files are.
+#[cfg(unix)]
+fn are_segments_mapped() -> bool {
+    #[cfg(target_os = "linux")]
+    if rustix::process::getrlimit(rustix::process::Resource::As).current.is_some() {
+        return false;
+    }
+    is_mapped() && usize::BITS == 64
 }
 
 /// The names of the log's segments, without the spare files.
@@ -212,7 +223,7 @@ fn segment_is_recycled_unless_held() {
         wal.append(&Batch { compact: Some(start), ..Batch::default() }).expect("written");
         sync(&*disk, &mut wal).expect("synced");
         assert_eq!(segments(&*disk), ["segment-00000002.wal"]);
-        assert_eq!(inodes().contains(&first), held == 0 || !is_mapped());
+        assert_eq!(inodes().contains(&first), held == 0 || !are_segments_mapped());
         for name in disk.list().expect("listed").iter().filter(|name| name.starts_with("spare-")) {
             let block = &fs::read(path.join(name)).expect("exists")[..4096];
             assert!(!is_mapped() || block == [0; 4096], "its first block is written whole");

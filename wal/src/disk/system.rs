@@ -15,9 +15,10 @@ pub(super) use windows::{
     FileExt, file_id, is_out_of_descriptors, open_directory, sync_open_directory,
 };
 
+/// Returns whether mapped files could use up the address space: with 32 bits, or under `ulimit -v`.
 #[cfg(target_os = "linux")]
 fn is_address_space_limited() -> bool {
-    rustix::process::getrlimit(rustix::process::Resource::As).current.is_some()
+    usize::BITS == 32 || rustix::process::getrlimit(rustix::process::Resource::As).current.is_some()
 }
 
 #[cfg(not(target_os = "linux"))]
