@@ -144,6 +144,24 @@ fn published_crates_are_self_contained() {
     );
 }
 
+/// Git on Windows writes a link as a file that holds the path, which would be embedded instead.
+#[test]
+fn shipped_code_embeds_no_symbolic_link() {
+    let mut violations = Vec::new();
+    for (name, text) in sources().iter().filter(|(name, _)| !name.contains("/tests")) {
+        let code = shipped(text);
+        let lines = code.lines().filter(|line| !line.starts_with("#[doc = "));
+        let arguments = lines.flat_map(|line| line.split("include_str!(\"").skip(1));
+        for file in arguments.filter_map(|argument| argument.split('"').next()) {
+            let path = root().join(name).with_file_name(file);
+            if path.ancestors().take_while(|path| *path != root()).any(Path::is_symlink) {
+                violations.push(format!("{name}: {file}"));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
 #[test]
 fn no_todo_or_unexplained_ignore() {
     for (name, text) in sources() {

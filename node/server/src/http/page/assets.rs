@@ -8,30 +8,30 @@ use holm_runtime::picture;
 use orion::hazardous::hash::sha2::sha256::Sha256;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
-const STYLE: &str = concat!(include_str!("picture.css"), include_str!("page.css"));
+const STYLE: &str = "text/css; charset=utf-8";
 
-/// The path, content type and content of each file.
-const ASSETS: &[(&str, &str, &str)] = &[
-    ("/page.css", "text/css; charset=utf-8", STYLE),
-    ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
-    ("/page.js", SCRIPT, include_str!("page.js")),
-    ("/cluster.js", SCRIPT, include_str!("cluster.js")),
-    ("/picture.js", SCRIPT, picture::SCRIPT),
-    ("/modules/api.js", SCRIPT, include_str!("modules/api.js")),
-    ("/modules/charts.js", SCRIPT, include_str!("modules/charts.js")),
-    ("/modules/data.js", SCRIPT, include_str!("modules/data.js")),
-    ("/modules/dialog.js", SCRIPT, include_str!("modules/dialog.js")),
-    ("/modules/dom.js", SCRIPT, include_str!("modules/dom.js")),
-    ("/modules/editor.js", SCRIPT, include_str!("modules/editor.js")),
-    ("/modules/format.js", SCRIPT, include_str!("modules/format.js")),
-    ("/modules/keys.js", SCRIPT, include_str!("modules/keys.js")),
-    ("/modules/login.js", SCRIPT, include_str!("modules/login.js")),
-    ("/modules/membership.js", SCRIPT, include_str!("modules/membership.js")),
-    ("/modules/overview.js", SCRIPT, include_str!("modules/overview.js")),
-    ("/modules/poll.js", SCRIPT, include_str!("modules/poll.js")),
-    ("/modules/shell.js", SCRIPT, include_str!("modules/shell.js")),
-    ("/modules/state.js", SCRIPT, include_str!("modules/state.js")),
-    ("/modules/values.js", SCRIPT, include_str!("modules/values.js")),
+/// The path, content type and content of each file. The content may have several parts.
+const ASSETS: &[(&str, &str, &[&str])] = &[
+    ("/page.css", STYLE, &[picture::STYLE, include_str!("page.css")]),
+    ("/icon.svg", "image/svg+xml", &[include_str!("icon.svg")]),
+    ("/page.js", SCRIPT, &[include_str!("page.js")]),
+    ("/cluster.js", SCRIPT, &[include_str!("cluster.js")]),
+    ("/picture.js", SCRIPT, &[picture::SCRIPT]),
+    ("/modules/api.js", SCRIPT, &[include_str!("modules/api.js")]),
+    ("/modules/charts.js", SCRIPT, &[include_str!("modules/charts.js")]),
+    ("/modules/data.js", SCRIPT, &[include_str!("modules/data.js")]),
+    ("/modules/dialog.js", SCRIPT, &[include_str!("modules/dialog.js")]),
+    ("/modules/dom.js", SCRIPT, &[include_str!("modules/dom.js")]),
+    ("/modules/editor.js", SCRIPT, &[include_str!("modules/editor.js")]),
+    ("/modules/format.js", SCRIPT, &[include_str!("modules/format.js")]),
+    ("/modules/keys.js", SCRIPT, &[include_str!("modules/keys.js")]),
+    ("/modules/login.js", SCRIPT, &[include_str!("modules/login.js")]),
+    ("/modules/membership.js", SCRIPT, &[include_str!("modules/membership.js")]),
+    ("/modules/overview.js", SCRIPT, &[include_str!("modules/overview.js")]),
+    ("/modules/poll.js", SCRIPT, &[include_str!("modules/poll.js")]),
+    ("/modules/shell.js", SCRIPT, &[include_str!("modules/shell.js")]),
+    ("/modules/state.js", SCRIPT, &[include_str!("modules/state.js")]),
+    ("/modules/values.js", SCRIPT, &[include_str!("modules/values.js")]),
 ];
 
 /// The only script that is part of the HTML page, because it must run when relative URLs fail.
@@ -52,7 +52,7 @@ pub(super) fn inline_script_source() -> String {
 /// Returns the response for the file at `path`, or `None` if there is no such file.
 #[doc(hidden)]
 pub fn respond(path: &str) -> Option<Response> {
-    let (_, content_type, text) = *ASSETS.iter().find(|(known, ..)| *known == path)?;
+    let (_, content_type, parts) = *ASSETS.iter().find(|(known, ..)| *known == path)?;
     let headers = [(CONTENT_TYPE, content_type), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
-    Some((headers, text).into_response())
+    Some((headers, parts.concat()).into_response())
 }
