@@ -23,6 +23,26 @@ use std::time::Duration;
 const DURATION_BOUNDS_US: [u64; 10] =
     [256, 1024, 4096, 16_384, 65_536, 262_144, 1_048_576, 4_194_304, 16_777_216, 67_108_864];
 
+/// The reasons for which a member refuses a peer: those of the transport, then the driver's.
+const REFUSAL_REASONS: [&str; 16] = [
+    "garbage",
+    "version",
+    "cluster",
+    "epoch",
+    "destination",
+    "stranger",
+    "silent",
+    "crowded",
+    "busy",
+    "security",
+    "secret",
+    "key",
+    "tampered",
+    "older_copy",
+    "runs_twice",
+    "witness",
+];
+
 /// HTTP response counts by route, method and status, and request durations by route. Routes are
 /// router patterns and methods come from a fixed list, so clients can't create new time series.
 #[derive(Default)]
@@ -439,9 +459,16 @@ fn write_links(text: &mut PrometheusWriter, status: &Status) {
             text.sample(&[("from", &row.node.to_string()), ("to", &to.to_string())], 1);
         }
     }
+
+    // Every series starts at 0, because `increase()` misses the refusal that creates a series.
+    let mut refusals = BTreeMap::from(REFUSAL_REASONS.map(|reason| (reason, 0)));
+    for (reason, count) in &status.refused {
+        refusals.insert(reason, *count);
+    }
+
     let help = "Peer connections rejected before authentication as a member, by reason.";
     text.family("holm_connections_refused_total", "counter", help);
-    for (reason, count) in &status.refused {
+    for (reason, count) in refusals {
         text.sample(&[("reason", reason)], count);
     }
 }

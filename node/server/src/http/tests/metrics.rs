@@ -301,6 +301,25 @@ fn parser_rejects_invalid_text() {
 }
 
 #[test]
+fn each_documented_refusal_reason_starts_at_zero() {
+    let manual = include_str!("../../../docs/guide/troubleshooting.md");
+    let section = manual.split("### Refused connections").nth(1).unwrap();
+    let rows = section.split("\n#").next().unwrap().lines();
+    let first_cells = rows.filter_map(|row| row.split('|').nth(1));
+    let reasons = first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+
+    let mut expected = BTreeSet::new();
+    for reason in reasons {
+        let count = if reason == "secret" { 9 } else { 0 };
+        expected.insert(format!("holm_connections_refused_total{{reason=\"{reason}\"}} {count}"));
+    }
+
+    let text = render_sample();
+    let found = text.lines().filter(|line| line.starts_with("holm_connections_refused_total"));
+    assert_eq!(found.map(String::from).collect::<BTreeSet<_>>(), expected);
+}
+
+#[test]
 fn peer_metrics_show_route_and_losses() {
     let text = render_sample();
     let expected = "\
@@ -322,9 +341,8 @@ holm_peer_frames_lost_total{peer=\"4\",reason=\"queue_full\"} 1
 holm_link{from=\"1\",to=\"2\"} 1
 holm_link{from=\"2\",to=\"1\"} 1
 holm_link{from=\"2\",to=\"3\"} 1
-holm_connections_refused_total{reason=\"secret\"} 9
 ";
-    let of_peers = ["holm_peer_", "holm_link", "holm_connections_"];
+    let of_peers = ["holm_peer_", "holm_link"];
     let found: Vec<_> = text
         .lines()
         .filter(|line| of_peers.iter().any(|prefix| line.starts_with(prefix)))
