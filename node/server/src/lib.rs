@@ -20,6 +20,7 @@ pub mod serve;
 pub mod setup;
 pub mod signals;
 mod store_limit;
+mod systemd;
 pub mod terminal;
 pub mod tls;
 pub mod web;

@@ -15,6 +15,7 @@ use crate::http::{Dispatcher, RepairRoutes};
 use crate::member_thread::{MemberThread, ThreadLayout};
 use crate::signals::{ABORT_TIMEOUT, Control, drain_timeout};
 use crate::store_limit::StoreLimit;
+use crate::systemd;
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::{FileError, Topology};
 use holm_runtime::config;
@@ -122,6 +123,8 @@ async fn run_member(
         None => http_routes,
     };
     let server = admin.server(Routes::Member(http_routes.clone()), stop.clone(), drain_timeout);
+    systemd::notify_ready();
+
     // Run until all connections have closed after a shutdown request, the time for draining them
     // expires, or the node stops. The other branches never complete.
     let result = tokio::select! {
@@ -206,6 +209,10 @@ async fn serve_during_repair(
     let listener = socket2::SockRef::from(http).try_clone().ok()?;
     let listener = TcpListener::from_std(listener.into()).ok()?;
     let http = Routes::Repairing(RepairRoutes { gate: Arc::clone(&admin.gate), status });
+
+    // The repair needs peers, which an operator may start only after this start has returned.
+    systemd::notify_ready();
+
     // This server is never told to stop: the caller drops the future instead.
     let (_stop_sender, stop) = watch::channel(false);
     admin.server(http, stop, Duration::ZERO).serve(listener).await;

@@ -169,6 +169,43 @@ fn commands_in_unit_environment_share_data_dir() {
     unit.cluster.wait_for_log(1, "the topology file lacks member 2");
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn unit_is_ready_only_once_member_listens() {
+    use std::net::{TcpListener, TcpStream};
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+    assert_eq!(Vec::from_iter(values(UNIT, "Type=")), ["notify"]);
+    let unit = Deployment::unit();
+    let peer_address = unit.cluster.peer_address(1);
+
+    // The path of a socket has at most 107 bytes, which the temporary directory may exceed.
+    let name = format!("holm-notify-{peer_address}");
+    let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    manager.set_nonblocking(true).unwrap();
+    let receive = || {
+        let mut message = [0; 64];
+        let length = manager.recv(&mut message).ok()?;
+        Some(String::from_utf8_lossy(&message[..length]).into_owned())
+    };
+    let mut serve = unit.holm(1, &unit.serve);
+    serve.env("NOTIFY_SOCKET", format!("@{name}"));
+
+    // Opening the port for peers is the last step of a start that can fail.
+    let other_program = TcpListener::bind(&peer_address).unwrap();
+    serve.fails(1, &peer_address);
+    assert_eq!(receive(), None);
+    drop(other_program);
+
+    // The other test threads may hold a copy of the closed listener until their children start.
+    poll(|| TcpStream::connect(&peer_address), Result::is_err).unwrap_err();
+    let _member = serve.stderr(Stdio::null()).background();
+    assert_eq!(poll(receive, Option::is_some).unwrap(), "READY=1");
+    TcpStream::connect(&peer_address).unwrap();
+    TcpStream::connect(unit.cluster.endpoint(1).to_string()).unwrap();
+}
+
 #[test]
 #[ignore = "needs user namespaces; run `cargo xtask ignored`"]
 fn member_under_unit_mounts_has_store_limit() {
