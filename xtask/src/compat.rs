@@ -20,12 +20,17 @@ struct Release {
 }
 
 /// Oldest first, as in `node/tests/processes/released.rs`.
-const RELEASES: [Release; 3] = [
+const RELEASES: [Release; 4] = [
     Release { version: "0.1.0", commit: "e27af1ab7619", programs: &["embed"] },
     Release { version: "0.1.1", commit: "e0dda0f833f6", programs: &["embed", "guests"] },
     Release {
         version: "0.1.2",
         commit: "488f3ea58cee",
+        programs: &["embed", "guests", "sqlite", "tutorial"],
+    },
+    Release {
+        version: "0.1.3",
+        commit: "2469cc5a788f",
         programs: &["embed", "guests", "sqlite", "tutorial"],
     },
 ];
