@@ -118,7 +118,7 @@ impl Side {
 
 /// Runs the example. Returns the ship's final view: the number of pumps in the depot, and the
 /// outcomes of both orders.
-pub(crate) async fn run() -> Result<(Option<u32>, [Outcome<bool>; 2]), Error> {
+async fn run() -> Result<(Option<u32>, [Outcome<bool>; 2]), Error> {
     let (depot, ship, directory) =
         (Side::start().await?, Side::start().await?, tempfile::tempdir()?);
     let mut medium = Directory(directory.path().to_owned());
@@ -150,4 +150,10 @@ async fn main() -> Result<(), Error> {
     let (pumps, outcomes) = run().await?;
     println!("pumps in the depot: {pumps:?}; the orders of 3 and 99: {outcomes:?}");
     Ok(())
+}
+
+#[tokio::test]
+async fn duplicated_order_takes_effect_once() {
+    use holm::courier::Outcome::Answered;
+    assert_eq!(run().await.unwrap(), (Some(7), [Answered(true), Answered(false)]));
 }

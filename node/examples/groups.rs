@@ -80,7 +80,7 @@ fn share(mut port: Listener) -> Vec<GroupListener> {
 }
 
 /// Adds another amount to a counter in each group, and returns the counters.
-pub(crate) async fn run() -> Result<Vec<i64>, Box<dyn Error>> {
+async fn run() -> Result<Vec<i64>, Box<dyn Error>> {
     let (mut ports, mut addresses) = (Vec::new(), Vec::new());
     for _ in 0..3 {
         let port = TcpListener::bind("127.0.0.1:0").await?;
@@ -118,4 +118,9 @@ pub(crate) async fn run() -> Result<Vec<i64>, Box<dyn Error>> {
 async fn main() -> Result<(), Box<dyn Error>> {
     println!("the counters of the groups: {:?}", run().await?);
     Ok(())
+}
+
+#[tokio::test]
+async fn groups_share_one_port_but_no_state() {
+    assert_eq!(run().await.unwrap(), [10, 20, 30, 40]);
 }

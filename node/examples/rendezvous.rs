@@ -122,7 +122,7 @@ async fn send_request(
 }
 
 /// Runs the example, and returns one line for each response.
-pub(crate) async fn run() -> Result<Vec<String>, Box<dyn Error>> {
+async fn run() -> Result<Vec<String>, Box<dyn Error>> {
     let members = start().await?;
     let path = "/approvals/7f3a";
     let started = send_request(&members[0], "POST", path).await?;
@@ -144,4 +144,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
         println!("{line}");
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn approval_completes_across_members() {
+    let expected = [
+        "begin: 200 begun",
+        "wait: 200 approved",
+        "confirm: 200 confirmed",
+        "none: 404 no such approval",
+    ];
+    assert_eq!(run().await.unwrap(), expected);
 }

@@ -118,7 +118,7 @@ async fn server(name: &'static str) -> Result<String, Box<dyn Error>> {
 }
 
 /// Runs the example, and returns the responses of the proxies.
-pub(crate) async fn run() -> Result<Vec<String>, Box<dyn Error>> {
+async fn run() -> Result<Vec<String>, Box<dyn Error>> {
     let (shop, blog) = (server("the shop").await?, server("the blog").await?);
     let mut proxies = Vec::new();
     for config in Config::local_cluster(3).await? {
@@ -149,4 +149,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
         println!("{line}");
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn proxies_follow_routes_across_failover() {
+    let shop = "200 the shop";
+    let blog = "200 the blog";
+    assert_eq!(run().await.unwrap(), [shop, shop, shop, blog, shop, blog, shop]);
 }

@@ -48,7 +48,7 @@ async fn read(member: State<u64>, session: Session<Visit>) -> String {
 }
 
 /// Builds the web application, which is the same on all members.
-pub(crate) async fn app(node: &Node<Store>) -> Result<Router, SessionError> {
+async fn app(node: &Node<Store>) -> Result<Router, SessionError> {
     let member = node.status().borrow().node;
     let sessions = node.sessions(SessionOptions::new("visit")).await?;
     let routes = Router::new().route("/", get(read)).route("/set/{value}", get(set));
@@ -56,20 +56,17 @@ pub(crate) async fn app(node: &Node<Store>) -> Result<Router, SessionError> {
 }
 
 /// A member and its web server.
-pub(crate) struct Member {
+struct Member {
     /// The handle to the member.
-    pub(crate) node: Node<Store>,
+    node: Node<Store>,
     /// The address of the web server.
-    pub(crate) address: SocketAddr,
+    address: SocketAddr,
     /// The task of the web server.
-    pub(crate) serving: JoinHandle<()>,
+    serving: JoinHandle<()>,
 }
 
 /// Starts a local cluster of `members` members, each with a web server on its own port.
-pub(crate) async fn open(
-    members: u64,
-    entropy: &dyn Entropy,
-) -> Result<Vec<Member>, Box<dyn Error>> {
+async fn open(members: u64, entropy: &dyn Entropy) -> Result<Vec<Member>, Box<dyn Error>> {
     // All members need the same secret, which encrypts the session keys.
     let secret = Secret::generate(&mut |out| {
         for part in out.chunks_mut(8) {
@@ -95,7 +92,6 @@ pub(crate) async fn open(
 }
 
 #[tokio::main]
-#[allow(dead_code, reason = "the test calls `open` itself")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let env = holm::env::Environment::in_memory();
     let members = open(3, &*env.entropy).await?;
@@ -112,3 +108,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+#[path = "../tests/examples/session_cookie.rs"]
+mod tests;

@@ -14,8 +14,10 @@
 //!
 //! All functions panic if they fail.
 
+mod admission;
 mod machine;
 
+pub use admission::{admit, admit_alone};
 pub use holm_transport::memory_network::{MemoryNetwork, Shape};
 pub use machine::{Medium, VirtualClock};
 

@@ -19,7 +19,6 @@ mod disaster_recovery;
 mod disk_faults;
 mod disk_rollback;
 mod embedding;
-mod examples;
 mod expiry;
 mod failover;
 mod leadership;
@@ -34,8 +33,6 @@ mod poison_entry;
 mod quorum;
 mod relays;
 mod repair;
-#[cfg(feature = "server")]
-mod session_cookie;
 #[cfg(feature = "server")]
 mod session_layer;
 mod sessions;

@@ -2,10 +2,10 @@
 //! right member regardless of which member receives it, or the client is redirected there.
 
 use crate::security::{entry, new_token};
-use crate::support::{RUNTIME, TestCluster, poll};
+use crate::support::{RUNTIME, TestCluster, plain_http, poll};
+use axum::body::Body;
+use axum::http::Request;
 use holm::config::Start;
-use reqwest::Client;
-use reqwest::redirect::Policy;
 use serde_json::Value;
 
 const DOMAIN: &str = "hosts_domain = 'connect.example'\n";
@@ -26,20 +26,20 @@ struct Reply {
 type Headers<'a> = &'a [(&'a str, &'a str)];
 
 fn send_once(cluster: &TestCluster, id: u64, line: &str, headers: Headers<'_>) -> Option<Reply> {
-    let client = Client::builder().no_proxy().redirect(Policy::none()).build().unwrap();
     let (method, path) = line.split_once(' ').unwrap();
     let url = format!("http://{}{path}", cluster.endpoint(id));
-    let mut request = client.request(method.parse().unwrap(), url);
+    let mut request = Request::builder().method(method).uri(url);
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let response = RUNTIME.block_on(async { request.send().await }).ok()?;
+
+    let response = RUNTIME.block_on(plain_http::send(request.body(Body::empty()).unwrap()))?;
     let header = |name| Some(response.headers().get(name)?.to_str().unwrap().to_owned());
     Some(Reply {
         status: response.status().as_u16(),
         served_by: header("holm-served-by").map(|id| id.parse().unwrap()),
         location: header("location"),
-        body: RUNTIME.block_on(response.text()).unwrap().parse().unwrap_or_default(),
+        body: serde_json::from_slice(response.body()).unwrap_or_default(),
     })
 }
 

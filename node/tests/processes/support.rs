@@ -7,10 +7,12 @@
 mod clients;
 mod cluster;
 mod command;
+pub(crate) mod plain_http;
 
 pub(crate) use clients::Clients;
 pub(crate) use cluster::{TestCluster, request, route};
 pub(crate) use command::{Outcome, PROGRAM, Process, Run, command, holm};
+pub(crate) use holm_runtime::testing::{admit, admit_alone};
 
 use holm::server::cluster::free_ports;
 use std::fmt::Debug;

@@ -51,6 +51,11 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn new(medium: Medium) -> Self {
+        // Each log on real files holds about 20 descriptors.
+        if medium == Medium::Files {
+            super::admit_alone();
+        }
+
         let serial = MACHINE_COUNT.replace(MACHINE_COUNT.get() + 1) + 1;
         let seed: u64 = std::env::var("TEST_SEED").map_or(0, |it| it.parse().expect("a number"));
         let entropy = Arc::new(SeededEntropy(Mutex::new(seed << 32 | serial)));

@@ -4,7 +4,7 @@
 use super::IS_HEALTHY;
 use crate::browser::Browser;
 use crate::security::member::Member;
-use crate::support::{RUNTIME, request};
+use crate::support::{RUNTIME, plain_http, request};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
@@ -72,7 +72,7 @@ impl Proxy {
     }
 }
 
-async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
+async fn forward(State(proxy): State<Arc<Proxy>>, mut request: Request) -> Response {
     let uri = request.uri().to_string();
     let Some(path) = uri.strip_prefix("/holm") else {
         return StatusCode::NOT_FOUND.into_response();
@@ -84,15 +84,12 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
         Some((_, Replacement::Hang)) => return std::future::pending().await,
         None => {}
     }
-    let (head, body) = request.into_parts();
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
-    let request = client.request(head.method, format!("http://{}{path}", proxy.member));
-    let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
-    let Ok(response) = request.headers(head.headers).body(body).send().await else {
-        return StatusCode::BAD_GATEWAY.into_response();
-    };
-    let (status, headers) = (response.status(), response.headers().clone());
-    (status, headers, response.bytes().await.unwrap_or_default()).into_response()
+
+    *request.uri_mut() = format!("http://{}{path}", proxy.member).parse().unwrap();
+    match plain_http::send(request).await {
+        Some(response) => response.map(axum::body::Body::from),
+        None => StatusCode::BAD_GATEWAY.into_response(),
+    }
 }
 
 fn values_load_only_on_request(browser: &mut Browser, proxy: &Proxy, member: &Member) {
