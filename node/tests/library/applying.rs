@@ -206,6 +206,27 @@ async fn slow_apply_limits_waiting_requests() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn waiting_commands_are_limited_in_bytes() {
+    const VALUE_BYTES: usize = 3_000;
+    let cluster = Cluster::<Store>::start_with(1, |config| {
+        config.command_bytes_max = 4_096;
+        config.waiting_bytes_max = 4_096;
+    })
+    .await;
+    let put = || {
+        let value = vec![7; VALUE_BYTES].into();
+        cluster[1].propose(store::Command::Put { key: "key".into(), value, expect: None })
+    };
+
+    let (first, second) = tokio::join!(put(), put());
+    first.unwrap();
+    assert_eq!(second, Err(Error::Busy { limit: "waiting_bytes_max" }));
+
+    // An applied command no longer counts.
+    put().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn apply_panic_stops_member_with_fault() {
     let cluster = Cluster::<Sum>::start(3).await;
     let caller = cluster[1].clone();

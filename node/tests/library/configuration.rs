@@ -58,6 +58,7 @@ async fn encrypted_cluster_works_without_files() {
 
 #[tokio::test]
 async fn init_directories_open_repeatedly() {
+    holm_runtime::testing::admit_alone();
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("cluster");
     Config::init(

@@ -5,7 +5,7 @@
 //! Colours and progress bars appear only on terminals, and `NO_COLOR` disables colours.
 
 use crate::support::{
-    Outcome, Process, Run, TestCluster, assert_contains, free_address, holm, poll,
+    Outcome, Process, Run, TestCluster, admit, assert_contains, free_address, holm, poll,
 };
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -467,12 +467,14 @@ fn log_is_coloured_only_on_terminal() {
 
 #[test]
 fn bench_on_terminal_shows_progress_bar() {
+    admit();
     let output = PtyProcess::start(&mut holm("bench --clients 1 --seconds 1")).read_to_end();
     ["1 clients", ESCAPE, "p50"].iter().for_each(|expected| assert_contains(&output, expected));
 }
 
 #[test]
 fn bench_in_pipe_prints_only_csv() {
+    admit();
     let out = holm("bench --clients 1 --seconds 1 --csv").ok_without_warning();
     let row = out.strip_prefix("clients,increments_per_second,p50_ms,p99_ms,failed\n1,");
     let numbers = row.expect(&out).trim_end().split(',').flat_map(str::parse::<f64>);

@@ -1,7 +1,7 @@
 //! `holm courier` between real clusters, with bundles in real directories.
 
 use crate::browser::Browser;
-use crate::support::{Run, TestCluster, assert_contains, holm};
+use crate::support::{Run, TestCluster, admit, assert_contains, holm};
 use holm::config::Start;
 use std::fs;
 use std::path::Path;
@@ -194,12 +194,8 @@ fn replaced_key_gets_advice_on_both_sides() {
     plant.holm("kv put orders/7 pump --of harbour");
     plant.holm("courier export harbour STICK");
     harbour.export("");
-    let lost = plant.cluster.path("lost.key");
-    fs::rename(plant.cluster.path("courier.key"), &lost).unwrap();
-    harbour.fails(
-        &format!("courier import STICK --key-file {}", lost.display()),
-        "the remote cluster plant",
-    );
+    fs::rename(plant.cluster.path("courier.key"), harbour.cluster.path("lost.key")).unwrap();
+    harbour.fails("courier import STICK --key-file lost.key", "the remote cluster plant");
     let key = plant.holm("keygen --out courier.key");
     assert_eq!(plant.holm("courier key"), key);
     plant.fails("courier import STICK", "have harbour run `holm courier rekey`");
@@ -258,7 +254,7 @@ fn reset_rejects_ambiguous_or_old_origin() {
     fs::remove_file(stale).unwrap();
     assert!(plant.holm("courier import STICK --reset").starts_with("harbour: reset; "));
     plant.holm("courier import STICK --reset");
-    plant.fails(&format!("courier import {old} --reset"), "old bundle");
+    plant.cluster.holm(1, "courier import --reset").arg(old).fails(1, "old bundle");
     assert_eq!(plant.holm("kv list --of harbour"), "");
 }
 
@@ -278,7 +274,7 @@ fn rollback_is_detected_and_reset() {
     harbour.export("");
     plant.fails("courier import STICK", "fork: the history of `harbour` has forked");
     assert!(plant.holm("courier import STICK --reset").starts_with("harbour: reset; 1 key"));
-    plant.fails(&format!("courier import {lost} --reset --force"), "old bundle");
+    plant.cluster.holm(1, "courier import --reset --force").arg(lost).fails(1, "old bundle");
     plant.fails("courier import STICK --reset --force", "a single file");
     assert_eq!(plant.holm("kv get config/dns --of harbour"), "new");
 }
@@ -313,6 +309,7 @@ fn page_shows_courier_status() {
 
 #[test]
 fn air_gap_demo_passes_its_checks() {
+    admit();
     let output = holm("demo --air-gap").ok();
     assert_eq!(output.matches("\nok: ").count(), 3, "{output}");
 }

@@ -2,11 +2,13 @@
 //! restart, a snapshot installation and a backup while full. `holm snapshot` then frees the disk.
 #![cfg(target_os = "linux")]
 
-use crate::support::{Outcome, RUNTIME, Run, TestCluster, WAIT_TIMEOUT, poll, request};
+use crate::support::{
+    Outcome, RUNTIME, Run, TestCluster, WAIT_TIMEOUT, admit_alone, poll, request,
+};
 use axum::body::Bytes;
 use holm::backup::Backup;
 use holm::config::Start;
-use holm::server::client::{ClientRequest, random_key};
+use holm::server::client::{Client, ClientRequest, random_key};
 use holm::store::StoreUsage;
 use holm_raft_core::split_mix;
 use tokio::task::JoinSet;
@@ -53,7 +55,9 @@ fn fill(cluster: &TestCluster, value: &Bytes) -> u64 {
 fn overwrite_in_burst(cluster: &TestCluster, value: &Bytes) {
     let mut writes = JoinSet::new();
     for number in 0..BURST_CLIENTS {
-        let (client, endpoint) = (cluster.client().clone(), cluster.endpoint(1).clone());
+        // The cluster's own client would keep all these connections open.
+        let client = Client::new();
+        let endpoint = cluster.endpoint(1).clone();
         let request = ClientRequest::put(&(number % 4).to_string(), value.clone(), None);
         let write = async move { client.send(&endpoint, &request, WAIT_TIMEOUT).await };
         writes.spawn_on(write, RUNTIME.handle());
@@ -63,6 +67,7 @@ fn overwrite_in_burst(cluster: &TestCluster, value: &Bytes) {
 
 #[test]
 fn full_store_survives_under_memory_cap() {
+    admit_alone();
     let mut cluster = TestCluster::new(3, "thread_layout = 'shared'");
     cluster.prelude = format!("ulimit -v {}", CAP_MIB << 10);
     let mut cluster = cluster.bootstrap();

@@ -7,7 +7,7 @@ mod exact_text;
 use crate::browser::Browser;
 use crate::security::member::Member;
 use crate::security::{entry, new_token};
-use crate::support::{Run, TestCluster, holm, poll};
+use crate::support::{Run, TestCluster, admit, holm, poll};
 use rustix::process::{Pid, Signal, kill_process};
 
 const IS_HEALTHY: &str = "document.getElementById('verdict').className === 'well'";
@@ -134,6 +134,7 @@ fn page_login_enforces_token_role() {
 
 /// Starts the demo, calls `visit` with its address, and checks that the demo exits cleanly.
 fn with_demo(visit: impl FnOnce(&str)) {
+    admit();
     let mut demo = holm("demo --page").background();
     let mut lines = demo.lines();
     let address = lines.find_map(|line| {

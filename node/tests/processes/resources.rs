@@ -5,11 +5,11 @@
 //! memory bounded.
 
 use crate::security::member::{connect, exceed_connection_limit};
-use crate::support::{POLL_INTERVAL, RUNTIME, TestCluster, assert_contains, poll};
+use crate::support::{POLL_INTERVAL, RUNTIME, TestCluster, admit_alone, assert_contains, poll};
 use axum::body::Bytes;
 use holm::server::client::{Client, ClientRequest, ClientResponse, Endpoint};
 use rustix::process::{Pid, Signal, kill_process};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -24,6 +24,7 @@ fn start(prelude: &str, settings: &str) -> TestCluster {
 
 #[test]
 fn http_clients_cannot_exhaust_descriptors() {
+    admit_alone();
     let cluster = start("ulimit -n 128", "snapshot_entries = 10\nhttp_header_timeout_ms = 600000");
     let (refused, _idle) = exceed_connection_limit(&cluster, 128);
     assert!(refused.starts_with("HTTP/1.1 503 ") && refused.contains("descriptor"), "{refused}");
@@ -37,7 +38,8 @@ fn http_clients_cannot_exhaust_descriptors() {
 #[test]
 fn member_raises_open_file_limit() {
     let cluster = start("ulimit -S -n 100", "");
-    let limits = fs::read_to_string(format!("/proc/{}/limits", cluster.child(1).id())).unwrap();
+    let path = format!("/proc/{}/limits", cluster.child(1).id());
+    let limits = std::fs::read_to_string(path).unwrap();
     let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
     let files: Vec<_> = files.expect("a limit").split_whitespace().collect();
     assert_eq!(files[0], files[1], "the soft and the hard one");
@@ -83,14 +85,14 @@ fn leader_stops_without_successor() {
     assert_eq!(cluster.wait_for_exit(1), Some(0), "long before two election timeouts");
 }
 
-/// The number of clients whose bodies just fit into `http_bodies_bytes_max`. Their commands are
-/// slightly larger, and exceed `waiting_bytes_max`.
-const CLIENTS: u64 = 128;
-const VALUE_BYTES: usize = 512 << 10;
-/// The number of further writes that must be rejected. Together they have 512 MiB.
+/// The largest `http_bodies_bytes_max` holds 67 of these values, and a machine with little memory
+/// fewer. The writes of the remaining clients are rejected.
+const VALUE_BYTES: usize = 1_000_000;
+const CLIENTS: u64 = 96;
+/// The number of writes that must be rejected. Together they are larger than the allowed growth.
 const REJECTIONS: usize = 512;
 /// The allowed growth of the member's memory. Waiting commands take up to 64 MiB
-/// (`waiting_bytes_max`). The log's tail takes up to 64 MiB too, and up to 128 MiB are in flight
+/// (`waiting_bytes_max`). The log's tail takes up to 64 MiB too, and up to 96 MB are in flight
 /// from the clients. The rest is allocator overhead.
 const GROWTH_BYTES_MAX: u64 = 320 << 20;
 
@@ -108,36 +110,35 @@ async fn write(endpoint: Endpoint, value: Bytes, responses: mpsc::Sender<ClientR
 
 #[test]
 fn overload_is_rejected_with_limit_name() {
+    admit_alone();
     let mut cluster = TestCluster::start(2, "");
     let leader = cluster.leader();
     cluster.add(leader, 1);
     let before = cluster.own_memory_of(leader).unwrap();
+
     // Pause the other member, so that nothing can be committed.
     cluster.pause(3 - leader).unwrap();
     let (sender, responses) = mpsc::channel();
     let mut clients = JoinSet::new();
-    // The waiting writes leave room for one more body of their size, but for no larger one.
-    for (limit, bytes, rejections) in [
-        ("waiting_bytes_max", VALUE_BYTES, 8),
-        ("http_bodies_bytes_max", 2 * VALUE_BYTES, REJECTIONS),
-    ] {
-        let value = Bytes::from(vec![7; bytes]);
-        for _ in 0..CLIENTS {
-            let client = write(cluster.endpoint(leader).clone(), value.clone(), sender.clone());
-            clients.spawn_on(client, RUNTIME.handle());
-        }
-        let mut count = 0;
-        let count_rejections = || {
-            for response in responses.try_iter() {
-                assert!(response.is_retryable(), "the write can't be committed: {response:?}");
-                count += usize::from(String::from_utf8_lossy(&response.body).contains(limit));
-            }
-            let grown = cluster.own_memory_of(leader).unwrap().saturating_sub(before);
-            assert!(grown <= GROWTH_BYTES_MAX, "{grown} bytes more after {count} rejections");
-            count
-        };
-        poll(count_rejections, |count| *count >= rejections);
+    let value = Bytes::from(vec![7; VALUE_BYTES]);
+    for _ in 0..CLIENTS {
+        let client = write(cluster.endpoint(leader).clone(), value.clone(), sender.clone());
+        clients.spawn_on(client, RUNTIME.handle());
     }
+
+    let mut count = 0;
+    let count_rejections = || {
+        for response in responses.try_iter() {
+            assert!(response.is_retryable(), "the write can't be committed: {response:?}");
+            if String::from_utf8_lossy(&response.body).contains("http_bodies_bytes_max") {
+                count += 1;
+            }
+        }
+        let grown = cluster.own_memory_of(leader).unwrap().saturating_sub(before);
+        assert!(grown <= GROWTH_BYTES_MAX, "{grown} bytes more after {count} rejections");
+        count
+    };
+    poll(count_rejections, |count| *count >= REJECTIONS);
     RUNTIME.block_on(clients.shutdown());
 
     cluster.resume(3 - leader).unwrap();

@@ -41,10 +41,11 @@ fn shapes<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
 
 #[test]
 fn healthy_start_matches_golden_shape() {
-    let mut cluster = TestCluster::start(3, "election_timeout_ms = 500");
+    // The default size limit, and the lines about it, depend on the machine's memory and disk.
+    let mut cluster = TestCluster::start(3, "election_timeout_ms = 500\nstore_bytes_max = '1MiB'");
     let logs: String = (1..=3).map(|id| cluster.wait_for_log(id, " leads")).collect();
     let lines = logs.lines().filter(|line| !SLOW_MACHINE.iter().any(|text| line.contains(text)));
-    // The line about the size limit depends on the machine's memory.
+    // Only Linux knows its memory, and confirms that the limit is safe.
     let lines = lines.filter(|line| !line.contains("INFO the store may grow to "));
     let without_time = lines.map(|line| line.split_once(' ').unwrap().1);
     assert_eq!(shapes(without_time), shapes(HEALTHY_LOG.lines()), "{logs}");

@@ -2,7 +2,7 @@
 //! and refusals. The manual's procedures are in `sites`.
 
 use crate::browser::Browser;
-use crate::support::{Run, TestCluster, assert_contains, free_address, holm, poll, request};
+use crate::support::{Run, TestCluster, admit, assert_contains, free_address, holm, poll, request};
 use holm::topology::Topology;
 use serde_json::{Value, json};
 
@@ -84,6 +84,7 @@ fn check_refuses_wrong_kind() {
 
 #[test]
 fn witness_demo_finds_no_data() {
+    admit();
     assert_contains(&holm("demo --witness").ok(), "contain none of the data");
 }
 

@@ -79,8 +79,8 @@ fn half_open_flood_has_bounded_memory() {
 
 #[tokio::test]
 async fn tcp_flood_leaves_link_intact() {
-    // Open few connections at a time, so that the test runs with a limit of a thousand open files.
-    const WAVE: usize = 250;
+    // Open few connections at a time, so that the test runs with a limit of 256 open files.
+    const WAVE: usize = 40;
     let (mut two, address) =
         start_on_tcp(encrypted_config(member(2), None, vec![awaited_peer(1)])).await;
     let (mut one, _) =

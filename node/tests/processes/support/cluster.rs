@@ -1,6 +1,6 @@
 //! [`TestCluster`]: a blocking interface to the launcher [`Cluster`], which panics on errors.
 
-use super::{PROGRAM, RUNTIME, WAIT_TIMEOUT, command, free_address, poll};
+use super::{PROGRAM, RUNTIME, WAIT_TIMEOUT, admit, command, free_address, poll};
 use axum::body::Bytes;
 use holm::config::Start;
 use holm::members::{Member, Members};
@@ -42,11 +42,16 @@ impl TestCluster {
 
     /// Writes the files of the members, without starting them.
     pub(crate) fn new(members: usize, settings: &str) -> Self {
+        // A port that is free now may not be free after a long wait.
+        admit();
+
         let addresses: Vec<_> = (0..members).map(|_| free_address()).collect();
         Self::with_topology(Topology::from_addresses(&addresses), settings)
     }
 
     pub(crate) fn with_topology(topology: Topology, settings: &str) -> Self {
+        admit();
+
         // The smallest segments are the fastest to allocate.
         let settings = format!("segment_bytes = 8388608\n{settings}");
         let plan = Plan { topology, listens: [].into(), settings };
