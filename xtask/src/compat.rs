@@ -6,7 +6,7 @@
 mod aliases;
 mod api;
 
-use super::{cargo, output, root, run, target};
+use super::{cargo, output, remove_directory, root, run, target};
 use aliases::Renames;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -187,12 +187,6 @@ fn unhidden_copy() -> Result<PathBuf, String> {
         copy_file(name).map_err(|error| format!("copying {name}: {error}"))?;
     }
     Ok(copy)
-}
-
-/// Removes a directory with its contents, if it exists.
-fn remove_directory(path: &Path) -> Result<(), String> {
-    let result = if path.exists() { std::fs::remove_dir_all(path) } else { Ok(()) };
-    result.map_err(|error| format!("removing {}: {error}", path.display()))
 }
 
 /// Checks out the release's commit in the directory `source`, unless that was done before, and

@@ -1,11 +1,14 @@
 //! `cargo xtask …`: tasks that are too long or too special for `cargo test`.
 
 mod compat;
+mod cross;
+mod dist;
 mod flakey;
 mod fuzz;
 mod ignored;
 mod lab;
 mod performance;
+mod platforms;
 mod sim_coverage;
 mod wal;
 
@@ -29,6 +32,16 @@ enum Task {
     Ignored {
         /// Only tests whose names contain one of these.
         filters: Vec<String>,
+    },
+    /// Build stripped binaries with checksums into target/dist (installs Zig with Python's pip).
+    Dist {
+        /// By default the static binaries for Linux.
+        binaries: Vec<dist::Binary>,
+    },
+    /// Check other platforms from Linux on x86-64 (needs qemu-user and wine; else exit code 3).
+    Platforms {
+        /// By default all.
+        platforms: Vec<platforms::Platform>,
     },
     /// Fuzz each target in turn (installs cargo-fuzz; uses a nightly toolchain if there is one).
     Fuzz {
@@ -143,6 +156,8 @@ const PEERS: &str = "benches/peers/Cargo.toml";
 fn main() -> ExitCode {
     let result = match Cli::parse().task {
         Task::Ignored { filters } => return exit_code(ignored::run(&filters)),
+        Task::Dist { binaries } => dist::dist(&binaries),
+        Task::Platforms { platforms } => return exit_code(platforms::platforms(&platforms)),
         Task::Fuzz { target, seconds } => fuzz::fuzz(target.as_deref(), seconds),
         Task::Campaign { core, node, first_seed } => campaign(core, node, first_seed),
         Task::SimCoverage { seeds } => sim_coverage::measure(seeds),
@@ -216,8 +231,7 @@ fn mutants() -> Result<(), String> {
         ["mutants", "-p", "holm-raft-core", "-o", "target/mutants", "--timeout", "120"];
     // The list ends with `--skip`: each of the two runs appends the name of the tests to skip.
     let tests = ["--", "--lib", "--test", "raft", "--", "--skip", "exhaustive::", "--skip"];
-    let mut quick = cargo(&[&shared_arguments[..], &tests, &["fuzzing"]].concat());
-    quick.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0");
+    let quick = cargo(&[&shared_arguments[..], &tests, &["fuzzing"]].concat());
     // Exit code 2 means that some mutants survived, 3 that some timed out; everything else is a
     // failure.
     run_accepting(quick, &[2, 3])?;
@@ -314,6 +328,12 @@ fn target() -> PathBuf {
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the workspace")
+}
+
+/// Removes a directory with its contents, if it exists.
+fn remove_directory(path: &Path) -> Result<(), String> {
+    let result = if path.exists() { std::fs::remove_dir_all(path) } else { Ok(()) };
+    result.map_err(|error| format!("removing {}: {error}", path.display()))
 }
 
 /// `cargo` as rustup's proxy, so that `+nightly` works, in the workspace.

@@ -1,0 +1,82 @@
+//! `cargo xtask dist`: builds the binaries of a release, with their checksums.
+
+use super::cross::{self, Action};
+use super::{run, target};
+use clap::ValueEnum;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// A binary of a release. The architectures have the names that container images use.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Binary {
+    LinuxAmd64,
+    LinuxArm64,
+    /// ARMv7 with hardware floating point.
+    LinuxArm,
+    /// Needs a Mac.
+    MacosArm64,
+    /// Needs a Mac.
+    MacosAmd64,
+}
+
+/// The binaries that any machine can build. They are linked statically.
+const STATIC_BINARIES: [Binary; 3] = [Binary::LinuxAmd64, Binary::LinuxArm64, Binary::LinuxArm];
+
+impl Binary {
+    pub(super) const fn triple(self) -> &'static str {
+        match self {
+            Self::LinuxAmd64 => "x86_64-unknown-linux-musl",
+            Self::LinuxArm64 => "aarch64-unknown-linux-musl",
+            Self::LinuxArm => "armv7-unknown-linux-musleabihf",
+            Self::MacosArm64 => "aarch64-apple-darwin",
+            Self::MacosAmd64 => "x86_64-apple-darwin",
+        }
+    }
+
+    fn file_name(self) -> String {
+        let value = self.to_possible_value().expect("no variant is skipped");
+        format!("holm-{}", value.get_name())
+    }
+
+    /// Builds the stripped binary, and returns its path in cargo's directory.
+    pub(super) fn build(self) -> Result<PathBuf, String> {
+        let mut build = cross::cargo_for(Action::Build, self.triple())?;
+        build.args(["--release", "--package", "holm", "--bin", "holm"]);
+        build.env("CARGO_PROFILE_RELEASE_STRIP", "symbols");
+        run(build)?;
+        Ok(cross::directory().join(self.triple()).join("release/holm"))
+    }
+}
+
+/// Writes `binaries`, or else the static ones, to `target/dist`.
+pub(super) fn dist(binaries: &[Binary]) -> Result<(), String> {
+    let binaries = if binaries.is_empty() { &STATIC_BINARIES } else { binaries };
+    let directory = target().join("dist");
+    let failed = |error| format!("{}: {error}", directory.display());
+
+    // A binary of an earlier run must not be taken for a part of this release.
+    super::remove_directory(&directory)?;
+    std::fs::create_dir_all(&directory).map_err(failed)?;
+
+    for binary in binaries {
+        let name = binary.file_name();
+        std::fs::copy(binary.build()?, directory.join(&name)).map_err(failed)?;
+        write_checksum(&directory, &name)?;
+        println!("{}", directory.join(name).display());
+    }
+    Ok(())
+}
+
+/// Writes `NAME.sha256`, which `sha256sum --check` reads.
+fn write_checksum(directory: &Path, name: &str) -> Result<(), String> {
+    let path = directory.join(format!("{name}.sha256"));
+    let file = std::fs::File::create(&path);
+    let file = file.map_err(|error| format!("{}: {error}", path.display()))?;
+
+    let mut checksum = Command::new(if cfg!(target_os = "macos") { "shasum" } else { "sha256sum" });
+    if cfg!(target_os = "macos") {
+        checksum.args(["--algorithm", "256"]);
+    }
+    checksum.arg(name).current_dir(directory).stdout(file);
+    run(checksum)
+}
