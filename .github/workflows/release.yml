@@ -1,0 +1,42 @@
+# Builds the binaries for a tag such as v0.1.4, and attaches them to a draft release.
+name: release
+on:
+  push:
+    tags: ["v*"]
+permissions:
+  contents: read
+
+jobs:
+  build:
+    strategy:
+      matrix:
+        include:
+          - os: ubuntu-latest
+            binaries: linux-amd64 linux-arm64 linux-arm
+            native: linux-amd64
+          - os: macos-latest
+            binaries: macos-arm64 macos-amd64
+            native: macos-arm64
+    runs-on: ${{ matrix.os }}
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo xtask dist ${{ matrix.binaries }}
+      - run: target/dist/holm-${{ matrix.native }} demo
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.os }}
+          path: target/dist
+
+  publish:
+    needs: build
+    runs-on: ubuntu-latest
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          merge-multiple: true
+      - run: sha256sum --check holm-*.sha256
+      - run: gh release create "$GITHUB_REF_NAME" --draft --repo "$GITHUB_REPOSITORY" holm-*
+        env:
+          GH_TOKEN: ${{ github.token }}

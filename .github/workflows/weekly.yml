@@ -1,0 +1,28 @@
+# The checks that are too slow for every change.
+name: weekly
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+permissions:
+  contents: read
+
+jobs:
+  # The workspaces that no other check compiles.
+  workspaces:
+    runs-on: ubuntu-latest
+    steps:
+      # The simulation of upgrades needs the first release's source.
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: cargo check --locked --workspace --all-targets --manifest-path benches/peers/Cargo.toml
+      - run: cargo xtask upgrades --seeds 0..20
+
+  platforms:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends qemu-user wine wine64
+      - run: cargo xtask platforms
