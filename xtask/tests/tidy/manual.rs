@@ -53,6 +53,16 @@ fn links_name_existing_files_and_headings() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
+/// Anyone can register the name of an unpublished crate, and would then own its pages.
+#[test]
+fn no_link_points_to_an_unpublished_crate() {
+    let pattern = r"(docs\.rs|crates\.io)/(crates?/)?holm";
+    let search = Command::new("git").args(["grep", "-nE", pattern]).current_dir(root()).output();
+    let search = search.unwrap();
+    assert_eq!(String::from_utf8_lossy(&search.stdout), "");
+    assert_eq!(search.status.code(), Some(1), "git reports that nothing matches");
+}
+
 #[test]
 fn summary_lists_every_page() {
     let (docs, summary) = (root().join("docs"), root().join("docs/SUMMARY.md"));
