@@ -211,9 +211,11 @@ impl RealDisk {
         bytes: u64,
     ) -> io::Result<Arc<RealFile>> {
         let allocation = self.platform.allocate(&file, bytes)?;
-        #[cfg(unix)]
         if allocation == Allocation::Unknown {
+            #[cfg(unix)]
             super::space::check_free_space(&file, bytes)?;
+            #[cfg(windows)]
+            super::space::check_free_space(&self.path, bytes)?;
         }
         match (allocation, write_mode) {
             // If the file system cannot preallocate, writing zeroes allocates the space. If it has

@@ -31,6 +31,15 @@ pub(super) fn check_free_space(file: &fs::File, bytes: u64) -> io::Result<()> {
     if is_too_large { Err(rustix::io::Errno::NOSPC.into()) } else { Ok(()) }
 }
 
+/// The same check for Windows, which reports the free space of a directory instead of a file.
+#[cfg(windows)]
+pub(super) fn check_free_space(directory: &Path, bytes: u64) -> io::Result<()> {
+    // Windows would report the boot volume for a relative path.
+    let free_bytes = std::path::absolute(directory).and_then(fs4::available_space);
+    let is_too_large = free_bytes.is_ok_and(|free_bytes| free_bytes < bytes);
+    if is_too_large { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+}
+
 /// The smallest step in which a new file is zero-filled.
 const ZERO_STEP_BYTES_MIN: u64 = SYNC_STEP_BYTES / 8;
 

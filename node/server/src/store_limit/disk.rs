@@ -4,6 +4,7 @@
 use bytesize::ByteSize;
 use holm_runtime::config::settings::SEGMENT_BYTES;
 use holm_runtime::config::{Config, Storage};
+use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -70,23 +71,38 @@ impl DiskSpace {
 }
 
 /// Returns `None` if the file system reports no size, or if the member's files changed meanwhile.
-#[cfg(unix)]
 fn available_bytes(directory: &Path) -> Option<u64> {
-    use std::os::unix::fs::MetadataExt;
-
     let own_bytes = || -> u64 {
         let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
-        files.filter_map(|file| file.metadata().ok()).map(|file| file.blocks() * 512).sum()
+        files.filter_map(|file| file.metadata().ok()).map(|file| allocated_bytes(&file)).sum()
     };
+
     let before = own_bytes();
-    // A new member's directory does not exist yet.
-    let volume = directory.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
-    let space = volume.f_bavail.saturating_mul(volume.f_frsize).saturating_add(before);
-    (volume.f_blocks > 0 && own_bytes() == before).then_some(space)
+    let free = free_bytes(directory)?;
+    (own_bytes() == before).then_some(free.saturating_add(before))
 }
 
-/// Returns `None`: the standard library does not report free space on Windows.
+/// A new member's directory does not exist yet, so the nearest ancestor stands in for it.
+#[cfg(unix)]
+fn free_bytes(directory: &Path) -> Option<u64> {
+    let volume = directory.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
+    (volume.f_blocks > 0).then_some(volume.f_bavail.saturating_mul(volume.f_frsize))
+}
+
 #[cfg(windows)]
-const fn available_bytes(_: &Path) -> Option<u64> {
-    None
+fn free_bytes(directory: &Path) -> Option<u64> {
+    directory.ancestors().find_map(|path| fs4::available_space(path).ok())
+}
+
+#[cfg(unix)]
+fn allocated_bytes(file: &Metadata) -> u64 {
+    /// The unit of `st_blocks`, whatever the file system's block size.
+    const BLOCK_BYTES: u64 = 512;
+    std::os::unix::fs::MetadataExt::blocks(file) * BLOCK_BYTES
+}
+
+/// A member's files have no holes on Windows.
+#[cfg(windows)]
+fn allocated_bytes(file: &Metadata) -> u64 {
+    file.len()
 }
