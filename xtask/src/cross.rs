@@ -105,13 +105,30 @@ fn provide_standard_library(command: &mut Command, triple: &str) -> Result<(), S
     command.env("RUSTC_BOOTSTRAP", "1");
     if !has_standard_library(&programs.join("rustc"), triple) {
         command.arg("-Zbuild-std");
+        if triple.contains("-musl") {
+            stub_startup_objects(triple)?;
+        }
+    }
+    Ok(())
+}
+
+/// rustc links musl's startup objects from its sysroot, where only rustup installs them.
+/// cargo-zigbuild recognizes them by their path and takes Zig's instead, so they may be empty.
+fn stub_startup_objects(triple: &str) -> Result<(), String> {
+    let sysroot = directory().join("rust/lib/rustlib").join(triple).join("lib/self-contained");
+    let failed = |error| format!("{}: {error}", sysroot.display());
+    std::fs::create_dir_all(&sysroot).map_err(failed)?;
+    for name in ["crt1", "rcrt1", "crti", "crtn", "crtbegin", "crtbeginS", "crtend", "crtendS"] {
+        std::fs::write(sysroot.join(name).with_extension("o"), "").map_err(failed)?;
     }
     Ok(())
 }
 
 fn has_standard_library(rustc: &Path, triple: &str) -> bool {
     let arguments = ["--print", "target-libdir", "--target", triple];
-    output(&rustc.to_string_lossy(), &arguments).is_ok_and(|path| Path::new(&path).is_dir())
+    let Ok(libraries) = output(&rustc.to_string_lossy(), &arguments) else { return false };
+    let mut files = std::fs::read_dir(libraries).into_iter().flatten().flatten();
+    files.any(|file| file.file_name().to_string_lossy().starts_with("libstd-"))
 }
 
 /// Installs conda-forge's Rust unless that was done before, and returns the directory of its
