@@ -21,6 +21,8 @@ pub(super) fn run(filters: &[String]) -> Result<ExitCode, String> {
     super::run(cargo(&["test", "--locked", "--workspace", "--tests", "--no-run"]))?;
     let mut tests =
         cargo(&["test", "--locked", "--workspace", "--tests", "--no-fail-fast", "--", "--ignored"]);
+    // Many of these tests start a browser.
+    tests.args(["--test-threads", "3"]);
     tests.args(["--format", "pretty", "--color", "never"]).args(filters);
     let output = tests.env_remove("RUST_TEST_NOCAPTURE").stdin(Stdio::null()).output();
     let output = output.map_err(|error| format!("cargo did not start: {error}"))?;

@@ -135,13 +135,18 @@ impl Browser {
 
     /// Clicks the enabled, visible button with this label.
     pub(crate) fn click(&mut self, text: &str) {
-        let button = format!(
-            "[...document.querySelectorAll('button:enabled')].find((button) => \
-             button.checkVisibility() && (button.ariaLabel ?? button.textContent) === {})",
+        self.wait_until(&Self::try_click(text));
+    }
+
+    /// Returns an expression that clicks the button if it exists, and is true if it did. Between
+    /// two expressions, the page could replace the button.
+    pub(crate) fn try_click(text: &str) -> String {
+        format!(
+            "[...document.querySelectorAll('button:enabled')].filter((button) => \
+             button.checkVisibility() && (button.ariaLabel ?? button.textContent) === {})\
+             .some((button) => (button.click(), true))",
             json!(text)
-        );
-        self.wait_until(&button);
-        self.evaluate(&format!("{button}.click()"));
+        )
     }
 
     /// Replaces the text of an input field.

@@ -92,16 +92,24 @@ async fn forward(State(proxy): State<Arc<Proxy>>, mut request: Request) -> Respo
     }
 }
 
+/// A busy machine can make the page stale, after which it rebuilds its table with hidden values.
+fn wait_for_password(browser: &mut Browser, password: &str) {
+    let show = Browser::try_click("Show the value of password");
+    let is_shown = format!("document.getElementById('data').textContent.includes('{password}')");
+    browser.wait_until(&format!("({show}, {is_shown})"));
+}
+
 fn values_load_only_on_request(browser: &mut Browser, proxy: &Proxy, member: &Member) {
     member.put(1, "password", "first secret");
     browser.wait_for_text("#data", "password");
     let has_values = |path: &&String| path.starts_with("/v1/kv") && !path.contains("values=false");
     assert_eq!(proxy.requests.lock().unwrap().iter().find(has_values), None);
-    browser.click("Show the value of password");
-    browser.wait_for_text("#data", "first secret");
+    wait_for_password(browser, "first secret");
     member.put(1, "password", "second secret");
-    browser.wait_for_text("#data", "second secret");
-    browser.click("Hide the value of password");
+    wait_for_password(browser, "second secret");
+    let show = Browser::try_click("Show the value of password");
+    let hide = Browser::try_click("Hide the value of password");
+    browser.wait_until(&format!("({show}, {hide})"));
     assert!(!browser.text("#data").contains("secret"));
     // A failed download must not look like an empty value, which the user could save.
     proxy.respond("/v1/kv?key=", LOGIN_PAGE);
