@@ -77,8 +77,12 @@ impl Emulator {
 fn qemu_runner(qemu: &str, elf_machine: u8) -> Result<Vec<String>, String> {
     let path = output("sh", &["-c", "command -v \"$0\"", qemu])?;
     let rule = format!(":{qemu}:M:{ELF_MACHINE_OFFSET}:\\x{elf_machine:02x}\\x00::{path}:");
-    let words = ["unshare", "--map-root-user", "--mount", "sh", "-ec", WITH_BINARY_FORMAT, &rule];
-    Ok(words.map(String::from).into())
+    let namespace =
+        ["unshare", "--map-root-user", "--mount", "sh", "-ec", WITH_BINARY_FORMAT, &rule];
+
+    // Under qemu 7, a forked child can deadlock in GLib's own allocator.
+    let environment = ["env", "G_SLICE=always-malloc"];
+    Ok(namespace.into_iter().chain(environment).map(String::from).collect())
 }
 
 /// Creates Wine's Windows directory, and adds the library that an old Wine lacks.
