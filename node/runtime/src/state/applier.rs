@@ -164,14 +164,22 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
         home: Home,
         snapshot: Option<&Snapshot>,
     ) -> Result<Option<EntryId>, ReplicaError> {
-        let snapshot = snapshot.map(|it| (&it.data[..], it.meta.last.index, it.meta.time));
+        let snapshot =
+            snapshot.map(|Snapshot { meta, data, .. }| (&data[..], meta.last.index, meta.time));
         Self::open(self, home, snapshot)
     }
 
     fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()> {
         self.publish_size();
-        let (replica, watchers, uncommitted) = (*self, Vec::new(), Vec::new());
-        tokio::task::spawn(Applier { replica, applied, watchers, uncommitted, channels }.run())
+
+        let applier = Applier {
+            replica: *self,
+            applied,
+            watchers: Vec::new(),
+            uncommitted: Vec::new(),
+            channels,
+        };
+        tokio::task::spawn(applier.run())
     }
 }
 
@@ -202,12 +210,15 @@ impl<S: StateMachine> Applier<S> {
         while let Some(work) = next.take() {
             // Simulated computation takes no time, so an applier would never fall behind.
             #[cfg(madsim)]
-            if let (Work::Apply(_), delay @ 1..) = (&work, limit::value("applier_delay_ms", 0)) {
+            if let delay @ 1.. = limit::value("applier_delay_ms", 0)
+                && matches!(work, Work::Apply(_))
+            {
                 limit::record_hit("applier_delay_ms");
                 tokio::time::sleep(std::time::Duration::from_millis(delay)).await;
             }
             #[cfg(madsim)]
             crate::config::blocking::simulate_hang("hang-applier").await;
+
             if pace == Pace::Slow || self.may_block(&work) {
                 #[allow(
                     deprecated,
@@ -229,10 +240,12 @@ impl<S: StateMachine> Applier<S> {
                     tokio::task::yield_now().await;
                 }
             }
+
             if next.is_none() {
                 next = self.channels.work.recv().await;
             }
         }
+
         if self.replica.is_durable() {
             // Closing a database may block.
             run_blocking(move || drop(self)).await;
@@ -258,16 +271,15 @@ impl<S: StateMachine> Applier<S> {
             Work::Preserve(_) => true,
             Work::ReleaseReceipts(_) => false,
             Work::Apply(batch) => {
-                let mut modes = batch.commands.iter().map(|command| &command.envelope.dedup);
-                // Either the state machine expects slow work, or a command will first remove many
-                // expired entries from the retry cache.
+                let envelopes = || batch.commands.iter().map(|command| &command.envelope);
+                let expires_many = |envelope: &Envelope| {
+                    self.replica.expires_many_replies(&envelope.dedup, batch.time)
+                };
+
                 self.replica.state.may_block(Position::of(batch.to.index, batch.time))
-                    || batch
-                        .commands
-                        .iter()
-                        .any(|command| self.is_hash_requested(&command.envelope))
-                    || batch.commands.iter().any(|command| Replica::<S>::is_slow(&command.envelope))
-                    || modes.any(|mode| self.replica.expires_many_replies(mode, batch.time))
+                    || envelopes().any(|envelope| self.is_hash_requested(envelope))
+                    || envelopes().any(Replica::<S>::is_slow)
+                    || envelopes().any(expires_many)
             }
             Work::Read(_) | Work::Watch(..) => self.replica.reads_may_block(),
         }
@@ -279,8 +291,29 @@ impl<S: StateMachine> Applier<S> {
         if self.channels.shared.stopping.load(Ordering::Relaxed) {
             return Pace::Quick;
         }
+
         let start_time = self.channels.clock.now();
-        let result = match work {
+        let result = self.dispatch(work);
+
+        // A transaction is still open only after an error, or if the member is stopping.
+        self.replica.rollback();
+        if let Err(error) = result {
+            self.channels.shared.stopping.store(true, Ordering::Relaxed);
+            self.report(Report::Failed(error));
+        }
+        self.channels.shared.finished.fetch_add(1, Ordering::Relaxed);
+
+        let elapsed_ms = self.channels.clock.now().saturating_sub(start_time);
+        if limit::is_reached("quick_work_ms_max", elapsed_ms, SLOW_MS) {
+            Pace::Slow
+        } else {
+            Pace::Quick
+        }
+    }
+
+    /// Performs one work item on the replica.
+    fn dispatch(&mut self, work: Work) -> Result<(), ReplicaError> {
+        match work {
             Work::Apply(batch) => {
                 let start_time = Instant::now();
                 let result = self.apply(batch);
@@ -302,9 +335,13 @@ impl<S: StateMachine> Applier<S> {
                 }
                 Ok(())
             }
+
             // Copy the state for a snapshot. The copy is encoded later, outside this task.
-            Work::Freeze(meta) => (self.replica.copy_for_compaction())
-                .map(|encode| self.report(Report::Frozen(StateCopy { meta, encode }))),
+            Work::Freeze(meta) => {
+                let encode = self.replica.copy_for_compaction()?;
+                self.report(Report::Frozen(StateCopy { meta, encode }));
+                Ok(())
+            }
             Work::Export(meta) => {
                 let encode = self.replica.copy_whole();
                 self.report(Report::Exported(StateCopy { meta, encode }));
@@ -323,19 +360,6 @@ impl<S: StateMachine> Applier<S> {
             }
             Work::Preserve(contents) => self.replica.preserve(&self.replica.disk(), contents),
             Work::Restore(snapshot) => self.restore(&snapshot),
-        };
-        // A transaction is still open only after an error, or if the member is stopping.
-        self.replica.rollback();
-        if let Err(error) = result {
-            self.channels.shared.stopping.store(true, Ordering::Relaxed);
-            self.report(Report::Failed(error));
-        }
-        self.channels.shared.finished.fetch_add(1, Ordering::Relaxed);
-        let elapsed_ms = self.channels.clock.now().saturating_sub(start_time);
-        if limit::is_reached("quick_work_ms_max", elapsed_ms, SLOW_MS) {
-            Pace::Slow
-        } else {
-            Pace::Quick
         }
     }
 
@@ -343,12 +367,14 @@ impl<S: StateMachine> Applier<S> {
     /// applied index to the driver.
     fn apply(&mut self, mut batch: Batch) -> Result<(), ReplicaError> {
         bug!(AppliedOutOfOrder => if batch.commands.len() > 1 { batch.commands.swap(0, 1) });
+
         let mut commands = batch.commands.into_iter();
         while commands.len() > 0 {
             let count = limit::value("prefetch_commands_max", PREFETCH_COMMANDS);
             limit::is_hit("prefetch_commands_max", commands.len() > count);
             let upcoming = commands.as_slice().iter().take(count);
             self.replica.prefetch(upcoming.map(|command| &command.envelope));
+
             for command in commands.by_ref().take(count) {
                 if self.channels.shared.stopping.load(Ordering::Relaxed) {
                     return Ok(());
@@ -356,6 +382,7 @@ impl<S: StateMachine> Applier<S> {
                 self.apply_command(command)?;
             }
         }
+
         // `current_index` names the running command in a panic report. 0 means that none is
         // running.
         self.channels.shared.current_index.store(0, Ordering::Relaxed);
@@ -369,6 +396,7 @@ impl<S: StateMachine> Applier<S> {
     fn end_batch(&mut self, last: EntryId, time: LogTime) -> Result<(), ReplicaError> {
         self.replica.end_batch(last, time)?;
         self.applied = last.index;
+
         for (reply, outcome) in std::mem::take(&mut self.uncommitted) {
             self.release_caller();
             send_result(reply, outcome);
@@ -383,6 +411,7 @@ impl<S: StateMachine> Applier<S> {
         let outcome = self.replica.apply(&envelope, id.index, time)?;
         self.applied = id.index;
         self.replica.publish_size();
+
         match reply {
             // The caller may query the database through another connection.
             Some(reply) if self.replica.is_durable() => self.uncommitted.push((reply, outcome)),
@@ -392,14 +421,20 @@ impl<S: StateMachine> Applier<S> {
             }
             None => {}
         }
+
+        // A verification has all members hash their states at the same entry.
         let views = &self.replica.system.views;
         if let Some((sender, control)) =
             marker(&envelope).and_then(|marker| views.begin_hash(marker))
         {
             self.end_batch(id, time)?;
             let job = self.replica.hash_job(control);
-            // Sending fails if the verification has been abandoned.
-            drop(run_blocking(move || drop(sender.send(job().map(|hash| (id.index, hash))))));
+            let hash_and_send = move || {
+                // Sending fails if the verification has been abandoned.
+                let _ = sender.send(job().map(|hash| (id.index, hash)));
+            };
+            // Dropping the future detaches the job.
+            drop(run_blocking(hash_and_send));
         }
         Ok(())
     }
@@ -415,6 +450,7 @@ impl<S: StateMachine> Applier<S> {
         self.replica.install(&snapshot.data, last, snapshot.meta.time)?;
         self.applied = last;
         self.replica.publish_size();
+
         self.poll_watchers();
         self.report_applied(0);
         Ok(())
@@ -423,11 +459,11 @@ impl<S: StateMachine> Applier<S> {
     /// Polls each watcher (a caller waiting for a condition on the state) whose start index has
     /// been applied, and drops the watchers that have finished.
     fn poll_watchers(&mut self) {
-        let (state, applied) = (&self.replica.state, self.applied);
         bug!(WakeUpLost => return);
+
         // `poll` returns `true` while the watcher is still waiting.
         self.watchers.retain_mut(|(start_index, watcher)| {
-            *start_index > applied || watcher.poll(state, applied)
+            *start_index > self.applied || watcher.poll(&self.replica.state, self.applied)
         });
     }
 

@@ -79,7 +79,7 @@ pub(crate) struct Charge<'a> {
 
 impl Capacity {
     /// Publishes the store's number of keys and size in bytes.
-    pub(crate) fn set_size(&self, (keys, bytes): (u64, u64)) {
+    pub(crate) fn set_size(&self, keys: u64, bytes: u64) {
         self.keys.store(keys, Relaxed);
         self.bytes.store(bytes, Relaxed);
     }
@@ -91,10 +91,12 @@ impl Capacity {
     pub(crate) fn usage(&self) -> StoreUsage {
         let (limit, limit_node) = self.limits().lowest().unzip();
         let (limit_bytes, cause) = limit.unzip();
-        let (keys, bytes) = (self.keys.load(Relaxed), self.bytes.load(Relaxed));
+
         let mut usage = StoreUsage::default();
-        (usage.keys, usage.bytes) = (keys, bytes);
-        (usage.limit_bytes, usage.limit_node) = (limit_bytes, limit_node);
+        usage.keys = self.keys.load(Relaxed);
+        usage.bytes = self.bytes.load(Relaxed);
+        usage.limit_bytes = limit_bytes;
+        usage.limit_node = limit_node;
         usage.limit_cause = cause.unwrap_or_default();
         usage
     }
@@ -118,10 +120,12 @@ impl Capacity {
     pub(crate) fn set_members(&self, members: BTreeSet<u64>, offline: BTreeMap<u64, MemberRole>) {
         let mut limits = self.limits();
         self.member_count.store(members.len() as u64, Relaxed);
-        (limits.members, limits.offline) = (Some(members), offline);
+        limits.members = Some(members);
+        limits.offline = offline;
         self.publish_limit(&limits);
     }
 
+    /// Makes the lowest limit readable without the lock. The value 0 is reserved for "no limit".
     fn publish_limit(&self, limits: &LimitTable) {
         self.limit.store(limits.lowest().map_or(0, |((limit, _), _)| limit.max(1)), Relaxed);
     }
@@ -143,6 +147,7 @@ impl Capacity {
             let size = self.bytes.load(Relaxed).saturating_add(expected).saturating_add(bytes);
             (size <= self.limit.load(Relaxed)).then(|| in_flight + bytes)
         };
+
         // `Acquire` makes the size include every write whose charge was settled.
         self.in_flight.fetch_update(AcqRel, Acquire, add).ok()?;
         Some(Charge { capacity: self, bytes })
@@ -197,7 +202,7 @@ mod tests {
     #[test]
     fn charges_count_once_per_member() {
         let capacity = capacity(100, &[1, 2, 3]);
-        capacity.set_size((1, 10));
+        capacity.set_size(1, 10);
         let first = capacity.try_charge(20).expect("the write fits");
         assert!(capacity.try_charge(31).is_none());
         capacity.try_charge(30).expect("10 + 3 * 20 + 30 fit").settle();

@@ -9,6 +9,9 @@
 
 use bytes::Bytes;
 
+/// The longest varint, which encodes a 64-bit number.
+const VARINT_BYTES_MAX: usize = 10;
+
 /// A sequence of encoded commands. Invariant: the bytes are a whole number of commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CommandList(Bytes);
@@ -45,7 +48,7 @@ pub(crate) struct CommandListBuilder(Vec<u8>);
 impl CommandListBuilder {
     /// Appends an encoded command, and returns the size of the list in bytes.
     pub(crate) fn push(&mut self, command: &[u8]) -> usize {
-        let mut varint = [0; 10];
+        let mut varint = [0; VARINT_BYTES_MAX];
         let length = postcard::to_slice(&command.len(), &mut varint);
         self.0.extend_from_slice(length.expect("a varint has at most ten bytes"));
         self.0.extend_from_slice(command);

@@ -38,6 +38,22 @@ const VERSION: u8 = 2;
 /// The format version from before system commands existed.
 const VERSION_WITHOUT_BODY: u8 = 1;
 
+// The values of the `body` byte.
+const BODY_COMMAND: u8 = 0;
+const BODY_SYSTEM: u8 = 1;
+const BODY_FENCED: u8 = 2;
+const BODY_BATCH: u8 = 3;
+
+// The values of the `dedup` byte.
+const DEDUP_NONE: u8 = 0;
+const DEDUP_KEYED: u8 = 1;
+const DEDUP_IN_SESSION: u8 = 2;
+const DEDUP_OPENS_SESSION: u8 = 3;
+const DEDUP_IDEMPOTENT: u8 = 4;
+
+/// The size of the digest of a command that has an idempotency key.
+const FINGERPRINT_BYTES: usize = 16;
+
 /// A command as stored in the log, with its proposer and its deduplication mode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Envelope<B = Body> {
@@ -97,6 +113,7 @@ impl Body {
         if !(1..=Placement::KEY_BYTES_MAX).contains(&length) || length > bytes.remaining() {
             return None;
         }
+
         let key = bytes.split_to(length);
         let token = bytes.try_get_u64_le().ok()?;
         Some(Self::Fenced(Fence { key, token }, bytes))
@@ -139,7 +156,7 @@ pub struct IdempotencyKey {
     /// The key that the caller chose: 1 to [`IdempotencyKey::BYTES_MAX`] bytes.
     pub(crate) bytes: Bytes,
     /// A digest of the command, used to reject reuse of the key for a different command.
-    pub(crate) fingerprint: [u8; 16],
+    pub(crate) fingerprint: [u8; FINGERPRINT_BYTES],
     /// The time for which the reply is cached, in milliseconds of log time.
     pub(crate) retention: u64,
 }
@@ -172,20 +189,21 @@ impl<B: Borrow<Body>> Envelope<B> {
     pub(crate) fn encode_into(&self, bytes: &mut BytesMut) {
         bytes.put_u8(VERSION);
         bytes.put_u8(match self.body.borrow() {
-            Body::Command(_) => 0,
-            Body::System(_) => 1,
-            Body::Fenced(..) => 2,
-            Body::Batch(_) => 3,
+            Body::Command(_) => BODY_COMMAND,
+            Body::System(_) => BODY_SYSTEM,
+            Body::Fenced(..) => BODY_FENCED,
+            Body::Batch(_) => BODY_BATCH,
         });
         bytes.put_u8(match self.dedup {
-            Dedup::None => 0,
-            Dedup::Keyed(_) => 1,
-            Dedup::InSession(_) => 2,
-            Dedup::OpensSession { .. } => 3,
-            Dedup::Idempotent => 4,
+            Dedup::None => DEDUP_NONE,
+            Dedup::Keyed(_) => DEDUP_KEYED,
+            Dedup::InSession(_) => DEDUP_IN_SESSION,
+            Dedup::OpensSession { .. } => DEDUP_OPENS_SESSION,
+            Dedup::Idempotent => DEDUP_IDEMPOTENT,
         });
         bytes.put_u64_le(self.boot.0);
         bytes.put_u64_le(self.number.0);
+
         match &self.dedup {
             Dedup::None | Dedup::Idempotent => {}
             Dedup::Keyed(key) => {
@@ -203,6 +221,7 @@ impl<B: Borrow<Body>> Envelope<B> {
             }
             Dedup::OpensSession { retention } => bytes.put_u64_le(*retention),
         }
+
         self.body.borrow().encode_into(bytes);
     }
 }
@@ -215,8 +234,9 @@ impl Envelope {
         // length of an idempotency key, the deduplication mode with the most fixed bytes. `FENCE`
         // is the key length and fencing token of a fenced command.
         const HEADER: usize = 3 + 8 + 8;
-        const KEY: usize = 8 + 16 + 1;
+        const KEY: usize = 8 + FINGERPRINT_BYTES + 1;
         const FENCE: usize = 2 + 8;
+
         let key = if let Dedup::Keyed(key) = dedup { key.bytes.len() } else { 0 };
         let fence = if let Body::Fenced(fence, _) = body { FENCE + fence.key.len() } else { 0 };
         HEADER + KEY + key + fence + body.bytes().len()
@@ -225,34 +245,37 @@ impl Envelope {
     /// Decodes a command's envelope from a log entry; the module comment has the layout. Returns
     /// `None` if the bytes are malformed or have an unknown version.
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
-        let body = match bytes.try_get_u8().ok()? {
-            // The old format has no body tag, and holds only state machine commands (tag 0).
-            VERSION_WITHOUT_BODY => 0,
+        let body_tag = match bytes.try_get_u8().ok()? {
+            // The old format has no body tag, and holds only state machine commands.
+            VERSION_WITHOUT_BODY => BODY_COMMAND,
             VERSION => bytes.try_get_u8().ok()?,
             _ => return None,
         };
-        let dedup = bytes.try_get_u8().ok()?;
+        let dedup_tag = bytes.try_get_u8().ok()?;
         let boot = Boot(bytes.try_get_u64_le().ok()?);
         let number = RequestNumber(bytes.try_get_u64_le().ok()?);
-        let dedup = match dedup {
-            0 => Dedup::None,
-            1 => Dedup::Keyed(Self::decode_key(&mut bytes)?),
-            2 => Dedup::InSession(SessionPosition {
+
+        let dedup = match dedup_tag {
+            DEDUP_NONE => Dedup::None,
+            DEDUP_KEYED => Dedup::Keyed(Self::decode_key(&mut bytes)?),
+            DEDUP_IN_SESSION => Dedup::InSession(SessionPosition {
                 session: Index(bytes.try_get_u64_le().ok()?),
                 number: bytes.try_get_u64_le().ok()?,
                 acknowledged: bytes.try_get_u64_le().ok()?,
             }),
-            3 => Dedup::OpensSession { retention: bytes.try_get_u64_le().ok()? },
-            4 => Dedup::Idempotent,
+            DEDUP_OPENS_SESSION => Dedup::OpensSession { retention: bytes.try_get_u64_le().ok()? },
+            DEDUP_IDEMPOTENT => Dedup::Idempotent,
             _ => return None,
         };
-        let body = match body {
-            0 => Body::Command(bytes),
-            1 => Body::System(bytes),
-            2 => Body::decode_fenced(bytes)?,
-            3 => Body::Batch(CommandList::decode(bytes)?),
+
+        let body = match body_tag {
+            BODY_COMMAND => Body::Command(bytes),
+            BODY_SYSTEM => Body::System(bytes),
+            BODY_FENCED => Body::decode_fenced(bytes)?,
+            BODY_BATCH => Body::Batch(CommandList::decode(bytes)?),
             _ => return None,
         };
+
         // An entry that opens a client session must carry no command.
         if matches!(dedup, Dedup::OpensSession { .. }) && body != Body::Command(Bytes::new()) {
             return None;
@@ -264,8 +287,9 @@ impl Envelope {
     /// or has an invalid length.
     fn decode_key(bytes: &mut Bytes) -> Option<IdempotencyKey> {
         let retention = bytes.try_get_u64_le().ok()?;
-        let mut fingerprint = [0; 16];
+        let mut fingerprint = [0; FINGERPRINT_BYTES];
         bytes.try_copy_to_slice(&mut fingerprint).ok()?;
+
         let length = usize::from(bytes.try_get_u8().ok()?);
         if length == 0 || length > IdempotencyKey::BYTES_MAX || length > bytes.remaining() {
             return None;

@@ -72,9 +72,12 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn publish_expiry(&mut self) -> Result<(), ReplicaError> {
-        self.due().map(|due| self.system.set_app_expiry(due))
+        let due = self.due()?;
+        self.system.set_app_expiry(due);
+        Ok(())
     }
 
+    /// Returns the log time at which the next item in the state machine expires.
     fn due(&mut self) -> Result<Option<Duration>, ReplicaError> {
         match self.state.holm_database() {
             Some(database) => database.0.due().map_err(ReplicaError::database("due")),
@@ -84,7 +87,8 @@ impl<S: StateMachine> Replica<S> {
 
     /// Publishes the size of the built-in store.
     pub(crate) fn publish_size(&self) {
-        self.system.capacity.set_size((S::HOLM_HOOKS.size)(&self.state));
+        let (keys, bytes) = (S::HOLM_HOOKS.size)(&self.state);
+        self.system.capacity.set_size(keys, bytes);
     }
 
     /// Returns whether applying a command would first remove many expired entries from the retry
@@ -148,11 +152,13 @@ impl<S: StateMachine> Replica<S> {
         if let Body::Batch(_) = envelope.body {
             self.system.record_batch();
         }
+
         // The cache lookups below remove expired entries under a lock. Remove a large backlog
         // first, without holding that lock.
         if self.expires_many_replies(&envelope.dedup, now) {
             self.expire_replies(&envelope.dedup, now);
         }
+
         let cached = match &envelope.dedup {
             Dedup::None | Dedup::Idempotent => Ok(None),
             Dedup::OpensSession { retention } => {
@@ -167,6 +173,17 @@ impl<S: StateMachine> Replica<S> {
             Ok(Some(first)) => return Ok(replay_reply::<S>(&envelope.body, &first)),
             Err(error) => return Ok(Err(error)),
         }
+
+        self.apply_new(envelope, index, now)
+    }
+
+    /// Applies a committed command that is not a retry, and caches its reply.
+    fn apply_new(
+        &mut self,
+        envelope: &Envelope,
+        index: Index,
+        now: LogTime,
+    ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
         // An extension is a command of the built-in store that is outside its `Command` enum.
         let is_extension = S::HOLM_HOOKS.is_extension;
         match &envelope.body {
@@ -180,11 +197,13 @@ impl<S: StateMachine> Replica<S> {
                 self.state.advance(Position::of(index, now));
                 let reply = (S::HOLM_HOOKS.apply_extension)(&mut self.state, command, index);
                 let reply = reply.map_err(|reason| ReplicaError::Command { index, reason })?;
+
                 self.publish_extension();
                 self.log_event(index);
                 self.cache_reply(&envelope.dedup, now, index, &reply);
                 Ok(Ok(ProposalOutput::Extension(Applied { reply, index })))
             }
+            // The database has applied this entry before the restart.
             Body::Command(_) | Body::Fenced(..) | Body::Batch(_) if self.is_stored(index) => {
                 self.recall_reply(&envelope.dedup, now, index)?;
                 // The caller belonged to an earlier run of the process.
@@ -218,6 +237,7 @@ impl<S: StateMachine> Replica<S> {
         now: LogTime,
     ) -> Result<Vec<S::Reply>, ReplicaError> {
         self.advance(Position::of(index, now))?;
+
         let mut replies = Vec::with_capacity(commands.iter().count());
         for command in commands.iter() {
             replies.push(self.apply_command(command, index)?);
@@ -237,9 +257,12 @@ impl<S: StateMachine> Replica<S> {
             let reason = format!("{problem}, as {}", type_name::<S::Command>());
             ReplicaError::Command { index, reason }
         };
+
+        // The built-in store decodes its commands itself.
         if let Some(apply_encoded) = S::HOLM_HOOKS.apply_encoded {
             return apply_encoded(&mut self.state, encoded).map_err(|error| undecodable(&error));
         }
+
         let command = match postcard::take_from_bytes(encoded) {
             Ok((command, [])) => Ok(command),
             Ok((command, rest)) => {
@@ -249,6 +272,7 @@ impl<S: StateMachine> Replica<S> {
             Err(error) => Err(undecodable(&error)),
         };
         let command = command.or_else(|error| S::replace_undecodable(encoded).ok_or(error))?;
+
         match self.transaction()? {
             Some(database) => database.0.apply(command).map_err(ReplicaError::database("apply")),
             None => Ok(self.state.apply(command)),
@@ -262,6 +286,7 @@ impl<S: StateMachine> Replica<S> {
         if version > 0 {
             return Err(error);
         }
+
         if self.leftover_error.is_none() {
             tracing::error!("this member's state may diverge: {error}");
             self.leftover_error = Some(error);
@@ -278,8 +303,12 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<system::Reply, ReplicaError> {
         let command = system::Command::decode(encoded)
             .map_err(|reason| ReplicaError::Command { index, reason })?;
+
         match command {
-            system::Command::EvictLargeReplies => _ = self.system.retries().evict_large_replies(),
+            system::Command::EvictLargeReplies => {
+                self.system.retries().evict_large_replies();
+            }
+            // The database has applied this entry before the restart.
             _ if self.is_stored(index) => {}
             // A clock entry exists only to advance log time, so the state machine must see it too.
             system::Command::AdvanceClock => {
@@ -289,9 +318,11 @@ impl<S: StateMachine> Replica<S> {
             system::Command::RaiseVersion(version) => self.upgrade(version, index, now)?,
             _ => {}
         }
+
         Ok(self.system.apply(command, index, now))
     }
 
+    /// Tells the state machine an entry's index and log time, so that it can expire data.
     fn advance(&mut self, to: Position) -> Result<(), ReplicaError> {
         match self.transaction()? {
             Some(database) => database.0.advance(to).map_err(ReplicaError::database("advance"))?,
@@ -304,6 +335,7 @@ impl<S: StateMachine> Replica<S> {
     fn upgrade(&mut self, target: u32, index: Index, now: LogTime) -> Result<(), ReplicaError> {
         ReplicaError::check_version(target, S::STATE_VERSION)?;
         self.advance(Position::of(index, now))?;
+
         for previous in self.system.version()..target {
             let version = previous + 1;
             match self.transaction()? {
@@ -314,6 +346,8 @@ impl<S: StateMachine> Replica<S> {
                 }
                 None => self.state.on_upgrade(version),
             }
+
+            // The replay after a restart does not log the upgrade again.
             if !self.system.may_have_applied(index) {
                 tracing::info!(%index, "upgraded the state to version {version}");
             }
@@ -337,8 +371,11 @@ impl<S: StateMachine> Replica<S> {
                 Ok(view)
             }
         };
+
         // Cached replies are left out, because their bytes may depend on the order of a hash map.
-        let (shared, system) = (Arc::clone(&self.system), self.system.freeze());
+        let system = self.system.freeze();
+        let shared = Arc::clone(&self.system);
+
         move || {
             let mut hasher = StateHasher::new(Arc::clone(&control.is_cancelled));
             let hash = || {
@@ -424,12 +461,14 @@ impl<S: StateMachine> Replica<S> {
         if !dedup.caches_reply() {
             return None;
         }
+
         let encoded = codec::encode(reply, Vec::new());
         let checked =
             encoded.as_ref().map_err(Clone::clone).and_then(|bytes| codec::check::<R>(bytes));
         if let Err(reason) = checked
-            && !std::mem::replace(&mut self.has_logged_reply_error, true)
+            && !self.has_logged_reply_error
         {
+            self.has_logged_reply_error = true;
             tracing::error!(%index, "a reply cannot be cached for retries: {reason}");
         }
         Some(encoded.unwrap_or_default())
@@ -453,6 +492,7 @@ fn replay_reply<S: StateMachine>(body: &Body, first: &CachedReply) -> ProposalRe
         Body::System(_) => postcard::from_bytes(&first.reply)
             .map(|reply| ProposalOutput::System(Applied { reply, index })),
     };
+
     // An undecodable reply affects only this caller. The replicated state is still correct.
     output.map_err(|_| RequestError::ReplyLost)
 }

@@ -34,6 +34,10 @@ pub(crate) const SESSION_REPLIES_MAX: usize = 256;
 /// [`REPLY_OVERHEAD_BYTES`] per reply.
 const SESSION_BYTES_MAX: u64 = 64 << 20;
 
+/// 95% of each limit on idempotency keys, from which the cache counts as nearly full.
+const NEARLY_FULL_KEYS: usize = IDEMPOTENCY_KEYS_MAX / 20 * 19;
+const NEARLY_FULL_BYTES: u64 = IDEMPOTENCY_BYTES_MAX / 20 * 19;
+
 /// The largest reply that stays in a full cache, in bytes.
 const RETAINED_REPLY_BYTES_MAX: usize = 1 << 20;
 
@@ -128,6 +132,7 @@ impl RetryCache {
         bug!(ReusedKeyAccepted => if let Some(entry) = self.keys.get(&key.bytes[..]) {
             return Ok(Some(entry.cached.clone()));
         });
+
         match self.keys.get(&key.bytes[..]) {
             Some(entry) if entry.fingerprint == key.fingerprint => Ok(Some(entry.cached.clone())),
             Some(_) => Err(RequestError::KeyReused),
@@ -172,6 +177,7 @@ impl RetryCache {
         if limit::is_reached("sessions_max", self.sessions.len(), SESSIONS_MAX) {
             return Err(RequestError::SessionsFull { limit: "sessions_max" });
         }
+
         let expires = now.0.saturating_add(retention);
         let session = Session { acknowledged: 0, replies: Tree::default(), retention, expires };
         self.sessions.insert(index.0, session);
@@ -183,8 +189,11 @@ impl RetryCache {
     /// reached.
     pub(crate) fn find_in_session(&mut self, position: &SessionPosition, now: LogTime) -> Lookup {
         limit::is_hit("session_retention", self.sessions.expire(now) > 0);
+
+        // `bytes` is the total size of all sessions' replies.
         let lookup = self.sessions.modify(&position.session.0, |session, bytes| {
             session.expires = now.0.saturating_add(session.retention);
+
             session.acknowledged = session.acknowledged.max(position.acknowledged);
             while session.replies.first().is_some_and(|(number, _)| *number <= session.acknowledged)
             {
@@ -192,6 +201,7 @@ impl RetryCache {
                     session.replies.pop_first().expect("checked by the loop condition");
                 *bytes -= reply_weight(&dropped);
             }
+
             if position.number <= session.acknowledged {
                 // The client has stopped waiting for this command, and its outcome is no longer
                 // known.
@@ -200,18 +210,16 @@ impl RetryCache {
             if let Some(cached) = session.replies.get(&position.number) {
                 return Ok(Some(cached.clone()));
             }
-            let limit = match (session.replies.len(), *bytes) {
-                (count, _)
-                    if limit::is_reached("session_replies_max", count, SESSION_REPLIES_MAX) =>
-                {
-                    "session_replies_max"
-                }
-                (_, bytes) if limit::is_reached("session_bytes_max", bytes, SESSION_BYTES_MAX) => {
-                    "session_bytes_max"
-                }
-                _ => return Ok(None),
-            };
-            Err(RequestError::SessionsFull { limit })
+
+            // The command is new, so its reply will need space.
+            let count = session.replies.len();
+            if limit::is_reached("session_replies_max", count, SESSION_REPLIES_MAX) {
+                return Err(RequestError::SessionsFull { limit: "session_replies_max" });
+            }
+            if limit::is_reached("session_bytes_max", *bytes, SESSION_BYTES_MAX) {
+                return Err(RequestError::SessionsFull { limit: "session_bytes_max" });
+            }
+            Ok(None)
         });
         lookup.unwrap_or(Err(RequestError::SessionExpired))
     }
@@ -233,11 +241,14 @@ impl RetryCache {
 
     /// Empties the large replies, whose retries then fail with `ReplyLost`. Returns their number.
     pub(crate) fn evict_large_replies(&mut self) -> usize {
-        let (Self { keys, sessions }, mut count) = (self.clone(), 0);
+        let mut count = 0;
         let mut evict = |cached: &mut CachedReply, bytes: &mut u64| {
             *bytes -= std::mem::take(&mut cached.reply).len() as u64;
             count += 1;
         };
+
+        // Iterate over a copy, because the loops modify the cache.
+        let Self { keys, sessions } = self.clone();
         for (key, _) in keys.iter().filter(|(_, entry)| entry.cached.is_large()) {
             self.keys.modify(key, |entry, bytes| evict(&mut entry.cached, bytes));
         }
@@ -259,12 +270,12 @@ impl RetryCache {
 
     /// Returns whether the idempotency keys have reached 95% of their limit, in count or in bytes.
     pub fn is_nearly_full(&self) -> bool {
-        self.keys.len() >= IDEMPOTENCY_KEYS_MAX / 20 * 19 || self.bytes_until_nearly_full() == 0
+        self.keys.len() >= NEARLY_FULL_KEYS || self.bytes_until_nearly_full() == 0
     }
 
     /// Returns the number of bytes that can be added before the keys reach 95% of their byte limit.
     pub fn bytes_until_nearly_full(&self) -> u64 {
-        (IDEMPOTENCY_BYTES_MAX / 20 * 19).saturating_sub(self.keys.bytes())
+        NEARLY_FULL_BYTES.saturating_sub(self.keys.bytes())
     }
 
     /// Returns whether a new idempotency key would be rejected.

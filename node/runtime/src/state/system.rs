@@ -131,12 +131,10 @@ impl State {
             Command::Key(command) => Reply::Key(self.keys.apply(command, index, now)),
             // A revocation of a user's sessions is kept until all tokens issued before it have
             // expired.
-            Command::Revoke(subject) => Reply::Revoke(self.epochs.revoke(
-                subject,
-                index,
-                now,
-                self.keys.token_lifetime_ms_max(),
-            )),
+            Command::Revoke(subject) => {
+                let retention_ms = self.keys.token_lifetime_ms_max();
+                Reply::Revoke(self.epochs.revoke(subject, index, now, retention_ms))
+            }
             Command::Claim(command) => Reply::Claim(self.claims.apply(command, index, now)),
             Command::RaiseVersion(version) => {
                 self.version = self.version.max(version);
@@ -173,10 +171,12 @@ impl From<State> for Parts {
         let State { tickets, keys, mut epochs, claims, version, has_batches, has_evictions } =
             state;
         bug!(SnapshotWithoutRevocations => epochs = EpochTable::default());
+
         let mut parts = Self::new();
         let mut add = |number, bytes: Result<Vec<u8>, postcard::Error>| {
             parts.push((number, bytes.expect("the system state is serializable")));
         };
+
         if tickets != TicketTable::default() {
             add(TICKETS, postcard::to_stdvec(&tickets));
         }
@@ -189,12 +189,15 @@ impl From<State> for Parts {
         if claims != ClaimTable::default() {
             add(CLAIMS, postcard::to_stdvec(&claims));
         }
+
+        // A flag is a part without bytes.
         if has_batches {
             add(HAS_BATCHES, Ok(Vec::new()));
         }
         if has_evictions {
             add(HAS_EVICTIONS, Ok(Vec::new()));
         }
+
         bug!(SnapshotWithoutVersion => return parts);
         if version > 0 {
             add(STATE_VERSION, postcard::to_stdvec(&version));
@@ -215,7 +218,9 @@ impl TryFrom<Parts> for State {
                 KEYS => postcard::from_bytes(&bytes).map(|keys| state.keys = keys),
                 EPOCHS => postcard::from_bytes(&bytes).map(|epochs| state.epochs = epochs),
                 CLAIMS => postcard::from_bytes(&bytes).map(|claims| state.claims = claims),
-                STATE_VERSION => postcard::from_bytes(&bytes).map(|it| state.version = it),
+                STATE_VERSION => {
+                    postcard::from_bytes(&bytes).map(|version| state.version = version)
+                }
                 HAS_BATCHES => postcard::from_bytes(&bytes).map(|()| state.has_batches = true),
                 HAS_EVICTIONS => postcard::from_bytes(&bytes).map(|()| state.has_evictions = true),
                 other => return Err(format!("unknown part {other} of the system state")),

@@ -62,11 +62,13 @@ pub(crate) struct Cancellable<'a, W>(pub(crate) W, pub(crate) &'a JobControl);
 
 impl<W: Write> Write for Cancellable<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.1.is_cancelled.load(Ordering::Relaxed) {
+        let Self(writer, control) = self;
+        if control.is_cancelled.load(Ordering::Relaxed) {
             return Err(io::Error::other("the caller has gone, or the member is stopping"));
         }
-        self.1.has_written.store(true, Ordering::Relaxed);
-        self.0.write(bytes)
+
+        control.has_written.store(true, Ordering::Relaxed);
+        writer.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -87,12 +89,16 @@ impl Views {
         control: &JobControl,
         job: impl FnOnce() -> Result<T, String>,
     ) -> Result<T, String> {
+        // Register the job's flag first, so that a concurrent `stop` can cancel the job.
         lock(&self.cancellation_flags).retain(|flag| flag.strong_count() > 0);
         lock(&self.cancellation_flags).push(Arc::downgrade(&control.is_cancelled));
+
+        // `stop` waits for this read lock, which is held until the job ends.
         let running = self.running.try_read().ok();
         if running.is_none() || self.is_stopping.load(Ordering::SeqCst) {
             return Err("the member is stopping".to_owned());
         }
+
         catch_unwind(AssertUnwindSafe(job))
             .unwrap_or_else(|_| Err("the state machine panicked; see its message".to_owned()))
     }
@@ -104,19 +110,30 @@ impl Views {
         for flag in lock(&self.cancellation_flags).iter().filter_map(Weak::upgrade) {
             flag.store(true, Ordering::Relaxed);
         }
+
+        // Each running job holds a read lock.
         drop(self.running.write().await);
     }
 
     /// Asks the applier to hash the state at the entry whose idempotency key is `marker`.
     pub(crate) fn request_hash(&self, marker: Bytes) {
-        let ((sender, receiver), mut requests) = (oneshot::channel(), lock(&self.hash_requests));
-        if requests.iter().all(|request| request.marker != marker) {
-            if requests.len() == HASH_REQUESTS_MAX {
-                requests.pop_front();
-            }
-            let (sender, guard) = (Some(sender), CancelOnDrop::default());
-            requests.push_back(HashRequest { marker, sender, receiver, guard, running_ms: 0 });
+        let mut requests = lock(&self.hash_requests);
+        if requests.iter().any(|request| request.marker == marker) {
+            return;
         }
+
+        if requests.len() == HASH_REQUESTS_MAX {
+            requests.pop_front();
+        }
+
+        let (sender, receiver) = oneshot::channel();
+        requests.push_back(HashRequest {
+            marker,
+            sender: Some(sender),
+            receiver,
+            guard: CancelOnDrop::default(),
+            running_ms: 0,
+        });
     }
 
     /// Returns whether a hash is requested at the entry whose idempotency key is `marker`.
@@ -137,7 +154,10 @@ impl Views {
     /// Cancels the hashes whose caller has gone before it asked for the result.
     pub(crate) fn expire_hashes(&self, elapsed_ms: u64) {
         lock(&self.hash_requests).retain_mut(|request| {
-            request.running_ms += if request.sender.is_none() { elapsed_ms } else { 0 };
+            // The applier takes the sender when it starts the hash.
+            if request.sender.is_none() {
+                request.running_ms += elapsed_ms;
+            }
             request.running_ms < UNCLAIMED_HASH_MS_MAX
         });
     }

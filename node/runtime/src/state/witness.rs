@@ -32,6 +32,7 @@ impl AnyReplica for Stateless {
     }
 }
 
+/// Returns the report that completes `work` on a witness, which has no state to work on.
 fn acknowledge(work: Work) -> Report {
     let applied = |to, bytes| Report::Applied { to, bytes, receipt_bytes: 0 };
     match work {

@@ -64,6 +64,7 @@ impl<S: StateMachine> Replica<S> {
         snapshot: Option<(&[u8], Index, LogTime)>,
     ) -> Result<Option<EntryId>, ReplicaError> {
         self.read_receipts(home)?;
+
         match (snapshot, &self.database) {
             (Some((bytes, index, time)), _) => self.restore(bytes, index, time)?,
             // Verify now that the state's snapshots can be decoded. Otherwise the log could be
@@ -71,6 +72,7 @@ impl<S: StateMachine> Replica<S> {
             (None, None) => self.check()?,
             (None, Some(_)) => {}
         }
+
         if self.database.as_ref().is_some_and(|state| state.is_loading) {
             return Err(ReplicaError::Lost(INTERRUPTED_LOAD.into()));
         }
@@ -82,6 +84,8 @@ impl<S: StateMachine> Replica<S> {
         let Some(database) = self.state.holm_database() else { return Ok(()) };
         let names = disk.list().map_err(storage_error)?;
         remove_leftovers(&*disk).map_err(storage_error)?;
+
+        // After an interrupted load, the database's receipts mean nothing.
         let mut ledger = Ledger::new(owner);
         let mut is_loading = names.iter().any(|name| name == LOADING_MARKER);
         bug!(InterruptedLoadIgnored => is_loading = false);
@@ -91,8 +95,9 @@ impl<S: StateMachine> Replica<S> {
             ReplicaError::check_version(ledger.version, S::STATE_VERSION)?;
             database.0.set_state_version(ledger.version);
         }
-        let (is_in_transaction, receipt_bytes) = (false, 0);
-        let state = DatabaseState { ledger, disk, is_in_transaction, is_loading, receipt_bytes };
+
+        let state =
+            DatabaseState { ledger, disk, is_in_transaction: false, is_loading, receipt_bytes: 0 };
         self.database = Some(Box::new(state));
         Ok(())
     }
@@ -123,6 +128,7 @@ impl<S: StateMachine> Replica<S> {
         let Some(state) = self.database.as_mut().filter(|_| dedup.caches_reply()) else {
             return Ok(());
         };
+
         let reply = state.ledger.take_reply(index).ok_or_else(|| {
             ReplicaError::Mismatch(format!(
                 "the database contains entry {index}, but not its receipt (`commit` must keep one \
@@ -145,7 +151,9 @@ impl<S: StateMachine> Replica<S> {
         let Some((database, state)) = self.state.holm_database().zip(self.database.as_mut()) else {
             return Ok(None);
         };
-        if !std::mem::replace(&mut state.is_in_transaction, true) {
+
+        if !state.is_in_transaction {
+            state.is_in_transaction = true;
             database.0.begin().map_err(ReplicaError::database("begin"))?;
         }
         Ok(Some(database))
@@ -159,8 +167,11 @@ impl<S: StateMachine> Replica<S> {
         self.commit_as(last, self.system.version())
     }
 
+    /// Commits a transaction with a receipt: Holm's record, inside the database, that the database
+    /// contains the entries up to `last` and has this state version.
     fn commit_as(&mut self, last: EntryId, version: u32) -> Result<(), ReplicaError> {
         self.transaction()?;
+
         let (database, state) = self.database_parts();
         let (key, receipt) = state.ledger.next_receipt(last, version);
         state.is_in_transaction = false;
@@ -170,8 +181,12 @@ impl<S: StateMachine> Replica<S> {
 
     /// Abandons the open transaction, if there is one.
     pub(crate) fn rollback(&mut self) {
-        if self.database.as_mut().is_some_and(|it| std::mem::take(&mut it.is_in_transaction)) {
-            self.database_parts().0.0.rollback();
+        if let Some(state) = &mut self.database
+            && state.is_in_transaction
+        {
+            state.is_in_transaction = false;
+            let (database, _) = self.database_parts();
+            database.0.rollback();
         }
     }
 
@@ -219,10 +234,13 @@ impl<S: StateMachine> Replica<S> {
 
     /// Takes a view of the database, and returns the encoder of a full snapshot.
     pub(super) fn export(&mut self, disk: &Arc<dyn Disk>) -> EncodeFn {
-        let (own, shared) = (self.own_state(), Arc::clone(&self.system));
+        let own = self.own_state();
+        let shared = Arc::clone(&self.system);
         let database = self.state.holm_database().expect("the state is in a database");
+        let view = database.0.view();
         // An encoder that never runs must not keep the storage open.
-        let (view, disk) = (database.0.view(), Arc::downgrade(disk));
+        let disk = Arc::downgrade(disk);
+
         Box::new(move |_, control| {
             let parts = shared.views.run(control, || {
                 let disk = disk.upgrade().ok_or("the member has stopped")?;
@@ -248,7 +266,10 @@ impl<S: StateMachine> Replica<S> {
         let own: OwnState = compression::read(own, length, |reader| frozen::read(reader, length))
             .map_err(to_error)?;
         ReplicaError::check_version(own.system.version, S::STATE_VERSION)?;
-        let state = self.database_parts().1;
+
+        // The image (the saved database) ends with its uncompressed length. A snapshot without an
+        // image relies on the database to have reached `index`.
+        let (_, state) = self.database_parts();
         let stored = state.ledger.stored.index;
         match image.split_last_chunk() {
             _ if stored >= index => {}
@@ -278,11 +299,15 @@ impl<S: StateMachine> Replica<S> {
         version: u32,
     ) -> Result<(), ReplicaError> {
         let (database, state) = self.database_parts();
-        if !std::mem::replace(&mut state.is_loading, true) {
+
+        // The marker tells a restart after a crash that the database's contents mean nothing.
+        if !state.is_loading {
+            state.is_loading = true;
             state.disk.create(LOADING_MARKER, 1).map_err(storage_error)?;
         }
         // After a process crash, an existing marker may not be durable yet.
         state.disk.sync_directory().map_err(storage_error)?;
+
         database.0.set_state_version(version);
         bug!(ImageVersionNotAnnounced => database.0.set_state_version(state.ledger.version));
         let mut unread = 0;
@@ -298,16 +323,27 @@ impl<S: StateMachine> Replica<S> {
         };
         let loaded = loaded.map_err(|reason| ReplicaError::Snapshot { reason })?;
         loaded.map_err(ReplicaError::database("load"))?;
+
         if unread > 0 {
             let reason = format!("{unread} bytes are left over after `load`");
             self.on_leftover(ReplicaError::Snapshot { reason }, version)?;
         }
+
+        self.finish_load(index, version)
+    }
+
+    /// Durably records in a newly loaded database that it contains the entries up to `index`, and
+    /// removes the file that marks the load as incomplete.
+    fn finish_load(&mut self, index: Index, version: u32) -> Result<(), ReplicaError> {
+        // After a load, all receipts (records of committed entries) in the database are obsolete.
         let (database, state) = self.database_parts();
         let receipts = database.0.receipts().map_err(ReplicaError::database("receipts"))?;
         state.ledger.reset(receipts).map_err(ReplicaError::Mismatch)?;
         self.commit_as(EntryId::new(Term(0), index), version)?;
+
         let (database, state) = self.database_parts();
         database.0.sync().map_err(ReplicaError::database("sync"))?;
+
         // The removal must be durable before a checkpoint replaces the image.
         state.disk.remove(LOADING_MARKER).map_err(storage_error)?;
         state.is_loading = false;
@@ -326,12 +362,15 @@ pub(super) fn storage_error(error: io::Error) -> ReplicaError {
     ReplicaError::Mismatch(format!("the storage failed ({error}); check the disk, then restart"))
 }
 
+/// Encodes a checkpoint: a header and Holm's own state, compressed, without the database.
 fn encode_checkpoint(own: &OwnState) -> Result<Bytes, String> {
     let mut compressor =
-        Compressor::new(vec![VERSION; HEADER_BYTES]).map_err(|it| it.to_string())?;
+        Compressor::new(vec![VERSION; HEADER_BYTES]).map_err(|error| error.to_string())?;
     codec::write(own, &mut compressor)?;
     let plain_length = compressor.written();
     let mut bytes = compressor.finish().map_err(|error| error.to_string())?;
+
+    // The lengths are known only now. They replace the placeholder after the version byte.
     let lengths = [plain_length, (bytes.len() - HEADER_BYTES) as u64].map(u64::to_le_bytes);
     bytes[1..HEADER_BYTES].copy_from_slice(lengths.as_flattened());
     Ok(bytes.into())
@@ -341,6 +380,7 @@ fn encode_checkpoint(own: &OwnState) -> Result<Bytes, String> {
 fn spool_image(view: AnyView, spool: Spool, control: &JobControl) -> StateResult<Vec<Bytes>> {
     let mut compressor = Compressor::new(spool)?;
     view(ViewUse::Save(&mut Cancellable(&mut compressor, control)))?;
+
     let length = compressor.written();
     let mut spool = compressor.finish()?;
     spool.write_all(&length.to_le_bytes())?;
@@ -349,7 +389,8 @@ fn spool_image(view: AnyView, spool: Spool, control: &JobControl) -> StateResult
 
 /// Splits a snapshot into Holm's compressed state and the rest, which is empty in a checkpoint.
 pub(super) fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let mut rest = bytes.strip_prefix(&[VERSION])?.get(8..)?;
+    // Skip the uncompressed length, which precedes the compressed one.
+    let mut rest = bytes.strip_prefix(&[VERSION])?.get(size_of::<u64>()..)?;
     let length = usize::try_from(rest.try_get_u64_le().ok()?).ok()?;
     rest.split_at_checked(length)
 }

@@ -75,6 +75,7 @@ impl EpochStart {
             time: meta.time,
             data: data.clone(),
         });
+
         let commands = entries.into_iter().filter(|entry| entry.kind == EntryKind::Command);
         let commands = commands
             .map(|Entry { id, time, data, .. }| Record { index: id.index, time, data })
@@ -95,11 +96,14 @@ impl EpochStart {
     /// highest time, and the second one restores the true time.
     pub(crate) fn without_tickets(mut self, start: &SnapshotMeta) -> Self {
         bug!(RestoreKeepsTickets => return self);
-        let none =
-            tickets::Command::Withdraw { name: tickets::TicketHash([0; 32]), purpose: Vec::new() };
-        let (body, dedup) =
-            (Body::System(system::Command::Ticket(none).encode()), Dedup::Idempotent);
+
+        // Withdrawing a ticket that does not exist has no other effect.
+        let name = tickets::TicketHash(Default::default());
+        let withdrawal = tickets::Command::Withdraw { name, purpose: Vec::new() };
+        let body = Body::System(system::Command::Ticket(withdrawal).encode());
+        let dedup = Dedup::Idempotent;
         let data = Envelope { boot: Boot(0), number: RequestNumber(0), dedup, body }.encode();
+
         let record = |time| Record { index: start.last.index, time, data: data.clone() };
         self.commands.extend([LogTime(u64::MAX), start.time].map(record));
         self
@@ -120,9 +124,16 @@ impl EpochStart {
     pub(crate) fn write(&self, writer: &mut dyn Write) -> io::Result<()> {
         writer.write_all(&[VERSION])?;
         writer.write_all(&uncompressed_bytes(&self.base.data).to_le_bytes())?;
+
         self.base.write(writer, self.rest_bytes())?;
-        self.base_rest.iter().try_for_each(|(_, write_rest)| write_rest(writer))?;
-        self.commands.iter().try_for_each(|command| command.write(writer, 0))
+        if let Some((_, write_rest)) = &self.base_rest {
+            write_rest(writer)?;
+        }
+
+        for command in &self.commands {
+            command.write(writer, 0)?;
+        }
+        Ok(())
     }
 
     fn records(&self) -> impl Iterator<Item = &Record<Bytes>> {
@@ -142,18 +153,25 @@ impl<S: StateMachine> Replica<S> {
         time: LogTime,
     ) -> Result<(), ReplicaError> {
         // The base may itself start an epoch. Recursion would let a file overflow the stack.
-        let (mut base, mut epochs) = (Record { index, time, data: bytes }, Vec::new());
+        let mut base = Record { index, time, data: bytes };
+        let mut epochs = Vec::new();
         while base.data.first() == Some(&VERSION) {
             let mut commands = base.data.get(HEADER_BYTES..).unwrap_or_default();
             let inner = read_record(&mut commands)?;
             epochs.push(Record { data: commands, ..base });
             base = inner;
         }
+
         // Without a base snapshot, the commands apply to the initial state.
         if !base.data.is_empty() {
             self.restore(base.data, base.index, base.time)?;
         }
-        epochs.into_iter().rev().try_for_each(|epoch| self.enter_epoch(epoch))
+
+        // The innermost epoch is the oldest.
+        for epoch in epochs.into_iter().rev() {
+            self.enter_epoch(epoch)?;
+        }
+        Ok(())
     }
 
     /// Replays the command records in `epoch`, and raises revisions and fencing tokens to its
@@ -168,6 +186,7 @@ impl<S: StateMachine> Replica<S> {
             // No caller waits for the reply.
             let _ = self.apply(&envelope, index, time)?;
         }
+
         #[allow(unused_mut, reason = "an injected bug modifies it")]
         let mut floor = index.0;
         probe::emit(|| Probe::EpochStarted { cluster: self.system.name(), floor: index });
@@ -181,6 +200,7 @@ impl<S: StateMachine> Replica<S> {
                 None => self.state.on_new_epoch(floor),
             }
         }
+
         // Copy Holm's system state, give all claims (leases on keys) the new token, and install the
         // copy.
         let mut system = self.system.freeze();
@@ -188,6 +208,7 @@ impl<S: StateMachine> Replica<S> {
         // The database may contain an upgrade whose entry the log has lost to corruption.
         system.version = system.version.max(self.stored_version());
         self.system.restore(system, index, time);
+
         self.end_batch(EntryId::new(Term(0), index), time)
     }
 }

@@ -78,9 +78,11 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
         let needs_check = !self.is_always_readable;
         let mut counter =
             CountingWriter::new(if needs_check { u64::MAX } else { buffer_bytes_max });
+
         // Write 0 as the uncompressed length, which is known only at the end.
         let (state_start, length) =
             self.write(0, &mut Cancellable(&mut counter, control)).map_err(to_error)?;
+
         // The counter has discarded its buffer if the size limit was exceeded.
         let Some(mut bytes) = counter.buffer else {
             let write = move |writer: &mut dyn Write| self.write(length, writer).map(drop);
@@ -88,23 +90,38 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
         };
         // Fill in the uncompressed length, which follows the version byte.
         bytes[1..HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
+
         // The check decodes another copy of the state. Drop this copy, so that at most two are in
         // memory.
         let state_version = self.own.system.version;
         drop(self);
         if needs_check {
-            let checked = compression::read(&bytes[HEADER_BYTES..], length, |decompressed| {
-                // Skip Holm's own state, which precedes the state machine.
-                io::copy(&mut decompressed.take(state_start), &mut io::sink())
-                    .map_err(|error| error.to_string())?;
-                with_version(state_version, || codec::read::<T>(&mut *decompressed, length))?
-                    .map_err(|error| codec::round_trip_error::<T>(length - state_start, &error))?;
-                let has_leftover = state_version > 0 && decompressed.bytes().next().is_some();
-                if has_leftover { Err(codec::leftover_error::<T>()) } else { Ok(()) }
-            });
-            checked.map_err(to_error)?;
+            Self::check_decodable(&bytes[HEADER_BYTES..], length, state_start, state_version)
+                .map_err(to_error)?;
         }
         Ok(Encoded::InMemory(bytes.into()))
+    }
+
+    /// Checks that the state machine can be decoded from the `compressed` body of a snapshot. The
+    /// uncompressed body has `length` bytes, and the state machine starts at `state_start`.
+    fn check_decodable(
+        compressed: &[u8],
+        length: u64,
+        state_start: u64,
+        state_version: u32,
+    ) -> Result<(), String> {
+        compression::read(compressed, length, |decompressed| {
+            // Skip Holm's own state, which precedes the state machine.
+            io::copy(&mut decompressed.take(state_start), &mut io::sink())
+                .map_err(|error| error.to_string())?;
+
+            with_version(state_version, || codec::read::<T>(&mut *decompressed, length))?
+                .map_err(|error| codec::round_trip_error::<T>(length - state_start, &error))?;
+
+            // At version 0, programs may rely on ignoring left-over bytes.
+            let has_leftover = state_version > 0 && decompressed.bytes().next().is_some();
+            if has_leftover { Err(codec::leftover_error::<T>()) } else { Ok(()) }
+        })
     }
 
     /// Writes the header, with `length` as the uncompressed length, and the compressed state.
@@ -114,6 +131,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Frozen<T> {
         writer
             .write_all(&[&[self.version][..], &length.to_le_bytes()].concat())
             .map_err(to_message)?;
+
         let mut compressor = Compressor::new(writer).map_err(to_message)?;
         codec::write(&self.own, &mut compressor)?;
         let state_start = compressor.written();
@@ -135,7 +153,9 @@ impl<S: StateMachine> Replica<S> {
     /// the state machine. If the built-in store has used a feature level above
     /// `Extension::Couriers`, the snapshot gets a format version that older releases reject.
     pub(crate) fn freeze(&self) -> Frozen<S::Snapshot> {
-        let (own, state) = (self.own_state(), self.state.snapshot());
+        let own = self.own_state();
+        let state = self.state.snapshot();
+
         let is_upgraded = self.required_extension() > Extension::Couriers as u8;
         let version = if is_upgraded { VERSION_UPGRADED } else { VERSION };
         Frozen { own, state, is_always_readable: S::is_always_readable(), version }
@@ -156,6 +176,7 @@ impl<S: StateMachine> Replica<S> {
         if self.is_durable() {
             return self.export(&self.disk());
         }
+
         let mut frozen = self.freeze();
         bug!(BackupWithoutRetries => frozen.own.retries.keys = Default::default());
         frozen.into_encoder()
@@ -183,6 +204,7 @@ impl<S: StateMachine> Replica<S> {
         self.replace_own_state(own, index, time)
     }
 
+    /// Installs Holm's part of a snapshot: the retry cache and the system state.
     fn replace_own_state(
         &mut self,
         mut own: OwnState,
@@ -190,10 +212,12 @@ impl<S: StateMachine> Replica<S> {
         time: LogTime,
     ) -> Result<(), ReplicaError> {
         self.replace_retries(own.retries);
+
         // Tell the member's other tasks the feature level and the next expiry time of the new
         // state.
         self.publish_extension();
         self.publish_expiry()?;
+
         bug!(SnapshotWithoutOwn => own.system = Box::default());
         self.system.restore(*own.system, index, time);
         Ok(())
@@ -204,6 +228,7 @@ impl<S: StateMachine> Replica<S> {
         bug!(SnapshotWithoutRetries => new.keys = retries.keys.clone());
         bug!(SnapshotWithoutSessions => new.sessions = retries.sessions.clone());
         let old_retries = std::mem::replace(&mut *retries, new);
+
         // Release the lock before freeing the old cache, because other threads wait for the lock.
         drop(retries);
         drop(old_retries);
@@ -213,6 +238,7 @@ impl<S: StateMachine> Replica<S> {
     /// Holm's part of the snapshot.
     fn restore_in_memory(&mut self, bytes: &[u8]) -> Result<OwnState, ReplicaError> {
         let to_error = |reason: String| ReplicaError::Snapshot { reason };
+
         // Empty input is reported as version 0, which is unsupported.
         let format = bytes.first().copied().unwrap_or(0);
         if !(VERSION_WITHOUT_SYSTEM..=VERSION_UPGRADED).contains(&format) {
@@ -222,9 +248,12 @@ impl<S: StateMachine> Replica<S> {
         let compressed = bytes.get(HEADER_BYTES..);
         let compressed =
             compressed.ok_or_else(|| to_error("the header is truncated".to_owned()))?;
+
         // An undecodable snapshot stops the member, so the old state is not needed in any case.
         (S::HOLM_HOOKS.clear)(&mut self.state);
-        let (length, mut version) = (uncompressed_bytes(bytes), 0);
+
+        let length = uncompressed_bytes(bytes);
+        let mut version = 0;
         let decoded = compression::read(compressed, length, |reader| {
             let own: OwnState = if format == VERSION_WITHOUT_SYSTEM {
                 OwnState { retries: read(reader, length)?, system: Box::default() }
@@ -232,13 +261,18 @@ impl<S: StateMachine> Replica<S> {
                 read(reader, length)?
             };
             version = own.system.version;
-            ReplicaError::check_version(version, S::STATE_VERSION).map_err(|it| it.to_string())?;
+            ReplicaError::check_version(version, S::STATE_VERSION)
+                .map_err(|error| error.to_string())?;
+
             let state = with_version(version, || read(reader, length))?;
             let leftover = io::copy(reader, &mut io::sink()).map_err(|error| error.to_string())?;
             Ok((own, state, leftover))
         });
+
+        // Check the version again, so that an outdated build is not reported as a decoding error.
         ReplicaError::check_version(version, S::STATE_VERSION)?;
         let (own, state, leftover) = decoded.map_err(to_error)?;
+
         if leftover > 0 && format == VERSION_UPGRADED {
             return Err(to_error("it contains fields of a later version".to_owned()));
         } else if leftover > 0 {
@@ -248,6 +282,7 @@ impl<S: StateMachine> Replica<S> {
                 version,
             )?;
         }
+
         self.state = S::restore(state);
         Ok(own)
     }

@@ -52,6 +52,7 @@ impl<S: StateMachine> Harness<S> {
     ) -> Result<(Self, Index), String> {
         let shared = system::SharedState::new(Environment::in_memory().clock, "check", Epoch(1));
         let mut harness = Self(Replica::new(state, Arc::new(shared)));
+
         let owner = Owner::new("check", MemberId::new(NodeId(node), Incarnation(incarnation)));
         let snapshot = snapshot.map(|(bytes, at)| (&bytes[..], at.index, log_time(*at)));
         let stored = harness.strictly(|replica| replica.open(Home { owner, disk }, snapshot))?;
@@ -64,7 +65,10 @@ impl<S: StateMachine> Harness<S> {
         step: impl FnOnce(&mut Replica<S>) -> Result<T, ReplicaError>,
     ) -> Result<T, String> {
         let result = step(&mut self.0);
-        self.0.leftover_error.take().map_or(result, Err).map_err(|error| error.to_string())
+        match self.0.leftover_error.take() {
+            Some(error) => Err(error.to_string()),
+            None => result.map_err(|error| error.to_string()),
+        }
     }
 }
 
@@ -119,6 +123,7 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
             Payload::AdvanceClock => system(system::Command::AdvanceClock),
             Payload::RaiseVersion(version) => system(system::Command::RaiseVersion(*version)),
         };
+
         let envelope = Envelope { boot: Boot(1), number: RequestNumber(1), dedup, body };
         match self.strictly(|replica| replica.apply(&envelope, at.index, log_time(at)))? {
             Ok(ProposalOutput::Applied(Applied { reply, index })) => {
@@ -162,6 +167,7 @@ impl<S: StateMachine> AnyHarness for Harness<S> {
 pub fn restored_snapshot((backup, at): &SnapshotAt) -> Bytes {
     let last = EntryId::new(Term(1), at.index);
     let meta = SnapshotMeta { last, time: log_time(*at), ..SnapshotMeta::default() };
+
     let mut bytes = Vec::new();
     let start = EpochStart::new(Some((&meta, backup)), Vec::new());
     start.write(&mut bytes).expect("a vector accepts all bytes");
@@ -174,6 +180,7 @@ pub fn interrupted_snapshot(snapshot: &[u8], percent: usize) -> Option<Bytes> {
     let (_, rest) = split(snapshot)?;
     let (image, length) = rest.split_last_chunk()?;
     let plain = compression::decompress(image, u64::from_le_bytes(*length)).ok()?;
+
     let part = plain.get(..plain.len() * percent / 100).filter(|part| !part.is_empty())?;
     let head = &snapshot[..snapshot.len() - rest.len()];
     Some([head, &compression::compress(part).ok()?, length].concat().into())

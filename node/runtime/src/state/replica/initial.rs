@@ -23,23 +23,27 @@ impl<S: StateMachine> Replica<S> {
         let machine =
             MachineName { name: state_name::<S>().into(), is_database: database.is_some() };
         let mut identity = Identity { machine, ..Identity::default() };
+
+        // A database is new if Holm has never committed to it (no receipts), and was not loading a
+        // snapshot into it.
         if let Some(database) = database
             && !disk.list().map_err(storage_error)?.iter().any(|name| name == LOADING_MARKER)
             && database.0.receipts().map_err(ReplicaError::database("receipts"))?.is_empty()
         {
             remove_leftovers(&**disk).map_err(storage_error)?;
             database.0.set_state_version(0);
+
             let mut hasher = StateHasher::new(Arc::default());
-            let mut add = || database.0.view()?(ViewUse::Hash(&mut hasher));
-            let result = self
-                .system
-                .views
-                .run(&JobControl::default(), || add().map_err(|it| it.to_string()));
+            let mut hash_view = || database.0.view()?(ViewUse::Hash(&mut hasher));
+            let job = || hash_view().map_err(|error| error.to_string());
+            let result = self.system.views.run(&JobControl::default(), job);
             let (hash, size) = hasher.summary();
             identity.initial = Some(Contents { hash, size, version: S::STATE_VERSION });
+
             if let Err(error) = result {
                 tracing::warn!("the new database can't be checked, as `hash_state` fails: {error}");
-                // If its tables don't exist yet, `save` fails too.
+                // Any size above 0 forces the copy. If the database's tables don't exist yet,
+                // `save` fails too.
                 let _ = self.preserve(disk, Contents { size: 1, ..Contents::UNHASHABLE });
                 identity.initial = Some(Contents::UNHASHABLE);
             }
@@ -58,14 +62,16 @@ impl<S: StateMachine> Replica<S> {
         let Some(database) = self.state.holm_database().filter(|_| contents.size > 0) else {
             return Ok(());
         };
+
         let mut spool = Spool::new(Arc::clone(disk), self.system.views.next_number());
         let mut writer = BufWriter::new(&mut spool);
         let mut save = || database.0.view()?(ViewUse::Save(&mut writer));
-        let saved =
-            self.system.views.run(&JobControl::default(), || save().map_err(|it| it.to_string()));
+        let job = || save().map_err(|error| error.to_string());
+        let saved = self.system.views.run(&JobControl::default(), job);
         saved.map_err(ReplicaError::database("save"))?;
         writer.flush().map_err(storage_error)?;
         drop(writer);
+
         let name = spool.persist(&name).map_err(storage_error)?;
         tracing::warn!(
             "the new database is not empty, and may differ from the cluster's; the output of its \
@@ -82,6 +88,7 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<Vec<Bytes>, ReplicaError> {
         bug!(ImportWithoutVersion => version = 0);
         self.system.apply(Command::RaiseVersion(version), Index(0), LogTime(0));
+
         let encode = match self.state.holm_database() {
             Some(database) => {
                 database.0.set_state_version(version);
@@ -90,6 +97,7 @@ impl<S: StateMachine> Replica<S> {
             }
             None => self.copy_whole(),
         };
+
         match encode(u64::MAX, &JobControl::default())? {
             Encoded::Spooled(parts) => Ok(parts),
             encoded => Ok(vec![encoded.into_bytes()]),

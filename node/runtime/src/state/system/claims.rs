@@ -107,6 +107,7 @@ impl ClaimTable {
         if !command.is_valid() {
             return Reply::Malformed;
         }
+
         self.expire(now);
         match command {
             Command::Claim { key, member, holder, duration_ms } => {
@@ -160,6 +161,7 @@ impl ClaimTable {
     fn extend(&mut self, key: Vec<u8>, grant: Grant, now: LogTime, mut duration_ms: u64) -> Reply {
         bug!(ClaimNeverEnds => duration_ms = u64::MAX);
         bug!(ClaimExpiresEarly => duration_ms -= 1);
+
         let token = grant.token;
         // Never shorten a claim, because its holder relies on the granted duration.
         let expires = now.0.saturating_add(duration_ms).max(grant.expires);

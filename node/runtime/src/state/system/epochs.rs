@@ -61,6 +61,7 @@ impl EpochTable {
         if !self.revoked.contains_key(&subject) && self.revoked.len() >= REVOKED_SUBJECTS_MAX {
             return Reply::Full;
         }
+
         // Each token stores its subject's epoch (the index of the last revocation) at issue time,
         // and is rejected once the stored epoch is higher.
         let revocation = Revocation { epoch: index.0, expires: now.0.saturating_add(retention_ms) };

@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 /// until the grace period of another key ends. All members must enforce the same limit, so it is
 /// not configurable.
 pub(crate) const SESSION_KEYS_MAX: usize = 32;
+/// The margin on a token's lifetime: 10 minutes. It covers the clock of a sealing member, which may
+/// be up to 90 seconds ahead of log time.
+const TOKEN_LIFETIME_MARGIN_MS: u64 = 600_000;
 
 /// A session key, encrypted under the cluster secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +87,7 @@ impl KeyTable {
     /// index and log time of the command's entry. Commands name a key by its number.
     pub(crate) fn apply(&mut self, command: Command, index: Index, now: LogTime) -> Reply {
         self.expire(now);
+
         match command {
             Command::SetPolicy(policy) => {
                 self.policy = Some(policy);
@@ -122,11 +126,14 @@ impl KeyTable {
         if key != self.last.saturating_add(1) || self.keys.len() >= SESSION_KEYS_MAX {
             return;
         }
+
         let expires = now.0.saturating_add(self.policy.map_or(0, |policy| policy.grace));
         if let Some(old) = self.keys.get_mut(&self.last) {
             old.expires = Some(old.expires.unwrap_or(expires));
         }
-        (self.last, self.is_rotation_requested) = (key, false);
+
+        self.last = key;
+        self.is_rotation_requested = false;
         let wrapped = Some(wrapped);
         self.keys.insert(key, RingKey { wrapped, index: index.0, time: now.0, expires: None });
     }
@@ -184,9 +191,7 @@ impl KeyTable {
     /// Returns an upper bound, in milliseconds, for the remaining validity of any session token
     /// sealed so far: the longest grace period of any rotation policy, plus a margin.
     pub(crate) const fn token_lifetime_ms_max(&self) -> u64 {
-        // The margin is 10 minutes. It covers the clock of a sealing member, which may be up to 90
-        // seconds ahead of log time.
-        self.longest_grace.saturating_add(600_000)
+        self.longest_grace.saturating_add(TOKEN_LIFETIME_MARGIN_MS)
     }
 }
 

@@ -25,9 +25,14 @@ use tokio::sync::Notify;
 pub(crate) const CLOCK_ENTRY_INTERVAL_MS_MAX: u64 = 60_000;
 /// The minimum interval between clock entries, in milliseconds.
 const CLOCK_ENTRY_INTERVAL_MS_MIN: u64 = 200;
+/// The number of clock entries in a leader's tenure or until the next expiry, whichever is shorter.
+const CLOCK_ENTRIES_PER_PERIOD: u64 = 10;
 /// The maximum time after the newest entry for which log time is extrapolated from the local clock,
 /// in milliseconds. A live leader has sent another entry by then.
 const EXTRAPOLATION_MS_MAX: u64 = CLOCK_ENTRY_INTERVAL_MS_MAX + 30_000;
+const NANOS_PER_MILLI: u128 = 1_000_000;
+/// The expiry time of a state in which nothing expires.
+const NO_EXPIRY_MS: u64 = u64::MAX;
 
 /// The system state, and the other facts about the cluster that this member's tasks share.
 pub struct SharedState {
@@ -35,7 +40,7 @@ pub struct SharedState {
     /// The cached replies for retried commands.
     retries: Mutex<RetryCache>,
     /// The log time at which the next item in the application's state expires, in milliseconds.
-    /// `u64::MAX` if nothing expires.
+    /// `NO_EXPIRY_MS` if nothing expires.
     app_expiry_ms: AtomicU64,
     /// Notified when the state or the secrets change.
     changed: Notify,
@@ -89,22 +94,18 @@ impl SharedState {
         let position = LogPosition { index: Index(0), time: LogTime(0) };
         let current =
             AppliedState { state: State::default(), position, applied_at_ms: clock.now() };
-        let (secrets, changed, epoch) = (RwLock::new(None), Notify::new(), epoch.0.into());
-        // 0 means that the member has no earlier run to catch up with.
-        let (current, applied_before_restart) = (RwLock::new(current), AtomicU64::new(0));
-        let (retries, name) = (Mutex::default(), name.to_owned());
-        // `u64::MAX` means that nothing in the application's state expires.
-        let app_expiry_ms = AtomicU64::new(u64::MAX);
+
         Self {
-            current,
-            retries,
-            app_expiry_ms,
-            changed,
+            current: RwLock::new(current),
+            retries: Mutex::default(),
+            app_expiry_ms: AtomicU64::new(NO_EXPIRY_MS),
+            changed: Notify::new(),
             clock,
-            secrets,
-            applied_before_restart,
-            name,
-            epoch,
+            secrets: RwLock::new(None),
+            // 0 means that the member has no earlier run to catch up with.
+            applied_before_restart: AtomicU64::new(0),
+            name: name.to_owned(),
+            epoch: AtomicU64::new(epoch.0),
             // 0 means that the store uses no commands beyond those of the first release.
             extension: AtomicU8::new(0),
             capacity: Capacity::default(),
@@ -203,12 +204,19 @@ impl SharedState {
     /// Returns the capabilities that the applied state requires of every member.
     pub(crate) fn in_use(&self) -> Capabilities {
         let State { version, has_batches, has_evictions, .. } = self.read().state;
-        let in_use = Capabilities::from_extension(self.extension());
-        let in_use = in_use.union(Capability::AutomaticVersion(version));
-        let in_use = if has_evictions { in_use.union(Capability::ReplyEviction) } else { in_use };
-        if has_batches { in_use.union(Capability::Batches) } else { in_use }
+
+        let mut in_use = Capabilities::from_extension(self.extension());
+        in_use = in_use.union(Capability::AutomaticVersion(version));
+        if has_evictions {
+            in_use = in_use.union(Capability::ReplyEviction);
+        }
+        if has_batches {
+            in_use = in_use.union(Capability::Batches);
+        }
+        in_use
     }
 
+    /// Records that the log has a batch of commands. Only the first call takes the write lock.
     pub(crate) fn record_batch(&self) {
         if !self.read().state.has_batches {
             self.write().state.has_batches = true;
@@ -257,6 +265,7 @@ impl SharedState {
             let (index, time) = (self.with_state(|_, position| position.index), self.now());
             self.write().state.apply(key, index, time);
         });
+
         key.map(Command::Key)
             .or_else(|| self.needs_clock_entry(leader_for_ms).then_some(Command::AdvanceClock))
     }
@@ -280,22 +289,16 @@ impl SharedState {
     /// last applied entry.
     pub(crate) fn capped_now(&self) -> LogTime {
         let current = self.read();
-        LogTime(
-            current
-                .position
-                .time
-                .0
-                .saturating_add(self.elapsed_ms(&current).min(EXTRAPOLATION_MS_MAX)),
-        )
+        let elapsed_ms = self.elapsed_ms(&current).min(EXTRAPOLATION_MS_MAX);
+        LogTime(current.position.time.0.saturating_add(elapsed_ms))
     }
 
     /// Records the log time at which the next item in the application's state expires.
     pub(crate) fn set_app_expiry(&self, due: Option<Duration>) {
         // Round up: log time has whole milliseconds, and the clock entry must not come too early.
-        let due = due.map(|due| due.as_nanos().div_ceil(1_000_000));
+        let due = due.map(|due| due.as_nanos().div_ceil(NANOS_PER_MILLI));
         let due = due.and_then(|due| u64::try_from(due).ok());
-        // `u64::MAX` means that nothing expires.
-        self.app_expiry_ms.store(due.unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.app_expiry_ms.store(due.unwrap_or(NO_EXPIRY_MS), Ordering::Relaxed);
     }
 
     /// Returns whether the leader should propose a clock entry, which only advances log time. That
@@ -303,15 +306,16 @@ impl SharedState {
     /// entry is older than the clock entry interval.
     fn needs_clock_entry(&self, leader_for_ms: u64) -> bool {
         let now = self.now();
-        // The next expiry time in the application's state, or `u64::MAX` if nothing expires.
         let app_expiry = self.app_expiry_ms.load(Ordering::Relaxed);
+
         self.with_state(|state, last| {
             let due = state.due().map_or(app_expiry, |due| due.0.min(app_expiry));
             // The interval depends on the leader's tenure, and on the time from the last entry to
             // the next expiry.
             let interval = clock_entry_interval_ms(leader_for_ms, due.saturating_sub(last.time.0));
             let is_interval_over = now.0.saturating_sub(last.time.0) >= interval;
-            let needs_time = state.needs_time() || app_expiry < u64::MAX;
+
+            let needs_time = state.needs_time() || app_expiry != NO_EXPIRY_MS;
             due <= now.0 || (is_interval_over && needs_time)
         })
     }
@@ -323,9 +327,11 @@ impl SharedState {
         condition: impl Fn(&State, LogPosition) -> Option<R>,
     ) -> R {
         loop {
+            // Register before the check, so that no change is missed in between.
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
+
             if let Some(value) = self.with_state(&condition) {
                 return value;
             }
@@ -339,6 +345,7 @@ impl SharedState {
         let reply = current.state.apply(command, index, time);
         self.update_position(&mut current, LogPosition { index, time });
         drop(current);
+
         self.changed.notify_waiters();
         reply
     }
@@ -359,12 +366,14 @@ impl SharedState {
         current.state = state;
         self.update_position(&mut current, LogPosition { index, time });
         drop(current);
+
         self.changed.notify_waiters();
     }
 
     fn update_position(&self, current: &mut AppliedState, position: LogPosition) {
         if current.position != position {
-            (current.position, current.applied_at_ms) = (position, self.clock.now());
+            current.position = position;
+            current.applied_at_ms = self.clock.now();
         }
     }
 
@@ -391,7 +400,7 @@ impl SharedState {
 /// tenth of the time, and a stable leader with distant expiries rarely writes.
 fn clock_entry_interval_ms(leader_for_ms: u64, until_due_ms: u64) -> u64 {
     bug!(MarkOnlyOnceAMinute => return CLOCK_ENTRY_INTERVAL_MS_MAX);
-    (leader_for_ms.min(until_due_ms) / 10)
+    (leader_for_ms.min(until_due_ms) / CLOCK_ENTRIES_PER_PERIOD)
         .clamp(CLOCK_ENTRY_INTERVAL_MS_MIN, CLOCK_ENTRY_INTERVAL_MS_MAX)
 }
 

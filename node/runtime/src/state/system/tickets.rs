@@ -136,6 +136,7 @@ impl TicketTable {
     /// First drops the tickets whose retention has ended.
     pub(super) fn apply(&mut self, command: Command, now: LogTime) -> Reply {
         self.expire(now);
+
         match command {
             Command::Issue { name, purpose, payload, mut ttl, retention_ms, void_after } => {
                 bug!(TicketWithoutEnd => ttl = u64::MAX);
@@ -149,16 +150,25 @@ impl TicketTable {
                         Reply::Refused(RejectReason::Used)
                     };
                 }
+
                 // The command has passed its deadline, and could otherwise revive a ticket that was
                 // dropped.
                 if now.0 >= void_after {
                     return Reply::Void { now: now.0 };
                 }
+
                 let expires = now.0.saturating_add(ttl);
                 // Keep the ticket as long as a duplicate of this command could take effect.
                 let drop_at = expires.saturating_add(retention_ms).max(void_after);
-                let (consumer, spent) = (None, false);
-                let ticket = TicketRecord { purpose, payload, expires, drop_at, consumer, spent };
+                let ticket = TicketRecord {
+                    purpose,
+                    payload,
+                    expires,
+                    drop_at,
+                    consumer: None,
+                    spent: false,
+                };
+
                 let is_full = limit::is_reached("tickets_max", self.tickets.len(), TICKETS_MAX)
                     || self.tickets.bytes().saturating_add(ticket.weight(&name))
                         > TICKETS_BYTES_MAX;
@@ -208,6 +218,8 @@ impl TicketTable {
         if ticket.purpose != purpose {
             return Reply::Refused(RejectReason::Unknown);
         }
+
+        // A retry succeeds even after the ticket has expired.
         if ticket.is_retry_by(&consumer) {
             return Reply::Consumed { payload: ticket.payload.clone() };
         }
@@ -217,6 +229,7 @@ impl TicketTable {
         if now.0 >= ticket.expires {
             return Reply::Refused(RejectReason::Expired);
         }
+
         let payload = ticket.payload.clone();
         // Keep the consumed ticket for at least `RETRY_MS`, so that the consumer can retry.
         let mut drop_at = ticket.drop_at.max(now.0.saturating_add(RETRY_MS));
@@ -255,7 +268,10 @@ impl TicketTable {
 
     /// Returns the names of all tickets for `purpose`, including used and expired ones.
     pub(crate) fn names(&self, purpose: &[u8]) -> impl Iterator<Item = &TicketHash> {
-        self.tickets.iter().filter(move |(_, it)| it.purpose == purpose).map(|(name, _)| name)
+        self.tickets
+            .iter()
+            .filter(move |(_, ticket)| ticket.purpose == purpose)
+            .map(|(name, _)| name)
     }
 
     pub(crate) fn contains(&self, name: &TicketHash) -> bool {

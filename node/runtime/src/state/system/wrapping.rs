@@ -49,6 +49,7 @@ impl KeyWrapper<'_> {
             fill_random(entropy, &mut bytes[..]);
             return Some(Command::Add { key, wrapped: self.wrap(key, &bytes, entropy) });
         }
+
         let first_secret_id = self.ring.first().id().0;
         // `wrapped.secret` is the id of the secret that encrypts a key. Revoked keys have no
         // `wrapped` form, and keys that this member cannot decrypt are skipped.
@@ -75,6 +76,7 @@ impl KeyWrapper<'_> {
         let secret = self.ring.first();
         let mut nonce = [0; NONCE_BYTES];
         fill_random(entropy, &mut nonce);
+
         let mut ciphertext = vec![0; KEY_BYTES + TAG_BYTES];
         let aead_nonce = Nonce::from(nonce);
         let associated_data = self.associated_data(key);
@@ -86,6 +88,7 @@ impl KeyWrapper<'_> {
             &mut ciphertext,
         )
         .expect("the buffer has space for the tag");
+
         // The field `secret` stores only the id of the cluster secret.
         WrappedKey { secret: secret.id().0, nonce, ciphertext }
     }
@@ -100,10 +103,14 @@ impl KeyWrapper<'_> {
         // `wrapped.secret` is only the id of the cluster secret, so look the secret up in the key
         // ring.
         let secret = self.ring.find(holm_transport::SecretId(wrapped.secret))?;
+        let ciphertext = &wrapped.ciphertext;
+        if ciphertext.len() != KEY_BYTES + TAG_BYTES {
+            return None;
+        }
+
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
-        let (nonce, associated_data) = (Nonce::from(wrapped.nonce), self.associated_data(key));
-        let ciphertext = Some(&wrapped.ciphertext)
-            .filter(|candidate| candidate.len() == KEY_BYTES + TAG_BYTES)?;
+        let nonce = Nonce::from(wrapped.nonce);
+        let associated_data = self.associated_data(key);
         let key = wrapping_key(secret);
         XChaCha20Poly1305::open(&key, &nonce, ciphertext, Some(&associated_data), &mut bytes[..])
             .ok()?;
