@@ -10,15 +10,17 @@
 //!
 //! Only this task calls `Raft::handle` and `Raft::ready_into`, so the core needs no lock.
 //!
-//! `Driver` itself only dispatches. Each component in the submodules owns its state, and its
-//! methods name the other components that they use as parameters. All components share one
-//! `Context`, which holds the Raft core, the transport and the member's settings.
+//! `Driver` itself only dispatches: here, in `request_dispatch` and in `control_dispatch`. Each
+//! component in the other submodules owns its state, and its methods name the other components that
+//! they use as parameters. All components share one `Context`, which holds the Raft core, the
+//! transport and the member's settings.
 
 mod applier;
 mod batching;
 mod capabilities;
 mod clock_entries;
 mod context;
+mod control_dispatch;
 mod entry_cache;
 mod export;
 mod fault_tolerance;
@@ -37,6 +39,7 @@ pub(crate) mod open;
 mod overview_schedule;
 mod peer_access;
 mod removal_check;
+mod request_dispatch;
 mod requests;
 mod rollbacks;
 mod rpc;
@@ -56,27 +59,20 @@ pub(crate) use rpc::OUTGOING_CALLS_MAX;
 pub use rpc::{CallId, Cancellation, IncomingCall};
 pub(crate) use rpc::{INCOMING_CALLS_MAX, Service};
 
-use crate::cluster::capabilities::Capability;
-use crate::cluster::control::{Call, ControlMessage, RpcResponse};
-use crate::cluster::error::Error;
-use crate::cluster::message_batch::MessageBatch;
+use crate::cluster::control::ControlMessage;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::state::applier::Report;
-use crate::state::replica::ReplicaError;
-use crate::state::reply::RequestError;
 use applier::ApplierHandle;
 use batching::Batcher;
 use bytes::Bytes;
 use clock_entries::ClockEntries;
-use context::{Context, ContextParts, DiskEvent, SecretsUse};
+use context::{Context, ContextParts, DiskEvent};
 use fetch::Fetcher;
 use formation::Formation;
 use forwarding::Forwarder;
-use holm_raft_core::{
-    Body, Event, MemberId, Message, NodeId, Outbound, Ready, SnapshotMeta, bug, limit,
-};
-use holm_transport::{Inbound, KeyRing};
+use holm_raft_core::{Body, Event, MemberId, Message, Outbound, Ready, SnapshotMeta, bug, limit};
+use holm_transport::Inbound;
 use identity::IdentityCheck;
 use link_monitor::LinkMonitor;
 use log_writer::LogWriter;
@@ -86,7 +82,7 @@ use peer_access::PeerAccess;
 use removal_check::RemovalCheck;
 use requests::PendingRequests;
 use rollbacks::RollbackDetector;
-use rpc::{Rpc, RpcCaller, respond_to_call, respond_urgently};
+use rpc::Rpc;
 use snapshots::SnapshotManager;
 use state_monitor::StateMonitor;
 use status::{LocalStatus, StatusPublisher};
@@ -158,20 +154,35 @@ enum Input {
     HandlesDropped,
 }
 
+/// The running state machine, and the check that it belongs to this cluster.
+struct StateMachineParts {
+    applier: ApplierHandle,
+    identity: IdentityCheck,
+}
+
+/// The channels on which the transport's events and the handles' requests arrive.
+struct Inboxes {
+    inbound: mpsc::Receiver<Inbound>,
+    requests: mpsc::Receiver<DriverRequest>,
+}
+
 impl Driver {
-    /// Assembles a driver from the components that startup has recovered, and from the channels on
-    /// which the transport's events and the handles' requests arrive.
+    /// Assembles a driver from the components that startup has recovered.
     fn new(
         context: ContextParts,
         log: LogWriter,
         snapshots: SnapshotManager,
-        (applier, identity): (ApplierHandle, IdentityCheck),
+        state_machine: StateMachineParts,
         access: PeerAccess,
         status: StatusPublisher,
-        (inbound, requests): (mpsc::Receiver<Inbound>, mpsc::Receiver<DriverRequest>),
+        inboxes: Inboxes,
     ) -> Self {
+        let StateMachineParts { applier, identity } = state_machine;
+        let Inboxes { inbound, requests } = inboxes;
+
         let (mut cx, disk_events) = Context::new(context);
         cx.capabilities.machine.clone_from(&identity.own.machine);
+
         Self {
             formation: Formation::new(cx.config.start, cx.raft.configuration()),
             cx,
@@ -210,6 +221,7 @@ impl Driver {
             Ok(never) => match never {},
             Err(stop) => stop,
         };
+
         match &stop {
             Stop::Shutdown => tracing::debug!(node = self.cx.config.node, "stopped"),
             Stop::Removed(reason) => {
@@ -219,11 +231,13 @@ impl Driver {
                 tracing::error!(node = self.cx.config.node, "stopped: {reason}");
             }
         }
+
         // Save the commit index to disk for the next start (the commit hint), despite the rate
         // limit.
         self.log.reset_hint_rate_limit();
         self.log.write_commit_hint(&self.cx, self.applier.committed());
         self.publish_status(Some(&stop));
+
         // Stopping the applier drops the response channels, which wakes the waiting callers.
         self.applier.stop().await;
         self.fetcher.stop().await;
@@ -237,15 +251,19 @@ impl Driver {
     async fn run_event_loop(&mut self) -> Result<std::convert::Infallible, Stop> {
         let mut ticker = tokio::time::interval_at(Instant::now(), self.cx.config.tick);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
+        // The recovered state may already require work, before any input arrives.
         self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)?;
         self.process_ready().await?;
         trace::iteration(&self.cx, self.applier.applied());
+
         loop {
             // While a batch of proposals is growing, let other tasks run so that they can add to
             // it.
             if self.batcher.is_yielding() {
                 tokio::task::yield_now().await;
             }
+
             let first_input = tokio::select! {
                 biased;
                 _ = ticker.tick() => Input::Tick,
@@ -258,11 +276,13 @@ impl Driver {
                 // While a batch is growing, this always-ready branch keeps the loop from blocking.
                 () = async {}, if self.batcher.is_yielding() => Input::Yielded,
             };
+
             let started_at = Instant::now();
             self.handle_input(first_input)?;
             let drained = self.drain_inputs()?;
             self.batcher.propose_batch(&mut self.cx, &self.log, &mut self.pending);
             self.process_ready().await?;
+
             self.cx.metrics.record_iteration(started_at, 1 + drained);
             trace::iteration(&self.cx, self.applier.applied());
         }
@@ -272,7 +292,9 @@ impl Driver {
     /// Returns the number of inputs handled.
     fn drain_inputs(&mut self) -> Result<usize, Stop> {
         let inputs_max = limit::value("iteration_inputs_max", ITERATION_INPUTS_MAX);
-        let (mut budget, mut internal_inputs) = (inputs_max, 0);
+
+        // The components that start this work bound its amount, so it needs no budget.
+        let mut internal_inputs = 0;
         while let Ok(event) = self.disk_events.try_recv() {
             self.handle_input(Input::Disk(event))?;
             internal_inputs += 1;
@@ -281,6 +303,9 @@ impl Driver {
             self.handle_input(Input::Report(Some(report)))?;
             internal_inputs += 1;
         }
+
+        // Peers and callers can refill their queues without end, which would postpone the write.
+        let mut budget = inputs_max;
         while budget > 0
             && let Ok(inbound) = self.inbound.try_recv()
         {
@@ -293,6 +318,7 @@ impl Driver {
             self.handle_input(Input::Request(request))?;
             budget -= 1;
         }
+
         limit::is_hit("iteration_inputs_max", budget == 0);
         Ok(internal_inputs + inputs_max - budget)
     }
@@ -303,6 +329,7 @@ impl Driver {
             trace::inbox(&self.cx, inbound);
         }
         self.is_idle &= matches!(input, Input::Tick);
+
         match input {
             Input::Tick => self.tick(),
             Input::Yielded => Ok(()),
@@ -315,26 +342,40 @@ impl Driver {
             // A note is a control message, which is not part of the Raft protocol.
             Input::Inbound(Inbound::Note { from, note }) => self.on_control_message(from, note),
             Input::Inbound(Inbound::Up { peer }) => {
-                tracing::debug!(node = self.cx.config.node, %peer, "connected");
-                negotiation::on_connect(&mut self.cx, peer.node);
-                self.access.send_confirmed_configuration(&self.cx, |node| node == peer.node);
-                self.status.on_connect(&self.cx, peer.node);
-                self.cx.raft.peer_connected(peer);
+                self.on_connect(peer);
                 Ok(())
             }
             Input::Inbound(Inbound::Down { peer }) => {
-                tracing::debug!(node = self.cx.config.node, %peer, "disconnected");
-                self.links.on_disconnect(&mut self.cx, peer.node);
-                self.rpc.fail_calls_to(peer.node);
-                if self.cx.raft.leader() == Some(peer) {
-                    self.pending.retry_forwarded();
-                }
-                self.cx.read_clock();
-                self.cx.raft.peer_disconnected(peer);
-                self.cx.capabilities.on_disconnect(peer.node);
+                self.on_disconnect(peer);
                 Ok(())
             }
         }
+    }
+
+    /// Tells the components and the Raft core that `peer` has connected.
+    fn on_connect(&mut self, peer: MemberId) {
+        tracing::debug!(node = self.cx.config.node, %peer, "connected");
+
+        negotiation::on_connect(&mut self.cx, peer.node);
+        self.access.send_confirmed_configuration(&self.cx, |node| node == peer.node);
+        self.status.on_connect(&self.cx, peer.node);
+        self.cx.raft.peer_connected(peer);
+    }
+
+    /// Tells the components and the Raft core that the connection to `peer` is lost.
+    fn on_disconnect(&mut self, peer: MemberId) {
+        tracing::debug!(node = self.cx.config.node, %peer, "disconnected");
+        self.links.on_disconnect(&mut self.cx, peer.node);
+
+        // Requests and responses in transit may have been lost with the connection.
+        self.rpc.fail_calls_to(peer.node);
+        if self.cx.raft.leader() == Some(peer) {
+            self.pending.retry_forwarded();
+        }
+
+        self.cx.read_clock();
+        self.cx.raft.peer_disconnected(peer);
+        self.cx.capabilities.on_disconnect(peer.node);
     }
 
     /// Passes a peer's Raft message to the core, unless this member must not act on it.
@@ -347,31 +388,63 @@ impl Driver {
             self.witness.refuse(&self.cx, message.from);
             return Ok(());
         }
+
+        // A peer that runs another state machine must not take part in this log.
         if !self.identity.admits(&self.cx, message.from) {
             return Ok(());
         }
+
         witness::check_for_data(&self.cx, &message.body)?;
+
         // A new member drops log entries until it has stored the proofs of its membership. The
         // leader retransmits the entries.
         if self.access.should_defer_replication(&self.cx, &self.formation, &message) {
             return Ok(());
         }
+
         // These messages can make this member timestamp a log entry, as the leader or on becoming
         // the leader. The core needs the current time for that.
         if let Body::Propose { .. } | Body::Voted(_) | Body::TimeoutNow = message.body {
-            bug!(ForwardedProposalBackdated =>
-                self.rollbacks.on_message(&mut self.cx, message); return Ok(()));
+            bug!(ForwardedProposalBackdated => self.pass_to_core(message); return Ok(()));
             self.cx.read_clock();
         }
-        self.rollbacks.on_message(&mut self.cx, message);
+
+        self.pass_to_core(message);
         Ok(())
     }
 
-    /// Handles the messages of a batch as if each had arrived alone.
-    fn on_batch(&mut self, from: MemberId, batch: MessageBatch) -> Result<(), Stop> {
-        let (to, term) = (MemberId::new(self.cx.me.node, batch.recipient), batch.term);
-        let mut messages = batch.bodies.into_iter().map(|body| Message { from, to, term, body });
-        messages.try_for_each(|message| self.on_message(message))
+    /// Passes a peer's Raft message to the core. Every such message enters the core here.
+    fn pass_to_core(&mut self, message: Message) {
+        let from = message.from;
+        let kind = message.body.name();
+        trace::received(&message);
+
+        let invalid_before = self.cx.raft.dropped().impossible;
+        self.cx.raft.handle(Event::Message(message));
+
+        // The core drops and counts a message that no correct member can have sent. One cause is a
+        // member that runs on an older copy of its disk.
+        if self.cx.raft.dropped().impossible > invalid_before {
+            self.rollbacks.log_invalid_message(&self.cx, from, kind);
+        }
+    }
+
+    /// Decodes and dispatches a control message. An undecodable message is logged and ignored.
+    fn on_control_message(&mut self, from: MemberId, message: Bytes) -> Result<(), Stop> {
+        match ControlMessage::decode(message) {
+            Ok(message) => self.dispatch_control_message(from, message),
+            Err(error) => {
+                self.undecodable_total += 1;
+                if self.undecodable_total.is_power_of_two() {
+                    tracing::warn!(
+                        node = self.cx.config.node,
+                        from = from.node.0,
+                        "{error} was ignored; check that all members run the same version"
+                    );
+                }
+                Ok(())
+            }
+        }
     }
 
     /// Advances the Raft core's timers by one tick, and runs the periodic work of the driver's
@@ -381,65 +454,90 @@ impl Driver {
         self.batcher.on_tick();
         self.log.reset_hint_rate_limit();
         self.log.check()?;
+
+        // The core's timeouts depend on the state of the links, so update that before its tick.
         let now = self.cx.env.clock.now();
         self.snapshots.defer_queued_chunk_retries(&mut self.cx);
         self.snapshots.complete_requests(&mut self.log);
         self.links.measure(&mut self.cx);
         self.cx.raft.handle(Event::Tick { now });
+
         self.monitor_state()?;
         self.links.report(&self.cx);
         if let Some(link) = self.links.to_leader(&self.cx) {
             self.pending.retry_lost(link, now);
         }
+
         // A lease promise is a period in which this member must not vote. Delete the files that
         // record the promises from before the restart, once those have expired.
         self.log.remove_expired_promises(&self.cx);
         if self.cx.ticks.is_multiple_of(EXPIRY_TICKS) {
-            self.pending.expire_requests(&mut self.cx, now);
-            self.rpc.expire_calls(&self.cx, now);
-            self.cx.system.views.expire_hashes(EXPIRY_TICKS * millis(self.cx.config.tick));
-            self.snapshots.release_sent_snapshots(&self.cx, &self.log);
+            self.remove_expired(now);
         }
+
         if self.log.wal().is_disk_full() {
             // Retry the fsync, in case space has been freed.
             self.log.start_sync(&self.cx, self.applier.committed());
         }
+
         if self.snapshots.needs_entry(&self.applier) {
             self.clock_entries.request();
         }
         self.negotiation.advance(&mut self.cx)?;
         // On the leader, propose housekeeping entries, such as a timestamp that lets keys expire.
         self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
+
         // If this member is bootstrapping a new cluster, continue with that.
         if !self.identity.delays_formation(&self.cx, &self.formation) {
             self.formation.advance(&mut self.cx)?;
         }
+
         self.log.check_disk_stall(&self.cx, now);
+
         // On the leader, send all members' match indexes to the followers.
         self.status.broadcast_overview(&self.cx);
+
         // Update which peers may connect, and check whether this member has been removed.
         self.access.advance(&mut self.cx, &self.formation, &self.status)?;
         self.removal_check.advance(&self.cx, &self.access)?;
         readmit_restarted_members(&mut self.cx);
-        let members = self.cx.raft.configuration().members().count() as u64;
-        let factor = if self.is_idle { IDLE_STATUS_FACTOR } else { 1 };
-        if self.cx.ticks.is_multiple_of(factor * (1 + members / MEMBERS_PER_STATUS_TICK)) {
+
+        if self.is_status_due() {
             self.is_idle = true;
             self.publish_status(None);
         }
         self.witness.advance(&self.cx, &self.status)
     }
 
+    /// Removes the requests, calls, state hashes and snapshot transfers that nobody waits for.
+    fn remove_expired(&mut self, now: u64) {
+        self.pending.expire_requests(&mut self.cx, now);
+        self.rpc.expire_calls(&self.cx, now);
+        self.cx.system.views.expire_hashes(EXPIRY_TICKS * millis(self.cx.config.tick));
+        self.snapshots.release_sent_snapshots(&self.cx, &self.log);
+    }
+
+    /// Whether this tick publishes the status. A large or idle cluster publishes less often.
+    fn is_status_due(&self) -> bool {
+        let members = self.cx.raft.configuration().members().count() as u64;
+        let factor = if self.is_idle { IDLE_STATUS_FACTOR } else { 1 };
+        let interval_ticks = factor * (1 + members / MEMBERS_PER_STATUS_TICK);
+        self.cx.ticks.is_multiple_of(interval_ticks)
+    }
+
     /// Checks the state machine's identity and health, and replaces a lost database.
     fn monitor_state(&mut self) -> Result<(), Stop> {
         self.identity.advance(&self.cx, &self.applier)?;
-        let save_error = self.snapshots.exporter.as_mut().and_then(|it| it.advance(&self.cx));
+
+        let exporter = self.snapshots.exporter.as_mut();
+        let save_error = exporter.and_then(|exporter| exporter.advance(&self.cx));
         self.state_monitor.advance(&mut self.cx, &self.applier, save_error);
+
         // A member without entries may be about to get the leader's snapshot.
         let has_log = self.cx.raft.status_summary().committed.0 > 0;
         if self.applier.is_database_lost() && has_log {
-            let status = self.status.channels().0.subscribe();
-            self.fetcher.start(&self.cx, status, self.snapshots.index().max(1));
+            let (status, _) = self.status.channels();
+            self.fetcher.start(&self.cx, status.subscribe(), self.snapshots.index().max(1));
         } else {
             self.fetcher.cancel();
         }
@@ -454,6 +552,7 @@ impl Driver {
         if self.identity.check_new_database(&self.cx, &self.formation, &mut self.applier)? {
             self.applier.apply_committed(&self.cx, &mut self.log, &mut self.pending)?;
         }
+
         let mut ready = std::mem::take(&mut self.ready);
         loop {
             self.rollbacks.advance(&mut self.cx)?;
@@ -461,7 +560,10 @@ impl Driver {
             if ready.is_empty() {
                 break;
             }
+
             self.is_idle = false;
+
+            // The snapshot comes first, because the log write drops the entries that it covers.
             if let Some(mut persist) = ready.persist.take() {
                 if let Some(meta) = persist.snapshot.take() {
                     self.install_snapshot(&meta).await?;
@@ -469,43 +571,53 @@ impl Driver {
                 self.log.append(&mut self.cx, persist).await?;
             }
             self.snapshots.store_chunks(&self.cx, std::mem::take(&mut ready.chunks));
+
             for outbound in ready.send.drain(..) {
                 self.send_outbound(outbound)?;
             }
             self.forwarder.flush(&mut self.cx);
-            if let Some(range) = ready.committed.take() {
-                self.applier.on_committed(
-                    &self.cx,
-                    &mut self.log,
-                    &mut self.pending,
-                    *range.end(),
-                )?;
-            }
-            for (number, outcome) in ready.proposals.drain(..) {
-                self.pending.on_proposal_outcome(number, outcome);
-            }
-            for (number, changed) in ready.changes.drain(..) {
-                self.membership.on_change_result(&self.cx, number, changed);
-            }
-            for (number, index) in ready.reads.drain(..) {
-                self.pending.on_read_index(&self.applier, number, index);
-            }
+
+            self.deliver_results(&mut ready)?;
+
             self.log.start_sync(&self.cx, self.applier.committed());
             // This call may give the core more output, which the next iteration processes.
             self.log.release_durable_writes(&mut self.cx);
         }
         self.ready = ready;
+
         // Send the queued messages that announce a new commit index, unless entries will follow.
         self.batcher.send_commits(&mut self.cx, &mut self.log, &self.applier);
+
         if !self.cx.raft.is_full() && !self.log.wal().is_disk_full() {
             self.log.on_disk_space_available(&self.cx);
         }
+
         self.membership.resolve_changes(&self.cx);
         self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)?;
         self.publish_leader_change();
-        let has_proposals = self.pending.has_proposals() || self.batcher.len() > 0;
+
         // During a graceful shutdown, stop once no caller waits for a response.
+        let has_proposals = self.pending.has_proposals() || self.batcher.len() > 0;
         self.cx.check_shutdown(!has_proposals && self.applier.waiting_callers() == 0)
+    }
+
+    /// Passes the newly committed entries in `ready` to the applier, and the outcomes of proposals,
+    /// membership changes and reads to the components that track their callers.
+    fn deliver_results(&mut self, ready: &mut Ready) -> Result<(), Stop> {
+        if let Some(range) = ready.committed.take() {
+            self.applier.on_committed(&self.cx, &mut self.log, &mut self.pending, *range.end())?;
+        }
+
+        for (number, outcome) in ready.proposals.drain(..) {
+            self.pending.on_proposal_outcome(number, outcome);
+        }
+        for (number, changed) in ready.changes.drain(..) {
+            self.membership.on_change_result(&self.cx, number, changed);
+        }
+        for (number, index) in ready.reads.drain(..) {
+            self.pending.on_read_index(&self.applier, number, index);
+        }
+        Ok(())
     }
 
     /// Publishes the status immediately if the leader has changed or the cluster was just formed,
@@ -523,6 +635,7 @@ impl Driver {
         if !self.negotiation.allows(&mut self.cx, &outbound) {
             return Ok(());
         }
+
         match outbound {
             Outbound::Message(message) => match message.body {
                 // Sent before the applier is woken, so that it does not wait for this member's
@@ -548,122 +661,6 @@ impl Driver {
         Ok(())
     }
 
-    /// Dispatches a request from a node handle. Proposals and reads fail with `Busy` if too many
-    /// callers are already waiting.
-    fn on_request(&mut self, request: DriverRequest) -> Result<(), Stop> {
-        let is_at_capacity = self
-            .pending
-            .is_at_limit(&mut self.cx, self.batcher.len() + self.applier.waiting_callers());
-        match request {
-            DriverRequest::Propose(proposal) if is_at_capacity => {
-                proposal.reply.fail(RequestError::Busy);
-            }
-            DriverRequest::Propose(proposal) => self.on_proposal(proposal),
-            DriverRequest::Read { serve, .. } if is_at_capacity => {
-                serve.serve(Err(RequestError::Busy))
-            }
-            DriverRequest::Read { mode, deadline, serve } => {
-                bug!(ReadAtTheOwnCommit => self.applier.read(serve); return Ok(()));
-                self.pending.start_read(&mut self.cx, mode, deadline, serve);
-            }
-            DriverRequest::ReadLocal { serve, .. } if is_at_capacity => {
-                serve.serve(Err(RequestError::Busy))
-            }
-            DriverRequest::ReadLocal { from, deadline, serve } => {
-                self.pending.start_local_read(&mut self.cx, &self.applier, from, deadline, serve);
-            }
-            DriverRequest::Watch(watcher) => self.applier.watch(watcher),
-            // A caller that has timed out can see the result in the status.
-            DriverRequest::ChangeSecrets { ring, reply } => {
-                drop(reply.send(self.change_secrets(ring)))
-            }
-            DriverRequest::Call { to, call, deadline, reply } => {
-                match self.local_response(to, &call) {
-                    Some(response) => drop(reply.send(response)),
-                    None => self.rpc.call(&self.cx, to, call, deadline, RpcCaller::Member(reply)),
-                }
-            }
-            DriverRequest::Survey(reply) => drop(reply.send(negotiation::survey(&mut self.cx))),
-            DriverRequest::ServeCalls(service, calls) => self.rpc.register_service(service, calls),
-            DriverRequest::RespondToCall(id, response) => {
-                self.rpc.on_service_response(&self.cx, id, response)
-            }
-            DriverRequest::Members { reply } => {
-                let _ = reply.send(self.status.members(&self.cx));
-            }
-            DriverRequest::Committed { reply } => {
-                let (index, members) =
-                    self.cx.raft.configuration_at(self.cx.raft.status_summary().committed);
-                let _ = reply.send((self.cx.me, index, members.clone()));
-            }
-            // A node that this member's log may not contain presents proof of its membership.
-            DriverRequest::Introduce { from, key, credential, reply } => {
-                let _ = reply.send(self.access.on_introduction(&self.cx, from, key, &credential));
-            }
-            DriverRequest::Membership { request, deadline, reply } => {
-                self.membership.request_from_leader(
-                    &mut self.cx,
-                    &mut self.rpc,
-                    request,
-                    deadline,
-                    reply,
-                );
-            }
-            // A caller wants a copy of the replicated state, for a backup.
-            DriverRequest::Copy { reply } => {
-                self.snapshots.copy_state(&self.cx, &self.log, &self.applier, reply)?
-            }
-            DriverRequest::Snapshot(reply) => self.snapshots.request(&self.applier, reply),
-            DriverRequest::MeasureDisk(reply) => snapshots::measure_disk(&self.cx, reply),
-            DriverRequest::Shutdown => self.cx.begin_shutdown(Stop::Shutdown),
-        }
-        Ok(())
-    }
-
-    /// Returns the result of a call that must not or need not be sent.
-    fn local_response(&self, to: NodeId, call: &Call) -> Option<Result<Bytes, CallError>> {
-        let has_maintenance = self.cx.capabilities.supports(to, Capability::MaintenanceCalls);
-        match call {
-            // The request would show the witness application data.
-            Call::Service(_) if self.access.is_witness(&self.cx, to) => {
-                Some(Err(CallError::Unserved))
-            }
-            Call::Fetch(_)
-                if self.access.is_witness(&self.cx, to)
-                    || self.cx.capabilities.other_state_machine(to).is_some()
-                    || self.cx.capabilities.supports(to, Capability::FetchCalls) != Some(true) =>
-            {
-                Some(Err(CallError::Unreachable))
-            }
-            // An empty response means that the request is not supported.
-            Call::Maintenance(_) if has_maintenance == Some(false) => Some(Ok(Bytes::new())),
-            _ => None,
-        }
-    }
-
-    /// Adds a proposal to the next batch, unless this member could not reply to it.
-    fn on_proposal(&mut self, proposal: Proposal) {
-        if self.log.is_disk_full() {
-            // An entry that cannot be written to the local log cannot be applied locally either.
-            proposal.reply.fail(RequestError::DiskFull);
-        } else if self.cx.is_stopping() || self.cx.raft.has_diverged() || self.cx.is_state_blocked()
-        {
-            // A stopping member would exit before it could respond. A diverged member, whose
-            // committed log contradicts the leader's, would never apply the entry.
-            proposal.reply.fail(RequestError::Refused);
-        } else {
-            self.batcher.push(proposal);
-        }
-    }
-
-    /// Replaces the cluster secrets. The status lists their ids only if they are used for links.
-    fn change_secrets(&mut self, ring: KeyRing) -> Result<(), Error> {
-        if self.cx.change_secrets(ring)? == SecretsUse::Links {
-            self.publish_status(None);
-        }
-        Ok(())
-    }
-
     /// Handles a report from the applier, the task that runs the state machine. The report is
     /// progress, a point-in-time copy of the state to save as a snapshot, or a fatal error.
     fn on_report(&mut self, report: Report) -> Result<(), Stop> {
@@ -677,11 +674,8 @@ impl Driver {
                 Ok(())
             }
             Report::Exported(view) => {
-                self.snapshots
-                    .exporter
-                    .as_ref()
-                    .expect("an export was started")
-                    .save(&self.cx, view);
+                let exporter = self.snapshots.exporter.as_ref().expect("an export was started");
+                exporter.save(&self.cx, view);
                 Ok(())
             }
             Report::Failed(error) => Err(error.into()),
@@ -697,6 +691,8 @@ impl Driver {
             }
             DiskEvent::SnapshotSaved(result) => {
                 self.snapshots.on_saved(&mut self.cx, &self.log, &mut self.applier, result)?;
+
+                // A fetched snapshot has replaced a lost database, so its entries are skipped.
                 if let Some((last, _)) = self.snapshots.fetched
                     && !self.applier.is_database_lost()
                 {
@@ -720,141 +716,20 @@ impl Driver {
         Ok(())
     }
 
-    /// Decodes a control message from another member and dispatches it to its handler. An
-    /// undecodable message is logged and ignored.
-    fn on_control_message(&mut self, from: MemberId, message: Bytes) -> Result<(), Stop> {
-        let call_id = |number| CallId { member: from, number };
-        match ControlMessage::decode(message) {
-            Ok(message)
-                if !message.is_allowed_from_witness()
-                    && self.access.is_witness(&self.cx, from.node) =>
-            {
-                self.witness.refuse(&self.cx, from)
-            }
-            Ok(ControlMessage::Ready(_) | ControlMessage::Formed(_))
-                if !self.identity.may_form_with(&self.cx, from.node) => {}
-            Ok(ControlMessage::Ready(storage)) => {
-                self.formation.on_member_ready(&self.cx, from, storage)
-            }
-            Ok(ControlMessage::Formed(configuration)) => {
-                self.formation.on_formed(&mut self.cx, configuration)
-            }
-            Ok(ControlMessage::FormedWithoutYou) => {
-                self.formation.on_formed_without_us(&self.cx, from)?
-            }
-            Ok(ControlMessage::Overview(overview)) => {
-                rollbacks::on_overview(&mut self.cx, from, &overview);
-                self.status.on_overview(from, overview)
-            }
-            Ok(ControlMessage::Report(epoch, report)) => {
-                rollbacks::on_report(&mut self.cx, from, epoch, &report)
-            }
-            Ok(ControlMessage::Announcement(announcement)) => {
-                self.cx.raft.set_announcement(from.node, Some(announcement))
-            }
-            // The peer reports a committed configuration that may be newer than the local log.
-            Ok(ControlMessage::Members(index, members)) => {
-                self.access.on_vouched_configuration(&self.cx, from, index, members)?
-            }
-            // A chain is a sequence of endorsements, with which a member proves its membership to a
-            // peer whose log is too old to contain that member.
-            Ok(ControlMessage::ChainRequest(recipients)) => {
-                self.access.on_chain_request(&self.cx, from, &recipients)
-            }
-            Ok(ControlMessage::Chain(chain)) => self.access.on_chain(&self.cx, chain),
-            Ok(ControlMessage::Introduction(it)) => self.access.on_relayed(&self.cx, it),
-            Ok(ControlMessage::RepairRequest(missing)) => {
-                self.log.on_repair_request(&self.cx, from, missing)
-            }
-            // Only a member that repairs its log during startup handles repair offers.
-            Ok(ControlMessage::RepairOffer(_)) => {}
-            Ok(ControlMessage::Version(version)) => {
-                ReplicaError::check_version(version, self.cx.capabilities.own.version)?
-            }
-            Ok(ControlMessage::Batch(batch)) => self.on_batch(from, batch)?,
-            Ok(ControlMessage::Call(number, call)) => self.on_call(call_id(number), call),
-            Ok(ControlMessage::Response(number, response)) => {
-                self.on_response(call_id(number), response)
-            }
-            Ok(ControlMessage::CallCancelled(number)) => {
-                self.rpc.on_call_cancelled(call_id(number))
-            }
-            Err(error) => {
-                self.undecodable_total += 1;
-                if self.undecodable_total.is_power_of_two() {
-                    tracing::warn!(
-                        node = self.cx.config.node,
-                        from = from.node.0,
-                        "{error} was ignored; check that all members run the same version"
-                    );
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Dispatches the response to one of this member's calls.
-    fn on_response(&mut self, id: CallId, response: RpcResponse) {
-        match response {
-            RpcResponse::Service(Ok(status)) if rollbacks::is_substitute(id.number) => {
-                rollbacks::on_substitute(&mut self.cx, id.member, id.number, &status)
-            }
-            RpcResponse::Service(Ok(response)) if negotiation::is_query(&self.cx, id.number) => {
-                negotiation::on_response(&mut self.cx, &self.access, id, &response)
-            }
-            response => self.rpc.on_call_response(&self.cx, id, response),
-        }
-    }
-
-    /// Dispatches a call from another member: a request to the leader, a call for the application,
-    /// a maintenance request, or a request for the status, the capabilities or the last entry.
-    fn on_call(&mut self, id: CallId, call: Call) {
-        match call {
-            Call::Leader(request) => self.membership.on_leader_call(&mut self.cx, id, request),
-            Call::Service(request) => {
-                self.rpc.serve_call(&self.cx, Service::Application, id, request)
-            }
-            Call::Maintenance(request) => {
-                self.rpc.serve_call(&self.cx, Service::Maintenance, id, request)
-            }
-            Call::NonMember(it) => self.rpc.serve_call(&self.cx, Service::NonMembers, id, it),
-            // This member responds with a report instead.
-            Call::Status if rollbacks::is_substitute(id.number) => {}
-            Call::Status => {
-                // The caller may compare logs, and the last tick's status lacks newer entries.
-                self.publish_status(None);
-                let status = self.status.encode_for_peer(&self.cx);
-                respond_urgently(&self.cx, id, RpcResponse::Service(Ok(status)));
-            }
-            Call::Capabilities => {
-                let Context { capabilities, raft, env, .. } = &self.cx;
-                let response = capabilities.response(raft.configuration(), env.clock.now());
-                let response = self.identity.append_to(&self.cx, &response);
-                respond_urgently(&self.cx, id, RpcResponse::Service(Ok(response)));
-            }
-            Call::Fetch(request) => {
-                let result =
-                    self.snapshots.serve_fetch(&self.cx, &self.applier, (id.member.node, request));
-                respond_to_call(&self.cx, id, RpcResponse::Service(result));
-            }
-            Call::LastEntry => {
-                let last = self.cx.raft.status_summary().last;
-                respond_urgently(&self.cx, id, RpcResponse::last_entry(last));
-            }
-        }
-    }
-
     /// Replaces the state machine's state with the leader's snapshot, once all of its chunks are on
     /// disk. Local proposals that the snapshot may contain fail with an unknown outcome. Reads that
     /// waited for an index within the snapshot proceed.
     async fn install_snapshot(&mut self, meta: &SnapshotMeta) -> Result<(), Stop> {
         let snapshot = self.snapshots.adopt_received(&mut self.cx, meta).await?;
         let last = snapshot.meta.last;
+
         self.log.clear_cache();
         self.identity.before_install(&self.applier);
         self.applier.restore(snapshot);
+
         self.pending.fail_covered_by_snapshot(last);
         self.pending.release_reads(&self.applier);
+
         // A checkpoint at the same index replaces the image of a database at once.
         self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)
     }

@@ -43,6 +43,7 @@ pub(crate) fn run_job(
         let _ = sender.send(result);
     };
     disk.run(job, Box::new(on_done));
+
     async { receiver.await.unwrap_or_else(|_| Err(io::Error::other("the disk's thread ended"))) }
 }
 

@@ -48,6 +48,13 @@ pub(super) enum Hold {
     Lost,
 }
 
+/// The applier's position in its work. It changes with each command and each work item.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Progress {
+    finished_items: u64,
+    current_index: u64,
+}
+
 /// The driver's handle to the applier task. It tracks how much of the log is committed, sent to the
 /// applier, and applied.
 pub(super) struct ApplierHandle {
@@ -101,6 +108,7 @@ impl ApplierHandle {
             metrics,
         };
         let task = replica.start(applied, channels);
+
         Self {
             state_kind,
             hold: None,
@@ -124,7 +132,7 @@ impl ApplierHandle {
         self.state_kind
     }
 
-    /// Starts or ends a hold. No entry may have been sent yet.
+    /// Withholds entries from a database, or ends that with `None`. No entry may have been sent.
     pub(super) fn set_hold(&mut self, hold: Option<Hold>) {
         assert_eq!(self.sent, Index(0), "only an unused database is held");
         self.hold = hold;
@@ -143,11 +151,15 @@ impl ApplierHandle {
         self.hold == Some(Hold::Lost)
     }
 
-    /// Returns a value that changes with each command and work item, unless the applier is idle.
-    pub(super) fn progress(&self) -> Option<(u64, u64)> {
-        let finished = self.shared.finished.load(Ordering::Relaxed);
-        let is_busy = finished < self.work_count.load(Ordering::Relaxed);
-        is_busy.then(|| (finished, self.shared.current_index.load(Ordering::Relaxed)))
+    /// Returns the applier's position in its work, or `None` if the applier is idle.
+    pub(super) fn progress(&self) -> Option<Progress> {
+        let finished_items = self.shared.finished.load(Ordering::Relaxed);
+        if finished_items >= self.work_count.load(Ordering::Relaxed) {
+            return None;
+        }
+
+        let current_index = self.shared.current_index.load(Ordering::Relaxed);
+        Some(Progress { finished_items, current_index })
     }
 
     /// Whether the applier's current work item is a snapshot from another member.
@@ -203,9 +215,11 @@ impl ApplierHandle {
     /// Has the applier task replace the state with the content of a snapshot. The snapshot's
     /// entries then count as committed and as sent to the applier.
     pub(super) fn restore(&mut self, snapshot: Snapshot) {
-        (self.sent, self.hold) = (snapshot.meta.last.index, None);
+        self.sent = snapshot.meta.last.index;
+        self.hold = None;
         self.committed = self.committed.max(self.sent);
         self.work_before_restore = Some(self.work_count.load(Ordering::Relaxed));
+
         self.bytes_since_snapshot = 0;
         self.send(Work::Restore(snapshot));
     }
@@ -222,6 +236,7 @@ impl ApplierHandle {
         if !self.shared.panicked.load(Ordering::Relaxed) {
             return Stop::Shutdown;
         }
+
         // `current_index` is the index of the command that was being applied, or 0 if there was
         // none.
         let location = match self.shared.current_index.load(Ordering::Relaxed) {
@@ -312,11 +327,13 @@ impl ApplierHandle {
             let range = self.sent.next()..=self.committed;
             let entries =
                 log.read_entries(range, limit::value("apply_batch_bytes_max", BATCH_BYTES_MAX))?;
+
             // This call advances `self.sent` and adds to `self.in_flight_bytes`.
             self.apply_batch(cx, pending, entries)?;
             log.evict_cached_through(self.sent);
             limit::is_hit("apply_batch_bytes_max", self.sent < self.committed);
         }
+
         pending.release_reads(self);
         Ok(())
     }
@@ -333,13 +350,17 @@ impl ApplierHandle {
         let commands = Vec::with_capacity(entries.len());
         // `to` and `time` are placeholders until the loop sets them to those of the last entry.
         let mut batch = Batch { commands, to: EntryId::ZERO, time: LogTime(0), bytes: 0 };
+
         for entry in entries {
             let index = entry.id.index;
             assert_eq!(index, self.sent.next(), "entries are applied in order, exactly once");
             probe::emit(|| Probe::Committed { node: cx.me.node, entry: &entry });
+
             batch.bytes += ENTRY_OVERHEAD_BYTES + entry.data.len() as u64;
-            (batch.to, batch.time) = (entry.id, entry.time);
+            batch.to = entry.id;
+            batch.time = entry.time;
             self.sent = index;
+
             if entry.id.term > self.sent_term {
                 self.sent_term = entry.id.term;
                 pending.fail_before_term(entry.id.term);
@@ -348,6 +369,7 @@ impl ApplierHandle {
                 batch.commands.push(self.decode_command(cx, pending, entry)?);
             }
         }
+
         self.in_flight_bytes += batch.bytes;
         self.bytes_since_snapshot += batch.bytes;
         self.send(Work::Apply(batch));
@@ -368,6 +390,7 @@ impl ApplierHandle {
             Stop::Fault(format!("the command at index {index} is of another format: {reason}"))
         };
         let envelope = Envelope::decode(entry.data).ok_or_else(undecodable)?;
+
         // The boot id identifies the process that proposed the command.
         let is_local = envelope.boot == cx.boot_id;
         let reply = if is_local { pending.take_proposer(envelope.number) } else { None };

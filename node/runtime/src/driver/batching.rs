@@ -63,6 +63,7 @@ impl Batcher {
         // `yields` holds the size of the batch at each earlier yield.
         let is_quiet = self.yields.ends_with(&[count; QUIET_YIELDS]);
         let should_yield = self.can_wait() && !is_quiet && self.yields.len() < YIELDS_MAX;
+
         if should_yield {
             self.yields.push(count)
         } else {
@@ -114,6 +115,7 @@ impl Batcher {
             self.yields.clear();
             return;
         }
+
         // A single caller with no other proposals in flight gains nothing from waiting.
         let is_only_caller = count == 1 && !pending.has_proposals() && !self.is_yielding();
         // `should_yield` also records the yield. The event loop then lets other tasks run, and
@@ -121,6 +123,7 @@ impl Batcher {
         if !is_only_caller && self.should_yield() {
             return;
         }
+
         let proposals = std::mem::replace(&mut self.proposals, Vec::with_capacity(count));
         pending.propose(cx, proposals);
     }
@@ -145,9 +148,11 @@ impl Batcher {
         if expects_entries && age == BatchAge::Fresh {
             return;
         }
+
         for message in std::mem::take(&mut self.commits).into_values() {
             cx.send_message(message);
         }
+
         // An fsync job also writes the commit hint. While one fsync is in flight another will
         // probably follow, so leave the hint to that job until a tick has passed.
         if !log.wal().is_syncing() || age == BatchAge::TickPassed {

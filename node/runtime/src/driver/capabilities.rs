@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The pause before a query is repeated doubles up to this many milliseconds.
 const QUERY_PAUSE_MS_MAX: u64 = 2_000;
+/// The number of confirmations above which those of former members are removed.
+const CONFIRMATIONS_MAX: usize = 2 * Configuration::MEMBERS_MAX;
 
 /// The latest confirmation of each member, and the state of the query to each connected peer.
 #[derive(Default)]
@@ -28,6 +30,7 @@ pub(super) struct CapabilityTable {
     pub(super) outdated: BTreeSet<NodeId>,
 }
 
+/// A member's own statement of its capabilities.
 struct Confirmation {
     capabilities: Capabilities,
     /// The time on this member's clock. `None` for a confirmation from a file, which is the oldest.
@@ -48,13 +51,14 @@ struct Connection {
 
 impl CapabilityTable {
     /// Returns the capabilities that `node` has confirmed on its current connection.
-    pub(super) fn of(&self, node: NodeId) -> Option<Capabilities> {
-        Some(self.connections.get(&node)?.confirmed?.1)
+    pub(super) fn of_peer(&self, node: NodeId) -> Option<Capabilities> {
+        let (_, capabilities) = self.connections.get(&node)?.confirmed?;
+        Some(capabilities)
     }
 
     /// Returns whether the connected peer `node` has `capability`, if that is known.
     pub(super) fn supports(&self, node: NodeId, capability: Capability) -> Option<bool> {
-        self.of(node).map(|capabilities| capabilities.includes(capability))
+        self.of_peer(node).map(|capabilities| capabilities.includes(capability))
     }
 
     pub(super) fn identity(&self, node: NodeId) -> Option<&Identity> {
@@ -62,7 +66,9 @@ impl CapabilityTable {
     }
 
     pub(super) fn identities(&self) -> impl Iterator<Item = (NodeId, &Identity)> {
-        self.connections.iter().filter_map(|(node, it)| Some((*node, it.identity.as_ref()?)))
+        self.connections
+            .iter()
+            .filter_map(|(node, connection)| Some((*node, connection.identity.as_ref()?)))
     }
 
     /// Returns the state machine of `node`, if that can't share a log with this member's.
@@ -72,17 +78,21 @@ impl CapabilityTable {
 
     /// Explains why `node` is refused, if it runs another state machine.
     pub(super) fn describe_mismatch(&self, node: NodeId) -> Option<String> {
-        let (other, own) = (self.other_state_machine(node)?, &self.machine);
+        let other = self.other_state_machine(node)?;
+        let own = &self.machine;
         Some(format!("it runs {other}, not {own}; {SAME_PROGRAM_HINT}"))
     }
 
     /// Records the identity from a response, after [`confirm`](Self::confirm). A peer with a new
-    /// database or another state machine is queried until it is established.
+    /// database or another state machine is queried until it is established, which means that it
+    /// has applied the cluster's log.
     pub(super) fn set_identity(&mut self, node: NodeId, identity: Identity, sent_ms: u64) {
-        if let Some(it) = self.connections.get_mut(&node).filter(|it| it.since_ms <= sent_ms) {
-            it.needs_refresh = !identity.is_established
+        if let Some(connection) = self.connections.get_mut(&node)
+            && connection.since_ms <= sent_ms
+        {
+            connection.needs_refresh = !identity.is_established
                 && (identity.initial.is_some() || !identity.machine.matches(&self.machine));
-            it.identity = Some(identity);
+            connection.identity = Some(identity);
         }
     }
 
@@ -98,16 +108,20 @@ impl CapabilityTable {
 
     /// Returns the peers to contact now: those that owe a response, and those that lack `version`.
     pub(super) fn take_due(&mut self, version: u32, now: u64, pause_ms_min: u64) -> Vec<NodeId> {
-        let due = self.connections.iter_mut().filter(|(_, it)| {
-            let is_open = it.confirmed.is_none_or(|(_, peer)| peer.version < version);
-            (is_open || it.needs_refresh) && it.next_query_ms <= now
-        });
-        let postpone = |(node, connection): (&NodeId, &mut Connection)| {
+        let mut due = Vec::new();
+        for (node, connection) in &mut self.connections {
+            let needs_contact = connection.needs_refresh
+                || connection.confirmed.is_none_or(|(_, peer)| peer.version < version);
+            if !needs_contact || now < connection.next_query_ms {
+                continue;
+            }
+
+            // A pause as long as the connection's age results in exponential backoff.
             let pause_ms = now.saturating_sub(connection.since_ms).max(pause_ms_min);
             connection.next_query_ms = now + pause_ms.min(QUERY_PAUSE_MS_MAX);
-            *node
-        };
-        due.map(postpone).collect()
+            due.push(*node);
+        }
+        due
     }
 
     /// Returns the response to a peer's query.
@@ -118,9 +132,13 @@ impl CapabilityTable {
     /// Records the response to a query that was sent at `sent_ms`, unless that was on an earlier
     /// connection.
     pub(super) fn confirm(&mut self, from: MemberId, capabilities: Capabilities, sent_ms: u64) {
-        let connection = self.connections.get_mut(&from.node).filter(|it| it.since_ms <= sent_ms);
-        let Some(connection) = connection else { return };
-        (connection.confirmed, connection.needs_refresh) = (Some((from, capabilities)), false);
+        let Some(connection) = self.connections.get_mut(&from.node) else { return };
+        if sent_ms < connection.since_ms {
+            return;
+        }
+
+        connection.confirmed = Some((from, capabilities));
+        connection.needs_refresh = false;
         self.confirmations.insert(from, Confirmation { capabilities, at_ms: Some(sent_ms.into()) });
     }
 
@@ -139,7 +157,7 @@ impl CapabilityTable {
 
     /// Limits the table's size. Until then it keeps non-members, because the local log may lag.
     pub(super) fn forget_former_members(&mut self, configuration: &Configuration) {
-        if self.confirmations.len() > 2 * Configuration::MEMBERS_MAX {
+        if self.confirmations.len() > CONFIRMATIONS_MAX {
             self.confirmations.retain(|member, _| configuration.contains(*member));
         }
     }
@@ -164,40 +182,53 @@ impl CapabilityTable {
     /// voters again, because they may have seen it more recently.
     pub(super) fn survey(
         &mut self,
-        (me, configuration): (MemberId, &Configuration),
+        me: MemberId,
+        configuration: &Configuration,
         links: &[Neighbours],
         in_use: Capabilities,
     ) -> Survey {
         let info = |node| MemberInfo::decode(&configuration.member(node)?.info).ok();
         // A connection through relays takes time to start, so the links decide who is online.
         let online = reachable(links, me.node, |node| info(node).is_some_and(|info| info.relay));
+
         let support = |id: MemberId| {
-            let current = if id.node == me.node { Some(self.own) } else { self.of(id.node) };
+            let current = if id.node == me.node { Some(self.own) } else { self.of_peer(id.node) };
             let presence = match current {
                 Some(_) => Presence::Confirmed,
                 None if online.contains(&id.node) => Presence::Pending,
                 None if self.connections.contains_key(&id.node) => Presence::Pending,
                 None => Presence::Offline,
             };
-            let remembered = self.confirmations.get(&id).map(|it| it.capabilities);
+            let remembered = self.confirmations.get(&id).map(|known| known.capabilities);
             let capabilities = current.or(remembered).unwrap_or_default();
             let is_learner = configuration.role(id) == Some(MemberRole::Learner);
             MemberSupport { node: id.node.0, is_learner, presence, capabilities }
         };
+
         let ids = configuration.members().map(|(member, _)| member.id).filter(|id| *id != me);
         let ids = [me].into_iter().chain(ids).filter(|id| !configuration.is_witness(*id));
         let members: Vec<_> = ids.map(support).collect();
-        if members.iter().any(|it| !it.is_learner && it.presence != Presence::Confirmed) {
+
+        let is_absent_voter =
+            |member: &MemberSupport| !member.is_learner && member.presence != Presence::Confirmed;
+        if members.iter().any(is_absent_voter) {
             for voter in configuration.data_voters() {
-                self.connections.entry(voter).and_modify(|it| it.needs_refresh = true);
+                if let Some(connection) = self.connections.get_mut(&voter) {
+                    connection.needs_refresh = true;
+                }
             }
         }
+
         Survey { in_use, members, has_quorum: self.has_quorum(me, configuration) }
     }
 
+    /// Whether this member and the connected peers that have responded form a quorum.
     fn has_quorum(&self, me: MemberId, configuration: &Configuration) -> bool {
-        let peers = self.connections.values().filter_map(|it| Some(it.confirmed?.0));
+        let responses = self.connections.values().filter_map(|connection| connection.confirmed);
+        let peers = responses.map(|(id, _)| id);
         let roles: Vec<_> = peers.chain([me]).filter_map(|id| configuration.role(id)).collect();
+
+        // A joint configuration needs a majority of both the old and the new voters (§6).
         [MemberRole::is_old_voter, MemberRole::is_new_voter].into_iter().all(|votes| {
             let voters = configuration.members().filter(|(_, role)| votes(*role)).count();
             roles.iter().filter(|role| votes(**role)).count() > voters / 2
@@ -211,10 +242,16 @@ fn reachable(
     from: NodeId,
     is_relay: impl Fn(NodeId) -> bool,
 ) -> BTreeSet<NodeId> {
-    let (mut reached, mut pending) = (BTreeSet::from([from]), vec![from]);
+    let mut reached = BTreeSet::from([from]);
+    let mut pending = vec![from];
+
     while let Some(node) = pending.pop() {
         let neighbors = links.iter().filter(|row| row.node == node).flat_map(|row| &row.links);
-        pending.extend(neighbors.copied().filter(|next| reached.insert(*next) && is_relay(*next)));
+        for &neighbor in neighbors {
+            if reached.insert(neighbor) && is_relay(neighbor) {
+                pending.push(neighbor);
+            }
+        }
     }
     reached
 }

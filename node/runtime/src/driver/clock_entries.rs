@@ -38,19 +38,23 @@ impl ClockEntries {
             self.leader_since = None;
             return;
         }
+
         // `now` is in milliseconds. The first call as the leader records the start of the
         // leadership.
         let leader_for_ms = now.saturating_sub(*self.leader_since.get_or_insert(now));
+
         let is_too_early = cx.ticks < self.next_tick;
         let can_propose = !cx.is_stopping() && !log.is_disk_full() && !cx.is_state_blocked();
         if is_too_early || !can_propose {
             return;
         }
+
         let needed = cx.system.next_leader_command(&*cx.env.entropy, leader_for_ms);
         let requested = std::mem::take(&mut self.is_requested).then_some(Command::AdvanceClock);
         let Some(command) = needed.or(requested) else { return };
         self.next_tick = cx.ticks + PAUSE_TICKS;
         bug!(ClockEntriesTooRare => self.next_tick += PAUSE_TICKS);
+
         let number = cx.next_request_number();
         let body = Body::System(command.encode());
         // The command is idempotent, so it needs no deduplication. No caller waits for its reply.

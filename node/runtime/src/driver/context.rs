@@ -18,7 +18,8 @@ use crate::config::time::millis;
 use crate::state::system::SharedState;
 use bytes::Bytes;
 use holm_raft_core::{
-    Announcement, Body, Boot, EntryId, Event, MemberId, Message, NodeId, Raft, RequestNumber, bug,
+    Announcement, Body, Boot, Configuration, EntryId, Event, Index, MemberId, Message, NodeId,
+    Raft, RequestNumber, bug,
 };
 use holm_transport::{KeyPair, KeyRing, Reachability, Transport};
 use holm_wal::JobCallback;
@@ -26,6 +27,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
+
+/// The number of round trips to allow for a request that involves a quorum.
+const ROUND_TRIPS_PER_EXCHANGE: u64 = 4;
+/// The time to allow for a graceful shutdown, in configured election timeouts.
+const SHUTDOWN_TIMEOUTS: u64 = 2;
 
 /// The completion of a background disk job.
 pub(crate) enum DiskEvent {
@@ -101,6 +107,7 @@ impl Context {
     pub(super) fn new(parts: ContextParts) -> (Self, mpsc::UnboundedReceiver<DiskEvent>) {
         let ContextParts { config, env, me, boot_id, raft, transport, system, metrics } = parts;
         let (disk_events, receiver) = mpsc::unbounded_channel();
+
         let context = Self {
             is_witness: config.is_witness(),
             config,
@@ -128,11 +135,26 @@ impl Context {
         RequestNumber(self.last_request_number)
     }
 
+    /// Returns the newest configuration in the log, committed or not, with its log index.
+    pub(super) fn newest_configuration(&self) -> (Index, &Configuration) {
+        self.raft.configuration_at(Index(u64::MAX))
+    }
+
+    /// Returns the newest committed configuration in the log, with its log index.
+    pub(super) fn committed_configuration(&self) -> (Index, &Configuration) {
+        self.raft.configuration_at(self.raft.status_summary().committed)
+    }
+
+    /// Returns the election timeout in effect, in milliseconds.
+    pub(super) fn election_timeout_ms(&self) -> u64 {
+        millis(self.config.tick) * u64::from(self.raft.effective_election_ticks())
+    }
+
     /// Returns the time in milliseconds to allow for a request that involves a quorum: four round
     /// trips, but at most the election timeout in effect.
     pub(super) fn exchange_ms(&self) -> u64 {
-        let timeout_ms = millis(self.config.tick) * u64::from(self.raft.effective_election_ticks());
-        self.raft.quorum_round_trip_millis().saturating_mul(4).min(timeout_ms)
+        let round_trip_ms = self.raft.quorum_round_trip_millis();
+        round_trip_ms.saturating_mul(ROUND_TRIPS_PER_EXCHANGE).min(self.election_timeout_ms())
     }
 
     /// Returns the [time for an exchange](Self::exchange_ms) in ticks, but at least `ticks_min`.
@@ -150,7 +172,8 @@ impl Context {
         self.shutdown.is_some()
     }
 
-    /// Returns the core's announcement, with the health of the state machine.
+    /// Returns what this member announces to its peers: the core's timeouts and priority, and
+    /// whether the member is healthy enough to lead and to follow.
     pub(super) fn announcement(&self) -> Announcement {
         let mut announcement = self.raft.announcement();
         announcement.can_lead &= !self.is_stopping() && self.problem.is_none();
@@ -179,8 +202,10 @@ impl Context {
             Body::Propose { number, .. } | Body::Read { number, .. } => Some(number),
             _ => None,
         };
+
         let Err(error) = self.transport.send(message) else { return };
         tracing::trace!(node = self.config.node, %to, lost = %error, "message lost");
+
         // The request never left this member, so the caller can safely retry it immediately.
         if let Some(number) = request_number {
             self.raft.handle(Event::Unsent { number });
@@ -258,6 +283,7 @@ impl Context {
             self.system.set_secrets(new_ring);
             return Ok(SecretsUse::SessionKeys);
         }
+
         let Security::Sealed { ring, .. } = &mut self.config.security else {
             return Err(Error::Insecure);
         };
@@ -274,8 +300,11 @@ impl Context {
         if self.shutdown.is_some() {
             return;
         }
-        let timeout_ticks = self.exchange_ticks(u64::from(self.config.election_ticks) * 2);
+
+        let ticks_min = u64::from(self.config.election_ticks) * SHUTDOWN_TIMEOUTS;
+        let timeout_ticks = self.exchange_ticks(ticks_min);
         self.shutdown = Some(Shutdown { stop, deadline: self.ticks + timeout_ticks });
+
         if self.is_leader()
             && let Some(to) = self.best_successor()
         {

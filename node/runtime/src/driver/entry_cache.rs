@@ -27,18 +27,21 @@ impl EntryCache {
     pub(super) fn record_write(&mut self, truncate: Option<Index>, entries: Vec<Entry>) {
         // Without an explicit truncation, the new entries replace any cached ones at their indexes.
         let truncate_from = truncate.or(entries.first().map(|entry| entry.id.index));
-        while let (Some(truncate_from), Some(last)) = (truncate_from, self.entries.back())
+        while let Some(truncate_from) = truncate_from
+            && let Some(last) = self.entries.back()
             && last.id.index >= truncate_from
         {
             self.bytes -= last.weight();
             self.entries.pop_back();
         }
+
         for entry in entries {
             let is_predecessor = |last: &Entry| last.id.index.next() == entry.id.index;
             // The cached entries must be consecutive, so a gap empties the cache.
             if !self.entries.back().is_none_or(is_predecessor) {
                 self.clear();
             }
+
             self.bytes += entry.weight();
             self.entries.push_back(entry);
             while limit::is_exceeded("cache_entries_max", self.entries.len(), CACHE_ENTRIES_MAX)
@@ -71,6 +74,7 @@ impl EntryCache {
     /// not cached.
     pub(super) fn entries(&self, range: RangeInclusive<Index>, bytes_max: u64) -> Vec<Entry> {
         let (first, last) = range.into_inner();
+
         // For an empty cache, `u64::MAX` makes the lookup below fail.
         let first_cached = self.entries.front().map_or(Index(u64::MAX), |entry| entry.id.index);
         let offset =
@@ -78,15 +82,19 @@ impl EntryCache {
         let Some(offset) = offset.filter(|offset| *offset < self.entries.len()) else {
             return Vec::new();
         };
+
+        // Count the entries first, so that the result needs only one allocation.
         let range_len = usize::try_from((last.0 + 1).saturating_sub(first.0)).unwrap_or(usize::MAX);
         let mut budget_bytes = bytes_max;
-        let fits = |(position, entry): &(usize, &Entry)| {
-            let fits = *position == 0 || entry.weight() <= budget_bytes;
+        let mut count = 0;
+        for entry in self.entries.range(offset..).take(range_len) {
+            if count > 0 && entry.weight() > budget_bytes {
+                break;
+            }
             budget_bytes = budget_bytes.saturating_sub(entry.weight());
-            fits
-        };
-        let count =
-            self.entries.range(offset..).take(range_len).enumerate().take_while(fits).count();
+            count += 1;
+        }
+
         self.entries.range(offset..offset + count).cloned().collect()
     }
 }

@@ -22,6 +22,10 @@ const RETRY_TICKS: u64 = if cfg!(madsim) { 50 } else { 1_000 };
 const FAILURE_MS: u64 = 60_000;
 /// The time without a write after which `save` counts as hung, unless it is known to take longer.
 const SILENCE_MS_MIN: u64 = 20_000;
+/// A `save` counts as hung only if its silence exceeds the longest earlier one by this factor.
+const SILENCE_FACTOR: u64 = 2;
+/// The time for which an export waits for a later index than the last one, in election timeouts.
+const NEW_INDEX_TIMEOUTS: u64 = 2;
 /// The time for which an interrupted fetch can resume, in milliseconds.
 pub(super) const FETCH_PAUSE_MS_MAX: u64 = 30_000;
 
@@ -33,6 +37,7 @@ pub(crate) struct Export {
 }
 
 impl Export {
+    /// Writes a view of the database to temporary files. This function blocks.
     fn encode(StateCopy { meta, encode }: StateCopy, control: &JobControl) -> Result<Self, String> {
         let encoded = encode(0, control).map_err(|error| error.to_string())?;
         let length = encoded.len();
@@ -45,15 +50,22 @@ impl Export {
     pub(super) fn chunk(&self, offset: u64, bytes_max: u64) -> Chunk {
         let SnapshotId { length, checksum, .. } = self.id;
         let offset = offset.min(length);
-        let [mut skip, mut missing] =
-            [offset, bytes_max].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+
+        // The chunk may span several of the files (`parts`).
+        let mut skip = usize::try_from(offset).unwrap_or(usize::MAX);
+        let mut missing = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let mut slices = Vec::new();
         for part in &self.parts {
             let start = skip.min(part.len());
             let count = missing.min(part.len() - start);
-            slices.extend((count > 0).then(|| part.slice(start..start + count)));
-            (skip, missing) = (skip - start, missing - count);
+            if count > 0 {
+                slices.push(part.slice(start..start + count));
+            }
+            skip -= start;
+            missing -= count;
         }
+
+        // A chunk within one file needs no copy.
         let data = match &slices[..] {
             [slice] => slice.clone(),
             slices => slices.concat().into(),
@@ -72,7 +84,9 @@ impl Export {
 
 pub(super) fn checksum(parts: &[Bytes]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    parts.iter().for_each(|part| hasher.update(part));
+    for part in parts {
+        hasher.update(part);
+    }
     hasher.finalize()
 }
 
@@ -119,7 +133,8 @@ impl Exporter {
             // The core also offers snapshots to a follower that is down.
             ExportState::Idle if cx.connected_nodes().contains(&to) => {
                 self.state = ExportState::Requested;
-                self.same_index_at = cx.ticks + 2 * u64::from(cx.raft.effective_election_ticks());
+                let election_ticks = u64::from(cx.raft.effective_election_ticks());
+                self.same_index_at = cx.ticks + NEW_INDEX_TIMEOUTS * election_ticks;
             }
             _ => {}
         }
@@ -139,6 +154,7 @@ impl Exporter {
         if self.fetched.as_ref().is_some_and(|export| export.id.last.index < index_min) {
             self.discard_all(cx);
         }
+
         let is_healthy = cx.problem.is_none();
         self.fetched.clone().ok_or(if is_healthy { CallError::Busy } else { CallError::Unserved })
     }
@@ -150,21 +166,28 @@ impl Exporter {
     /// Returns the reason why the database can't be saved, if any. Called on each tick.
     pub(super) fn advance(&mut self, cx: &Context) -> Option<&str> {
         let elapsed_ms = |since: u64| (cx.ticks - since) * millis(cx.config.tick);
+
+        // Release the export of a member that has stopped fetching it.
         if self.fetched_at.take_if(|at| elapsed_ms(*at) > FETCH_PAUSE_MS_MAX).is_some() {
             cx.drop_in_background(self.fetched.take());
         }
+
+        // The application's `save` has no deadline, so only a lack of writes reveals a hang.
         let silence = cx.ticks - self.wrote_at;
         if self.control.has_written.swap(false, Ordering::Relaxed) {
-            (self.wrote_at, self.longest_silence) = (cx.ticks, self.longest_silence.max(silence));
+            self.wrote_at = cx.ticks;
+            self.longest_silence = self.longest_silence.max(silence);
         } else if matches!(self.state, ExportState::Running)
             && elapsed_ms(self.wrote_at) > SILENCE_MS_MIN
-            && silence > 2 * self.longest_silence
+            && silence > SILENCE_FACTOR * self.longest_silence
         {
             bug!(HungSaveIgnored => return None);
             return Some("`save` writes nothing");
         }
+
         bug!(FailedSaveIgnored => return None);
-        self.failure.as_ref().filter(|(at, _)| elapsed_ms(*at) < FAILURE_MS).map(|(_, it)| &**it)
+        let (failed_at, reason) = self.failure.as_ref()?;
+        (elapsed_ms(*failed_at) < FAILURE_MS).then_some(reason.as_str())
     }
 
     /// Whether a requested export waits for a new log entry.
@@ -183,20 +206,28 @@ impl Exporter {
 
     /// Asks the applier for a view of the database at the entry that `meta` names.
     pub(super) fn start(&mut self, cx: &Context, applier: &ApplierHandle, meta: SnapshotMeta) {
-        (self.state, self.last_index) = (ExportState::Running, meta.last.index);
+        self.state = ExportState::Running;
+        self.last_index = meta.last.index;
         self.wrote_at = cx.ticks;
+
+        // A retry after a failure is not logged again.
         if self.retry_at == 0 {
             tracing::info!(node = cx.config.node, "saving the database for a follower");
         }
         applier.export(meta);
     }
 
-    /// Saves the view in the background.
+    /// Saves a view of the database in the background, and sends the result to the driver.
     pub(super) fn save(&self, cx: &Context, copy: StateCopy) {
-        let (events, control) = (cx.disk_events.clone(), self.control.clone());
-        let encode = move || DiskEvent::Exported(Export::encode(copy, &control));
-        // Sending fails only if the driver has stopped.
-        let start = move || drop(run_blocking(move || drop(events.send(encode()))));
+        let events = cx.disk_events.clone();
+        let control = self.control.clone();
+        let job = move || {
+            // Sending fails only if the driver has stopped.
+            let _ = events.send(DiskEvent::Exported(Export::encode(copy, &control)));
+        };
+
+        // Dropping the future detaches the job. The simulator can delay its start.
+        let start = move || drop(run_blocking(job));
         #[cfg(madsim)]
         let start = || {
             tokio::task::spawn(async {
@@ -207,10 +238,12 @@ impl Exporter {
         start();
     }
 
+    /// Stores a finished export, or schedules the retry of a failed one.
     pub(super) fn on_saved(&mut self, cx: &Context, result: Result<Export, String>) {
         self.state = match result {
             Ok(export) => {
-                (self.retry_at, self.failure) = (0, None);
+                self.retry_at = 0;
+                self.failure = None;
                 ExportState::Ready(Arc::new(export))
             }
             Err(error) => {

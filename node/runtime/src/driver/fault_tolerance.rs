@@ -20,19 +20,24 @@ pub(super) struct SituationMonitor {
 }
 
 impl SituationMonitor {
+    /// Recomputes the members' layout, and logs its new warnings about the fault tolerance.
     pub(super) fn on_new_configuration(&mut self, cx: &Context) {
         self.layout = Arc::new(Layout::new(&cx.config.topology, cx.raft.configuration()));
+
         // A new member replays configurations that predate it.
         if !cx.raft.configuration().contains(cx.me) {
             return;
         }
+
         let warnings = Layout::clone(&self.layout).settled().planned().warnings();
-        for warning in warnings.iter().filter(|it| !self.logged.contains(it)) {
+        for warning in warnings.iter().filter(|warning| !self.logged.contains(warning)) {
             tracing::warn!(node = cx.config.node, "{warning}");
         }
         self.logged = warnings;
     }
 
+    /// Publishes each member's health. `overview` has the leader's match indexes, without which the
+    /// health is unknown.
     pub(super) fn publish(
         &self,
         cx: &Context,
@@ -47,16 +52,21 @@ impl SituationMonitor {
                 let is_present = is_connected(cx, peers, id)
                     && rollbacks.rollback_of(id).is_none()
                     && cx.capabilities.other_state_machine(id.node).is_none();
+
+                // A witness has no state machine that could be unhealthy.
                 let own = (id == cx.me).then(|| cx.announcement());
-                let is_fit = |it: Announcement| it.can_follow || configuration.is_witness(id);
+                let announcement = own.or(cx.raft.announcement_of(id.node));
+                let can_follow =
+                    |announced: Announcement| announced.can_follow || configuration.is_witness(id);
+
                 Health {
-                    is_up: is_present
-                        && own.or(cx.raft.announcement_of(id.node)).is_none_or(is_fit),
+                    is_up: is_present && announcement.is_none_or(can_follow),
                     has_writes: is_present && overview.matched.get(&id.node) >= Some(&acknowledged),
                     is_electable: cx.raft.leader() == Some(id)
                         || overview.witness.is_none_or(|flags| flags.is_redundant),
                 }
             };
+
             let health = configuration.members().map(|(member, _)| health(member.id)).collect();
             Situation { layout: Arc::clone(&self.layout), health, neighbors: Vec::new() }
         });
@@ -66,18 +76,22 @@ impl SituationMonitor {
 
 /// Whether `id` is this member, or is connected in that incarnation.
 pub(super) fn is_connected(cx: &Context, peers: &[PeerStatus], id: MemberId) -> bool {
-    id == cx.me || peers.iter().any(|it| it.member == Some(id) && it.reached != Reachability::Not)
+    id == cx.me
+        || peers.iter().any(|peer| peer.member == Some(id) && peer.reached != Reachability::Not)
 }
 
 /// Returns an upper bound for the commit index at the time of an overview. Until a quorum has an
 /// entry of the leader's term and configuration, any entry may have been committed earlier.
 fn acknowledged_index(cx: &Context, overview: &Overview) -> u64 {
     bug!(LaggingVoterCountsAsCopy => return 0);
-    let (since, configuration) = cx.raft.configuration_at(Index(u64::MAX));
+    let (since, configuration) = cx.newest_configuration();
     let matched = |node| Index(overview.matched.get(&node).copied().unwrap_or(0));
-    let (index, own) = (quorum::committed(configuration, matched), cx.raft.status_summary());
+    let index = quorum::committed(configuration, matched);
+
+    let own = cx.raft.status_summary();
     let entry = View(&cx.raft).entry(index.max(own.committed).min(own.last.index));
     let is_exact = index >= since && entry.is_some_and(|entry| entry.term.0 == overview.term);
+
     // A member that repairs its log lowers its match index below the commit index. A follower's
     // commit index is newer than the overview, so it counts only without redundancy.
     let uses_commit = cx.is_leader() || overview.witness.is_some_and(|flags| !flags.is_redundant);

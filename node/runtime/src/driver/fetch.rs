@@ -31,11 +31,14 @@ const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
 /// The bounds on the wait for a response, which adapts to the link.
 const TIMEOUT_MIN: Duration = Duration::from_millis(200);
 const TIMEOUT_MAX: Duration = Duration::from_secs(10);
+/// The wait for a response, as a multiple of the latest response time.
+const TIMEOUT_FACTOR: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The shortest time without data after which another source is tried.
 const PAUSE_MIN: Duration = Duration::from_secs(4);
 /// The pause after a failure of the local disk.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
+const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// Encodes the response to a `FetchRequest`.
 pub(super) fn encode_chunk(export: &Export, request: FetchRequest) -> Bytes {
@@ -65,6 +68,7 @@ impl Fetcher {
     pub(super) fn start(&mut self, cx: &Context, status: watch::Receiver<Status>, index_min: u64) {
         bug!(LostDatabaseNotFetched => return);
         let Some(requests) = self.requests.take() else { return };
+
         let (running, cancelled) = oneshot::channel();
         let fetch = Fetch {
             chunk_bytes: cx.config.snapshot_chunk_bytes.min(CHUNK_BYTES_MAX),
@@ -76,6 +80,7 @@ impl Fetcher {
             timeout: WINDOW_TIME_MAX,
             cancelled: Some(cancelled),
         };
+
         self.task = Some(tokio::task::spawn(fetch.run(status, cx.disk_events.clone())));
         self.running = Some(running);
     }
@@ -116,10 +121,15 @@ impl Fetch {
         while self.wait(sleep(RETRY_PAUSE)).await.is_some() {
             let Status { node, leader, mut members, .. } = status.borrow().clone();
             members.sort_by_key(|member| Some(member.node) != leader);
-            for source in members.iter().map(|it| NodeId(it.node)).filter(|it| it.0 != node) {
+
+            let sources = members.iter().filter(|member| member.node != node);
+            for source in sources.map(|member| NodeId(member.node)) {
                 match self.download(source).await {
-                    // Sending fails only if the driver has stopped.
-                    Some(Ok(event)) => return drop(events.send(event)),
+                    Some(Ok(event)) => {
+                        // Sending fails only if the driver has stopped.
+                        let _ = events.send(event);
+                        return;
+                    }
                     Some(Err(error)) => {
                         tracing::warn!(node, "the copy of the database can't be stored: {error}");
                         self.wait(sleep(DISK_PAUSE)).await;
@@ -132,45 +142,63 @@ impl Fetch {
 
     /// Downloads the snapshot into temporary files. Returns `None` if `source` fails to provide it.
     async fn download(&mut self, source: NodeId) -> Option<io::Result<DiskEvent>> {
-        let id = loop {
-            let sent_at = Instant::now();
-            match self.response(self.request(source, 0, 0), sent_at).await? {
-                Err(CallError::Busy) => self.wait(sleep(RETRY_PAUSE)).await?,
-                response => break decode_chunk(&response.ok()?)?.0,
-            }
-        };
+        let id = self.wait_for_export(source).await?;
+
         let mut spool = Spool::new(Arc::clone(&self.env.disk), self.system.views.next_number());
         let began_at = Instant::now();
-        let (mut offset, mut window, mut received_at) = (0, 1, began_at);
+        let mut received_at = began_at;
+        let mut offset = 0;
+        let mut window = 1;
         while offset < id.length {
             let started_at = Instant::now();
             let data = self.read_window(source, id, offset, window).await?;
             let bytes = data.len() as u64;
+
+            // The window is the number of chunks in flight. It adapts to the link.
             let is_quick =
                 bytes == window * self.chunk_bytes && started_at.elapsed() < WINDOW_TIME_MAX;
             window = if is_quick { window * 2 } else { window / 2 }.clamp(1, WINDOW_CHUNKS_MAX);
-            let mut pause = Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second);
+            window = window.min(self.bytes_per_second / CHUNK_BYTES_MAX);
+
+            // The pause enforces the rate limit.
+            let mut pause =
+                Duration::from_micros(bytes * MICROS_PER_SECOND / self.bytes_per_second);
+
             // Another source must start again, so wait for this one as long as that would take.
-            let patience = (received_at - began_at)
+            let idle_timeout = (received_at - began_at)
                 .clamp(PAUSE_MIN, Duration::from_millis(FETCH_PAUSE_MS_MAX));
             if bytes > 0 {
-                (offset, received_at) = (offset + bytes, Instant::now());
-            } else if started_at - received_at < patience {
+                offset += bytes;
+                received_at = Instant::now();
+            } else if started_at - received_at < idle_timeout {
                 pause = RETRY_PAUSE;
             } else {
                 return None;
             }
-            window = window.min(self.bytes_per_second / CHUNK_BYTES_MAX);
+
             spool = match run_blocking(move || spool.write_all(&data).map(|()| spool)).await {
                 Ok(spool) => spool,
                 Err(error) => return Some(Err(error)),
             };
             self.wait(sleep_until(started_at + pause)).await?;
         }
+
         let verify = move |parts: Vec<Bytes>| {
             (checksum(&parts) == id.checksum).then_some(DiskEvent::Fetched(id.last, parts))
         };
         run_blocking(move || spool.finish().map(verify).transpose()).await
+    }
+
+    /// Polls `source` with requests for zero bytes until it has saved its database, and returns the
+    /// id of that snapshot. Returns `None` on a failure, or if the task is cancelled.
+    async fn wait_for_export(&mut self, source: NodeId) -> Option<SnapshotId> {
+        loop {
+            let sent_at = Instant::now();
+            match self.response(self.request(source, 0, 0), sent_at).await? {
+                Err(CallError::Busy) => self.wait(sleep(RETRY_PAUSE)).await?,
+                response => return decode_chunk(&response.ok()?).map(|(id, _)| id),
+            }
+        }
     }
 
     /// Requests `window` chunks at once, and returns the bytes before the first lost one. Returns
@@ -183,12 +211,21 @@ impl Fetch {
         window: u64,
     ) -> Option<Vec<u8>> {
         let bytes = self.chunk_bytes;
-        let offsets = (0..window).map(|chunk| offset + chunk * bytes).filter(|it| *it < id.length);
+        let offsets =
+            (0..window).map(|chunk| offset + chunk * bytes).filter(|start| *start < id.length);
         let calls: Vec<_> = offsets.map(|offset| self.request(source, offset, bytes)).collect();
-        let (mut data, sent_at) = (Vec::new(), Instant::now());
+        let sent_at = Instant::now();
+
+        let mut data = Vec::new();
         for call in calls {
             match self.response(call, sent_at).await? {
-                Ok(chunk) => data.extend(decode_chunk(&chunk).filter(|it| it.0 == id)?.1),
+                Ok(response) => {
+                    let (snapshot, chunk) = decode_chunk(&response)?;
+                    if snapshot != id {
+                        return None;
+                    }
+                    data.extend(chunk);
+                }
                 Err(CallError::Unserved) => return None,
                 _ => break,
             }
@@ -206,6 +243,8 @@ impl Fetch {
         let (reply, response) = oneshot::channel();
         let call = Call::Fetch(FetchRequest { index_min: self.index_min, offset, bytes });
         let deadline = self.env.clock.now() + millis(TIMEOUT_MAX);
+
+        // `cancelled` is `None` once the task is cancelled.
         if let Some(requests) = self.requests.upgrade().filter(|_| self.cancelled.is_some()) {
             let _ = requests.try_send(DriverRequest::Call { to, call, deadline, reply });
         }
@@ -219,12 +258,15 @@ impl Fetch {
         sent_at: Instant,
     ) -> Option<Result<Bytes, CallError>> {
         let response = self.wait(timeout(self.timeout, call)).await?;
+
+        // The timeout follows the response time, and doubles whenever it has expired.
         let next = match response {
-            Ok(Ok(Ok(_))) => 3 * sent_at.elapsed(),
+            Ok(Ok(Ok(_))) => TIMEOUT_FACTOR * sent_at.elapsed(),
             Ok(_) => self.timeout,
             Err(_) => 2 * self.timeout,
         };
         self.timeout = next.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+
         Some(response.ok().and_then(Result::ok).unwrap_or(Err(CallError::Broken)))
     }
 
@@ -232,7 +274,11 @@ impl Fetch {
     async fn wait<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            _ = self.cancelled.as_mut()? => self.cancelled.take().and(None),
+            _ = self.cancelled.as_mut()? => {
+                // A receiver must not be polled again after it has completed.
+                self.cancelled = None;
+                None
+            }
             output = future => Some(output),
         }
     }

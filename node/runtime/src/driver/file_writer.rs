@@ -46,12 +46,14 @@ impl FileWriter {
             Some(Ok(Err(error))) => return Err(file_failure("writing", name, &error)),
             None | Some(Ok(Ok(())) | Err(TryRecvError::Closed)) => {}
         }
-        self.in_flight = self.due_at.take_if(|tick| *tick <= cx.ticks).map(|_| {
+        self.in_flight = None;
+
+        if self.due_at.take_if(|tick| *tick <= cx.ticks).is_some() {
             let (sender, in_flight) = oneshot::channel();
             // The send fails only if the driver has stopped.
             cx.env.disk.run(job(), Box::new(move |result| _ = sender.send(result)));
-            in_flight
-        });
+            self.in_flight = Some(in_flight);
+        }
         Ok(())
     }
 }

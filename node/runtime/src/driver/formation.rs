@@ -26,6 +26,8 @@ const READY_TICKS: u64 = 5;
 /// The number of ticks for which an announcement counts. A member that no longer repeats its
 /// announcement may belong to a cluster by now.
 const READY_VALID_TICKS: u64 = 20 * READY_TICKS;
+/// The number of ticks for which a member keeps announcing itself before it refuses to form.
+const REFUSAL_DELAY_TICKS: u64 = 2 * READY_TICKS;
 
 #[derive(Debug)]
 pub(super) struct Announcement {
@@ -100,6 +102,7 @@ impl Formation {
             *self = Self::Done;
             return Ok(());
         }
+
         let members = &cx.config.topology.members;
         let other_nodes =
             || members.iter().map(|member| NodeId(member.id)).filter(|id| *id != cx.me.node);
@@ -109,19 +112,21 @@ impl Formation {
                 cx.send_control(other, &ControlMessage::Ready(cx.storage_kind()));
             }
         }
-        let is_valid = |it: &Announcement| cx.ticks <= it.received_at + READY_VALID_TICKS;
+
+        let is_valid =
+            |announcement: &Announcement| cx.ticks <= announcement.received_at + READY_VALID_TICKS;
         if !other_nodes().all(|other| ready.get(&other).is_some_and(is_valid)) {
             return Ok(());
         }
         let ready_since = all_ready_since.unwrap_or(cx.ticks);
-        let own_announcement = (cx.me, cx.storage_kind());
-        // An announcement is a member's id and storage kind. Only this member is missing from
-        // `ready`.
-        let announcement =
-            |node| ready.get(&node).map_or(own_announcement, |it| (it.member, it.storage));
-        let layout = Layout::of_topology(&cx.config.topology, |id| announcement(NodeId(id)).1);
+
+        // Only this member is missing from `ready`.
+        let own = Announcement { member: cx.me, storage: cx.storage_kind(), received_at: cx.ticks };
+        let announcement_of = |node: u64| ready.get(&NodeId(node)).unwrap_or(&own);
+
+        let layout = Layout::of_topology(&cx.config.topology, |node| announcement_of(node).storage);
         if layout.has_diskless_quorum() && !cx.config.allow_memory_majority {
-            if cx.ticks < ready_since + 2 * READY_TICKS {
+            if cx.ticks < ready_since + REFUSAL_DELAY_TICKS {
                 // Before refusing to form a cluster with an in-memory majority, keep announcing
                 // this member for a few more ticks. A peer needs all announcements to reach the
                 // same refusal, and would otherwise wait forever.
@@ -130,6 +135,7 @@ impl Formation {
                 }
                 return Ok(());
             }
+
             let (diskless, voters) = layout.diskless_voters();
             let witness = cx.config.topology.witness().map_or("", |_| " (counting the witness)");
             return Err(Stop::Refused(format!(
@@ -138,25 +144,38 @@ impl Formation {
                  allow_memory_majority"
             )));
         }
-        // Only the data member with the lowest id writes the configuration. The epoch, a number
-        // that identifies the cluster's history, is derived from the members' random incarnations.
+
+        Self::form_if_founder(cx, announcement_of)
+    }
+
+    /// Writes the first configuration if this member is the founder: the member with the lowest id
+    /// that is not a witness. `announcement_of` returns the announcement of each member by its id.
+    fn form_if_founder<'a>(
+        cx: &mut Context,
+        announcement_of: impl Fn(u64) -> &'a Announcement,
+    ) -> Result<(), Stop> {
+        let members = &cx.config.topology.members;
         let data_members = members.iter().filter(|member| !member.is_witness());
         let Some(founder) = data_members.map(|member| member.id).min() else {
             return Err(Stop::Refused(
                 "a witness can't form a cluster alone; list all members".into(),
             ));
         };
-        if founder == cx.me.node.0 {
-            let epoch =
-                first_epoch(members.iter().map(|member| announcement(NodeId(member.id)).0)).0;
-            let configuration = Configuration::new(members.iter().map(|member| {
-                let (id, storage) = announcement(NodeId(member.id));
-                let info = MemberInfo { storage, epoch, ..MemberInfo::from(member) };
-                Member { id, info: info.encode() }
-            }));
-            tracing::info!(node = cx.config.node, members = members.len(), "forming the cluster");
-            cx.raft.handle(Event::Form(mark_witness(configuration)));
+        if founder != cx.me.node.0 {
+            return Ok(());
         }
+
+        // The epoch, a number that identifies the cluster's history, is derived from the members'
+        // random incarnations.
+        let epoch = first_epoch(members.iter().map(|member| announcement_of(member.id).member)).0;
+        let configuration = Configuration::new(members.iter().map(|member| {
+            let Announcement { member: id, storage, .. } = *announcement_of(member.id);
+            let info = MemberInfo { storage, epoch, ..MemberInfo::from(member) };
+            Member { id, info: info.encode() }
+        }));
+
+        tracing::info!(node = cx.config.node, members = members.len(), "forming the cluster");
+        cx.raft.handle(Event::Form(mark_witness(configuration)));
         Ok(())
     }
 
@@ -169,16 +188,18 @@ impl Formation {
             ready.insert(from.node, Announcement { member: from, storage, received_at: cx.ticks });
             return;
         }
+
         // The configuration must be durable on this member before other members rely on it.
         let status = cx.raft.status();
         let configuration = cx.raft.configuration();
         if configuration.is_empty() || status.durable < Index(1) {
             return;
         }
-        // `configuration_at(Index(u64::MAX)).0` is the log index of the newest configuration.
+
+        let (configuration_index, _) = cx.newest_configuration();
         if !configuration.is_voter(from) {
             cx.send_control(from.node, &ControlMessage::FormedWithoutYou);
-        } else if cx.raft.configuration_at(Index(u64::MAX)).0 == Index(1) {
+        } else if configuration_index == Index(1) {
             cx.send_control(from.node, &ControlMessage::Formed(configuration.clone()));
         }
     }
@@ -201,12 +222,15 @@ impl Formation {
         if !self.is_forming() {
             return Ok(());
         }
+
         if self.may_join() {
-            let (node, incarnation) = (cx.config.node, IncarnationNumber(cx.me.incarnation.0));
+            let node = cx.config.node;
+            let incarnation = IncarnationNumber(cx.me.incarnation.0);
             tracing::info!(node, %incarnation, "the cluster exists; waiting to be added to it");
             *self = Self::Waiting;
             return Ok(());
         }
+
         Err(Stop::Refused(format!(
             "cluster {} was formed already, according to member {}, and this storage is not \
              part of it; {JOIN_HINT}, and add this member to the cluster",

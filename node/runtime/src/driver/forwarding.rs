@@ -36,6 +36,8 @@ impl Forwarder {
         if let Body::Proposed { appended: Some(id), .. } = message.body {
             self.awaited.insert(message.to.node, id.index);
         }
+
+        // A batch has one header and a bounded size, so send the queue if the message does not fit.
         let queue = self.queues.entry(message.to.node).or_default();
         let bytes = MessageBatch::bytes_max_of(&message.body);
         let header = |message: &Message| (message.to, message.term, discriminant(&message.body));
@@ -45,6 +47,7 @@ impl Forwarder {
         {
             std::mem::take(queue).send(cx);
         }
+
         queue.bytes += bytes;
         queue.messages.push(message);
     }
@@ -68,13 +71,18 @@ impl Forwarder {
 }
 
 impl Queue {
+    /// Sends the messages as one batch, or singly if the recipient may not support batches.
     fn send(self, cx: &mut Context) {
         let Message { to, term, .. } = self.messages[0];
         if self.messages.len() == 1
             || cx.capabilities.supports(to.node, Capability::MessageBatches) != Some(true)
         {
-            return self.messages.into_iter().for_each(|message| cx.send_message(message));
+            for message in self.messages {
+                cx.send_message(message);
+            }
+            return;
         }
+
         limit::record_hit("batches of forwarded messages");
         let mut proposals = Vec::new();
         let into_body = |message: Message| {
@@ -87,6 +95,7 @@ impl Queue {
         let bodies = self.messages.into_iter().map(into_body).collect();
         let batch = MessageBatch { recipient: to.incarnation, term, bodies };
         let encoded = ControlMessage::Batch(batch).encode();
+
         // A batch has the priority of its messages. Proposals must stay in order, because the
         // leader treats an overtaken one as a duplicate.
         let mut is_sent = if proposals.is_empty() {
@@ -95,9 +104,12 @@ impl Queue {
             cx.transport.send_control(to.node, encoded).is_ok()
         };
         bug!(SentProposalsRefused => is_sent = false);
+
         // Proposals that never left this member can safely be retried at once.
-        for number in proposals.into_iter().filter(|_| !is_sent) {
-            cx.raft.handle(Event::Unsent { number });
+        if !is_sent {
+            for number in proposals {
+                cx.raft.handle(Event::Unsent { number });
+            }
         }
     }
 }

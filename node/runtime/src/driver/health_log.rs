@@ -15,6 +15,7 @@ const STARTUP_GRACE_MS: u64 = 30_000;
 /// The time after which a relayed route is logged, in milliseconds. Such routes exist briefly while
 /// the direct links to a starting or stopping peer change one by one.
 const RELAY_DELAY_MS: u64 = 1_000;
+const MILLIS_PER_SECOND: u64 = 1_000;
 
 /// What has been logged about each peer and about the leader.
 #[derive(Default)]
@@ -58,13 +59,13 @@ impl Outage {
         let grace = if self.was_ever_present { GRACE_MS } else { STARTUP_GRACE_MS };
         let is_due = duration >= grace && !self.has_warned;
         self.has_warned |= is_due;
-        is_due.then_some(duration / 1000)
+        is_due.then_some(duration / MILLIS_PER_SECOND)
     }
 
     /// Ends the absence. Returns its duration in seconds if it has caused a warning.
     fn end(&mut self, now: u64) -> Option<u64> {
         let ended = std::mem::replace(self, Self { was_ever_present: true, ..Self::default() });
-        ended.since.filter(|_| ended.has_warned).map(|since| (now - since) / 1000)
+        ended.since.filter(|_| ended.has_warned).map(|since| (now - since) / MILLIS_PER_SECOND)
     }
 }
 
@@ -82,6 +83,7 @@ impl HealthLog {
             };
             self.peers.entry(member.node).or_default().observe(node, member, route, now);
         }
+
         self.peers.retain(|id, peer| {
             let is_member = status.members.iter().any(|member| member.node == *id);
             if !is_member && peer.outage.has_warned {
@@ -89,12 +91,16 @@ impl HealthLog {
             }
             is_member
         });
+
         self.observe_leader(status, now);
     }
 
+    /// Logs a change of leader, and warns once if there is no leader after the grace period.
     fn observe_leader(&mut self, status: &Status, now: u64) {
-        let (node, term) = (status.node, status.term);
+        let node = status.node;
+        let term = status.term;
         let previous = std::mem::replace(&mut self.leader, status.leader);
+
         if let Some(leader) = status.leader {
             if let Some(seconds) = self.leader_outage.end(now) {
                 tracing::info!(
@@ -107,9 +113,11 @@ impl HealthLog {
             }
             return;
         }
+
         if previous.is_some() {
             tracing::info!(node, "waiting for the election of a leader");
         }
+
         let Some(seconds) = self.leader_outage.record(now) else { return };
         match status.role() {
             Role::Forming => tracing::warn!(
@@ -132,17 +140,24 @@ impl HealthLog {
 }
 
 impl PeerLog {
+    /// Logs a change of the route from this member, `node`, to the peer `member`. Warns once if the
+    /// peer is still missing after the grace period.
     fn observe(&mut self, node: u64, member: &MemberStatus, route: RouteKind, now: u64) {
         if route != self.route {
             if route == RouteKind::OtherIncarnation {
                 // The peer has started, and needs another warning than an unreachable peer.
-                (self.outage.was_ever_present, self.outage.has_warned) = (true, false);
+                self.outage.was_ever_present = true;
+                self.outage.has_warned = false;
             }
-            (self.route, self.changed_at) = (route, now);
+            self.route = route;
+            self.changed_at = now;
         }
+
+        // Relayed routes exist briefly whenever a peer starts or stops.
         if route == RouteKind::Relayed && now - self.changed_at < RELAY_DELAY_MS {
             return;
         }
+
         let is_new = std::mem::replace(&mut self.logged_route, route) != route;
         let id = member.node;
         let error = member.last_error.as_deref().unwrap_or("it has not connected");

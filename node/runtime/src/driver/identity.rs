@@ -20,6 +20,9 @@ use holm_raft_core::{Index, MemberId, NodeId, Raft};
 use holm_wal::{Disk, Error, Snapshot};
 use std::sync::Arc;
 
+/// The index of the first entry that a leader appends. The entry at index 1 needs no leader.
+const FIRST_LEADER_INDEX: Index = Index(2);
+
 const UNEXPLAINED: &str = "the database has data that the cluster's log does not explain, and is \
     unchanged; to replicate it, import it into a new cluster (`holm::backup::import`), and \
     otherwise move it aside, or use `NodeBuilder::replace_unknown_database`";
@@ -42,6 +45,7 @@ pub(super) enum History {
 }
 
 impl History {
+    /// Classifies the log by its last index and by whether the cluster has a witness.
     pub(super) fn of(raft: &Raft) -> Self {
         match (raft.status_summary().last.index.0, raft.configuration().witness()) {
             (0, _) => Self::Empty,
@@ -64,14 +68,19 @@ pub(super) struct IdentityCheck {
 
 impl IdentityCheck {
     /// Compares a replica that is not open yet with the identity that its storage has recorded.
+    /// Also returns the reason, if any, why the replica's database must not get entries yet.
     pub(super) fn open(
         replica: &mut dyn AnyReplica,
         disk: &Arc<dyn Disk>,
-        (mut recorded, history, snapshot): (Option<Identity>, History, Option<&Snapshot>),
+        mut recorded: Option<Identity>,
+        history: History,
+        snapshot: Option<&Snapshot>,
         policy: UnknownDatabase,
     ) -> Result<(Self, Option<Hold>), ReplicaError> {
-        let (mut own, mut writer) = (replica.identify(disk)?, FileWriter::default());
-        if let Some(other) = recorded.take_if(|it| !it.machine.matches(&own.machine))
+        let mut own = replica.identify(disk)?;
+
+        // Another program's record may be discarded only while the log does not depend on it.
+        if let Some(other) = recorded.take_if(|recorded| !recorded.machine.matches(&own.machine))
             && (other.is_established || history == History::Bound)
         {
             return Err(ReplicaError::Mismatch(format!(
@@ -81,13 +90,20 @@ impl IdentityCheck {
             )));
         }
         let is_unclaimed = recorded.is_none() && history != History::Bound;
-        let (contents, initial) = (own.initial, recorded.as_ref().and_then(|it| it.initial));
+
+        // A member that has applied the cluster's log (is established) keeps its recorded initial
+        // state, whatever the database contains now.
+        let contents = own.initial;
+        let initial = recorded.as_ref().and_then(|recorded| recorded.initial);
+        let mut writer = FileWriter::default();
         if let Some(Identity { machine, is_established: true, .. }) = recorded {
             if machine != own.machine {
                 writer.request();
             }
-            (own.initial, own.is_established) = (initial, true);
+            own.initial = initial;
+            own.is_established = true;
         }
+
         let mut check = Self {
             own,
             unchecked: None,
@@ -97,25 +113,45 @@ impl IdentityCheck {
             is_unclaimed,
         };
         let Some(contents) = contents else { return Ok((check, None)) };
+        let hold = check.check_against_record(replica, disk, contents, initial, snapshot)?;
+        Ok((check, hold))
+    }
+
+    /// Compares the `contents` of a new database with `initial`, the cluster's initial state as the
+    /// storage has recorded it. Returns the reason, if any, why the database must not get entries.
+    fn check_against_record(
+        &mut self,
+        replica: &mut dyn AnyReplica,
+        disk: &Arc<dyn Disk>,
+        contents: Contents,
+        initial: Option<Contents>,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<Option<Hold>, ReplicaError> {
         let comparison = contents.compare(initial);
-        let hold = check.hold_for(comparison).map_err(ReplicaError::Mismatch)?;
+        let hold = self.hold_for(comparison).map_err(ReplicaError::Mismatch)?;
+
+        // If the storage is inconclusive, `check_new_database` compares with the leader later.
         let is_decided =
-            hold.is_some() || (check.own.is_established && comparison == Comparison::Same);
+            hold.is_some() || (self.own.is_established && comparison == Comparison::Same);
         if !is_decided && snapshot.is_none() {
-            (check.own.initial, check.own.is_established) = (Some(contents), false);
-            check.unchecked = Some(contents);
-            return Ok((check, Some(Hold::Unchecked)));
+            self.own.initial = Some(contents);
+            self.own.is_established = false;
+            self.unchecked = Some(contents);
+            return Ok(Some(Hold::Unchecked));
         }
+
+        // The contents may be replaced, and may exist nowhere else.
         if comparison != Comparison::Same {
             replica.preserve(disk, contents)?;
         }
+
         // Any snapshot replaces the database or reveals its loss, except that of an early recovery.
         let has_state = snapshot.is_some_and(|snapshot| uncompressed_bytes(&snapshot.data) > 0);
         if hold.is_some() || (has_state && contents.size > 0) {
             // The log never applied to these contents, so they explain no later database.
-            check.own.initial = initial;
+            self.own.initial = initial;
         }
-        Ok((check, hold.filter(|_| !has_state)))
+        Ok(hold.filter(|_| !has_state))
     }
 
     /// Records the state machine of a new storage, before its log gets a command.
@@ -128,11 +164,14 @@ impl IdentityCheck {
         if !self.is_unclaimed || config.is_witness() {
             return Ok(());
         }
+
         let identity = Identity { machine: self.own.machine.clone(), ..Identity::default() };
         let failure = |source| Error::Io { doing: "writing", name: FILE.into(), source };
         save(disk, me, &identity).map_err(failure)
     }
 
+    /// Decides from its comparison with the cluster's initial state whether a new database is used
+    /// (`None`), is replaced by another member's (`Hold::Lost`), or is refused.
     fn hold_for(&self, comparison: Comparison) -> Result<Option<Hold>, String> {
         match (comparison, self.policy) {
             (Comparison::Same | Comparison::Unknown, _) => Ok(None),
@@ -150,7 +189,7 @@ impl IdentityCheck {
     /// Whether the core may see a message from `peer`, which retransmits what is dropped.
     pub(super) fn admits(&self, cx: &Context, peer: MemberId) -> bool {
         let is_checked = self.own.is_established
-            || cx.capabilities.of(peer.node).is_some()
+            || cx.capabilities.of_peer(peer.node).is_some()
             || cx.is_witness
             || cx.raft.configuration().is_witness(peer);
         is_checked && cx.capabilities.other_state_machine(peer.node).is_none()
@@ -162,7 +201,9 @@ impl IdentityCheck {
         let is_founder = self.unchecked.is_some()
             && formation.is_forming()
             && cx.raft.configuration().is_empty();
-        if is_founder && !std::mem::replace(&mut self.has_recorded_founder, true) {
+
+        if is_founder && !self.has_recorded_founder {
+            self.has_recorded_founder = true;
             self.writer.request();
         }
         is_founder && !self.writer.is_idle()
@@ -172,16 +213,22 @@ impl IdentityCheck {
     /// elect either of two programs, so it also rules out another state machine.
     pub(super) fn may_form_with(&self, cx: &Context, peer: NodeId) -> bool {
         let witness = cx.config.topology.witness();
-        let needs_check =
-            witness.map_or(self.unchecked.is_some(), |it| it.id != peer.0 && !cx.is_witness);
+        let needs_check = match witness {
+            Some(witness) => witness.id != peer.0 && !cx.is_witness,
+            None => self.unchecked.is_some(),
+        };
         if !needs_check || !cx.raft.configuration().is_empty() {
             return true;
-        } else if cx.capabilities.other_state_machine(peer).is_some() {
+        }
+
+        if cx.capabilities.other_state_machine(peer).is_some() {
             return witness.is_none();
         }
+
+        // The peer's initial data is known only once the peer has stated its capabilities.
         let initial = cx.capabilities.identity(peer).and_then(|identity| identity.initial);
         let comparison = self.unchecked.map(|contents| contents.compare(initial));
-        cx.capabilities.of(peer).is_some()
+        cx.capabilities.of_peer(peer).is_some()
             && !matches!(comparison, Some(Comparison::Smaller | Comparison::Unexplained))
     }
 
@@ -193,23 +240,29 @@ impl IdentityCheck {
         applier: &mut ApplierHandle,
     ) -> Result<bool, Stop> {
         let Some(contents) = self.unchecked else { return Ok(false) };
-        let peers = || cx.capabilities.identities().map(|(_, it)| it);
-        let peers = || peers().filter(|it| it.machine.matches(&self.own.machine));
-        let lacks_data = |it: &Identity| contents.compare(it.initial) == Comparison::Unexplained;
-        let established = peers().find(|it| it.is_established);
+
+        // An established peer has applied the cluster's log, so it knows the initial state.
+        let identities = || cx.capabilities.identities().map(|(_, identity)| identity);
+        let peers = || identities().filter(|peer| peer.machine.matches(&self.own.machine));
+        let established = peers().find(|peer| peer.is_established);
+
         // A founder may have got another database between the formation and its election.
         let is_first_leader = cx.is_leader() && established.is_none();
+        let lacks_data =
+            |peer: &Identity| contents.compare(peer.initial) == Comparison::Unexplained;
         if (formation.is_forming() || is_first_leader) && peers().any(lacks_data) {
             return Err(Stop::Refused(UNEXPLAINED.into()));
         }
+
         let reference = match cx.raft.leader() {
             // The first leader of a new cluster defines the initial state.
             _ if cx.is_leader() => established.or(Some(&self.own)),
-            Some(leader) if cx.capabilities.of(leader.node).is_some() => {
+            Some(leader) if cx.capabilities.of_peer(leader.node).is_some() => {
                 cx.capabilities.identity(leader.node).or(established)
             }
             _ => return Ok(false),
         };
+
         let initial = reference.and_then(|identity| identity.initial);
         let comparison = contents.compare(initial);
         applier.set_hold(match comparison {
@@ -220,22 +273,27 @@ impl IdentityCheck {
         if comparison != Comparison::Same {
             applier.preserve(contents);
         }
-        (self.own.initial, self.unchecked) = (initial, None);
+
+        self.own.initial = initial;
+        self.unchecked = None;
         Ok(true)
     }
 
     /// Keeps a copy of a database that the leader's snapshot replaces before it could be compared.
     pub(super) fn before_install(&mut self, applier: &ApplierHandle) {
-        self.unchecked.take().into_iter().for_each(|contents| applier.preserve(contents));
+        if let Some(contents) = self.unchecked.take() {
+            applier.preserve(contents);
+        }
     }
 
-    /// Records the identity once the member is established, or stops a member of another program.
-    /// Called on each tick.
+    /// Records the identity once the member is established (has applied the cluster's log), or
+    /// stops a member of another program. Called on each tick.
     pub(super) fn advance(&mut self, cx: &Context, applier: &ApplierHandle) -> Result<(), Stop> {
         if !self.own.is_established && !cx.is_witness {
-            let (own, mut peers) = (&self.own.machine, cx.capabilities.identities());
+            let own = &self.own.machine;
+            let mut peers = cx.capabilities.identities();
             if let Some((node, peer)) =
-                peers.find(|(_, it)| it.is_established && !it.machine.matches(own))
+                peers.find(|(_, peer)| peer.is_established && !peer.machine.matches(own))
             {
                 return Err(Stop::Refused(format!(
                     "the cluster runs {}, according to member {node}, but this program runs {own}; \
@@ -243,15 +301,18 @@ impl IdentityCheck {
                     peer.machine
                 )));
             }
-            // The entry at index 1 needs no leader.
-            if cx.raft.leader().is_some() && applier.applied() >= applier.read_floor().max(Index(2))
-            {
+
+            let has_applied_log = applier.applied() >= applier.read_floor().max(FIRST_LEADER_INDEX);
+            if cx.raft.leader().is_some() && has_applied_log {
                 self.own.is_established = true;
                 self.writer.request();
             }
         }
+
         self.writer.advance(cx, FILE, || {
-            let (disk, me, own) = (Arc::clone(&cx.env.disk), cx.me, self.own.clone());
+            let disk = Arc::clone(&cx.env.disk);
+            let me = cx.me;
+            let own = self.own.clone();
             Box::new(move || save(&*disk, me, &own))
         })
     }

@@ -23,6 +23,10 @@ const REPEAT_TICKS_MAX: u64 = 6_400;
 const ATTEMPT_MS_MIN: u64 = 500;
 /// The number of attempts for which the default request timeout leaves time.
 const ATTEMPTS_PER_REQUEST: u64 = 3;
+/// The highest priority for leadership.
+const PRIORITY_MAX: u8 = 100;
+/// A change of the heartbeat interval by at most the interval divided by this is not announced.
+const HEARTBEAT_TOLERANCE_DIVISOR: u64 = 8;
 
 /// The options of [`NodeBuilder`](crate::NodeBuilder) that concern the driver.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +42,10 @@ impl LinkOptions {
     /// Validates the options. The error states the allowed range.
     pub(crate) fn check(self) -> Result<(), String> {
         let priority = self.priority;
-        if priority > 100 { Err(format!("priority is {priority}; use 0 to 100")) } else { Ok(()) }
+        if priority > PRIORITY_MAX {
+            return Err(format!("priority is {priority}; use 0 to {PRIORITY_MAX}"));
+        }
+        Ok(())
     }
 }
 
@@ -88,6 +95,7 @@ impl LinkMonitor {
         } else {
             cx.transport.set_adaptation(Adaptation::Off);
         }
+
         let monitor = Self { options, timeouts, ..Self::default() };
         monitor.publish(cx);
         monitor
@@ -102,12 +110,14 @@ impl LinkMonitor {
             link.bytes_per_second = estimate.bytes_per_second;
             link.window_bytes = estimate.window_bytes as u64;
             link.is_relayed = estimate.is_relayed;
-            (link.is_sending, link.is_receiving) = (estimate.is_sending, estimate.is_receiving);
+            link.is_sending = estimate.is_sending;
+            link.is_receiving = estimate.is_receiving;
             (node, link)
         };
         self.links = cx.transport.path_estimates().into_iter().map(link).collect();
         cx.raft.set_links(self.links.iter().map(|(node, link)| (*node, *link)));
-        let timeout_ms = millis(cx.config.tick) * u64::from(cx.raft.effective_election_ticks());
+
+        let timeout_ms = cx.election_timeout_ms();
         let is_transmitting = |link: &PeerLink| {
             (link.is_sending || link.is_receiving) && link.silence_millis < timeout_ms
         };
@@ -124,6 +134,7 @@ impl LinkMonitor {
     /// Announces and publishes the timeouts. Called after each tick of the core.
     pub(super) fn report(&mut self, cx: &Context) {
         self.announce(cx);
+
         let transfer = cx.raft.priority_transfer();
         if let Some(to) = transfer.filter(|_| transfer != self.logged_transfer) {
             let node = cx.config.node;
@@ -133,6 +144,7 @@ impl LinkMonitor {
             );
         }
         self.logged_transfer = transfer;
+
         if cx.ticks.is_multiple_of(PUBLISH_TICKS) {
             self.publish(cx);
         }
@@ -148,11 +160,14 @@ impl LinkMonitor {
     /// next leader. To keep idle links quiet, a learner that has a leader tells only the leader.
     fn announce(&mut self, cx: &Context) {
         let announcement = cx.announcement();
-        let (configuration, leader) = (cx.raft.configuration(), cx.raft.leader());
+        let configuration = cx.raft.configuration();
+        let leader = cx.raft.leader();
         let tells_voters = leader.is_none() || configuration.is_voter(cx.me);
         let voters = configuration.voters().map(|member| member.id).filter(|_| tells_voters);
         let recipients = voters.chain(leader).map(|member| member.node);
+
         for node in recipients.filter(|node| self.links.contains_key(node)) {
+            // An unchanged announcement is repeated with exponential backoff, in case it was lost.
             let pause_ticks = match self.sent.get(&node) {
                 Some(sent) if is_similar(sent.announcement, announcement) => {
                     if cx.ticks < sent.sent_at + sent.pause_ticks {
@@ -162,6 +177,7 @@ impl LinkMonitor {
                 }
                 _ => REPEAT_TICKS_MIN,
             };
+
             let message = ControlMessage::Announcement(announcement).encode();
             if cx.transport.send_urgent_control(node, message).is_ok() {
                 let sent = SentAnnouncement { announcement, sent_at: cx.ticks, pause_ticks };
@@ -170,6 +186,7 @@ impl LinkMonitor {
         }
     }
 
+    /// Publishes the timeouts of this member and of its peers to the node's handles.
     fn publish(&self, cx: &Context) {
         let own = cx.raft.announcement();
         let peer = |(node, link): (&NodeId, &PeerLink)| {
@@ -183,11 +200,15 @@ impl LinkMonitor {
                 priority: announced.map(|peer| peer.priority),
             }
         };
-        let (adaptive, exchange_ms) = (self.options.adaptive_timeouts, cx.exchange_ms());
+
+        // Only the default request timeout grows on slow links. A configured one is kept.
+        let adaptive = self.options.adaptive_timeouts;
+        let exchange_ms = cx.exchange_ms();
         let mut request_timeout_ms = millis(cx.config.request_timeout);
         if adaptive && cx.config.request_timeout == Config::DEFAULT_REQUEST_TIMEOUT {
             request_timeout_ms = request_timeout_ms.max(exchange_ms * ATTEMPTS_PER_REQUEST);
         }
+
         // After its transmission, a command still needs the time of any other request.
         let is_recent = |tick| (cx.ticks - tick) * millis(cx.config.tick) < request_timeout_ms;
         self.timeouts.send_replace(Timeouts {
@@ -208,8 +229,10 @@ impl LinkMonitor {
 /// Whether the announcement `sent` is still accurate enough. Every measurement changes the timeouts
 /// a little.
 fn is_similar(mut sent: Announcement, current: Announcement) -> bool {
-    let is_close =
-        sent.heartbeat_millis.abs_diff(current.heartbeat_millis) <= sent.heartbeat_millis / 8;
+    let tolerance_ms = sent.heartbeat_millis / HEARTBEAT_TOLERANCE_DIVISOR;
+    let is_close = sent.heartbeat_millis.abs_diff(current.heartbeat_millis) <= tolerance_ms;
+
+    // Apart from the measured values, all fields must be equal.
     sent.heartbeat_millis = current.heartbeat_millis;
     sent.effective_timeout_millis = current.effective_timeout_millis;
     is_close && sent == current

@@ -141,6 +141,7 @@ impl LogWriter {
             probe::emit(|| Probe::Synced(cx.me));
         }
         bug!(SyncErrorSwallowed => result = Ok(()));
+
         match self.wal.finish_sync(result) {
             // No data is lost. The next tick retries the fsync.
             Err(error @ holm_wal::Error::Full { .. }) => {
@@ -149,6 +150,7 @@ impl LogWriter {
             }
             synced => synced.map_err(|error| wal_failure(&error))?,
         };
+
         self.release_durable_writes(cx);
         self.start_sync(cx, committed);
         Ok(())
@@ -163,12 +165,14 @@ impl LogWriter {
         mut persist: Persist,
     ) -> Result<(), Stop> {
         let batch = Batch::from(&persist);
+
         // Creating a segment file on a stalled disk would block the driver, so treat the disk as
         // full instead.
         if !self.wal.has_capacity_for(&batch) && !self.is_disk_responsive(cx).await {
             cx.raft.handle(Event::Full(persist));
             return Ok(());
         }
+
         let result = match self.wal.append(&batch) {
             Err(error @ holm_wal::Error::Full { .. }) => {
                 self.on_disk_full(cx, &error.to_string());
@@ -180,6 +184,7 @@ impl LogWriter {
         probe::emit(|| Probe::Written(cx.me, &persist));
         let number = result.map_err(|error| wal_failure(&error))?;
         assert_eq!(number, persist.number, "the core and the log count the same writes");
+
         // `persist.then` holds the messages that depend on this write.
         bug!(SentBeforeDurable => for message in persist.then.drain(..) {
             cx.send_message(message)
@@ -200,6 +205,7 @@ impl LogWriter {
         } else {
             long_stall.saturating_sub(Duration::from_millis(self.disk_health.stalled_ms))
         };
+
         tokio::time::timeout(timeout, self.sync_lock.lock()).await.is_ok()
     }
 
@@ -212,10 +218,15 @@ impl LogWriter {
             probe::emit(|| Probe::SyncStarted(cx.me));
             let sync = cx.metrics.timed(MetricsRecorder::syncs, job);
             let write_hint = self.commit_hint_job(committed);
+
+            // The job holds the lock, so that `is_disk_responsive` can wait for its end.
             let guard = Arc::clone(&self.sync_lock).try_lock_owned();
             let job = Box::new(move || {
                 let _guard = guard;
-                write_hint.map_or(Ok(()), |write_hint| write_hint()).and_then(|()| sync())
+                if let Some(write_hint) = write_hint {
+                    write_hint()?;
+                }
+                sync()
             });
             cx.env.disk.run(job, cx.disk_callback(DiskEvent::Synced));
         }
@@ -244,12 +255,14 @@ impl LogWriter {
             return;
         }
         self.durable_write = durable;
+
         while self.held_messages.front().is_some_and(|held| held.write <= durable) {
             let held = self.held_messages.pop_front().expect("the queue is not empty");
             for message in held.messages {
                 cx.send_message(message);
             }
         }
+
         cx.raft.handle(Event::Persisted(durable));
     }
 
@@ -258,13 +271,18 @@ impl LogWriter {
     pub(super) fn check_disk_stall(&mut self, cx: &Context, now: u64) {
         let health = &mut self.disk_health;
         health.now = health.now.max(now);
+
         let election_timeout = cx.config.tick * cx.config.election_ticks;
         let stalled_ms = self.wal.stalled_for(health.now);
         let is_stalled = u128::from(stalled_ms) >= election_timeout.as_millis();
-        let (node, long_stall) = (cx.config.node, election_timeout * LONG_STALL_TIMEOUTS);
-        let (previous_ms, was_long) = (health.stalled_ms, health.has_stalled_for(long_stall));
+
+        let long_stall = election_timeout * LONG_STALL_TIMEOUTS;
+        let was_long = health.has_stalled_for(long_stall);
+        let previous_ms = health.stalled_ms;
         // A `stalled_ms` of 0 means that the disk is not stalled.
         health.stalled_ms = if is_stalled { stalled_ms } else { 0 };
+
+        let node = cx.config.node;
         match (was_long, health.has_stalled_for(long_stall)) {
             (false, true) => tracing::warn!(
                 node,
@@ -295,7 +313,8 @@ impl LogWriter {
     /// Records that the log accepts writes again after the disk was full.
     pub(super) fn on_disk_space_available(&mut self, cx: &Context) {
         if let Some(since) = self.disk_health.full_since.take() {
-            let (node, seconds) = (cx.config.node, (self.disk_health.now - since) / 1000);
+            let node = cx.config.node;
+            let seconds = Duration::from_millis(self.disk_health.now - since).as_secs();
             tracing::info!(node, "the disk has free space again, after {seconds} s");
         }
     }
@@ -316,9 +335,11 @@ impl LogWriter {
             if !cx.may_receive_data(to) {
                 entries = entries.into_iter().map(Entry::without_command).collect();
             }
+
             let end = entries.last().map_or(prev, |entry: &Entry| entry.id);
             let body = Body::Append { prev, entries, commit };
             cx.send_message(Message { from: cx.me, to, term, body });
+
             if end.index >= last.index {
                 assert_eq!(end, last, "the log contains the entries that the core requested");
                 return Ok(());
@@ -337,17 +358,21 @@ impl LogWriter {
         range: RangeInclusive<Index>,
     ) -> Result<Vec<Entry>, Stop> {
         let bytes_max = limit::value("append_bytes_max", APPEND_BYTES_MAX);
+
         // `unwritten` returns the entries that the Raft core holds only in memory.
         if cx.raft.unwritten(*range.start()).is_none() {
             let cached = self.entry_cache.entries(range.clone(), bytes_max);
             if !cached.is_empty() {
                 return Ok(cached);
             }
+
             let end = (*range.end()).min(self.wal.last().index);
             let stored = self.wal.entries(*range.start()..=end, bytes_max);
             return stored.map_err(|error| wal_failure(&error));
         }
-        let (mut entries, mut budget_bytes) = (Vec::new(), bytes_max);
+
+        let mut entries = Vec::new();
+        let mut budget_bytes = bytes_max;
         for index in range.start().0..=range.end().0 {
             let Some(entry) = cx.raft.unwritten(Index(index)) else { break };
             if entry.weight() > budget_bytes && !entries.is_empty() {
@@ -373,6 +398,7 @@ impl LogWriter {
             .repair_offer(cx, first, *missing.end())
             .filter(|candidate| !candidate.entries.is_empty());
         let offer = offer.unwrap_or(RepairOffer { before: self.wal.last(), ..Default::default() });
+
         tracing::info!(
             node = cx.config.node,
             to = from.node.0,
@@ -393,12 +419,14 @@ impl LogWriter {
         let last = last.min(status.durable);
         let prev_index = first.prev();
         let term = self.wal.term(prev_index).filter(|_| first <= last)?;
+
         let budget_bytes =
             cx.config.control_message_bytes_max().saturating_sub(RepairOffer::HEADER_BYTES) as u64;
         // An entry's weight exceeds its encoded length, so the entries fit in the message.
         let mut entries = self.wal.entries(first..=last, budget_bytes).ok()?;
         // The log returns the first entry even if it alone exceeds the budget.
         entries.retain(|entry| entry.weight() <= budget_bytes);
+
         // An offer without entries ends at index 0.
         let end = entries.last().map_or(Index(0), |entry| entry.id.index);
         // A leader's commit index is authoritative only once an entry of its own term is committed.
@@ -441,8 +469,10 @@ impl CommitHintWriter {
         if last.index <= self.hinted_index || self.remaining == 0 {
             return None;
         }
+
         let job = self.hint.job(last)?;
-        (self.hinted_index, self.remaining) = (last.index, self.remaining - 1);
+        self.hinted_index = last.index;
+        self.remaining -= 1;
         Some(job)
     }
 }

@@ -68,13 +68,8 @@ impl PendingChanges {
         match summary.leader {
             _ if cx.is_leader() => self.serve_as_leader(cx, request, Requester::Local(reply)),
             Some(leader) => {
-                rpc.call(
-                    cx,
-                    leader.node,
-                    Call::Leader(request),
-                    deadline,
-                    RpcCaller::Leader(reply),
-                );
+                let call = Call::Leader(request);
+                rpc.call(cx, leader.node, call, deadline, RpcCaller::Leader(reply));
             }
             None => {
                 // The send fails only if the caller has timed out.
@@ -92,6 +87,7 @@ impl PendingChanges {
             return;
         }
         *latest_call = id.number;
+
         self.serve_as_leader(cx, request, Requester::Remote(id));
     }
 
@@ -102,6 +98,7 @@ impl PendingChanges {
         if !cx.is_leader() || cx.is_stopping() {
             return respond_to_requester(cx, requester, LeaderResponse::NotStarted);
         }
+
         // `expected_index` is the index of the configuration on which the caller based the change,
         // and `allow` lists the safety checks that the caller has waived.
         let (change, expected_index, allow, attempt) = match request {
@@ -113,6 +110,7 @@ impl PendingChanges {
                 return respond_to_requester(cx, requester, response);
             }
         };
+
         match plan_change(cx, &change, Index(expected_index), &allow, attempt) {
             Ok(ChangePlan::AddWitness(member)) => {
                 let number = self.submit(cx, &change, requester);
@@ -122,7 +120,8 @@ impl PendingChanges {
                 let number = self.submit(cx, &change, requester);
                 // With `Leave::Automatic`, the core leaves the joint configuration once that is
                 // committed.
-                let (expected, leave) = (Some(Index(expected_index)), Leave::Automatic);
+                let leave = Leave::Automatic;
+                let expected = Some(Index(expected_index));
                 cx.raft.handle(Event::Change { number, expected, steps, leave });
             }
             Ok(ChangePlan::Done(index)) => {
@@ -164,9 +163,11 @@ impl PendingChanges {
         if self.appended.is_empty() {
             return;
         }
+
         let summary = cx.raft.status_summary();
         let appended = std::mem::take(&mut self.appended);
         let (index, committed) = cx.raft.configuration_at(summary.committed);
+
         for (id, requester) in appended {
             if summary.term != id.term {
                 respond_to_requester(cx, requester, LeaderResponse::OutcomeUnknown);
@@ -204,8 +205,8 @@ pub(super) fn readmit_restarted_members(cx: &mut Context) {
     if !is_due || cx.is_stopping() {
         return;
     }
-    // `u64::MAX` selects the newest configuration, committed or not.
-    let (config_index, current) = cx.raft.configuration_at(Index(u64::MAX));
+
+    let (config_index, current) = cx.newest_configuration();
     let restarted = current.members().find(|(member, role)| {
         let info = MemberInfo::decode(&member.info);
         let is_in_memory = info.is_ok_and(|info| info.storage == StorageKind::Memory);
@@ -215,6 +216,7 @@ pub(super) fn readmit_restarted_members(cx: &mut Context) {
             && connected_replacement(cx, member.id).is_some()
     });
     let Some((member, _)) = restarted else { return };
+
     let change = Change::Readmit { node: member.id.node.0 };
     // Waive the checks for a reachable quorum and against a majority of in-memory voters.
     let allow = [Risk::NoQuorum, Risk::MemoryMajority];
@@ -228,9 +230,10 @@ pub(super) fn readmit_restarted_members(cx: &mut Context) {
             "readmitting a member that restarted without its log"
         );
         probe::emit(|| Probe::Readmitting);
+
         let number = cx.next_request_number();
-        let (expected, leave) = (Some(config_index), Leave::Automatic);
-        cx.raft.handle(Event::Change { number, expected, steps, leave });
+        let expected = Some(config_index);
+        cx.raft.handle(Event::Change { number, expected, steps, leave: Leave::Automatic });
     }
 }
 
@@ -243,19 +246,20 @@ fn begin_transfer(cx: &mut Context, to: Option<u64>) -> Result<LeaderResponse, R
         // `Alone` means that no other connected voter can take over.
         None => cx.best_successor().ok_or(Refusal::Alone { node: from })?.0,
     };
+
     let current = cx.raft.configuration();
     let member = current.member(NodeId(to)).ok_or(Refusal::Unknown { node: to })?;
     if current.is_witness(member.id) {
         return Err(Refusal::Witness { node: to });
     }
-    match current.role(member.id) {
-        // Only a voter that remains one after any change in progress can lead. `standing` is the
-        // member's role.
-        Some(role) if !role.is_new_voter() => {
-            return Err(Refusal::NoVoter { node: to, standing: role.into() });
-        }
-        _ => {}
+
+    // Only a voter that remains one after any change in progress can lead.
+    if let Some(role) = current.role(member.id)
+        && !role.is_new_voter()
+    {
+        return Err(Refusal::NoVoter { node: to, standing: role.into() });
     }
+
     cx.raft.suspend_priorities(NodeId(to));
     if to != from {
         tracing::info!(node = from, "transferring leadership to member {to}, as requested");
@@ -276,20 +280,21 @@ fn plan_change(
     allow: &[Risk],
     attempt: Attempt,
 ) -> Result<ChangePlan, Refusal> {
-    // `u64::MAX` selects the newest configuration, committed or not.
-    let (config_index, current) = cx.raft.configuration_at(Index(u64::MAX));
+    let (config_index, current) = cx.newest_configuration();
     let is_committed = config_index <= cx.raft.status_summary().committed;
-    if attempt == Attempt::Retry
+
+    let is_started = attempt == Attempt::Retry
         && config_index != expected_index
-        && (current.is_joint() || is_already_applied(cx, change, current))
-        || repeats_witness_replacement(cx, change, current)
-    {
+        && (current.is_joint() || is_already_applied(cx, change, current));
+    if is_started || repeats_witness_replacement(cx, change, current) {
         return Ok(if is_committed && !current.is_joint() {
             ChangePlan::Done(config_index)
         } else {
             ChangePlan::InProgress
         });
     }
+
+    // Only one change may be in progress at a time.
     if !is_committed || current.is_joint() {
         return Err(Refusal::Pending);
     }
@@ -297,8 +302,13 @@ fn plan_change(
         // Another change came first. `now` is the index of the current configuration.
         return Err(Refusal::Moved { now: config_index.0 });
     }
+
     let mut steps = change_steps(cx, change, current)?;
-    steps.extend(witness_demotion(cx, change, current, &steps));
+    if let Some(demotion) = witness_demotion(cx, change, current, &steps) {
+        steps.push(demotion);
+    }
+
+    // The safety checks need the configuration that the change would produce.
     let (next, plan) = match (change, &steps[..]) {
         (Change::Add { new, .. }, [Step::Joining(member)]) if new.member.is_witness() => {
             (current.add_witness(member.clone()), ChangePlan::AddWitness(member.clone()))
@@ -312,6 +322,7 @@ fn plan_change(
         }
         Err(error) => return Err(Refusal::Contradiction { why: error.to_string() }),
     };
+
     check_topology(cx, current, &next)?;
     if !allow.contains(&Risk::NoQuorum) {
         check_quorum_reachable(cx, current, &next)?;
@@ -325,12 +336,13 @@ fn plan_change(
 /// Whether the change replaces the witness by its key alone (incarnation 0), and has taken effect.
 /// A repetition would remove the running witness, which may be the sites' only relay.
 fn repeats_witness_replacement(cx: &Context, change: &Change, current: &Configuration) -> bool {
-    let (Change::Replace { new }, Some(witness)) = (change, current.witness()) else {
-        return false;
-    };
+    let Change::Replace { new } = change else { return false };
+    let Some(witness) = current.witness() else { return false };
+
     let info = new.to_raft_member(epoch_of(current)).info;
+    let is_unchanged = |member: &raft::Member| member.id == witness && member.info == info;
     new.incarnation.0 == 0
-        && current.member(new.id().node).is_some_and(|it| it.id == witness && it.info == info)
+        && current.member(new.id().node).is_some_and(is_unchanged)
         && (witness == new.id() || connected_replacement(cx, witness).is_none())
 }
 
@@ -348,6 +360,7 @@ fn change_steps(
     };
     // `Nothing` refuses a change that would have no effect. `standing` is the member's role.
     let no_change = |role: MemberRole| Refusal::Nothing { node, standing: role.into() };
+
     let step = match change {
         // `epoch_of` below stamps a new member's info with the cluster's epoch, the number that
         // identifies the cluster's history.
@@ -470,6 +483,7 @@ fn check_topology(
     let check = |configuration: &Configuration| -> Result<(), String> {
         let mut topology = cx.config.topology.clone();
         topology.members = topology_members(configuration).map_err(|error| error.to_string())?;
+
         // Declare each island (network) that a member names but the local topology file lacks.
         for member in &topology.members {
             let island = crate::cluster::topology::Island { name: member.island.clone() };
@@ -477,9 +491,11 @@ fn check_topology(
                 topology.islands.push(island);
             }
         }
+
         topology.check().map_err(|error| error.to_string())?;
         cx.config.check_security(&topology)
     };
+
     match check(next) {
         Err(reason) if check(current).is_ok() => Err(Refusal::Contradiction { why: reason }),
         _ => Ok(()),
@@ -492,10 +508,11 @@ fn check_quorum_reachable(
     current: &Configuration,
     next: &Configuration,
 ) -> Result<(), Refusal> {
-    let (peers, running) = (cx.transport.peers(), cx.connected_nodes());
+    let peers = cx.transport.peers();
+    let running = cx.connected_nodes();
     let check = |configuration: &Configuration| {
-        let (mut situation, mut down) =
-            (Layout::new(&cx.config.topology, configuration).planned(), Vec::new());
+        let mut situation = Layout::new(&cx.config.topology, configuration).planned();
+        let mut down = Vec::new();
         for (position, (member, _)) in configuration.members().enumerate() {
             situation.health[position].is_up = is_connected(cx, &peers, member.id);
             // A member that has lost its disk still relays.
@@ -505,7 +522,10 @@ fn check_quorum_reachable(
         }
         situation.check_quorum(&down)
     };
-    let has_same_voters = current.voters().map(|it| it.id).eq(next.voters().map(|it| it.id));
+
+    // A change that keeps the voters is not the cause of a quorum that is already missing.
+    let has_same_voters =
+        current.voters().map(|voter| voter.id).eq(next.voters().map(|voter| voter.id));
     match check(next) {
         Err(missing) if !has_same_voters || check(current).is_ok() => {
             let voters = next.voters().count();
@@ -522,9 +542,12 @@ fn check_memory_majority(
     current: &Configuration,
     next: &Configuration,
 ) -> Result<(), Refusal> {
-    let [before, after] = [current, next].map(|it| Layout::new(&cx.config.topology, it).settled());
+    let before = Layout::new(&cx.config.topology, current).settled();
+    let after = Layout::new(&cx.config.topology, next).settled();
+
+    let (memory_before, _) = before.diskless_voters();
     let (memory, voters) = after.diskless_voters();
-    if after.has_diskless_quorum() && memory > before.diskless_voters().0 {
+    if after.has_diskless_quorum() && memory > memory_before {
         return Err(Refusal::MemoryMajority { memory, voters });
     }
     Ok(())
@@ -550,9 +573,11 @@ fn update_member(old: &raft::Member, role: MemberRole, new: raft::Member) -> Res
     if immutable_fields(old) != immutable_fields(&new) {
         return Err(Refusal::Fixed { node });
     }
+
     if old.info == new.info {
         return Err(Refusal::Nothing { node, standing: role.into() });
     }
+
     Ok(match role {
         MemberRole::Learner => Step::Learner(new),
         MemberRole::Joining => Step::Joining(new),

@@ -15,7 +15,6 @@ use crate::compat::capabilities::{
     AgedConfirmation, Outdated, decode_capabilities, decode_identity,
 };
 use crate::config::stop::Stop;
-use crate::config::time::millis;
 use crate::storage::record_file;
 use holm_raft_core::{NodeId, Outbound};
 use holm_wal::Error;
@@ -47,22 +46,28 @@ impl Negotiation {
             Ok((FILE_VERSION, saved)) => saved,
             _ => Vec::new(),
         };
+
         cx.capabilities.own = own;
         cx.capabilities.merge(&saved, 0);
+
         // A repair of the log has consumed the events of its connections.
-        cx.connected_nodes().into_iter().for_each(|node| on_connect(cx, node));
+        for node in cx.connected_nodes() {
+            on_connect(cx, node);
+        }
         Ok(Self { saved, ..Self::default() })
     }
 
     /// Repeats queries, ends refusals, and saves the table if it has changed. Called on each tick.
     pub(super) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
         send_queries(cx);
+
         let is_upgraded =
-            |id: &NodeId| cx.capabilities.of(*id).is_some_and(|it| is_sufficient(cx, it));
+            |id: &NodeId| cx.capabilities.of_peer(*id).is_some_and(|peer| is_sufficient(cx, peer));
         for id in self.warned.extract_if(.., is_upgraded).collect::<Vec<_>>() {
             cx.capabilities.outdated.remove(&id);
             tracing::info!(node = cx.config.node, "member {id} was upgraded, and catches up");
         }
+
         cx.capabilities.forget_former_members(cx.raft.configuration());
         let voters = cx.capabilities.of_voters(cx.raft.configuration(), None);
         if voters != self.saved {
@@ -72,7 +77,8 @@ impl Negotiation {
         self.writer.advance(cx, FILE, || {
             let body = postcard::to_stdvec(&(FILE_VERSION, &self.saved));
             let body = body.expect("integers are always serializable");
-            let (disk, me) = (Arc::clone(&cx.env.disk), cx.me);
+            let disk = Arc::clone(&cx.env.disk);
+            let me = cx.me;
             Box::new(move || record_file::save(&*disk, FILE, me, &body))
         })
     }
@@ -83,21 +89,26 @@ impl Negotiation {
             Outbound::Message(message) => (message.to.node, false),
             Outbound::Entries { to, .. } | Outbound::Snapshot { to, .. } => (to.node, true),
         };
+
         // The witness receives no commands.
         if cx.raft.configuration().witness().is_some_and(|witness| witness.node == to) {
             return true;
         }
-        let Some(peer) = cx.capabilities.of(to) else {
+
+        // Until its capabilities are known, a peer gets only data that every build can apply.
+        let Some(peer) = cx.capabilities.of_peer(to) else {
             return !is_data || in_use(cx) == Capabilities::default();
         };
         if is_sufficient(cx, peer) {
             return true;
         }
+
         // A peer that lacks the version is told so, and stops if it understands the message.
         let stops =
             peer.version < cx.system.version() && peer.includes(Capability::MaintenanceCalls);
         if !stops && cx.capabilities.outdated.insert(to) && self.warned.insert(to) {
-            let (node, refusal) = (cx.config.node, Outdated::BY_THIS_BUILD);
+            let node = cx.config.node;
+            let refusal = Outdated::BY_THIS_BUILD;
             tracing::warn!(node, "member {to} is refused: {refusal}");
         }
         false
@@ -110,6 +121,7 @@ fn is_sufficient(cx: &Context, peer: Capabilities) -> bool {
     peer.includes(cx.capabilities.own) || peer.includes(in_use(cx))
 }
 
+/// Queries the capabilities of a peer that has just connected.
 pub(super) fn on_connect(cx: &mut Context, node: NodeId) {
     // A witness proposes nothing, and sends no entries.
     if !cx.is_witness {
@@ -120,12 +132,15 @@ pub(super) fn on_connect(cx: &mut Context, node: NodeId) {
 
 /// Sends the queries that are due, and the state's version to each peer that lacks it.
 fn send_queries(cx: &mut Context) {
-    let (version, now) = (cx.system.version(), cx.env.clock.now());
-    let timeout_ms = millis(cx.config.tick) * u64::from(cx.raft.effective_election_ticks());
+    let version = cx.system.version();
+    let now = cx.env.clock.now();
+    let timeout_ms = cx.election_timeout_ms();
+
     for node in cx.capabilities.take_due(version, now, timeout_ms) {
+        // The call number carries the time of sending, which the response echoes.
         let number = CallNumber { boot: cx.boot_id, number: QUERY | now };
         let is_same_program = cx.capabilities.other_state_machine(node).is_none();
-        let message = match cx.capabilities.of(node) {
+        let message = match cx.capabilities.of_peer(node) {
             Some(peer) if peer.version < version && is_same_program => {
                 ControlMessage::Version(version)
             }
@@ -135,14 +150,19 @@ fn send_queries(cx: &mut Context) {
     }
 }
 
-/// Whether `call` is a query of this process.
+/// Whether `call` is a capability query of this process: its highest set bit is `QUERY`.
 pub(super) fn is_query(cx: &Context, call: CallNumber) -> bool {
     (QUERY..2 * QUERY).contains(&call.number) && call.boot == cx.boot_id
 }
 
+/// Records the capabilities and the state machine that a peer states in its response to a query.
 pub(super) fn on_response(cx: &mut Context, access: &PeerAccess, id: CallId, response: &[u8]) {
-    let ((mut peer, voters), sent_ms) = (decode_capabilities(response), id.number.number - QUERY);
-    let (node, is_witness) = (id.member.node, access.is_witness(cx, id.member.node));
+    let (mut peer, voters) = decode_capabilities(response);
+    let node = id.member.node;
+    // Below the `QUERY` bit, the call number is the time at which the query was sent.
+    let sent_ms = id.number.number - QUERY;
+
+    let is_witness = access.is_witness(cx, node);
     if is_witness {
         // A witness runs no state machine, and is not trusted to speak for other members.
         peer = peer.union(Capability::AutomaticVersion(u32::MAX));
@@ -150,6 +170,7 @@ pub(super) fn on_response(cx: &mut Context, access: &PeerAccess, id: CallId, res
         cx.capabilities.merge(&voters, sent_ms);
     }
     cx.capabilities.confirm(id.member, peer, sent_ms);
+
     if let Some(identity) = decode_identity(response).filter(|_| !is_witness) {
         let is_new = cx.capabilities.identity(node).is_none();
         cx.capabilities.set_identity(node, identity, sent_ms);
@@ -159,13 +180,18 @@ pub(super) fn on_response(cx: &mut Context, access: &PeerAccess, id: CallId, res
     }
 }
 
+/// Returns the members' capabilities as this member knows them.
 pub(super) fn survey(cx: &mut Context) -> Survey {
-    let (links, in_use) = (cx.transport.link_matrix(), in_use(cx));
-    cx.capabilities.survey((cx.me, cx.raft.configuration()), &links, in_use)
+    let links = cx.transport.link_matrix();
+    let in_use = in_use(cx);
+    cx.capabilities.survey(cx.me, cx.raft.configuration(), &links, in_use)
 }
 
 /// Returns the capabilities that the applied state and the configuration require.
 fn in_use(cx: &Context) -> Capabilities {
-    let witness = cx.raft.configuration().witness().map(|_| Capability::Witness);
-    witness.into_iter().fold(cx.system.in_use(), Capabilities::union)
+    let of_state = cx.system.in_use();
+    match cx.raft.configuration().witness() {
+        Some(_) => of_state.union(Capability::Witness),
+        None => of_state,
+    }
 }

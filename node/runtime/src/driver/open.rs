@@ -2,7 +2,6 @@
 //! The task reports the reason for its stop even if the driver panics or the runtime drops the
 //! task.
 
-use super::Driver;
 use super::applier::{ApplierHandle, Hold, StateKind};
 use super::context::ContextParts;
 use super::identity::{History, IdentityCheck, UnknownDatabase};
@@ -15,6 +14,7 @@ use super::rollbacks::RollbackDetector;
 use super::snapshots::SnapshotManager;
 use super::status::StatusPublisher;
 use super::witness::WitnessMonitor;
+use super::{Driver, Inboxes, StateMachineParts};
 use crate::cluster::fault_tolerance::Situation;
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::IncarnationNumber;
@@ -94,14 +94,16 @@ pub(crate) fn start(
     make_replica: ReplicaFactory,
 ) -> Pin<Box<dyn Future<Output = Result<DriverHandle, OpenError>> + Send>> {
     Box::pin(async move {
+        let (policy, progress, link_options) = startup;
+
         // Count the disk's background jobs, so that a stop or a failed start can wait for them.
         let disk = Arc::new(TrackedDisk::new(env.disk));
         let (stop_sender, stopped) = watch::channel(None);
         let env = Environment { disk: disk.clone(), ..env };
-        let join_if_formed = startup.2.join_if_formed;
-        match open(config, env, startup, make_replica, stopped).await {
+
+        match open(config, env, policy, progress, link_options, make_replica, stopped).await {
             Ok((mut driver, handle)) => {
-                if join_if_formed {
+                if link_options.join_if_formed {
                     driver.formation.allow_joining();
                 }
                 spawn(driver, disk, stop_sender);
@@ -120,7 +122,9 @@ pub(crate) fn start(
 pub(super) async fn open(
     mut config: Config,
     env: Environment,
-    (policy, progress, link_options): (BootstrapPolicy, watch::Sender<Status>, LinkOptions),
+    policy: BootstrapPolicy,
+    progress: watch::Sender<Status>,
+    link_options: LinkOptions,
     make_replica: ReplicaFactory,
     stopped: watch::Receiver<Option<Stop>>,
 ) -> Result<(Driver, DriverHandle), OpenError> {
@@ -128,32 +132,30 @@ pub(super) async fn open(
     let metrics = Arc::<MetricsRecorder>::default();
     let (mut storage, repair_links) =
         open_storage(&mut config, &env, policy, &metrics, &progress).await?;
+
     let me = storage.wal.identity().member;
-    let boot_id = Boot(env.entropy.draw());
-    let mut raft = create_raft(&config, me, boot_id, env.entropy.draw(), &storage)?;
-    // Tell the core which entries are known to be committed, and which were lost to corruption.
-    storage.commit_hint.recall(&mut raft);
-    // Tell the core for how long it must not vote, because of a leader's lease from before the
-    // restart.
-    let promise = PromiseRecord::open(&env.disk, &mut raft)?;
-    let rollbacks = RollbackDetector::open(&*env.disk, me, &mut raft)?;
-    check_kind(&config, me, raft.configuration()).map_err(OpenError::Config)?;
-    check_marker(&config, &*env.disk)?;
+    let RestoredCore { boot_id, mut raft, promise, rollbacks } =
+        restore_core(&config, &env, me, &storage)?;
+
     let system = initial_system_state(&config, &env, raft.configuration());
     let replica =
         if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };
-    let state = (replica, link_options.unknown_database);
-    let applier = start_applier(state, &system, &env, &mut storage, &mut raft, &metrics).await?;
-    applier.1.claim_storage(&config, &*env.disk, me)?;
+    let on_unknown = link_options.unknown_database;
+    let state_machine =
+        start_applier(replica, on_unknown, &system, &env, &mut storage, &mut raft, &metrics)
+            .await?;
+    state_machine.identity.claim_storage(&config, &*env.disk, me)?;
     probe::emit(|| Probe::Started { raft: &raft, is_witness: config.is_witness() });
+
     let ((transport, inbound), access) = match repair_links {
         // Reuse the transport that was started for the log repair. Its peers come from the topology
         // file.
-        Some(links) => {
+        Some((transport, inbound)) => {
             // The repair has consumed the events of these connections.
-            let peers = links.0.peers().into_iter().filter_map(|peer| peer.member);
-            peers.for_each(|peer| raft.peer_connected(peer));
-            (links, PeerAccess::default())
+            for peer in transport.peers().into_iter().filter_map(|peer| peer.member) {
+                raft.peer_connected(peer);
+            }
+            ((transport, inbound), PeerAccess::default())
         }
         None => start_transport(&mut config, &env, me, raft.configuration()).await?,
     };
@@ -161,10 +163,11 @@ pub(super) async fn open(
     log_start(&config, me, raft.configuration());
     // Requests from nodes that are not accepted as peers, such as requests to join.
     let unknown_peers = transport.accept_non_member_requests();
+
     let committed = raft.status_summary().committed;
     let log = LogWriter::new(storage.wal, storage.commit_hint, committed, promise);
-    let snapshots =
-        SnapshotManager::new(storage.snapshots, storage.snapshot, applier.0.state_kind());
+    let state_kind = state_machine.applier.state_kind();
+    let snapshots = SnapshotManager::new(storage.snapshots, storage.snapshot, state_kind);
 
     let (requests, inbox) = mpsc::channel(config.inbox_requests_max);
     let (status_sender, status) = watch::channel(Status::default());
@@ -188,14 +191,17 @@ pub(super) async fn open(
         system: Arc::clone(&system),
         unknown_peers,
     };
+
     let context = ContextParts { config, env, me, boot_id, raft, transport, system, metrics };
+    let inboxes = Inboxes { inbound, requests: inbox };
     let mut driver =
-        Driver::new(context, log, snapshots, applier, access, publisher, (inbound, inbox));
+        Driver::new(context, log, snapshots, state_machine, access, publisher, inboxes);
     driver.links = LinkMonitor::start(&mut driver.cx, link_options, timeouts_sender);
     driver.witness = WitnessMonitor::start(&driver.cx, &driver.status, witness_sender);
     driver.rollbacks = rollbacks;
     driver.fetcher.requests = Some(handle.requests.downgrade());
     driver.negotiation = Negotiation::open(&mut driver.cx, link_options.capabilities)?;
+
     driver.state_monitor.advance(&mut driver.cx, &driver.applier, None);
     driver.publish_status(None);
     Ok((driver, handle))
@@ -214,6 +220,7 @@ async fn open_storage(
     if policy == BootstrapPolicy::AsConfigured {
         return open_or_repair(config, env, metrics, progress).await;
     }
+
     // Open with `Join`, because `Bootstrap` would refuse storage that already belongs to a cluster.
     config.start = Start::Join;
     let (storage, repair_links) = open_or_repair(config, env, metrics, progress).await?;
@@ -223,17 +230,50 @@ async fn open_storage(
     Ok((storage, repair_links))
 }
 
+/// A Raft core that has resumed from storage, and the components that keep its files up to date.
+struct RestoredCore {
+    boot_id: Boot,
+    raft: Raft,
+    promise: PromiseRecord,
+    rollbacks: RollbackDetector,
+}
+
+/// Creates the Raft core, and passes it all that the storage has recorded before the restart.
+fn restore_core(
+    config: &Config,
+    env: &Environment,
+    me: MemberId,
+    storage: &OpenedStorage,
+) -> Result<RestoredCore, OpenError> {
+    let boot_id = Boot(env.entropy.draw());
+    let mut raft = create_raft(config, me, boot_id, env.entropy.draw(), storage)?;
+
+    // Tell the core which entries are known to be committed, and which were lost to corruption.
+    storage.commit_hint.recall(&mut raft);
+    // Tell the core for how long it must not vote, because of a leader's lease from before the
+    // restart.
+    let promise = PromiseRecord::open(&env.disk, &mut raft)?;
+    let rollbacks = RollbackDetector::open(&*env.disk, me, &mut raft)?;
+
+    // A witness's log has no commands, so it must never serve as the log of a data member.
+    check_kind(config, me, raft.configuration()).map_err(OpenError::Config)?;
+    check_marker(config, &*env.disk)?;
+
+    Ok(RestoredCore { boot_id, raft, promise, rollbacks })
+}
+
 /// Restores the replicated state from the newest snapshot, and starts the applier, the task that
 /// runs the state machine. Also determines how far this member may have applied the log before the
 /// restart, so that reads never return an older state.
 async fn start_applier(
-    (mut replica, policy): (Box<dyn AnyReplica>, UnknownDatabase),
+    replica: Box<dyn AnyReplica>,
+    policy: UnknownDatabase,
     system: &system::SharedState,
     env: &Environment,
     storage: &mut OpenedStorage,
     raft: &mut Raft,
     metrics: &Arc<MetricsRecorder>,
-) -> Result<(ApplierHandle, IdentityCheck), OpenError> {
+) -> Result<StateMachineParts, OpenError> {
     // The commit hint (the commit index that was saved to disk) may be beyond the end of a log that
     // has lost entries to corruption. Those entries may have been applied before the restart.
     let lost_commit = storage
@@ -242,37 +282,18 @@ async fn start_applier(
         .first()
         .filter(|committed| **committed > raft.status_summary().last);
     let lost_commit = lost_commit.map_or(Index(0), |committed| committed.index);
+
     // After a power loss the commit hint may be too low, so a lost entry may have been applied even
     // if the hint does not cover it.
     let lost_last = storage.lost_entries().map_or(Index(0), |(_, lost)| lost.index);
     // Record the highest index that may have been applied before the restart.
     system.set_last_index_at_start(durable_state(storage)?.last.max(lost_commit).max(lost_last));
-    let (home, snapshot) = (storage.home(system.name(), &env.disk), storage.snapshot.clone());
-    let me = storage.wal.identity().member;
-    let recorded = identity::load(&*env.disk, me)?;
-    let history = History::of(raft);
-    let recorded = recorded.filter(|it| it.is_established || history != History::Empty);
-    let ids = raft.configuration().members().map(|(member, _)| member.id);
-    let is_alone = ids.filter(|id| !raft.configuration().is_witness(*id)).eq([me]);
-    let open = move || {
-        let found = (recorded, history, snapshot.as_ref());
-        let (check, hold) = IdentityCheck::open(&mut *replica, &home.disk, found, policy)?;
-        let mut result = replica.open(home, snapshot.as_ref().filter(|_| hold.is_none()));
-        if result.is_ok() && hold == Some(Hold::Lost) {
-            result =
-                Err(ReplicaError::Lost("the database lacks the cluster's initial data".into()));
-        }
-        match result {
-            Err(ReplicaError::Lost(reason)) if !is_alone => {
-                tracing::warn!(node = me.node.0, "{reason}");
-                Ok((replica, check, Some(Hold::Lost), Some(EntryId::ZERO)))
-            }
-            result => result.map(|stored| (replica, check, hold, stored)),
-        }
-    };
-    let (replica, check, hold, stored) = run_blocking(open).await.map_err(replica_error)?;
+
+    let OpenedReplica { replica, identity, hold, stored } =
+        open_replica(replica, policy, system, env, storage, raft).await?;
     let snapshot = storage.snapshot.as_ref().filter(|_| hold.is_none());
     let applied = snapshot.map_or(Index(0), |snapshot| snapshot.meta.last.index);
+
     let mut floor = lost_commit;
     if let Some(stored) = stored {
         storage.check_covers(stored)?;
@@ -282,14 +303,72 @@ async fn start_applier(
     }
     // Local reads wait until the applier has reached this index.
     let read_floor = raft.status_summary().committed.max(floor);
-    let (clock, metrics) = (Arc::clone(&env.clock), Arc::clone(metrics));
+
+    let clock = Arc::clone(&env.clock);
+    let metrics = Arc::clone(metrics);
     let state_kind = if stored.is_some() { StateKind::Database } else { StateKind::Memory };
     let mut applier =
         ApplierHandle::start(replica, state_kind, applied, read_floor, clock, metrics);
     if hold.is_some() {
         applier.set_hold(hold);
     }
-    Ok((applier, check))
+    Ok(StateMachineParts { applier, identity })
+}
+
+/// A replica that is ready for the applier task.
+struct OpenedReplica {
+    replica: Box<dyn AnyReplica>,
+    identity: IdentityCheck,
+    /// The reason, if any, why the replica's database must not get entries yet.
+    hold: Option<Hold>,
+    /// The last entry that the database contains, or `None` if the state is in memory.
+    stored: Option<EntryId>,
+}
+
+/// Checks that the storage belongs to the replica's state machine, and loads the newest snapshot
+/// into the replica. The application's code runs on a blocking thread.
+async fn open_replica(
+    mut replica: Box<dyn AnyReplica>,
+    policy: UnknownDatabase,
+    system: &system::SharedState,
+    env: &Environment,
+    storage: &OpenedStorage,
+    raft: &Raft,
+) -> Result<OpenedReplica, OpenError> {
+    let home = storage.home(system.name(), &env.disk);
+    let snapshot = storage.snapshot.clone();
+    let me = storage.wal.identity().member;
+
+    // With an empty log, the record counts only if the member has applied entries before.
+    let recorded = identity::load(&*env.disk, me)?;
+    let history = History::of(raft);
+    let recorded = recorded.filter(|record| record.is_established || history != History::Empty);
+
+    let ids = raft.configuration().members().map(|(member, _)| member.id);
+    let is_alone = ids.filter(|id| !raft.configuration().is_witness(*id)).eq([me]);
+
+    let open = move || {
+        let snapshot = snapshot.as_ref();
+        let (identity, hold) =
+            IdentityCheck::open(&mut *replica, &home.disk, recorded, history, snapshot, policy)?;
+
+        let mut result = replica.open(home, snapshot.filter(|_| hold.is_none()));
+        if result.is_ok() && hold == Some(Hold::Lost) {
+            result =
+                Err(ReplicaError::Lost("the database lacks the cluster's initial data".into()));
+        }
+
+        match result {
+            // Another data member can supply a copy of the database.
+            Err(ReplicaError::Lost(reason)) if !is_alone => {
+                tracing::warn!(node = me.node.0, "{reason}");
+                let hold = Some(Hold::Lost);
+                Ok(OpenedReplica { replica, identity, hold, stored: Some(EntryId::ZERO) })
+            }
+            result => result.map(|stored| OpenedReplica { replica, identity, hold, stored }),
+        }
+    };
+    run_blocking(open).await.map_err(replica_error)
 }
 
 /// Starts the transport. The peers come from the log's configuration if that includes this member.
@@ -305,10 +384,11 @@ async fn start_transport(
     } else {
         (peers_from_file(config), PeerAccess::default())
     };
+
     publish_island_addresses(config, env, [configuration]);
     // Handshakes compare the epoch, a number that identifies the cluster's history.
-    let identity = (me, epoch_of(configuration));
-    let links = Transport::start(transport_config(config, env, identity, peers).await?)?;
+    let epoch = epoch_of(configuration);
+    let links = Transport::start(transport_config(config, env, me, epoch, peers).await?)?;
     Ok((links, access))
 }
 
@@ -323,6 +403,7 @@ fn log_start(config: &Config, me: MemberId, configuration: &Configuration) {
     if configuration.is_empty() && config.start == Start::Bootstrap {
         tracing::info!(node, "waiting for all members to start, to form the cluster");
     }
+
     let differs_from_file = |members: Vec<Member>| members != config.topology.members;
     if !configuration.is_empty() && topology_members(configuration).is_ok_and(differs_from_file) {
         tracing::info!(
@@ -338,6 +419,7 @@ fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<S
     // Create the guard outside the task, because the task may be dropped before its first poll.
     let (status, leader_changed) = driver.status.channels();
     let guard = StopGuard { status, leader_changed, stopped, stop: None, is_polling: false };
+
     tokio::task::spawn(async move {
         // The guard is declared first, so it is dropped after the driver.
         let mut guard = guard;
@@ -350,6 +432,7 @@ fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<S
             poll
         });
         guard.stop = Some(run.await);
+
         disk.wait_until_idle().await;
         // This is the last reference, so the disk is closed here.
         drop(disk);
@@ -379,11 +462,13 @@ impl Drop for StopGuard {
                 (Stop::Shutdown, "its tokio runtime was shut down")
             };
             self.status.send_modify(|status| {
-                (status.role, status.leader) = ("stopped".into(), None);
+                status.role = "stopped".into();
+                status.leader = None;
                 status.stopped.get_or_insert_with(|| reason.into());
             });
             stop
         });
+
         self.stopped.send_replace(Some(stop));
         self.leader_changed.notify_waiters();
     }

@@ -11,6 +11,8 @@ pub(super) const SLOT_TICKS: u64 = 10;
 /// The average bytes of overviews per slot, for a permanent learner and for any other member.
 const LEARNER_BYTES_PER_SLOT: u64 = 25;
 const VOTER_BYTES_PER_SLOT: u64 = 200;
+/// The size of an overview's header, and of each member's row: two 64-bit numbers.
+const ROW_BYTES: u64 = 16;
 /// The number of times that the pause doubles while the overview stays the same.
 const DOUBLINGS_MAX: u32 = 4;
 /// The number of slots in which a member gets every overview after it has connected. Older versions
@@ -47,7 +49,8 @@ impl OverviewSchedule {
     /// Records the overview of this slot, and forgets the members that it no longer lists.
     pub(super) fn update(&mut self, overview: &Overview, slot: u64) {
         if self.latest != *overview {
-            (self.latest, self.changed_at) = (overview.clone(), slot);
+            self.latest = overview.clone();
+            self.changed_at = slot;
             self.recipients.retain(|node, _| overview.matched.contains_key(node));
         }
     }
@@ -60,18 +63,23 @@ impl OverviewSchedule {
     /// Returns whether `node` gets the overview of this slot, and if so records that.
     pub(super) fn take_turn(&mut self, node: NodeId, role: MemberRole, slot: u64) -> bool {
         let recipient = self.recipients.entry(node).or_default();
+
+        // The shortest pause keeps the average traffic within the recipient's budget.
         let budget =
             if role == MemberRole::Learner { LEARNER_BYTES_PER_SLOT } else { VOTER_BYTES_PER_SLOT };
-        // The header has two 64-bit numbers, and so has each member.
-        let bytes = 16 * (1 + self.latest.matched.len() as u64);
+        let bytes = ROW_BYTES * (1 + self.latest.matched.len() as u64);
+
+        // An unchanged overview is repeated with exponential backoff.
         let has_changed = recipient.sent_at.is_none_or(|sent_at| sent_at < self.changed_at);
         let doublings_max = DOUBLINGS_MAX + self.extra_doublings;
         let doublings = if has_changed { 0 } else { (recipient.doublings + 1).min(doublings_max) };
         let pause = bytes.div_ceil(budget) << doublings;
+
         let is_due = slot < recipient.burst_until
             || recipient.sent_at.is_none_or(|sent_at| slot >= sent_at + pause);
         if is_due {
-            (recipient.sent_at, recipient.doublings) = (Some(slot), doublings);
+            recipient.sent_at = Some(slot);
+            recipient.doublings = doublings;
         }
         is_due
     }

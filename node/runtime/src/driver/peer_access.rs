@@ -40,23 +40,30 @@ pub(super) struct PeerAccess {
     /// The newest configuration in the local log, committed or not.
     newest: Configuration,
     /// The newest committed configuration in the local log, with its index.
-    committed: (Index, Configuration),
+    committed: IndexedConfiguration,
     /// The previous committed configuration, with the tick at which its members lose access.
     previous: Option<(u64, Configuration)>,
     /// The index of the last configuration in the local log that includes this member.
     last_membership_index: Option<Index>,
     /// A configuration that is newer than the local log and that a peer has vouched for, with its
     /// index.
-    vouched: Option<(Index, Configuration)>,
+    vouched: Option<IndexedConfiguration>,
     /// The newest configuration of the current epoch that is known to be committed, from the local
     /// log or from vouching, with its index.
-    confirmed: (Index, Configuration),
+    confirmed: IndexedConfiguration,
     /// The ids that a witness has had since startup.
     witness_ids: BTreeSet<NodeId>,
     endorsements: Endorsements,
     introductions: Introductions,
     /// Whether the topology file has been compared with an up-to-date configuration since startup.
     is_file_checked: bool,
+}
+
+/// A configuration, and the index of its log entry.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct IndexedConfiguration {
+    index: Index,
+    configuration: Configuration,
 }
 
 /// The verdict on a configuration that a peer has vouched for.
@@ -77,23 +84,25 @@ impl PeerAccess {
     }
 
     /// Records the newest configuration and the newest committed configuration of the local log.
-    /// `committed` is a log index and the configuration at that index. Returns whether the set of
-    /// members that may connect has changed.
+    /// Returns whether the set of members that may connect has changed.
     fn update_from_log(
         &mut self,
         newest: &Configuration,
-        committed: (Index, &Configuration),
+        committed_index: Index,
+        committed: &Configuration,
     ) -> bool {
         // Drop the configuration that a peer has reported (`vouched`) once the local log has
         // reached it, or proves a newer one committed.
-        let is_outdated = |index: Index| index <= committed.0 || index < self.confirmed.0;
-        let has_caught_up = self.vouched.take_if(|(index, _)| is_outdated(*index)).is_some();
+        let is_outdated = |index: Index| index <= committed_index || index < self.confirmed.index;
+        let has_caught_up = self.vouched.take_if(|vouched| is_outdated(vouched.index)).is_some();
+
         let has_changed = self.newest != *newest;
         if has_changed {
             self.newest.clone_from(newest);
         }
-        if committed.0 > self.committed.0 {
-            self.committed = (committed.0, committed.1.clone());
+        if committed_index > self.committed.index {
+            self.committed =
+                IndexedConfiguration { index: committed_index, configuration: committed.clone() };
         }
         has_changed || has_caught_up
     }
@@ -101,7 +110,7 @@ impl PeerAccess {
     /// Lets the members of the currently committed configuration connect until the tick `deadline`,
     /// even if they are removed.
     fn keep_previous(&mut self, deadline: u64) {
-        self.previous = Some((deadline, self.committed.1.clone()));
+        self.previous = Some((deadline, self.committed.configuration.clone()));
     }
 
     /// Handles a peer's report that `configuration` is committed at `index` (the peer *vouches* for
@@ -110,10 +119,11 @@ impl PeerAccess {
     /// one, even one with a higher index.
     fn vouch(&mut self, index: Index, configuration: Configuration) -> VouchResult {
         // The index of the newest configuration that is already known to be committed.
-        let known_index = self.vouched.as_ref().map_or(self.committed.0, |(index, _)| *index);
-        if index <= known_index || index < self.confirmed.0 || self.newest == configuration {
+        let known_index = self.vouched.as_ref().unwrap_or(&self.committed).index;
+        if index <= known_index || index < self.confirmed.index || self.newest == configuration {
             return VouchResult::Known;
         }
+
         // A peer must not be able to change the key of a known member.
         for (member, _) in self.newest.members() {
             let vouched =
@@ -123,7 +133,8 @@ impl PeerAccess {
                 return VouchResult::Forged(member.id);
             }
         }
-        self.vouched = Some((index, configuration));
+
+        self.vouched = Some(IndexedConfiguration { index, configuration });
         // Members that were admitted temporarily on their own proof no longer need that admission:
         // the vouched configuration contains them, unless they were removed.
         self.introductions.admitted.clear();
@@ -133,7 +144,7 @@ impl PeerAccess {
     /// The highest index at which a configuration is known to be committed: the index of the one
     /// that a peer has reported (`vouched`), or of the newest one recorded so far (`confirmed`).
     fn committed_index(&self) -> Index {
-        self.vouched.as_ref().map_or(Index(0), |(index, _)| *index).max(self.confirmed.0)
+        self.vouched.as_ref().map_or(Index(0), |vouched| vouched.index).max(self.confirmed.index)
     }
 
     /// Retires each of the given public keys that is not in the newest configuration. A peer with a
@@ -161,6 +172,7 @@ impl PeerAccess {
         if known().any(|configuration| witness_node(configuration) == Some(node)) {
             return true;
         }
+
         known().all(|configuration| configuration.member(node).is_none())
             && (self.witness_ids.contains(&node)
                 || cx.config.topology.witness().is_some_and(|witness| witness.id == node.0))
@@ -172,9 +184,9 @@ impl PeerAccess {
     /// predecessor during the grace period for removed members. If two contain the same member or
     /// key, the first one wins.
     fn configurations(&self) -> impl Iterator<Item = &Configuration> {
-        let vouched = self.vouched.as_ref().map(|(_, configuration)| configuration);
+        let vouched = self.vouched.as_ref().map(|vouched| &vouched.configuration);
         let previous = self.previous.as_ref().map(|(_, configuration)| configuration);
-        let committed = [&self.confirmed.1, &self.committed.1];
+        let committed = [&self.confirmed.configuration, &self.committed.configuration];
         let committed = committed.into_iter().filter(|committed| !committed.is_empty());
         vouched.into_iter().chain([&self.newest]).chain(committed).chain(previous)
     }
@@ -197,38 +209,43 @@ impl PeerAccess {
         if cx.ticks == 1 {
             self.endorsements.load(cx)?;
         }
-        // Here and in `self.committed`, `.0` is a log index and `.1` the configuration at that
-        // index.
-        let committed = cx.raft.configuration_at(cx.raft.status_summary().committed);
-        let is_new = committed.0 > self.committed.0;
+
+        let (committed_index, committed) = cx.committed_configuration();
+        let is_new = committed_index > self.committed.index;
         // Several configurations may be committed between two ticks, so collect the public keys of
         // both the committed and the newest one before they are replaced. Keys that have left the
         // configuration are retired below.
         let previous_keys =
-            is_new.then(|| [&self.committed.1, &self.newest].map(member_keys).concat());
-        if is_new && !self.committed.1.is_empty() {
+            is_new.then(|| [&self.committed.configuration, &self.newest].map(member_keys).concat());
+        if is_new && !self.committed.configuration.is_empty() {
             // Removed members may connect a little longer, so that they learn of their removal.
             self.keep_previous(cx.ticks + cx.exchange_ticks(REMOVED_GRACE_TICKS));
         }
+
+        // A witness's messages may still be queued after its removal, so remember its id.
         let witnesses: Vec<NodeId> = self.configurations().filter_map(witness_node).collect();
         self.witness_ids.extend(witnesses);
+
         let grace_expired = self.previous.take_if(|(deadline, _)| *deadline < cx.ticks).is_some();
-        let has_changed = self.update_from_log(cx.raft.configuration(), committed);
+        let has_changed = self.update_from_log(cx.raft.configuration(), committed_index, committed);
         let is_newly_confirmed = self.update_confirmed(cx);
         if has_changed || grace_expired || is_newly_confirmed {
             self.update_peers(cx);
         }
+
         self.check_own_removal(cx);
         if let Some(previous_keys) = previous_keys {
             self.retire_keys(previous_keys);
-            let (index, configuration) = &self.committed;
+            let IndexedConfiguration { index, configuration } = &self.committed;
             status.publish_placement(Placement::from_configuration(*index, configuration));
         }
+
         if is_newly_confirmed {
             // Some peers may have no other connection through which they could learn of the
             // configuration.
             self.send_confirmed_configuration(cx, |_| true);
         }
+
         self.retire_file_only_keys(cx);
         self.advance_introductions(cx, formation);
         self.endorsements.advance(cx, &self.confirmed, status)
@@ -238,15 +255,16 @@ impl PeerAccess {
     /// log or from a peer's report (`vouched`). Only configurations of the current epoch count; a
     /// disaster recovery or a restore starts a new epoch. Returns whether `confirmed` has changed.
     fn update_confirmed(&mut self, cx: &Context) -> bool {
-        // `u64::MAX` selects the newest configuration, committed or not.
-        let (last, newest) = cx.raft.configuration_at(Index(u64::MAX));
+        let (last, newest) = cx.newest_configuration();
+
         // A leader appends a configuration only after the previous one is committed. The second
         // newest configuration is therefore committed, even if a power failure has lost the commit
         // index.
         let previous = cx.raft.configuration_at(Index(last.0.saturating_sub(1)));
-        let committed = cx.raft.configuration_at(cx.raft.status_summary().committed);
-        let vouched = self.vouched.as_ref().map(|(index, vouched)| (*index, vouched));
+        let committed = cx.committed_configuration();
+        let vouched = self.vouched.as_ref().map(|vouched| (vouched.index, &vouched.configuration));
         let candidates = [previous, committed].into_iter().chain(vouched);
+
         // A disaster recovery is the exception: it adds a configuration even if the previous one is
         // uncommitted. The recovery also starts a new epoch, so ignore configurations of other
         // epochs. A member with an empty log has no epoch yet, and accepts any configuration that
@@ -255,13 +273,14 @@ impl PeerAccess {
             epoch_of(other) == epoch_of(newest) || newest.is_empty() && other.contains(cx.me)
         };
         let newer = candidates.filter(|(index, configuration)| {
-            *index > self.confirmed.0 && is_of_this_epoch(configuration)
+            *index > self.confirmed.index && is_of_this_epoch(configuration)
         });
         let Some((index, configuration)) = newer.max_by_key(|(index, _)| *index) else {
             return false;
         };
-        let confirmed = (index, configuration.clone());
-        let (_, previous_confirmed) = std::mem::replace(&mut self.confirmed, confirmed);
+
+        let confirmed = IndexedConfiguration { index, configuration: configuration.clone() };
+        let previous_confirmed = std::mem::replace(&mut self.confirmed, confirmed).configuration;
         // Update the list of members to which this member may have to prove its membership.
         self.endorsements.update_recipients(cx, &self.confirmed, &previous_confirmed);
         true
@@ -272,13 +291,15 @@ impl PeerAccess {
     /// merely because the file lists it. Runs once per process, as soon as this member has a leader
     /// and knows of no newer configuration.
     fn retire_file_only_keys(&mut self, cx: &Context) {
-        // `committed.1` is the committed configuration. A configuration that a peer has reported
-        // (`vouched`) or a temporarily admitted peer would show that the local log is behind.
+        // A configuration that a peer has reported (`vouched`) or a temporarily admitted peer would
+        // show that the local log is behind.
         let is_current = cx.raft.leader().is_some()
-            && self.committed.1.contains(cx.me)
+            && self.committed.configuration.contains(cx.me)
             && self.vouched.is_none()
             && self.introductions.admitted.is_empty();
-        if is_current && !std::mem::replace(&mut self.is_file_checked, true) {
+
+        if is_current && !self.is_file_checked {
+            self.is_file_checked = true;
             self.retire_keys(
                 cx.config.topology.members.iter().filter_map(|member| member.key).collect(),
             );
@@ -288,16 +309,17 @@ impl PeerAccess {
     /// Starts a graceful shutdown if the local log has committed this member's removal. This is how
     /// a removed leader stops.
     fn check_own_removal(&mut self, cx: &mut Context) {
-        // `u64::MAX` selects the newest configuration, committed or not.
-        let (newest_index, configuration) = cx.raft.configuration_at(Index(u64::MAX));
+        let (newest_index, configuration) = cx.newest_configuration();
         if configuration.contains(cx.me) {
             self.last_membership_index = Some(newest_index);
+            return;
+        }
+
         // A configuration without this member is a removal only if it is newer than one that
         // included this member. An older one predates this member's joining.
-        } else if self.last_membership_index.is_some_and(|index| index < self.committed.0)
-            && !self.committed.1.contains(cx.me)
-        {
-            let (index, committed) = &self.committed;
+        let IndexedConfiguration { index, configuration: committed } = &self.committed;
+        let is_newer = self.last_membership_index.is_some_and(|last| last < *index);
+        if is_newer && !committed.contains(cx.me) {
             let stop = removal_reason(cx.me, node_id_holder(committed, cx.me), *index);
             cx.begin_shutdown(stop);
         }
@@ -312,10 +334,11 @@ impl PeerAccess {
         cx: &Context,
         is_selected: impl Fn(NodeId) -> bool,
     ) {
-        let (index, configuration) = &self.confirmed;
+        let IndexedConfiguration { index, configuration } = &self.confirmed;
         if configuration.is_empty() {
             return;
         }
+
         let is_learner = |node| {
             let mut members = configuration.members();
             members.any(|(member, role)| member.id.node == node && *role == MemberRole::Learner)
@@ -347,6 +370,7 @@ impl PeerAccess {
             return Ok(());
         }
         self.check_vouched_removal(cx, index, &configuration)?;
+
         match self.vouch(index, configuration) {
             VouchResult::Known => {}
             VouchResult::Forged(member) => tracing::warn!(
@@ -394,6 +418,7 @@ impl PeerAccess {
         let epoch = epoch_of(cx.raft.configuration());
         cx.transport.change_epoch(epoch);
         cx.system.set_epoch(epoch);
+
         publish_island_addresses(&cx.config, &cx.env, self.configurations());
         if let Err(error) = cx.transport.set_peers(self.allowed_peers(cx)) {
             tracing::warn!(node = cx.config.node, "the member list is inconsistent: {error}");
@@ -411,7 +436,11 @@ impl PeerAccess {
                 allowed.entry(peer.node).or_insert(peer);
             }
         };
-        self.introductions.admitted.values().for_each(|(_, peer)| add(peer.clone()));
+
+        for (_, peer) in self.introductions.admitted.values() {
+            add(peer.clone());
+        }
+
         // Until the log has a configuration that includes this member, the peers of the topology
         // file are allowed too.
         let is_member = self.newest.contains(cx.me);
@@ -419,7 +448,11 @@ impl PeerAccess {
         let file_fallback = Some(Configuration::default()).filter(|_| !is_member);
         for configuration in self.configurations().chain(&file_fallback) {
             match configured_peers(&cx.config, configuration) {
-                Ok(peers) => peers.into_iter().for_each(&mut add),
+                Ok(peers) => {
+                    for peer in peers {
+                        add(peer);
+                    }
+                }
                 Err(error) => {
                     tracing::warn!(node = cx.config.node, "a configuration is unusable: {error}");
                 }
@@ -442,6 +475,7 @@ impl PeerAccess {
     /// Handles a request for endorsement chains. Sends the member `from` one chain for each member
     /// id in `requested`, with which `from` can prove its membership to that member.
     pub(super) fn on_chain_request(&self, cx: &Context, from: MemberId, requested: &BTreeSet<u64>) {
+        // An empty request asks for the configuration, which was lost in transit.
         if requested.is_empty() {
             self.send_confirmed_configuration(cx, |node| node == from.node);
         }
@@ -474,7 +508,8 @@ fn node_id_holder(committed: &Configuration, me: MemberId) -> Option<MemberId> {
 /// Builds the stop reason for a member that was removed, or replaced by `holder`, in the
 /// configuration committed at `index`.
 pub(super) fn removal_reason(me: MemberId, holder: Option<MemberId>, index: Index) -> Stop {
-    let (node, index) = (me.node, index.0);
+    let node = me.node;
+    let index = index.0;
     Stop::Removed(match holder {
         Some(other) => format!(
             "this is member {me}, but according to the members set at index {index}, {other} \

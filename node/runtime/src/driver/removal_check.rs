@@ -36,6 +36,8 @@ use tokio::sync::oneshot;
 const LEADERLESS_TICKS: u64 = 200;
 /// The minimum number of ticks between two queries.
 const PAUSE_TICKS: u64 = 100;
+/// The size of the random seed of a handshake.
+const SEED_BYTES: usize = 32;
 
 /// The state of the queries that detect whether this member was removed.
 #[derive(Default)]
@@ -59,10 +61,12 @@ impl RemovalCheck {
         let needs_no_check =
             cx.raft.status_summary().leader.is_some() || cx.raft.configuration().is_empty();
         if needs_no_check || cx.is_stopping() {
-            (self.leader_seen_at, self.rounds) = (cx.ticks, 0);
+            self.leader_seen_at = cx.ticks;
+            self.rounds = 0;
             self.in_flight = None;
             return Ok(());
         }
+
         if let Some(response) = &mut self.in_flight {
             match response.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => return Ok(()),
@@ -73,6 +77,7 @@ impl RemovalCheck {
                 }
             }
         }
+
         let is_too_early =
             self.last_query.as_ref().is_some_and(|(sent_at, _)| cx.ticks < sent_at + PAUSE_TICKS);
         if !is_too_early && cx.ticks >= self.leader_seen_at + LEADERLESS_TICKS {
@@ -88,6 +93,7 @@ impl RemovalCheck {
         let Ok(configured) = configured_peers(&cx.config, cx.raft.configuration()) else {
             return;
         };
+
         let connected = cx.transport.peers();
         let is_connected = |node: NodeId| {
             connected.iter().any(|peer| peer.node == node && peer.reached != Reachability::Not)
@@ -100,17 +106,23 @@ impl RemovalCheck {
             addresses.map(|address| (peer.node, address.clone()))
         });
         let targets: BTreeSet<_> = targets.collect();
+
         let previous = self.last_query.as_ref().map(|(_, target)| target);
         let next = targets.iter().find(|target| Some(*target) > previous).or(targets.first());
         let Some((node, address)) = next.cloned() else { return };
+
         // Earlier rounds may have failed because a link or the name lookup is slow.
         let timing = Timing::default().after_failures(self.rounds);
-        self.rounds = self.rounds.saturating_add(u32::from(next == targets.last()));
+        if next == targets.last() {
+            self.rounds = self.rounds.saturating_add(1);
+        }
+
         let caller = non_member_identity(&cx.config, &cx.env, cx.me);
         let network = Arc::clone(&cx.env.network);
         let (mut reply, response) = oneshot::channel();
         self.last_query = Some((cx.ticks, (node, address.clone())));
         self.in_flight = Some(response);
+
         // The request asks which incarnation occupies this member's id in the configuration.
         let request = if access.is_witness(cx, node) {
             let responders = data_members(cx, access).map(|party| party.node).collect();
@@ -120,6 +132,7 @@ impl RemovalCheck {
             occupant_request()
         };
         self.request.clone_from(&request);
+
         tokio::task::spawn(async move {
             let query = request_as_non_member(&*network, &address, caller, &request, timing);
             tokio::select! { biased;
@@ -159,15 +172,17 @@ fn on_removal_response(
             return Ok(());
         }
     };
+
+    // A witness only forwards the response of a data member, whose MAC must then be valid.
     let is_trusted =
         access.is_known_peer(responder.node, key) && !access.is_witness(cx, responder.node);
     let verify = |author: Party| {
         let pair = cx.key_pair()?;
-        let (secret, me) = (shared_secret(pair, author.key)?, Some(pair.public()));
-        decode_occupant(
-            &ResponseKey::new(&secret, consumer_id(cx.me, me), request).verify(&response)?,
-        )
+        let secret = shared_secret(pair, author.key)?;
+        let me = consumer_id(cx.me, Some(pair.public()));
+        decode_occupant(&ResponseKey::new(&secret, me, request).verify(&response)?)
     };
+
     // The occupant is the incarnation, if any, that holds this member's id in the peer's
     // configuration.
     let occupant = if is_trusted {
@@ -179,9 +194,10 @@ fn on_removal_response(
         tracing::debug!(node, by = %responder, "the removal query was inconclusive");
         return Ok(());
     };
-    let (committed, _) = cx.raft.configuration_at(cx.raft.status_summary().committed);
+
+    let (committed, _) = cx.committed_configuration();
     let epoch = epoch_of(cx.raft.configuration());
-    match evaluate_removal(cx.me, (epoch, committed), occupant) {
+    match evaluate_removal(cx.me, epoch, committed, occupant) {
         Some(stop) => Err(stop),
         None => Ok(()),
     }
@@ -190,7 +206,7 @@ fn on_removal_response(
 /// Builds the identity with which a node connects to members that do not know it as a member.
 pub(crate) fn non_member_identity(config: &Config, env: &Environment, me: MemberId) -> Caller {
     // The handshake needs an unpredictable seed for each request.
-    let mut seed = [0; 32];
+    let mut seed = [0; SEED_BYTES];
     for part in seed.chunks_mut(size_of::<u64>()) {
         part.copy_from_slice(&env.entropy.draw().to_le_bytes());
     }
@@ -198,11 +214,16 @@ pub(crate) fn non_member_identity(config: &Config, env: &Environment, me: Member
 }
 
 /// Returns the reason to stop if a peer's report shows that `me` was removed or replaced.
-/// `committed` is the epoch and index of the newest committed configuration in the local log, and
-/// `occupant` names the incarnation that holds the node id in the peer's configuration.
-fn evaluate_removal(me: MemberId, committed: (Epoch, Index), occupant: Occupant) -> Option<Stop> {
+/// `committed` is the index of the newest committed configuration in the local log, whose epoch is
+/// `epoch`. `occupant` names the incarnation that holds the node id in the peer's configuration.
+fn evaluate_removal(
+    me: MemberId,
+    epoch: Epoch,
+    committed: Index,
+    occupant: Occupant,
+) -> Option<Stop> {
     let holder = occupant.holder(me.node);
-    let is_newer = committed.0 == occupant.epoch() && committed.1 < Index(occupant.index);
+    let is_newer = epoch == occupant.epoch() && committed < Index(occupant.index);
     (is_newer && holder != Some(me)).then(|| removal_reason(me, holder, Index(occupant.index)))
 }
 
@@ -214,9 +235,10 @@ mod tests {
     #[test]
     fn only_newer_same_epoch_config_stops_member() {
         let me = MemberId::new(NodeId(3), Incarnation(7));
-        let committed = (Epoch::FIRST, Index(5));
+        let committed = Index(5);
         let stop_message = |index, epoch, holder| {
-            let stop = evaluate_removal(me, committed, Occupant::new(index, epoch, holder));
+            let stop =
+                evaluate_removal(me, Epoch::FIRST, committed, Occupant::new(index, epoch, holder));
             stop.map(|stop| stop.to_string())
         };
         for (index, epoch, holder) in [

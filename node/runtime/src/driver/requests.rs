@@ -27,6 +27,8 @@ use tokio::time::Instant;
 
 /// The shortest wait for the leader's response to a forwarded proposal, in milliseconds.
 const RESPONSE_MS_MIN: u64 = 1_000;
+/// The wait for that response on a slow link, in round trips.
+const RESPONSE_ROUND_TRIPS: u64 = 4;
 
 /// A request from a node handle to the driver.
 pub(crate) enum DriverRequest {
@@ -173,7 +175,10 @@ impl PendingRequests {
     /// Removes a proposal that is about to be applied, and returns its caller's response channel.
     pub(super) fn take_proposer(&mut self, number: RequestNumber) -> Option<AnyProposer> {
         let pending = self.proposals.remove(&number)?;
-        self.overtaken.extend(pending.index.is_none().then_some(number));
+        if pending.index.is_none() {
+            // The Raft core still waits for the leader's response, and must forget the proposal.
+            self.overtaken.push(number);
+        }
         Some(pending.reply)
     }
 
@@ -215,15 +220,19 @@ impl PendingRequests {
             // Proposals travel in order, so only those after the last confirmed one can be queued.
             let newest_first = self.proposals.iter_mut().rev();
             let queued = newest_first.take_while(|(number, _)| Some(**number) > self.last_appended);
-            queued.for_each(|(_, pending)| pending.sent_ms = now);
+            for (_, pending) in queued {
+                pending.sent_ms = now;
+            }
         }
-        let timeout_ms =
-            link.round_trip_millis.saturating_mul(4).max(RESPONSE_MS_MIN).max(self.backoff_ms);
+
+        let link_timeout_ms = link.round_trip_millis.saturating_mul(RESPONSE_ROUND_TRIPS);
+        let timeout_ms = link_timeout_ms.max(RESPONSE_MS_MIN).max(self.backoff_ms);
         let count = self.proposals.len();
         self.fail_matching(RequestError::Unknown, |pending| {
             let is_overdue = now.saturating_sub(pending.sent_ms) >= timeout_ms;
             is_overdue && pending.retry == Retry::Safe && pending.index.is_none()
         });
+
         if self.proposals.len() < count {
             // Retries must not starve the callers of a leader that is only slow.
             self.backoff_ms = timeout_ms.saturating_mul(2);
@@ -238,7 +247,10 @@ impl PendingRequests {
         predicate: impl Fn(&PendingProposal) -> bool,
     ) {
         for (number, pending) in self.proposals.extract_if(.., |_, pending| predicate(pending)) {
-            self.overtaken.extend(pending.index.is_none().then_some(number));
+            if pending.index.is_none() {
+                // The Raft core still waits for the leader's response, and must forget it.
+                self.overtaken.push(number);
+            }
             pending.reply.fail(failure);
         }
     }
@@ -256,11 +268,13 @@ impl PendingRequests {
             pending.reply.fail(RequestError::Unknown);
             expired.push(number);
         }
+
         let is_expired = |read: &PendingRead| read.deadline_ms < now || read.serve.is_abandoned();
         for (number, read) in self.reads.extract_if(.., |_, read| is_expired(read)) {
             read.serve.serve(Err(RequestError::Refused));
             expired.push(number);
         }
+
         // The Raft core has already finished with these reads, which wait only for the applier.
         for (_, read) in self.confirmed.extract_if(.., |_, read| is_expired(read)) {
             read.serve.serve(Err(RequestError::Refused));
@@ -319,6 +333,8 @@ impl PendingRequests {
     /// one allocation.
     pub(super) fn propose(&mut self, cx: &mut Context, mut proposals: Vec<Proposal>) {
         self.proposals_total += proposals.len() as u64;
+
+        // A proposal that is tied to a term of leadership must not be forwarded to another leader.
         let term = cx.raft.status_summary().term;
         let own_term = (cx.raft.leader() == Some(cx.me)).then_some(term);
         let is_deposed = |proposal: &mut Proposal| {
@@ -328,19 +344,25 @@ impl PendingRequests {
         for Proposal { leader_term, reply, .. } in proposals.extract_if(.., is_deposed) {
             reply.fail(RequestError::NotLeader(leader_term.unwrap_or(term)));
         }
+
         if cx.raft.leader().is_none() {
             // Without a leader, the Raft core would refuse the proposals too, but only after they
             // were copied into a buffer. Callers retry until there is a leader, so refuse early and
             // avoid the repeated copies.
-            return proposals
-                .into_iter()
-                .for_each(|proposal| proposal.reply.fail(RequestError::Refused));
+            for proposal in proposals {
+                proposal.reply.fail(RequestError::Refused);
+            }
+            return;
         }
-        let (now, now_instant) = (cx.read_clock(), Instant::now());
-        // `command.0` is the command's body. `command.1` is its share of the memory budget.
-        let encoded_bytes_max =
-            |proposal: &Proposal| Envelope::bytes_max(&proposal.deduplication, &proposal.command.0);
+
+        let now = cx.read_clock();
+        let now_instant = Instant::now();
+        let encoded_bytes_max = |proposal: &Proposal| {
+            let (body, _reservation) = &*proposal.command;
+            Envelope::bytes_max(&proposal.deduplication, body)
+        };
         let mut buffer = BytesMut::with_capacity(proposals.iter().map(encoded_bytes_max).sum());
+
         for Proposal { command, deduplication, deadline, reply, .. } in proposals {
             let number = cx.next_request_number();
             let mut retry = if deduplication.is_retryable() { Retry::Safe } else { Retry::Never };
@@ -350,8 +372,10 @@ impl PendingRequests {
             let pending =
                 PendingProposal { deadline_ms, sent_ms: now, term, index: None, retry, reply };
             self.proposals.insert(number, pending);
+
             // The boot id and the number let this member find the caller when the entry is applied.
-            Envelope { boot: cx.boot_id, number, dedup: deduplication, body: &command.0 }
+            let (body, _reservation) = &*command;
+            Envelope { boot: cx.boot_id, number, dedup: deduplication, body }
                 .encode_into(&mut buffer);
             cx.raft.handle(Event::Propose { number, data: buffer.split().freeze() });
         }
@@ -364,7 +388,8 @@ impl PendingRequests {
         match outcome {
             ProposalOutcome::Appended(id) => {
                 pending.index = Some(id.index);
-                (self.last_appended, self.backoff_ms) = (Some(number), 0);
+                self.last_appended = Some(number);
+                self.backoff_ms = 0;
             }
             ProposalOutcome::Refused => self.fail(number, RequestError::Refused),
             // A deduplicated or idempotent proposal can be retried immediately. Any other proposal
@@ -401,7 +426,8 @@ impl PendingRequests {
     pub(super) fn release_reads(&mut self, applier: &ApplierHandle) {
         // `confirmed` holds the waiting reads, keyed by read index and request number.
         while let Some(first) = self.confirmed.first_entry()
-            && first.key().0 <= applier.sent()
+            && let (read_index, _) = *first.key()
+            && read_index <= applier.sent()
         {
             applier.read(first.remove().serve);
         }

@@ -6,7 +6,6 @@
 
 use super::context::Context;
 use super::file_writer::FileWriter;
-use super::trace;
 use crate::cluster::control::{Call, CallNumber, ControlMessage, Overview};
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::IncarnationNumber;
@@ -16,9 +15,7 @@ use crate::config::time::millis;
 use crate::storage::alarm::Alarm;
 use crate::storage::record_file;
 use bytes::Bytes;
-use holm_raft_core::{
-    Event, Incarnation, Index, MemberId, Message, NodeId, Raft, Report, Term, bug,
-};
+use holm_raft_core::{Incarnation, Index, MemberId, NodeId, Raft, Report, Term, bug};
 use holm_transport::Epoch;
 use holm_wal::{Disk, Error};
 use serde::Deserialize;
@@ -73,6 +70,7 @@ impl RollbackDetector {
         let mut history = record_file::load(disk, HISTORY_FILE, me).map_err(failure)?;
         bug!(HistoryForgottenOnRestart => history = None);
         raft.exchange_reports(&history.unwrap_or_default());
+
         let alarm = Alarm::load(disk).map_err(failure)?;
         if alarm == Some(Alarm::Diverged) {
             raft.recall_divergence();
@@ -88,12 +86,17 @@ impl RollbackDetector {
             self.history_writer.request();
         }
         self.history_writer.advance(cx, HISTORY_FILE, || {
-            let (disk, me, history) = (Arc::clone(&cx.env.disk), cx.me, self.history.clone());
+            let disk = Arc::clone(&cx.env.disk);
+            let me = cx.me;
+            let history = self.history.clone();
             Box::new(move || record_file::save(&*disk, HISTORY_FILE, me, &history))
         })?;
+
         self.log_rollbacks(cx);
         self.advance_alarm(cx)?;
+
         for (to, report) in cx.raft.take_reports() {
+            // Older versions ignore a request for a report, but respond to a status call.
             let substitute = report.request().map(|(boot, round)| {
                 ControlMessage::Call(CallNumber { boot, number: round | SUBSTITUTE }, Call::Status)
             });
@@ -116,6 +119,7 @@ impl RollbackDetector {
             }
             persists
         });
+
         for (member, rollback) in cx.raft.rollbacks() {
             self.rolled_back.entry(member).or_insert_with(|| {
                 let description =
@@ -129,7 +133,8 @@ impl RollbackDetector {
         }
     }
 
-    /// Saves this member's own alarm, and stops the member after a rollback.
+    /// Saves a marker file (the alarm) if this member was rolled back or has diverged. After a
+    /// rollback, stops the member with a delay, so that its peers can report the cause.
     fn advance_alarm(&mut self, cx: &Context) -> Result<(), Stop> {
         let rollback = self.rolled_back.get(&cx.me);
         if self.alarm.is_none() && (rollback.is_some() || cx.raft.has_diverged()) {
@@ -137,11 +142,13 @@ impl RollbackDetector {
             self.alarm_writer.request();
             self.stop_at = cx.ticks + cx.exchange_ticks(STOP_DELAY_MS / millis(cx.config.tick));
         }
+
         let Some(alarm) = self.alarm else { return Ok(()) };
         self.alarm_writer.advance(cx, alarm.file_name(), || {
             let disk = Arc::clone(&cx.env.disk);
             Box::new(move || alarm.save(&*disk))
         })?;
+
         if alarm == Alarm::RolledBack && cx.ticks >= self.stop_at && self.alarm_writer.is_idle() {
             let stored = || alarm.describe(cx.config.node, None);
             return Err(Stop::Disk(rollback.cloned().unwrap_or_else(stored)));
@@ -159,21 +166,9 @@ impl RollbackDetector {
         self.detected_total
     }
 
-    /// Passes a peer's Raft message to the core, and logs it if no correct member can have sent it.
-    pub(super) fn on_message(&mut self, cx: &mut Context, message: Message) {
-        let (from, kind) = (message.from, message.body.name());
-        trace::received(&message);
-        // The core's counter `impossible` counts dropped messages that no correct member sends.
-        let invalid_before = cx.raft.dropped().impossible;
-        cx.raft.handle(Event::Message(message));
-        if cx.raft.dropped().impossible > invalid_before {
-            self.log_invalid_message(cx, from, kind);
-        }
-    }
-
     /// Counts a message that contradicts the local log or term. Logs the first such message from
     /// each peer, and then again whenever the count has doubled.
-    fn log_invalid_message(&mut self, cx: &Context, from: MemberId, kind: &str) {
+    pub(super) fn log_invalid_message(&mut self, cx: &Context, from: MemberId, kind: &str) {
         let total = self.invalid_messages.entry(from.node).or_default();
         *total += 1;
         if total.is_power_of_two() {
@@ -207,6 +202,7 @@ pub(super) const fn is_substitute(call: CallNumber) -> bool {
 /// Passes the encoded status of a peer that exchanges no reports to the core.
 pub(super) fn on_substitute(cx: &mut Context, from: MemberId, call: CallNumber, status: &[u8]) {
     let Ok((status, _)) = postcard::take_from_bytes::<StatusHead>(status) else { return };
+
     // The status omits the entries that a repairing member has lost, and its vote may be needed.
     let last = if status.role == Role::Repairing.name() { u64::MAX } else { status.last };
     let request = (call.boot, call.number & !SUBSTITUTE);
@@ -218,14 +214,15 @@ pub(super) fn on_substitute(cx: &mut Context, from: MemberId, call: CallNumber, 
 /// Passes the match indexes in the current leader's overview to the core.
 pub(super) fn on_overview(cx: &mut Context, leader: MemberId, overview: &Overview) {
     let summary = cx.raft.status_summary();
-    // `u64::MAX` selects the newest configuration, committed or not.
-    let (index, newest) = cx.raft.configuration_at(Index(u64::MAX));
+    let (index, newest) = cx.newest_configuration();
     // An overview names no incarnations, so it must not predate a replacement.
     if summary.leader != Some(leader) || summary.term.0 != overview.term || overview.last < index.0
     {
         return;
     }
-    let members = cx.raft.configuration_at(summary.committed).1.members().map(|(it, _)| it.id);
+
+    let (_, committed) = cx.raft.configuration_at(summary.committed);
+    let members = committed.members().map(|(member, _)| member.id);
     for member in members.filter(|id| newest.contains(*id)).collect::<Vec<_>>() {
         let matched = overview.matched.get(&member.node).copied().unwrap_or(0);
         cx.raft.record_match_index(member, Index(matched));
@@ -238,7 +235,7 @@ mod tests {
     use crate::state::applier::AnyReplica;
     use crate::state::replica::Replica;
     use crate::testing::{Cluster, Counter};
-    use holm_raft_core::Body;
+    use holm_raft_core::{Body, Message};
 
     const THREE: MemberId = MemberId { node: NodeId(3), incarnation: Incarnation(7) };
 
@@ -252,15 +249,23 @@ mod tests {
         let (config, env) = (cluster.config(1), cluster.env(1));
         let make_replica = |own| Box::new(Replica::new(Counter(0), own)) as Box<dyn AnyReplica>;
         let stopped = tokio::sync::watch::channel(None).1;
-        let startup = (super::super::open::BootstrapPolicy::IfNew, <_>::default(), <_>::default());
-        let result =
-            super::super::open::open(config, env, startup, Box::new(make_replica), stopped).await;
+        let policy = super::super::open::BootstrapPolicy::IfNew;
+        let result = super::super::open::open(
+            config,
+            env,
+            policy,
+            <_>::default(),
+            <_>::default(),
+            Box::new(make_replica),
+            stopped,
+        )
+        .await;
         let (mut driver, _handle) = result.unwrap();
         for _ in 0..5 {
             // Rounds are numbered from 1.
             let body = Body::Heartbeat { round: 0, commit: Index(0) };
             let message = Message { from: THREE, to: driver.cx.me, term: Term(1), body };
-            driver.rollbacks.on_message(&mut driver.cx, message);
+            driver.pass_to_core(message);
         }
         let lines = std::fs::read_to_string(log_file.path()).unwrap();
         let warnings =

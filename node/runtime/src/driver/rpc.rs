@@ -105,8 +105,12 @@ impl RpcCaller {
     /// Delivers a response to the caller. A response of the wrong kind fails the call.
     fn respond(self, response: RpcResponse) {
         match (self, response) {
-            (Self::Leader(reply), RpcResponse::Leader(response)) => drop(reply.send(response)),
-            (Self::Member(reply), RpcResponse::Service(response)) => drop(reply.send(response)),
+            (Self::Leader(reply), RpcResponse::Leader(response)) => {
+                let _ = reply.send(response);
+            }
+            (Self::Member(reply), RpcResponse::Service(response)) => {
+                let _ = reply.send(response);
+            }
             // A correct peer never responds with the wrong kind.
             (caller, _) => caller.fail(CallError::Broken),
         }
@@ -117,10 +121,14 @@ impl RpcCaller {
     fn fail(self, failure: CallError) {
         match (self, failure) {
             (Self::Leader(reply), CallError::Broken) => {
-                drop(reply.send(LeaderResponse::OutcomeUnknown))
+                let _ = reply.send(LeaderResponse::OutcomeUnknown);
             }
-            (Self::Leader(reply), _) => drop(reply.send(LeaderResponse::NotStarted)),
-            (Self::Member(reply), failure) => drop(reply.send(Err(failure))),
+            (Self::Leader(reply), _) => {
+                let _ = reply.send(LeaderResponse::NotStarted);
+            }
+            (Self::Member(reply), failure) => {
+                let _ = reply.send(Err(failure));
+            }
         }
     }
 }
@@ -150,12 +158,14 @@ impl Rpc {
         // Membership requests are exempt from the limit, so that other calls cannot starve them.
         let is_bounded = !matches!(call, Call::Leader(_));
         let is_urgent = matches!(call, Call::Leader(_) | Call::Status);
+
         self.last_number += 1;
         let number = self.last_number;
         let message = ControlMessage::Call(CallNumber { boot: cx.boot_id, number }, call).encode();
         if message.len() > cx.config.control_message_bytes_max() {
             return Err(CallError::TooLong);
         }
+
         let calls = &mut self.calls;
         let calls_max = limit::value("outgoing_calls_max", OUTGOING_CALLS_MAX);
         if is_bounded && calls.len() >= calls_max {
@@ -165,6 +175,7 @@ impl Rpc {
                 return Err(CallError::Busy);
             }
         }
+
         let send = if is_urgent { Transport::send_urgent_control } else { Transport::send_control };
         send(&cx.transport, to, message).map_err(|_| CallError::Unreachable)?;
         Ok(number)
@@ -181,6 +192,7 @@ impl Rpc {
     ) {
         let (cancel_sender, cancellation) = oneshot::channel();
         let call = IncomingCall { request, id, cancellation: Cancellation(cancellation) };
+
         let failure = match self.services.get(&service).map(|calls| calls.try_send(call)) {
             Some(Ok(())) => {
                 self.serving.insert(id, cancel_sender);
@@ -250,10 +262,12 @@ impl Rpc {
                     &ControlMessage::CallCancelled(CallNumber { boot: cx.boot_id, number }),
                 );
             }
+
             // The caller may still be waiting, because the node's clock may run slightly ahead of
             // the caller's.
             caller.fail(CallError::Broken);
         }
+
         self.serving.retain(|_, cancel_sender| !cancel_sender.is_closed());
     }
 }

@@ -123,8 +123,8 @@ impl OutgoingSnapshot {
             Source::File(snapshot) => snapshot.chunk(offset, bytes_max),
             Source::Export(export) => export.chunk(offset, bytes_max),
         };
-        let (data, _queued) = (chunk.data, Arc::clone(&self.queued));
-        chunk.data = Bytes::from_owner(QueuedChunk { data, _queued });
+        let queued = QueuedChunk { data: chunk.data, _queued: Arc::clone(&self.queued) };
+        chunk.data = Bytes::from_owner(queued);
         chunk
     }
 
@@ -153,20 +153,18 @@ enum StoreJob {
 
 impl SnapshotManager {
     pub(super) fn new(files: Snapshots, newest: Option<Snapshot>, state_kind: StateKind) -> Self {
-        let (incoming, outgoing) = (Vec::new(), BTreeMap::new());
-        let (save_state, store) = (SaveState::Idle, StoreJob::Idle);
-        let (corrupt_index, is_verifying) = (files.newest_corrupt(), false);
+        let corrupt_index = files.newest_corrupt();
         Self {
             files,
             newest,
             corrupt_index,
-            is_verifying,
-            save_state,
+            is_verifying: false,
+            save_state: SaveState::Idle,
             retry_at: 0,
             has_logged_failure: false,
-            incoming,
-            store,
-            outgoing,
+            incoming: Vec::new(),
+            store: StoreJob::Idle,
+            outgoing: BTreeMap::new(),
             requests: Vec::new(),
             exporter: (state_kind == StateKind::Database).then(Exporter::default),
             fetched: None,
@@ -207,7 +205,8 @@ impl SnapshotManager {
         cx: &Context,
         to: NodeId,
         requested: Option<SnapshotId>,
-        (offset, bytes_max): (u64, u64),
+        offset: u64,
+        bytes_max: u64,
     ) -> Option<Chunk> {
         let current = self.outgoing.get(&to);
         // A transfer that restarts at offset 0 switches to the newest snapshot, because the
@@ -217,6 +216,7 @@ impl SnapshotManager {
         if let Some(outgoing) = current.filter(is_same_transfer) {
             return Some(outgoing.chunk(offset, bytes_max));
         }
+
         let source = match &mut self.exporter {
             Some(exporter) => Source::Export(exporter.get_or_request(cx, to)?),
             None => {
@@ -226,6 +226,7 @@ impl SnapshotManager {
         if current.is_none() {
             tracing::info!(node = cx.config.node, "sending a snapshot to member {to}");
         }
+
         // Keep the reference count, because chunks of the previous snapshot may still be queued.
         let queued = current.map(|outgoing| Arc::clone(&outgoing.queued)).unwrap_or_default();
         // If the follower already has a part of this snapshot, the transfer resumes at its offset.
@@ -238,7 +239,8 @@ impl SnapshotManager {
 
     /// Whether the newest snapshot holds a whole database, and should give way to a checkpoint.
     fn newest_has_image(&self) -> bool {
-        self.exporter.is_some() && self.newest.as_ref().is_some_and(|it| !is_checkpoint(&it.data))
+        self.exporter.is_some()
+            && self.newest.as_ref().is_some_and(|newest| !is_checkpoint(&newest.data))
     }
 
     /// Returns the metadata of a snapshot that ends at the index `last`.
@@ -266,26 +268,20 @@ impl SnapshotManager {
         result: Result<Export, String>,
     ) -> Vec<Outbound> {
         self.exporter.as_mut().expect("an export was started").on_saved(cx, result);
-        let offer = |(to, (term, bytes_max)): (MemberId, _)| {
+
+        let mut offers = Vec::new();
+        for (to, (term, bytes_max)) in std::mem::take(&mut self.deferred_offers) {
             let is_current = term == cx.raft.status_summary().term
                 && cx.raft.installing().any(|node| node == to.node);
-            is_current.then_some(Outbound::Snapshot {
-                to,
-                term,
-                snapshot: None,
-                offset: 0,
-                bytes_max,
-            })
-        };
-        std::mem::take(&mut self.deferred_offers).into_iter().filter_map(offer).collect()
+            if is_current {
+                offers.push(Outbound::Snapshot { to, term, snapshot: None, offset: 0, bytes_max });
+            }
+        }
+        offers
     }
 
-    /// Starts a snapshot if one is due and none is in progress.
-    ///
-    /// A snapshot is due when the log has exceeded a configured threshold and has also grown in
-    /// proportion to the size of the last snapshot, when a corrupt snapshot or the image of a
-    /// database must be replaced, or when a caller has requested one. Also starts a requested
-    /// export.
+    /// Starts a snapshot if one is due or a caller has requested one, and none is in progress. Also
+    /// starts a requested export, which is a copy of the database for a follower.
     pub(super) fn start_if_due(
         &mut self,
         cx: &Context,
@@ -295,33 +291,49 @@ impl SnapshotManager {
         if applier.is_database_lost() {
             return self.save_fetched(cx, log, applier);
         }
-        self.fetched.take().into_iter().for_each(|fetched| cx.drop_in_background(fetched));
+        if let Some(fetched) = self.fetched.take() {
+            cx.drop_in_background(fetched);
+        }
+
         let last = applier.sent();
         if self.exporter.as_ref().is_some_and(|exporter| exporter.is_due(cx, applier)) {
             let meta = self.meta_at(cx, log, last)?;
             self.exporter.as_mut().expect("checked above").start(cx, applier, meta);
         }
-        let new_entries = last.0.saturating_sub(self.index());
-        let (bytes, newest) = (applier.bytes_since_snapshot(), &self.newest);
-        let has_grown_enough = (new_entries >= cx.config.snapshot_entries
-            || limit::is_hit("snapshot_log_bytes_max", bytes >= cx.config.snapshot_log_bytes))
-            && newest.as_ref().is_none_or(|newest| bytes >= log_bytes_min(newest));
-        // A corrupt snapshot is replaced by one that ends at or after the same index.
-        let replaces_corrupt =
-            self.corrupt_index.is_some_and(|corrupt_index| last >= corrupt_index);
-        // An image takes as much space as the database, and each restart would verify it.
-        let is_needed = has_grown_enough || replaces_corrupt || self.retains_image;
-        let is_due = ((new_entries > 0 && is_needed) || self.newest_has_image())
-            && cx.ticks >= self.retry_at;
+
+        let bytes = applier.bytes_since_snapshot();
+        let is_due = self.is_due(cx, last, bytes);
         let is_requested = self.requests.iter().any(|(needed, _)| needed.0 > self.index());
         if self.save_state != SaveState::Idle || !(is_due || is_requested) {
             return Ok(());
         }
+
         let meta = self.meta_at(cx, log, last)?;
         self.save_state = SaveState::Busy(meta.last, bytes);
         // The applier responds with a point-in-time copy of the state, which is then saved.
         applier.freeze(meta);
         Ok(())
+    }
+
+    /// Whether a snapshot at the index `last` is due, after the log has grown by `bytes`.
+    ///
+    /// A snapshot is due when the log has exceeded a configured threshold and has also grown in
+    /// proportion to the size of the last snapshot, or when a corrupt snapshot or an image (a
+    /// snapshot with a whole database) must be replaced.
+    fn is_due(&self, cx: &Context, last: Index, bytes: u64) -> bool {
+        let new_entries = last.0.saturating_sub(self.index());
+        let exceeds_threshold = new_entries >= cx.config.snapshot_entries
+            || limit::is_hit("snapshot_log_bytes_max", bytes >= cx.config.snapshot_log_bytes);
+        let has_grown_enough = exceeds_threshold
+            && self.newest.as_ref().is_none_or(|newest| bytes >= log_bytes_min(newest));
+
+        // A corrupt snapshot is replaced by one that ends at or after the same index.
+        let replaces_corrupt =
+            self.corrupt_index.is_some_and(|corrupt_index| last >= corrupt_index);
+
+        // An image takes as much space as the database, and each restart would verify it.
+        let is_needed = has_grown_enough || replaces_corrupt || self.retains_image;
+        ((new_entries > 0 && is_needed) || self.newest_has_image()) && cx.ticks >= self.retry_at
     }
 
     /// Saves a fetched snapshot like one of this member's own, once the local log has committed its
@@ -336,12 +348,14 @@ impl SnapshotManager {
         let can_save = self.save_state == SaveState::Idle && cx.ticks >= self.retry_at;
         let fetched = self.fetched.as_ref().filter(|(last, _)| can_save && last.index <= committed);
         let Some((last, parts)) = fetched.cloned() else { return Ok(()) };
+
         let meta = self.meta_at(cx, log, last.index)?;
         if meta.last != last {
             let problem =
                 format!("another member's database has entry {last}, which the log contradicts");
             return Err(Stop::Disk(format!("{problem}; run `holm status`")));
         }
+
         self.save_state = SaveState::Busy(last, 0);
         let encode: EncodeFn = Box::new(|_, _| Ok(Encoded::Spooled(parts)));
         self.save(cx, StateCopy { meta, encode });
@@ -353,17 +367,21 @@ impl SnapshotManager {
         &mut self,
         cx: &Context,
         applier: &ApplierHandle,
-        (to, request): (NodeId, FetchRequest),
+        to: NodeId,
+        request: FetchRequest,
     ) -> Result<Bytes, CallError> {
         let index_min = Index(request.index_min);
         let has_state =
             applier.sent() >= index_min.max(applier.read_floor()) && !cx.raft.has_diverged();
         let exporter = self.exporter.as_mut().filter(|_| has_state).ok_or(CallError::Unserved)?;
+
         let export = exporter.get_for_fetch(cx, to, index_min)?;
         let response = encode_chunk(&export, request);
-        if request.offset.saturating_add(request.bytes) >= export.id.length
-            && !std::mem::replace(&mut self.is_verifying, true)
-        {
+
+        // The member would reject a corrupt export every time, so verify it after the last chunk.
+        let is_last_chunk = request.offset.saturating_add(request.bytes) >= export.id.length;
+        if is_last_chunk && !self.is_verifying {
+            self.is_verifying = true;
             Self::verify_export(cx, export);
         }
         Ok(response)
@@ -379,11 +397,13 @@ impl SnapshotManager {
         reply: oneshot::Sender<Option<StateCopy>>,
     ) -> Result<(), Stop> {
         let last = applier.sent();
-        if cx.raft.configuration_at(last).1.is_empty() {
+        let (_, configuration) = cx.raft.configuration_at(last);
+        if configuration.is_empty() {
             // The send fails if the caller has timed out.
             let _ = reply.send(None);
             return Ok(());
         }
+
         applier.copy(self.meta_at(cx, log, last)?, reply);
         Ok(())
     }
@@ -403,6 +423,7 @@ impl SnapshotManager {
             // This snapshot would probably fill the buffer in vain, when memory is scarcest.
             buffer_bytes = 0;
         }
+
         let encode_snapshot = move || {
             let unreadable = |error| io::Error::new(ErrorKind::InvalidData, error);
             let data = encode(buffer_bytes, &JobControl::default()).map_err(unreadable)?;
@@ -429,13 +450,16 @@ impl SnapshotManager {
         let SaveState::Busy(last, bytes) = save_state else {
             unreachable!("a snapshot save is in flight")
         };
+
         if let Err(error) = result {
             // `bytes` is the log growth that made this snapshot due, which now counts again.
             applier.on_snapshot_failed(bytes);
             return self.schedule_retry(cx, &error);
         }
+
         let saved = self.files.take_saved().expect("the job has saved a snapshot");
         self.corrupt_index = self.files.newest_corrupt();
+
         if applier.is_database_lost() {
             // The database will have no receipts for a replay from an older snapshot.
             cx.raft.handle(Event::Compact(saved.meta.log_start()));
@@ -444,19 +468,25 @@ impl SnapshotManager {
             applier.restore(saved);
             return Ok(());
         }
-        // A snapshot from the leader may have superseded this one in the meantime. A checkpoint at
-        // the index of an image has replaced the image's file.
-        let (index, had_image) = (saved.meta.last.index.0, self.newest_has_image());
+
+        // A snapshot from the leader may have superseded this one in the meantime. However, a
+        // snapshot without the database replaces one with it (an image) at the same index.
+        let index = saved.meta.last.index.0;
+        let had_image = self.newest_has_image();
         if self.index() > index || (self.index() == index && !had_image) {
             return Ok(());
         }
+
         self.retains_image = had_image && self.index() < index;
         self.has_logged_failure = false;
         tracing::info!(node = cx.config.node, index = last.index.0, "took a snapshot");
         probe::emit(|| Probe::SnapshotTaken);
+
         if let Some(older) = self.newest.replace(saved) {
-            let (start, log_bytes) = (older.meta.log_start(), log.wal().bytes());
-            let is_needed = |it: &Exporter| it.needs_entries_through(start.id.index, log_bytes);
+            let start = older.meta.log_start();
+            let log_bytes = log.wal().bytes();
+            let is_needed =
+                |exporter: &Exporter| exporter.needs_entries_through(start.id.index, log_bytes);
             if !self.exporter.as_ref().is_some_and(is_needed) {
                 cx.raft.handle(Event::Compact(start));
             }
@@ -478,12 +508,17 @@ impl SnapshotManager {
             _ => return Err(save_failure(error)),
         };
         self.retry_at = cx.ticks + if self.fetched.is_some() { RETRY_TICKS } else { ticks };
+
         for (_, reply) in self.requests.drain(..) {
             let _ = reply.send(Err(failure.clone()));
         }
+
+        if self.has_logged_failure {
+            return Ok(());
+        }
+        self.has_logged_failure = true;
         let node = cx.config.node;
         match failure {
-            _ if std::mem::replace(&mut self.has_logged_failure, true) => {}
             Error::Encode(_) => tracing::error!(
                 node,
                 "the log cannot be compacted: {error}; it grows until a snapshot succeeds"
@@ -505,6 +540,7 @@ impl SnapshotManager {
         if self.store != StoreJob::Idle || self.incoming.is_empty() {
             return;
         }
+
         let chunks = std::mem::take(&mut self.incoming);
         self.store = StoreJob::Busy;
         let on_done = cx.disk_callback(DiskEvent::ChunksStored);
@@ -523,6 +559,7 @@ impl SnapshotManager {
         if let Some(reason) = self.files.take_abort_reason() {
             tracing::warn!(node = cx.config.node, "discarded the leader's snapshot: {reason}");
         }
+
         // The completed job has either renamed a complete file (`Finishing`) or stored chunks.
         // `stored` below is the number of bytes on disk, or `None` if the transfer was aborted.
         let finished = match store {
@@ -541,6 +578,7 @@ impl SnapshotManager {
             }
             cx.raft.handle(Event::Stored { snapshot, stored });
         }
+
         // Add no chunks, but start a job for those that were queued in the meantime.
         self.store_chunks(cx, Vec::new());
         Ok(())
@@ -565,10 +603,13 @@ impl SnapshotManager {
                 self.files.take_received().expect("the job has completed the snapshot")
             }
         };
-        let (index, bytes) = (snapshot.meta.last.index.0, snapshot.data.len());
+
+        let index = snapshot.meta.last.index.0;
+        let bytes = snapshot.data.len();
         tracing::info!(node = cx.config.node, index, bytes, "installing the leader's snapshot");
         probe::emit(|| Probe::SnapshotInstalled);
         cx.metrics.record_snapshot_install();
+
         self.newest = Some(snapshot.clone());
         self.corrupt_index = self.files.newest_corrupt();
         Ok(snapshot)
@@ -596,16 +637,20 @@ impl SnapshotManager {
             let body = Body::Snapshot(chunk.into());
             return cx.send_message(Message { from: cx.me, to, term, body });
         }
-        let Some(chunk) = self.chunk(cx, to.node, requested, (offset, bytes_max)) else {
+
+        let Some(chunk) = self.chunk(cx, to.node, requested, offset, bytes_max) else {
+            // The database is still being exported. `on_exported` repeats the offer.
             self.deferred_offers.insert(to, (term, bytes_max));
             return;
         };
+
         // `chunk.length` is the length of the whole snapshot, so this is the last chunk. Start a
         // background check of the local file's checksum. If the file is corrupt, the follower
         // rejects it every time, so this member must replace it.
         if chunk.end() == chunk.length {
             self.verify_sent_snapshot(cx, to.node);
         }
+
         let body = Body::Snapshot(chunk.into());
         cx.send_message(Message { from: cx.me, to, term, body });
     }
@@ -613,10 +658,11 @@ impl SnapshotManager {
     /// Verifies the checksum of a completely sent snapshot in the background. Without this check,
     /// the leader would resend a corrupt file that the follower rejects every time.
     fn verify_sent_snapshot(&mut self, cx: &Context, to: NodeId) {
-        // Skip the check if another one is running.
-        if std::mem::replace(&mut self.is_verifying, true) {
+        if self.is_verifying {
             return;
         }
+        self.is_verifying = true;
+
         match &self.outgoing[&to].source {
             Source::File(snapshot) => {
                 let job = self.files.verify_job(snapshot);
@@ -639,6 +685,7 @@ impl SnapshotManager {
         self.on_verified(cx, result);
     }
 
+    /// If the state is in a database, ends all transfers and drops their export with `discard`.
     fn discard_export(&mut self, cx: &Context, discard: fn(&mut Exporter, &Context)) {
         if let Some(exporter) = &mut self.exporter {
             self.outgoing.clear();
@@ -670,6 +717,7 @@ impl SnapshotManager {
     pub(super) fn release_sent_snapshots(&mut self, cx: &Context, log: &LogWriter) {
         let installing: Vec<NodeId> = cx.raft.installing().collect();
         self.outgoing.retain(|node, _| installing.contains(node));
+
         let is_obsolete = |exporter: &Exporter| {
             exporter.is_outdated(log.wal().start().id.index)
                 || (installing.is_empty() && !exporter.is_being_fetched())

@@ -1,7 +1,7 @@
 //! Detects and publishes the problems of the state machine, and moves leadership away from a member
 //! that has one.
 
-use super::applier::ApplierHandle;
+use super::applier::{ApplierHandle, Progress};
 use super::context::Context;
 use crate::cluster::problem::StateProblem;
 use crate::config::time::millis;
@@ -19,7 +19,7 @@ const TRANSFER_PAUSE_TIMEOUTS: u64 = 10;
 /// All times are in ticks, so that a pause of the whole process does not count.
 #[derive(Default)]
 pub(super) struct StateMonitor {
-    progress: (u64, u64),
+    progress: Progress,
     progressed_at: u64,
     idle_at: u64,
     stalled_at: u64,
@@ -27,6 +27,7 @@ pub(super) struct StateMonitor {
 }
 
 impl StateMonitor {
+    /// Publishes the state machine's problem, if any, and transfers leadership if it persists.
     /// Called on each tick. `save_error` is the reason why the database can't be saved.
     pub(super) fn advance(
         &mut self,
@@ -34,9 +35,11 @@ impl StateMonitor {
         applier: &ApplierHandle,
         save_error: Option<&str>,
     ) {
+        let node = cx.config.node;
+        let timeout = u64::from(cx.raft.effective_election_ticks());
+
         let problem = self.detect(cx, applier);
-        let problem = problem.or(save_error.map(|it| StateProblem::CannotSave(it.into())));
-        let (node, timeout) = (cx.config.node, u64::from(cx.raft.effective_election_ticks()));
+        let problem = problem.or(save_error.map(|reason| StateProblem::CannotSave(reason.into())));
         if problem != cx.problem {
             match &problem {
                 None => tracing::info!(node, "the state machine has no problem any more"),
@@ -47,6 +50,7 @@ impl StateMonitor {
             cx.system.problem().clone_from(&problem);
             cx.problem = problem;
         }
+
         if cx.problem.is_some()
             && cx.is_leader()
             && cx.ticks >= self.transfer_at
@@ -59,15 +63,23 @@ impl StateMonitor {
         }
     }
 
+    /// Records the applier's progress, and returns what keeps it from applying entries, if any.
     fn detect(&mut self, cx: &Context, applier: &ApplierHandle) -> Option<StateProblem> {
         let mut progress = applier.progress();
         bug!(HungApplierIgnored => progress = None);
         bug!(IdleApplierStalls => progress = progress.or(Some(self.progress)));
         match progress {
-            None => (self.idle_at, self.progressed_at) = (cx.ticks, cx.ticks),
+            None => {
+                self.idle_at = cx.ticks;
+                self.progressed_at = cx.ticks;
+            }
             Some(progress) if progress == self.progress => {}
-            Some(progress) => (self.progress, self.progressed_at) = (progress, cx.ticks),
+            Some(progress) => {
+                self.progress = progress;
+                self.progressed_at = cx.ticks;
+            }
         }
+
         let elapsed_ms = |since: u64| (cx.ticks - since) * millis(cx.config.tick);
         cx.system.applier_busy_ms.store(elapsed_ms(self.idle_at), Ordering::Relaxed);
         if elapsed_ms(self.progressed_at) >= STALL_MS {
@@ -75,6 +87,7 @@ impl StateMonitor {
         }
         // One finished step does not end a stall, or a very slow leader would keep leading.
         let is_stalled = self.stalled_at > self.idle_at && elapsed_ms(self.stalled_at) <= STALL_MS;
+
         if applier.is_database_lost() {
             Some(StateProblem::DatabaseLost)
         } else if applier.is_loading() && (is_stalled || cx.problem.is_some()) {

@@ -79,8 +79,10 @@ pub(super) struct StatusPublisher {
     leader_changed: Arc<Notify>,
     health_log: HealthLog,
     pub(super) monitor: SituationMonitor,
-    /// The last reported configuration, and the decoded info of its members.
-    decoded: (raft::Configuration, Vec<MemberInfo>),
+    /// The last reported configuration.
+    configuration: raft::Configuration,
+    /// The decoded info of each member of `configuration`.
+    member_infos: Vec<MemberInfo>,
 }
 
 /// The values that the driver's other components contribute to the member's status.
@@ -103,16 +105,16 @@ impl StatusPublisher {
         placement: watch::Sender<Placement>,
         leader_changed: Arc<Notify>,
     ) -> Self {
-        let (overview, overview_schedule, health_log, monitor, decoded) = Default::default();
         Self {
-            overview,
-            overview_schedule,
+            overview: Default::default(),
+            overview_schedule: OverviewSchedule::default(),
             placement,
             status,
             leader_changed,
-            health_log,
-            monitor,
-            decoded,
+            health_log: HealthLog::default(),
+            monitor: SituationMonitor::default(),
+            configuration: raft::Configuration::default(),
+            member_infos: Vec::new(),
         }
     }
 
@@ -160,16 +162,19 @@ impl StatusPublisher {
         if role != self.status.borrow().role && formed {
             log_role(cx, self.status.borrow().role(), role, &raft_status);
         }
+
         let last = raft_status.last.index.0;
         let leader = raft_status.leader.map(|leader| leader.node.0);
         if leader.is_some() && self.status.borrow().leader != leader {
             cx.metrics.record_leader_change();
         }
+
         let view = self.peer_view(cx, &raft_status);
         self.decode_members(cx);
         let overview = view.overview.as_ref().filter(|_| stop.is_none());
         self.monitor.publish(cx, rollbacks, &view.peers, overview);
         cx.metrics.record_dropped(raft_status.dropped);
+
         let status = Status {
             cluster: cx.config.cluster.clone(),
             node: cx.config.node,
@@ -196,11 +201,18 @@ impl StatusPublisher {
                 .then(|| format!("{:016x}", public_epoch(epoch_of(cx.raft.configuration())))),
             stopped: stop.map(ToString::to_string),
         };
+
         // A stopping member loses its leadership and its peers on purpose.
         if stop.is_none() && !cx.is_stopping() {
             let now = millis(cx.config.tick).saturating_mul(cx.ticks);
             self.health_log.observe(&status, &view.wiped_members(cx), now);
         }
+
+        self.send_status(status);
+    }
+
+    /// Replaces the published status, and wakes the callers that wait for a change of leader.
+    fn send_status(&self, status: Status) {
         // A member may be elected again between two statuses, so a leader's term counts too.
         let leadership = |status: &Status| {
             (
@@ -209,6 +221,7 @@ impl StatusPublisher {
                 status.stopped.is_some(),
             )
         };
+
         let mut has_new_leader = false;
         self.status.send_if_modified(|published| {
             has_new_leader = leadership(published) != leadership(&status);
@@ -216,17 +229,20 @@ impl StatusPublisher {
             *published = status;
             changed
         });
+
         if has_new_leader {
             self.leader_changed.notify_waiters();
         }
     }
 
+    /// Decodes the members' info again if the configuration has changed.
     fn decode_members(&mut self, cx: &Context) {
         let configuration = cx.raft.configuration();
-        if self.decoded.0 != *configuration {
+        if self.configuration != *configuration {
             self.monitor.on_new_configuration(cx);
             let infos = configuration.members().map(|(member, _)| MemberInfo::decode(&member.info));
-            self.decoded = (configuration.clone(), infos.map(Result::unwrap_or_default).collect());
+            self.configuration = configuration.clone();
+            self.member_infos = infos.map(Result::unwrap_or_default).collect();
         }
     }
 
@@ -238,10 +254,10 @@ impl StatusPublisher {
     /// state and replication progress.
     pub(super) fn members(&mut self, cx: &Context) -> Members {
         let raft_status = cx.raft.status();
-        // `u64::MAX` selects the newest configuration, committed or not.
-        let (index, current) = cx.raft.configuration_at(Index(u64::MAX));
+        let (index, current) = cx.newest_configuration();
         let view = self.peer_view(cx, &raft_status);
         self.decode_members(cx);
+
         let member = |((member, role), info): (&(raft::Member, MemberRole), MemberInfo)| {
             let MemberId { node, incarnation } = member.id;
             // `trails` is the member's lag in entries. `reached` describes the connection to the
@@ -259,6 +275,7 @@ impl StatusPublisher {
                 Some(peer) => (Route::from(peer.reached).encode(), millis(peer.held)),
                 None => (Route::None.encode(), 0),
             };
+
             Member {
                 node: node.0,
                 incarnation: IncarnationNumber(incarnation.0),
@@ -275,10 +292,11 @@ impl StatusPublisher {
                 reached_for_ms,
             }
         };
+
         Members {
             index: index.0,
             leader: raft_status.leader.map(|leader| leader.node.0),
-            members: current.members().zip(self.decoded.1.clone()).map(member).collect(),
+            members: current.members().zip(self.member_infos.clone()).map(member).collect(),
         }
     }
 
@@ -296,13 +314,14 @@ impl StatusPublisher {
                 cx.metrics.record_round_trip(peer.node.0, round_trip);
             }
         }
-        let (configuration, infos) = &self.decoded;
-        if configuration.is_empty() {
+
+        if self.configuration.is_empty() {
             let status = |member: &topology::Member| {
                 self.member_status(cx, NodeId(member.id), &member.into(), view)
             };
             return cx.config.topology.members.iter().map(status).collect();
         }
+
         let status = |((member, _), info): (&(raft::Member, MemberRole), &MemberInfo)| {
             let status = self.member_status(cx, member.id.node, info, view);
             // If the member has lost acknowledged data, report that instead of a connection error.
@@ -311,7 +330,7 @@ impl StatusPublisher {
             let outdated = is_outdated.then(|| Outdated::BY_THIS_BUILD.to_string());
             MemberStatus { last_error: rolled_back.or(outdated).or(status.last_error), ..status }
         };
-        configuration.members().zip(infos).map(status).collect()
+        self.configuration.members().zip(&self.member_infos).map(status).collect()
     }
 
     /// Builds the status of one member from its configured properties, its replication progress,
@@ -337,6 +356,7 @@ impl StatusPublisher {
             last_error: cx.problem.as_ref().filter(|_| node == cx.me.node).map(ToString::to_string),
             ..MemberStatus::default()
         };
+
         let Some(peer) = view.peer(node) else { return status };
         let to_micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let lost = peer.lost.iter().map(|(reason, count)| (reason.name().to_owned(), *count));
@@ -362,18 +382,21 @@ impl StatusPublisher {
         if !cx.ticks.is_multiple_of(SLOT_TICKS) || !cx.is_leader() {
             return;
         }
+
         let overview = leader_overview(cx, &cx.raft.status());
-        let (schedule, slot) = (&mut self.overview_schedule, cx.ticks / SLOT_TICKS);
+        let slot = cx.ticks / SLOT_TICKS;
+        let schedule = &mut self.overview_schedule;
         schedule.set_heartbeat_ticks(cx.config.heartbeat_ticks);
         schedule.update(&overview, slot);
+
         for (member, role) in cx.raft.configuration().members() {
             let node = member.id.node;
             let rollback = cx.raft.rollbacks().find(|(id, _)| *id == member.id);
             if node != cx.me.node && (schedule.take_turn(node, *role, slot) || rollback.is_some()) {
                 let mut overview = overview.clone();
                 // An older version learns of its rollback only from its match index.
-                if let (Some((_, rollback)), Some(matched)) =
-                    (rollback, overview.matched.get_mut(&node))
+                if let Some((_, rollback)) = rollback
+                    && let Some(matched) = overview.matched.get_mut(&node)
                 {
                     *matched = rollback.committed().0.max(*matched);
                 }
@@ -397,6 +420,7 @@ impl StatusPublisher {
         if cx.is_leader() {
             return Some(leader_overview(cx, raft_status));
         }
+
         let (from, overview) = &self.overview;
         let is_current = raft_status.leader.is_some_and(|leader| leader.node == *from)
             && raft_status.term.0 == overview.term;
@@ -451,6 +475,7 @@ fn log_role(cx: &Context, previous: Role, role: &str, raft_status: &holm_raft_co
     } else if previous == Role::Repairing && role != Role::Stopped.name() {
         tracing::info!(node, "the log is repaired");
     }
+
     if role == Role::Diverged.name() {
         let evidence = "its log contradicts that of a leader, which a member on an older copy of \
                         its disk helped to elect";

@@ -17,7 +17,10 @@ pub(super) fn received(message: &Message) {
 }
 
 fn log_message(way: &str, Message { from, to, term, body }: &Message) {
-    let (from, to, kind, term) = (from.node.0, to.node.0, body.name(), term.0);
+    let from = from.node.0;
+    let to = to.node.0;
+    let kind = body.name();
+    let term = term.0;
     tracing::trace!(target: "holm::message", way, from, to, kind, term, says = %body);
 }
 
@@ -49,8 +52,9 @@ pub(super) fn iteration(cx: &Context, applied: Index) {
         commit = summary.committed.0,
         applied = applied.0,
     );
+
     probe::emit(|| {
-        let newest = cx.raft.configuration_at(Index(u64::MAX));
+        let newest = cx.newest_configuration();
         Probe::Iteration { member: cx.me, status: &summary, applied, newest }
     });
 }

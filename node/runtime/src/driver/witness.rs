@@ -68,8 +68,17 @@ impl WitnessMonitor {
         publisher: &StatusPublisher,
     ) -> Result<(), Stop> {
         check_kind(&cx.config, cx.me, cx.raft.configuration()).map_err(Stop::Refused)?;
+
         let status = current_status(cx, publisher);
         self.status.send_replace(status);
+
+        self.log_redundancy(cx, status);
+        Ok(())
+    }
+
+    /// Warns once if this member has led for `WARNING_TICKS` while only the witness completes the
+    /// quorum, and logs when the data voters hold all writes again.
+    fn log_redundancy(&mut self, cx: &Context, status: Option<WitnessStatus>) {
         let node = cx.config.node;
         // The log already has the warnings about a configuration that can't be redundant.
         let own = cx.raft.witness_status().map(|status| status.is_redundant);
@@ -91,7 +100,6 @@ impl WitnessMonitor {
             _ if self.exposed_ticks < WARNING_TICKS => self.exposed_ticks = 0,
             _ => {}
         }
-        Ok(())
     }
 }
 
@@ -102,15 +110,18 @@ fn current_status(cx: &Context, publisher: &StatusPublisher) -> Option<WitnessSt
         None if configuration.is_empty() => cx.config.topology.witness()?.id,
         witness => witness?.node.0,
     };
-    let flags = publisher.current_overview(cx, &cx.raft.status()).and_then(|it| it.witness);
+
+    let overview = publisher.current_overview(cx, &cx.raft.status());
+    let flags = overview.and_then(|overview| overview.witness);
     let state = match flags {
         Some(flags) if flags.is_active => WitnessState::Active,
         Some(_) => WitnessState::Standby,
         None => WitnessState::Unknown,
     };
+
     let situation = publisher.monitor.situation.borrow();
     let redundant =
-        flags.map(|it| it.is_redundant && situation.iter().any(Situation::is_redundant));
+        flags.map(|flags| flags.is_redundant && situation.iter().any(Situation::is_redundant));
     Some(WitnessStatus { node, state, redundant })
 }
 
@@ -118,7 +129,9 @@ fn current_status(cx: &Context, publisher: &StatusPublisher) -> Option<WitnessSt
 pub(super) fn check_for_data(cx: &Context, body: &Body) -> Result<(), Stop> {
     let has_data = match body {
         _ if !cx.is_witness => false,
-        Body::Append { entries, .. } => entries.iter().any(|it| it.kind == EntryKind::Command),
+        Body::Append { entries, .. } => {
+            entries.iter().any(|entry| entry.kind == EntryKind::Command)
+        }
         Body::Snapshot(chunk) => chunk.length != SNAPSHOT_DATA.len() as u64,
         _ => false,
     };

@@ -23,12 +23,14 @@ impl Alarm {
         }
     }
 
+    /// Returns the alarm whose marker file exists, if any.
     pub(crate) fn load(disk: &dyn Disk) -> io::Result<Option<Self>> {
         holm_raft_core::bug!(AlarmForgottenOnRestart => return Ok(None));
         let names = disk.list()?;
         Ok(Self::ALL.into_iter().find(|alarm| names.iter().any(|name| name == alarm.file_name())))
     }
 
+    /// Durably creates the marker file. Only its name matters.
     pub(crate) fn save(self, disk: &dyn Disk) -> io::Result<()> {
         if Self::load(disk)? != Some(self) {
             disk.create(self.file_name(), 1)?;
@@ -36,8 +38,11 @@ impl Alarm {
         disk.sync_directory()
     }
 
+    /// Durably removes the marker files of all alarms.
     pub(crate) fn clear(disk: &dyn Disk) -> io::Result<()> {
-        Self::ALL.iter().try_for_each(|alarm| remove_if_present(disk, alarm.file_name()))?;
+        for alarm in Self::ALL {
+            remove_if_present(disk, alarm.file_name())?;
+        }
         disk.sync_directory()
     }
 
@@ -55,6 +60,7 @@ impl Alarm {
                  the only copy of acknowledged writes. Recover the cluster from this member"
             ),
         };
+
         format!(
             "member {node} {problem}, or move its data directory aside, start it, and replace the \
              member (`Change::Replace`, or `holm members replace {node}`)"

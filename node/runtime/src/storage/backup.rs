@@ -25,11 +25,16 @@ use holm_raft_core::{
 };
 use orion::hazardous::hash::blake2::blake2b::Blake2b;
 use std::io::{self, Write};
+use std::ops::Range;
 
 const MAGIC: &[u8; 8] = b"HOLMBACK";
 const VERSION: u32 = 1;
 /// The length of the magic bytes, the version and the header length field.
 const PREFIX_BYTES: usize = 16;
+/// The position of the header's length in the prefix.
+const HEADER_LENGTH_FIELD: Range<usize> = 12..PREFIX_BYTES;
+/// The position of the data's length in the header, where it is the sixth `u64`.
+const DATA_LENGTH_FIELD: Range<usize> = 40..48;
 /// The length of the header without the cluster name and the configuration.
 const HEADER_BYTES: usize = 49;
 /// The length of the hash at the end of the file.
@@ -96,15 +101,18 @@ impl BackupWriter {
         let configuration = meta.configuration.encode();
         let header_length = HEADER_BYTES + cluster.len() + configuration.len();
         let mut header = BytesMut::with_capacity(PREFIX_BYTES + header_length);
+
         header.put_slice(MAGIC);
         header.put_u32_le(VERSION);
         header.put_u32_le(u32::try_from(header_length).expect("a configuration is short"));
+
         header.put_u64_le(meta.last.index.0);
         header.put_u64_le(meta.last.term.0);
         header.put_u64_le(meta.time.0);
         header.put_u64_le(source.node.0);
         header.put_u64_le(source.incarnation.0);
         header.put_u64_le(data_bytes);
+
         header.put_u8(u8::try_from(cluster.len()).expect("64 bytes at most"));
         header.put_slice(cluster.as_bytes());
         header.put_slice(&configuration);
@@ -126,6 +134,7 @@ impl BackupWriter {
         let mut writer = HashingWriter { file, hash };
         writer.write_all(&self.header)?;
         write_data(&mut writer)?;
+
         let hash = writer.hash.finalize().expect("the hash is finalized only once");
         writer.file.write_all(hash.as_ref())
     }
@@ -158,6 +167,7 @@ impl Backup {
         let data_start = writer.header.len();
         let mut file = Vec::with_capacity(data_start + data.len() + DIGEST_BYTES);
         writer.write(&mut file, |file| file.write_all(data)).expect("a vector accepts all bytes");
+
         let file = Bytes::from(file);
         let data = file.slice(data_start..file.len() - DIGEST_BYTES);
         let header = BackupHeader::new(cluster, source, meta, file.len() as u64);
@@ -172,8 +182,8 @@ impl Backup {
         let mut verifier = BackupVerifier::new();
         verifier.update(&file)?;
         let header = verifier.finish()?;
-        // The last four bytes of the file's fixed-size prefix hold the length of the header.
-        let mut length_field = &file[PREFIX_BYTES - 4..PREFIX_BYTES];
+
+        let mut length_field = &file[HEADER_LENGTH_FIELD];
         let header_length =
             usize::try_from(length_field.get_u32_le()).map_err(|_| BackupError::Altered)?;
         let data = file.slice(PREFIX_BYTES + header_length..file.len() - DIGEST_BYTES);
@@ -284,11 +294,13 @@ impl BackupHeader {
         let source = MemberId::new(node, Incarnation(rest.try_get_u64_le().ok()?));
         // Skip the data length.
         rest.try_get_u64_le().ok()?;
+
         let name_length = usize::from(rest.try_get_u8().ok()?);
         if name_length > rest.len() {
             return None;
         }
         let cluster = String::from_utf8(rest.split_to(name_length).to_vec()).ok()?;
+
         let configuration = Configuration::decode(rest).ok()?;
         // The file does not store the configuration's own index, so use the backup's index.
         let meta = SnapshotMeta { last, time, configuration, configuration_index: index };
@@ -317,6 +329,7 @@ impl BackupVerifier {
     /// after an error.
     pub fn update(&mut self, chunk: &[u8]) -> Result<(), BackupError> {
         self.bytes = self.bytes.saturating_add(chunk.len() as u64);
+
         let mut rest = chunk;
         // Each step completes one part: first the fixed-size prefix, which states the length of the
         // header, and then the header.
@@ -327,6 +340,7 @@ impl BackupVerifier {
             self.header_buffer.extend_from_slice(header_part);
             rest = remainder;
         }
+
         // Hold back the last bytes from hashing, because they may be the trailing hash.
         self.tail.extend_from_slice(chunk);
         let hashable = self.tail.len().saturating_sub(DIGEST_BYTES);
@@ -344,13 +358,14 @@ impl BackupVerifier {
         if self.header_buffer.len() < PREFIX_BYTES {
             return Err(BackupError::Other);
         }
+
         let length = self.header_length();
-        // The data length is the sixth u64 of the header.
         let expected_length =
-            self.header_buffer[PREFIX_BYTES..].get(5 * 8..6 * 8).and_then(|mut bytes| {
+            self.header_buffer[PREFIX_BYTES..].get(DATA_LENGTH_FIELD).and_then(|mut bytes| {
                 let data_length = bytes.try_get_u64_le().ok()?;
                 Some(data_length.saturating_add((PREFIX_BYTES + length + DIGEST_BYTES) as u64))
             });
+
         let found = self.bytes;
         match expected_length {
             Some(expected) if missing.is_none() && found == expected => {}
@@ -361,10 +376,12 @@ impl BackupVerifier {
                 return Err(BackupError::Length { found, expected });
             }
         }
+
         let digest = self.hash.finalize().expect("the hasher is not finalized");
         if digest.as_ref() != self.tail {
             return Err(BackupError::Altered);
         }
+
         // The hash matches, so the header was written by a build with this format version.
         BackupHeader::decode(&self.header_buffer[PREFIX_BYTES..], found).ok_or(BackupError::Altered)
     }
@@ -376,6 +393,7 @@ impl BackupVerifier {
         if self.header_buffer[..magic_length] != MAGIC[..magic_length] {
             return Err(BackupError::Other);
         }
+
         // After the magic bytes, the prefix holds the format version and the header length.
         let Some(mut fields) = self.header_buffer.get(MAGIC.len()..PREFIX_BYTES) else {
             return Ok(Some(PREFIX_BYTES - self.header_buffer.len()));
@@ -384,6 +402,7 @@ impl BackupVerifier {
         if found != VERSION {
             return Err(BackupError::Version { found });
         }
+
         let length = self.header_length();
         if !(HEADER_BYTES..=HEADER_BYTES_MAX).contains(&length) {
             return Err(BackupError::Altered);
@@ -394,8 +413,7 @@ impl BackupVerifier {
 
     /// The length of the header, as stated in the prefix.
     fn header_length(&self) -> usize {
-        // The length is the last four bytes of the prefix.
-        let mut bytes = &self.header_buffer[PREFIX_BYTES - 4..PREFIX_BYTES];
+        let mut bytes = &self.header_buffer[HEADER_LENGTH_FIELD];
         usize::try_from(bytes.get_u32_le()).unwrap_or(usize::MAX)
     }
 }

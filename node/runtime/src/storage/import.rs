@@ -51,13 +51,17 @@ pub async fn import_into<S: StateMachine>(
         return Err(RestoreError::State(problem));
     }
     check_storages(members)?;
+
     let meta = SnapshotMeta { last: EntryId::new(Term(1), Index(1)), ..SnapshotMeta::default() };
     // Not even temporary files may reach the disk of a witness.
-    let (config, env) = members.iter().find(|it| !it.0.is_witness()).expect("checked above");
+    let (config, env) =
+        members.iter().find(|(config, _)| !config.is_witness()).expect("checked above");
     let replica = Replica::new(state, initial_system_state(config, env, &meta.configuration));
     let disk = Arc::clone(&env.disk);
     let parts = run_blocking(move || replica.into_snapshot(&disk, version)).await;
     let parts = parts.map_err(|error| RestoreError::State(error.to_string()))?;
+
+    // Each member's snapshot is written from the same parts, of which the first has the header.
     let start = || {
         let rest = parts[1..].to_vec();
         let length = rest.iter().map(|part| part.len() as u64).sum();
@@ -73,12 +77,13 @@ fn open_members(directory: &Path) -> Result<Vec<(Config, Environment)>, RestoreE
     let invalid = |problem: &dyn std::fmt::Display| {
         RestoreError::Members(format!("{}: {problem}", directory.display()))
     };
+
     let mut members = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(|error| invalid(&error))? {
         let path = entry.map_err(|error| invalid(&error))?.path();
         if path.join(CONFIG).exists() {
             let config = Settings::load(&path, Settings::to_config)
-                .map_err(|it| RestoreError::Members(it.to_string()))?;
+                .map_err(|error| RestoreError::Members(error.to_string()))?;
             // A member without a disk is added once the cluster runs.
             if let Storage::Disk(data) = &config.storage {
                 let env = Environment::in_directory(data).map_err(|error| invalid(&error))?;
@@ -86,6 +91,7 @@ fn open_members(directory: &Path) -> Result<Vec<(Config, Environment)>, RestoreE
             }
         }
     }
+
     if members.is_empty() {
         return Err(invalid(&"no subdirectory has a member with a disk; run `Config::init` first"));
     }

@@ -43,6 +43,7 @@ pub(super) fn first_entry_of_epoch(
 fn first_index_of_epoch(last: Index, wall_time: Duration) -> Option<Index> {
     bug!(NoIndexJump => return Some(last.next()));
     bug!(IndexJumpIgnoresClock => return Some(Index(last.0 + STEP)));
+
     // If the clock is usable, take its index as it is, even if that is only slightly above `last`.
     // Enforcing a minimum distance could put the index ahead of the clock, and a later restore of
     // an older backup would then start below that index.

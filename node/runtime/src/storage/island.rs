@@ -22,8 +22,10 @@ pub(crate) fn publish_island_addresses<'a>(
 /// Returns all addresses of the members on the island of `node`. If a member has several entries,
 /// the first one determines its island.
 fn island_addresses(node: u64, members: &[Member]) -> BTreeSet<String> {
+    // In a map the last entry wins, hence the reverse order.
     let islands: BTreeMap<_, _> =
         members.iter().rev().map(|member| (member.id, &member.island)).collect();
+
     let local = members.iter().filter(|member| islands.get(&member.id) == islands.get(&node));
     local.filter_map(|member| member.address.clone()).collect()
 }

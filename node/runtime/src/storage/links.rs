@@ -21,6 +21,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+/// The size of the transport's random seed.
+const SEED_BYTES: usize = 32;
+
 /// A running transport, and the receiver of its incoming events.
 pub(crate) type Links = (Transport, mpsc::Receiver<Inbound>);
 
@@ -29,18 +32,21 @@ pub(crate) type Links = (Transport, mpsc::Receiver<Inbound>);
 pub(crate) async fn transport_config(
     config: &mut Config,
     env: &Environment,
-    (me, epoch): (MemberId, Epoch),
+    me: MemberId,
+    epoch: Epoch,
     peers: Vec<Peer>,
 ) -> Result<transport::Config, OpenError> {
     let limits = transport::Limits::default();
     let own_entry = config.topology.member(config.node);
     let relaying =
         if own_entry.is_none_or(|entry| entry.relay) { Relaying::On } else { Relaying::Off };
+
     // The transport needs an unpredictable seed at each start.
-    let mut seed = [0; 32];
+    let mut seed = [0; SEED_BYTES];
     for part in seed.chunks_mut(size_of::<u64>()) {
         part.copy_from_slice(&env.entropy.draw().to_le_bytes());
     }
+
     Ok(transport::Config {
         cluster: config.cluster.clone(),
         epoch,
@@ -78,6 +84,7 @@ fn transport_timing(config: &Config) -> transport::Timing {
     let mut timing = transport::Timing::default();
     let ticks = config.heartbeat_ticks.saturating_mul(HEARTBEATS_PER_PING);
     let interval = config.tick.saturating_mul(ticks).min(PING_INTERVAL_MAX);
+
     let extension = interval.saturating_sub(timing.keepalive_interval);
     timing.keepalive_interval += extension;
     timing.keepalive_timeout += extension;
@@ -107,10 +114,12 @@ pub(crate) fn configured_peers(
         if topology.member(config.node).is_none() {
             topology.members.extend(config.topology.member(config.node).cloned());
         }
+
         let key_error =
             |key| OpenError::Config(format!("according to the replicated configuration, {key}"));
         config.security.check(&topology, config.node).map_err(key_error)?;
     }
+
     Ok(peers_in_topology(config, &topology))
 }
 
@@ -174,6 +183,7 @@ async fn bind_listener(
         Some(Listen::Bound(listener)) => return Ok(Some(listener)),
         Some(Listen::Address(address)) => address,
     };
+
     match env.network.listen(&address).await {
         Ok(listener) => Ok(Some(listener)),
         Err(error) if error.kind() == ErrorKind::NotFound => {

@@ -73,6 +73,11 @@ pub enum OpenError {
 /// replaces this text in error messages with advice for its command line.
 pub const JOIN_HINT: &str = "open it with `Start::Join`";
 
+/// A leader transfers its leadership once a write has stalled for this many election timeouts.
+const STALLED_WRITE_TIMEOUTS: u32 = 4;
+/// The maximum number of snapshot chunks in flight to one follower.
+const INFLIGHT_CHUNKS_MAX: u64 = 4;
+
 /// The opened log, commit hint and snapshots of a member.
 pub(crate) struct OpenedStorage {
     pub(crate) wal: Wal,
@@ -94,12 +99,13 @@ impl OpenedStorage {
     /// new commands would get indexes that the database treats as applied. Entries that were lost
     /// to corruption are exempt, because a leader replicates the same entries again.
     pub(crate) fn check_covers(&self, stored: EntryId) -> Result<(), OpenError> {
-        let snapshot = self.snapshot.as_ref().map_or(Index(0), |it| it.meta.last.index);
+        let snapshot = self.snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
         if stored.index <= snapshot.max(self.commit_hint.lost().index)
             || self.wal.term(stored.index) == Some(stored.term)
         {
             return Ok(());
         }
+
         let problem = format!(
             "the database contains entry {}, which the log lacks: the storage was reverted or has \
              lost durable writes",
@@ -112,10 +118,13 @@ impl OpenedStorage {
     /// and its last entry before the corruption.
     pub(crate) fn lost_entries(&self) -> Option<(EntryId, EntryId)> {
         let snapshot = self.snapshot.as_ref().map_or(EntryId::ZERO, |snapshot| snapshot.meta.last);
+
+        let kept = self.wal.last().max(snapshot);
+        let lost = self.commit_hint.lost();
+
         // Entry ids compare by term and then by index. Nothing is lacking once the log or the
         // snapshot has reached the recorded end of the lost entries.
-        Some((self.wal.last().max(snapshot), self.commit_hint.lost()))
-            .filter(|(kept, lost)| kept < lost)
+        (kept < lost).then_some((kept, lost))
     }
 }
 
@@ -162,6 +171,7 @@ pub(crate) fn is_storage_empty(config: &Config, env: &Environment) -> Result<boo
     if Wal::exists(&*env.disk)? {
         return Ok(false);
     }
+
     // `Salvage::plan` changes nothing. It reads the remaining files, and reports whose log they
     // belonged to (`identity`) and the last entry that is now missing (`lost`).
     match Salvage::plan(&env.disk, Options { segment_bytes: config.segment_bytes }, None) {
@@ -187,17 +197,20 @@ fn create_storage(
         if env.disk.lasts() == Durability::AsLongAsTheProcess { incarnation.0 = config.node });
     let member = MemberId::new(NodeId(config.node), incarnation);
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
+
     let mut wal = Wal::create_small(Arc::clone(&env.disk), options, identity, FIRST_SEGMENT_BYTES)?;
     if config.verify_log == VerifyLog::Tail {
         // Write an index for each full segment, so that a later start need not read the segment.
         wal.keep_footers();
     }
+
     let (snapshots, snapshot, receiving) = Snapshots::open(Arc::clone(&env.disk))?;
     if snapshot.is_some() {
         let message =
             "this storage holds a snapshot but no log; restore the log, or move it all aside";
         return Err(OpenError::Storage(message.into()));
     }
+
     let commit_hint = CommitHint::for_wal(&wal)?;
     Ok(OpenedStorage { wal, commit_hint, snapshots, recovered: None, snapshot, receiving })
 }
@@ -209,40 +222,27 @@ pub(crate) fn open_or_create(
     env: &Environment,
 ) -> Result<OpenedStorage, OpenError> {
     let options = Options { segment_bytes: config.segment_bytes };
-    // The log files store a hash of the cluster name.
-    let cluster = digest(config.cluster.as_bytes());
     if is_storage_empty(config, env)? {
         return create_storage(config, env, options);
     }
+
     let disk = Arc::clone(&env.disk);
     let (wal, recovered) = match config.verify_log {
         VerifyLog::All => Wal::open(disk, options)?,
         VerifyLog::Tail => Wal::open_fast(disk, options)?,
     };
     let (snapshots, snapshot, receiving) = Snapshots::open_checked(Arc::clone(&env.disk))?;
+
     // Fail if entries are missing between the snapshot and the log. If a snapshot is corrupt,
     // report that as the cause.
     let corrupt =
         snapshots.corrupt_files().first().map(|name| Error::SnapshotDamaged { name: name.clone() });
     let coverage = recovered.check_snapshot(snapshot.as_ref().map(|snapshot| &snapshot.meta));
     coverage.map_err(|missing| corrupt.unwrap_or(missing))?;
-    if recovered.identity.cluster != cluster {
-        let message = format!(
-            "this storage belongs to a cluster other than {}; correct cluster, or choose another \
-             storage",
-            config.cluster
-        );
-        return Err(OpenError::Storage(message));
-    }
-    let node = recovered.identity.member.node.0;
-    if node != config.node {
-        let message = format!(
-            "this storage belongs to member {node}, not to member {}; correct node, or choose \
-             another storage",
-            config.node
-        );
-        return Err(OpenError::Storage(message));
-    }
+
+    check_owner(config, recovered.identity)?;
+
+    let node = config.node;
     if let Some(torn) = &recovered.torn {
         tracing::warn!(
             node,
@@ -252,7 +252,9 @@ pub(crate) fn open_or_create(
              no action is needed"
         );
     }
-    let (commit_hint, recovered) = (CommitHint::for_wal(&wal)?, Some(recovered));
+
+    let commit_hint = CommitHint::for_wal(&wal)?;
+    let recovered = Some(recovered);
     let storage = OpenedStorage { wal, commit_hint, snapshots, recovered, snapshot, receiving };
     if config.start == Start::Bootstrap && is_formed(&storage)? {
         let message = format!(
@@ -262,6 +264,30 @@ pub(crate) fn open_or_create(
         return Err(OpenError::Storage(message));
     }
     Ok(storage)
+}
+
+/// Fails unless a log with this identity belongs to the configured cluster and member.
+fn check_owner(config: &Config, identity: Identity) -> Result<(), OpenError> {
+    // The log files store a hash of the cluster name.
+    if identity.cluster != digest(config.cluster.as_bytes()) {
+        let message = format!(
+            "this storage belongs to a cluster other than {}; correct cluster, or choose another \
+             storage",
+            config.cluster
+        );
+        return Err(OpenError::Storage(message));
+    }
+
+    let node = identity.member.node.0;
+    if node != config.node {
+        let message = format!(
+            "this storage belongs to member {node}, not to member {}; correct node, or choose \
+             another storage",
+            config.node
+        );
+        return Err(OpenError::Storage(message));
+    }
+    Ok(())
 }
 
 /// Whether the storage belongs to a formed cluster: it has a snapshot or a configuration entry, or
@@ -284,11 +310,11 @@ pub(crate) fn create_raft(
     let settings = raft::Config {
         election_ticks: config.election_ticks,
         heartbeat_ticks: config.heartbeat_ticks,
-        // A leader transfers its leadership once a write has stalled for four election timeouts.
-        stalled_write_ticks: config.election_ticks.saturating_mul(4),
+        stalled_write_ticks: config.election_ticks.saturating_mul(STALLED_WRITE_TIMEOUTS),
         snapshot_chunk_bytes: config.snapshot_chunk_bytes,
-        // Allow four chunks in flight.
-        snapshot_inflight_bytes_max: config.snapshot_chunk_bytes.saturating_mul(4),
+        snapshot_inflight_bytes_max: config
+            .snapshot_chunk_bytes
+            .saturating_mul(INFLIGHT_CHUNKS_MAX),
         tick_millis: u64::try_from(config.tick.as_millis()).unwrap_or(u64::MAX),
         append_entries_max: limit::value("append_entries_max", real.append_entries_max),
         inflight_appends_max: limit::value("inflight_appends_max", real.inflight_appends_max),
@@ -297,6 +323,7 @@ pub(crate) fn create_raft(
         forwarded_requests_max: limit::value("forwarded_requests_max", real.forwarded_requests_max),
         ..real
     };
+
     Raft::new(settings, durable_state(storage)?)
         .map_err(|error| OpenError::Config(error.to_string()))
 }
@@ -348,10 +375,12 @@ pub fn check_storage<S: StateMachine>(
         }
         storage => storage?,
     };
+
     let alarm = Alarm::load(&*env.disk).map_err(|error| OpenError::Storage(error.to_string()))?;
     if let Some(alarm) = alarm {
         return Err(OpenError::Corrupt(alarm.describe(config.node, None)));
     }
+
     let me = storage.wal.identity().member;
     // This Raft core never runs, so its boot id and seed are arbitrary.
     let raft = create_raft(config, me, Boot(1), 1, &storage)?;
@@ -361,11 +390,17 @@ pub fn check_storage<S: StateMachine>(
     if !config.is_witness() {
         check_marker(config, &*env.disk)?;
     }
+
+    // The snapshot is decoded only if it may be of the built-in key-value store.
     let system = initial_system_state(config, env, configuration);
     let home = storage.home(&config.cluster, &env.disk);
-    let recorded = super::identity::load(&*env.disk, me).map(|it| it.map(|it| it.machine));
+    let recorded = super::identity::load(&*env.disk, me);
     let mut other_program = match &recorded {
-        Ok(Some(it)) if it.is_database || it.name != STORE_NAME => Some(it.to_string()),
+        Ok(Some(identity))
+            if identity.machine.is_database || identity.machine.name != STORE_NAME =>
+        {
+            Some(identity.machine.to_string())
+        }
         _ => None,
     };
     if other_program.is_none()
@@ -379,18 +414,28 @@ pub fn check_storage<S: StateMachine>(
         // The checksums match, and this build reads the store of every release without a record.
         other_program = Some("another state machine than this build's key-value store".into());
     }
+
     if configuration.contains(me) {
         // Only validate the members and their keys.
         configured_peers(config, configuration)?;
     }
+
     if let Some((kept, lost)) = storage.lost_entries() {
         let loss = describe_loss(kept, lost);
         return Err(OpenError::Corrupt(format!(
             "the log was corrupt. {loss}; a leader replaces them"
         )));
     }
+
     let last = Some(durable_state(&storage)?.last).filter(|last| last.0 > 0);
     let corrupt_snapshots = storage.snapshots.corrupt_files().to_vec();
+    let warnings = fault_tolerance_warnings(config, configuration);
+    Ok(StorageReport { last, corrupt_snapshots, other_program, warnings })
+}
+
+/// Describes the losses that the cluster would not survive even with all members up. Until there is
+/// a replicated configuration, the members are those of the topology file.
+fn fault_tolerance_warnings(config: &Config, configuration: &Configuration) -> Vec<String> {
     let layout = if configuration.is_empty() {
         let is_in_memory = |id| id == config.node && config.storage == Storage::Memory;
         let storage = |id| if is_in_memory(id) { StorageKind::Memory } else { StorageKind::Disk };
@@ -398,6 +443,5 @@ pub fn check_storage<S: StateMachine>(
     } else {
         Layout::new(&config.topology, configuration).settled()
     };
-    let warnings = layout.planned().warnings();
-    Ok(StorageReport { last, corrupt_snapshots, other_program, warnings })
+    layout.planned().warnings()
 }

@@ -37,10 +37,12 @@ impl PromiseRecord {
         let storage_error =
             |error| OpenError::Storage(format!("recording the lease promise: {error}"));
         let promise = raft.promise_millis();
+
         let names = disk.list().map_err(storage_error)?;
         let on_disk = names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok());
         // A promise of up to `UNRECORDED_MILLIS` is always honored, and needs no file.
         let mut recorded: Vec<u64> = on_disk.chain([UNRECORDED_MILLIS]).collect();
+
         if promise > UNRECORDED_MILLIS {
             match disk.create(&file_name(promise), FILE_BYTES) {
                 Ok(_) => recorded.push(promise),
@@ -54,7 +56,9 @@ impl PromiseRecord {
             // syncing.
             disk.sync_directory().map_err(storage_error)?;
         }
+
         raft.exchange_promises(recorded.iter().copied().max().unwrap_or(UNRECORDED_MILLIS));
+
         // Files with other durations are removed later, but only if the current promise is
         // recorded.
         let is_recorded = promise <= UNRECORDED_MILLIS || recorded.contains(&promise);
@@ -68,7 +72,9 @@ impl PromiseRecord {
         if self.outdated.is_empty() || raft.keeps_earlier_promise() {
             return;
         }
-        let (job_disk, outdated) = (Arc::clone(disk), std::mem::take(&mut self.outdated));
+
+        let job_disk = Arc::clone(disk);
+        let outdated = std::mem::take(&mut self.outdated);
         let remove =
             move || outdated.into_iter().try_for_each(|millis| job_disk.remove(&file_name(millis)));
         // Ignore errors: a leftover file only delays the first vote after the next restart.

@@ -15,6 +15,7 @@ use holm_wal::Disk;
 use std::io::{self, ErrorKind};
 
 const VERSION: u8 = 1;
+const CHECKSUM_BYTES: usize = 16;
 
 /// Returns the body that the member `me` saved last, or `None` if the file is missing or corrupt.
 pub(crate) fn load(disk: &dyn Disk, name: &str, me: MemberId) -> io::Result<Option<Vec<u8>>> {
@@ -26,6 +27,7 @@ pub(crate) fn load(disk: &dyn Disk, name: &str, me: MemberId) -> io::Result<Opti
         };
         let length = usize::try_from(file.len()).map_err(|_| ErrorKind::FileTooLarge)?;
         let bytes = file.copy(0, length)?;
+
         match bytes.strip_prefix(&[VERSION]).and_then(<[u8]>::split_first_chunk) {
             Some((stored, body)) if *stored == checksum(body, me) => return Ok(Some(body.into())),
             _ if file_name == name => {
@@ -43,25 +45,30 @@ pub(crate) fn load(disk: &dyn Disk, name: &str, me: MemberId) -> io::Result<Opti
 /// Durably replaces the file. Only one save of a file may run at a time.
 pub(crate) fn save(disk: &dyn Disk, name: &str, me: MemberId, body: &[u8]) -> io::Result<()> {
     let bytes = [&[VERSION][..], &checksum(body, me), body].concat();
+
+    // The new body must be durable before it replaces the old one.
     let temporary = temporary_name(name);
     remove_if_present(disk, &temporary)?;
     let file = disk.create_to_fill(&temporary, bytes.len() as u64)?;
     file.write(0, &[&bytes])?;
     file.sync()?;
+
     disk.rename(&temporary, name)?;
     disk.sync_directory()
 }
 
 pub(crate) fn remove_if_present(disk: &dyn Disk, name: &str) -> io::Result<()> {
-    disk.remove(name)
-        .or_else(|error| (error.kind() == ErrorKind::NotFound).then_some(()).ok_or(error))
+    match disk.remove(name) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 fn temporary_name(name: &str) -> String {
     format!("{name}.new")
 }
 
-fn checksum(body: &[u8], me: MemberId) -> [u8; 16] {
+fn checksum(body: &[u8], me: MemberId) -> [u8; CHECKSUM_BYTES] {
     let hash =
         digest::hash_parts(&[&me.node.0.to_le_bytes(), &me.incarnation.0.to_le_bytes(), body]);
     *hash.first_chunk().expect("32 bytes")

@@ -13,6 +13,7 @@
 mod survey;
 
 use super::alarm::Alarm;
+use super::record_file::remove_if_present;
 use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
 use crate::config::environment::Environment;
 use crate::config::{Config, VerifyLog};
@@ -162,9 +163,13 @@ impl fmt::Display for RecoverySummary {
              Inspect every surviving member first, and recover from the one with the highest \
              term, and among those the highest entry."
         )?;
-        let (voters, reached) = (NodeIds(self.voters.clone()), NodeIds(self.reached.clone()));
+
+        let voters = NodeIds(self.voters.clone());
+        let reached = NodeIds(self.reached.clone());
         writeln!(f, "Previous voters: {voters}. Other reachable voters: {reached}.")?;
-        let (learners, removed) = (NodeIds(self.waits_for.clone()), NodeIds(self.drops.clone()));
+
+        let learners = NodeIds(self.waits_for.clone());
+        let removed = NodeIds(self.drops.clone());
         writeln!(f, "To rejoin as learners with empty storage: {learners}. Removed: {removed}.")
     }
 }
@@ -186,6 +191,7 @@ impl Recovery {
         timeout: Duration,
     ) -> Result<Self, RecoverError> {
         let node = config.node;
+
         // Verify the whole log, even if the configuration asks for less. The recovery reads every
         // entry anyway, and corruption must be found first so that the plan can account for it.
         config.verify_log = VerifyLog::All;
@@ -194,6 +200,7 @@ impl Recovery {
         if configuration.is_witness(me) || config.is_witness() {
             return Err(RecoverError::Witness { node });
         }
+
         let member_ids = || configuration.members().map(|(member, _)| member.id.node.0);
         if let Some(unknown_id) =
             members.iter().find(|id| !member_ids().any(|member_id| member_id == **id))
@@ -204,11 +211,12 @@ impl Recovery {
         if !members.contains(&node) {
             return Err(RecoverError::WithoutItself { node });
         }
+
         // Check whether a quorum is still available. This member does not count towards it if it
         // has lost entries to corruption, because it may then be unable to help elect a leader.
         let own_last = lost.is_none().then_some(end.id);
         let available =
-            find_available_members(&mut config, &env, (me, own_last), &configuration, timeout)
+            find_available_members(&mut config, &env, me, own_last, &configuration, timeout)
                 .await?;
         let voters: Vec<u64> = configuration.voters().map(|member| member.id.node.0).collect();
         let is_voter = |id: &&MemberId| configuration.is_voter(**id);
@@ -220,13 +228,14 @@ impl Recovery {
                 there: NodeIds(available_voters),
             });
         }
+
         let last = end.id;
         let term = term.max(last.term);
         // The recovered cluster starts in a new epoch. Members of the old epoch are refused.
         let epoch = next_epoch(epoch_of(&configuration), env.entropy.draw());
-        let next =
-            // `next` is the configuration after the recovery.
-            recovered_configuration(&configuration, (me, epoch), members, || env.entropy.draw());
+        let recovered =
+            recovered_configuration(&configuration, me, epoch, members, || env.entropy.draw());
+
         let others = || member_ids().filter(|id| *id != node);
         let summary = RecoverySummary {
             cluster: config.cluster.clone(),
@@ -240,7 +249,7 @@ impl Recovery {
             waits_for: others().filter(|id| members.contains(id)).collect(),
             drops: others().filter(|id| !members.contains(id)).collect(),
         };
-        Ok(Self { env, log, lost, term, end, state, configuration: next, me, summary })
+        Ok(Self { env, log, lost, term, end, state, configuration: recovered, me, summary })
     }
 
     /// Describes the effects of the recovery, including the entries that may be lost.
@@ -276,6 +285,7 @@ impl Recovery {
         // derived from the wall clock, so that they exceed those of the lost history.
         let id = first_entry_of_epoch(self.term, self.end.id.index, self.env.clock.wall_time());
         let id = id.ok_or(RecoverError::IndexesExhausted)?;
+
         let name = format!("recovery-{:016x}-{:016x}.txt", id.index.0, id.term.0);
         let report = format!("{}Written: snapshot {id}, by member {}.\n", self.summary, self.me);
         let report = self.corruption().unwrap_or_default() + &report;
@@ -287,7 +297,9 @@ impl Recovery {
                 source,
             })
         })?;
-        self.replace_log(id).await.map(|()| name).map_err(RecoverError::Write)
+
+        self.replace_log(id).await.map_err(RecoverError::Write)?;
+        Ok(name)
     }
 
     /// Replaces the log with a snapshot that ends at `last` and holds the new configuration. Saving
@@ -297,29 +309,32 @@ impl Recovery {
         let Self { env, log, me, end, state, configuration, .. } = self;
         let hard_state = Some(HardState { term: last.term, vote: Some(me) });
         let disk = &env.disk;
+
         let (snapshots, ..) = Snapshots::open_checked(Arc::clone(disk))?;
         let meta =
             SnapshotMeta { last, time: end.time, configuration, configuration_index: last.index };
         let compact = Some(meta.log_start());
         save_epoch_start(disk, &snapshots, meta, state).await?;
+
         // Not before the commit point: a salvage may drop the newest configuration entry.
         let mut wal = log.open(disk)?;
         append_and_sync(disk, &mut wal, &Batch { hard_state, compact, ..Batch::default() }).await?;
+
         // Remove older snapshots, which would bring back the old epoch if the new one became
         // corrupt.
         snapshots.remove_older()?;
+
         // The operator has chosen this member's history.
-        let (doing, name) = ("removing the alarms of", "the storage".into());
+        let doing = "removing the alarms of";
+        let name = "the storage".into();
         Alarm::clear(&**disk).map_err(|source| holm_wal::Error::Io { doing, name, source })
     }
 }
 
 /// Writes the recovery report, replacing that of an earlier attempt.
 fn write_report(disk: &dyn Disk, name: &str, report: &[u8]) -> io::Result<()> {
-    match disk.remove(name) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_if_present(disk, name)?;
+
     let file = disk.create(name, report.len() as u64)?;
     file.write(0, &[report])?;
     file.sync()?;
@@ -331,7 +346,8 @@ fn write_report(disk: &dyn Disk, name: &str, report: &[u8]) -> io::Result<()> {
 /// become learners with random incarnations (storage ids), so that their old storage is refused.
 fn recovered_configuration(
     configuration: &Configuration,
-    (me, epoch): (MemberId, Epoch),
+    me: MemberId,
+    epoch: Epoch,
     members: &[u64],
     mut next_random: impl FnMut() -> u64,
 ) -> Configuration {
@@ -343,6 +359,7 @@ fn recovered_configuration(
         if node == me.node {
             return (Member { id: me, info }, MemberRole::Voter);
         }
+
         bug!(RecoveryKeepsIncarnations =>
             return (Member { id: member.id, info }, MemberRole::Learner));
         let placeholder = MemberId::new(node, Incarnation(next_random()));
@@ -378,6 +395,7 @@ impl Survivor {
         if is_storage_empty(config, env)? {
             return Ok(None);
         }
+
         let survivor = match open_or_create(config, env) {
             Err(OpenError::Log(error)) if is_corruption(&error) => {
                 Self::from_corrupt(config, Diagnosis::analyze(config, env, error)?)?
@@ -390,11 +408,12 @@ impl Survivor {
     /// Collects the configuration, term and final state from storage that opened without
     /// corruption.
     fn from_intact(config: &Config, storage: OpenedStorage) -> Result<Self, OpenError> {
-        let (me, lost) =
-            (storage.wal.identity().member, storage.lost_entries().map(|(_, lost)| lost));
+        let me = storage.wal.identity().member;
+        let lost = storage.lost_entries().map(|(_, lost)| lost);
         // This Raft core only reveals the configuration and never runs, so its boot id and seed are
         // arbitrary.
         let configuration = create_raft(config, me, Boot(0), 0, &storage)?.configuration().clone();
+
         let OpenedStorage { wal, snapshot, .. } = storage;
         let start = snapshot.as_ref().map_or(EntryId::ZERO, |snapshot| snapshot.meta.last);
         let mut entries = Vec::new();
@@ -404,7 +423,9 @@ impl Survivor {
             // `u64::MAX` puts no limit on the number of bytes.
             entries = wal.entries(start.index.next()..=wal.last().index, u64::MAX)?;
         }
-        let ((end, state), term) = (final_state(snapshot, entries), wal.hard_state().term);
+
+        let (end, state) = final_state(snapshot, entries);
+        let term = wal.hard_state().term;
         let log = Log::Open(Box::new(wal));
         Ok(Self { me, configuration, term, end, state, lost, log })
     }
@@ -414,9 +435,12 @@ impl Survivor {
     fn from_corrupt(config: &Config, diagnosis: Diagnosis) -> Result<Self, OpenError> {
         let Diagnosis { error, salvage, snapshot, configuration } = diagnosis;
         let salvage = salvage.ok_or(error)?;
+
         let (end, state) = final_state(snapshot, salvage.entries()?);
-        let (me, term, lost) =
-            (salvage.identity().member, salvage.hard_state().term, salvage.lost());
+        let me = salvage.identity().member;
+        let term = salvage.hard_state().term;
+        let lost = salvage.lost();
+
         let options = Options { segment_bytes: config.segment_bytes };
         let log = Log::Corrupt(Box::new(salvage), options);
         Ok(Self { me, configuration, term, end, state, lost, log })
@@ -430,7 +454,8 @@ impl Log {
             Self::Open(log) => Ok(*log),
             Self::Corrupt(salvage, options) => {
                 salvage.apply()?;
-                Ok(Wal::open(Arc::clone(disk), options)?.0)
+                let (wal, _) = Wal::open(Arc::clone(disk), options)?;
+                Ok(wal)
             }
         }
     }
@@ -489,7 +514,7 @@ mod tests {
     fn recovered_config_has_single_voter() {
         let five = Configuration::new([1, 2, 3, 4, 5].map(member));
         let mut counter = 0;
-        let next = recovered_configuration(&five, (id(2), Epoch(5)), &[2, 3], || {
+        let next = recovered_configuration(&five, id(2), Epoch(5), &[2, 3], || {
             counter += 1;
             counter
         });

@@ -23,6 +23,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+/// The smallest cluster with a witness: two members that store the data, and the witness.
+const MEMBERS_WITH_WITNESS_MIN: usize = 3;
+
 /// The error of restoring a cluster from a backup.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -116,12 +119,14 @@ pub async fn restore_from(
     restore_members(meta, &|| backup.epoch_start(), members).await
 }
 
+/// Returns the backup's metadata if the backup belongs to the cluster named `source_cluster`.
 fn check_source<'a>(
     backup: &'a BackupHeader,
     source_cluster: &str,
 ) -> Result<&'a SnapshotMeta, RestoreError> {
     if backup.cluster() != source_cluster {
-        let (found, expected) = (backup.cluster().to_owned(), source_cluster.to_owned());
+        let found = backup.cluster().to_owned();
+        let expected = source_cluster.to_owned();
         return Err(RestoreError::Cluster { found, expected });
     }
     Ok(backup.meta())
@@ -140,12 +145,15 @@ pub(super) fn check_storages(members: &[(Config, Environment)]) -> Result<&Confi
     Ok(first)
 }
 
+/// Writes a new cluster to the empty storage of `members`. `backup` describes the state from which
+/// the cluster starts, and `state` provides that state once for each member that stores data.
 pub(super) async fn restore_members(
     backup: &SnapshotMeta,
     state: &(dyn Fn() -> io::Result<EpochStart> + Sync),
     members: &[(Config, Environment)],
 ) -> Result<Restored, RestoreError> {
     let first = check_storages(members)?;
+
     // The first member's entropy and clock determine two values for all members: the new epoch, a
     // number that distinguishes this cluster from the old one, and the entry at which the log
     // continues.
@@ -153,6 +161,7 @@ pub(super) async fn restore_members(
     let epoch = next_epoch(epoch_of(&backup.configuration), entropy.draw());
     let last = first_entry_of_epoch(backup.last.term, backup.last.index, clock.wall_time());
     let last = last.ok_or(RestoreError::IndexesExhausted)?;
+
     let new_member = |(config, env): &(Config, Environment)| {
         let id = MemberId::new(NodeId(config.node), Incarnation(env.entropy.draw()));
         let member = config.topology.member(config.node).expect("checked above");
@@ -167,6 +176,7 @@ pub(super) async fn restore_members(
         configuration_index: last.index,
     };
     bug!(RestoreResetsLogTime => meta.time.0 = 0);
+
     for (config, env) in members {
         let storage_error = |error| RestoreError::Storage { node: config.node, error };
         let member_id = configuration
@@ -180,8 +190,9 @@ pub(super) async fn restore_members(
                 source,
             })
         })?;
-        restore_member(state, &meta, member_id, (config, env)).await.map_err(storage_error)?;
+        restore_member(state, &meta, member_id, config, env).await.map_err(storage_error)?;
     }
+
     let ids: Vec<u64> = members.iter().map(|(config, _)| config.node).collect();
     let topology_ids = first.topology.members.iter().map(|member: &Member| member.id);
     let left_out = topology_ids.filter(|id| !ids.contains(id)).collect();
@@ -195,6 +206,7 @@ fn check_members(members: &[(Config, Environment)]) -> Result<&Config, RestoreEr
     let Some((first, _)) = members.first() else {
         return invalid("a cluster has at least one member; name the configuration of each".into());
     };
+
     let mut ids = BTreeSet::new();
     for (config, _) in members {
         config.check().map_err(RestoreError::Members)?;
@@ -215,11 +227,15 @@ fn check_members(members: &[(Config, Environment)]) -> Result<&Config, RestoreEr
             ));
         }
     }
-    if members.len() < 3 && members.iter().any(|(config, _)| config.is_witness()) {
+
+    let has_witness = members.iter().any(|(config, _)| config.is_witness());
+    if has_witness && members.len() < MEMBERS_WITH_WITNESS_MIN {
         return invalid(
             "a witness needs two members that store the data; name more members".into(),
         );
     }
+
+    // A member that is left out may be the only relay between the others.
     let mut restored = first.topology.clone();
     restored.members.retain(|member| ids.contains(&member.id));
     if Layout::of_topology(&restored, |_| StorageKind::Disk).planned().check_quorum(&[]).is_err() {
@@ -243,7 +259,8 @@ async fn restore_member(
     start: Option<EpochStart>,
     meta: &SnapshotMeta,
     member: MemberId,
-    (config, env): (&Config, &Environment),
+    config: &Config,
+    env: &Environment,
 ) -> Result<(), holm_wal::Error> {
     let disk = Arc::clone(&env.disk);
     let (snapshots, _, _) = Snapshots::open(Arc::clone(&disk))?;
@@ -255,6 +272,7 @@ async fn restore_member(
                 .await?;
         }
     }
+
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
     let options = Options { segment_bytes: config.segment_bytes };
     let mut wal = Wal::create_small(Arc::clone(&disk), options, identity, FIRST_SEGMENT_BYTES)?;

@@ -15,6 +15,7 @@ const MARKER: &str = "witness";
 pub(crate) fn check_marker(config: &Config, disk: &dyn Disk) -> Result<(), OpenError> {
     let failure = |error| OpenError::Storage(format!("marking the witness's storage: {error}"));
     let is_marked = disk.list().map_err(failure)?.iter().any(|name| name == MARKER);
+
     match (config.is_witness(), is_marked) {
         (false, false) => return Ok(()),
         (false, true) => {
@@ -24,7 +25,9 @@ pub(crate) fn check_marker(config: &Config, disk: &dyn Disk) -> Result<(), OpenE
                 config.node
             )));
         }
-        (true, false) => drop(disk.create(MARKER, 1).map_err(failure)?),
+        (true, false) => {
+            disk.create(MARKER, 1).map_err(failure)?;
+        }
         // The file's creator may have crashed before the sync.
         (true, true) => {}
     }
@@ -42,6 +45,7 @@ pub(crate) fn check_kind(
     if differs { Err(kind_mismatch(config)) } else { Ok(()) }
 }
 
+/// Explains that the member's settings and the cluster disagree about whether it is the witness.
 pub(crate) fn kind_mismatch(config: &Config) -> String {
     let node = config.node;
     if config.is_witness() {

@@ -4,7 +4,7 @@
 //!
 //! A witness neither issues nor receives chains, because a chain does not state its subject's kind.
 
-use super::witness_node;
+use super::{IndexedConfiguration, witness_node};
 use crate::cluster::control::ControlMessage;
 use crate::cluster::endorsement::{Chain, Party};
 use crate::cluster::member_info::epoch_of;
@@ -26,6 +26,8 @@ const REQUEST_TICKS_MAX: u64 = 6_400;
 /// The maximum number of ticks for which a new member ignores log replication while it waits for
 /// endorsement chains. The wait is bounded because members of older versions never send chains.
 const DEFER_TICKS: u64 = 200;
+/// The number of ticks after which a waiting new member asks for the configuration again.
+const CONFIGURATION_RETRY_TICKS: u64 = DEFER_TICKS / 8;
 /// The maximum number of retired keys that are stored.
 const RETIRED_MAX: usize = 1_024;
 
@@ -92,23 +94,27 @@ impl Endorsements {
     pub(super) fn update_recipients(
         &mut self,
         cx: &Context,
-        confirmed: &(Index, Configuration),
+        confirmed: &IndexedConfiguration,
         previous: &Configuration,
     ) {
+        let IndexedConfiguration { index, configuration } = confirmed;
+        self.recipients.clear();
+
         // Endorsements are authenticated with the members' keys, which insecure links lack.
         let is_encrypted = cx.key_pair().is_some();
-        let (index, configuration) = confirmed;
-        self.recipients.clear();
         let epoch = epoch_of(configuration).0;
         // After a restart, the stored record may be newer than the confirmed configuration.
         let is_outdated = epoch == self.record.epoch && index.0 < self.record.index;
         if !is_encrypted || !configuration.contains(cx.me) || is_outdated {
             return;
         }
+
         if epoch != self.record.epoch {
             self.record.chains.clear();
         }
-        (self.record.epoch, self.record.index) = (epoch, index.0);
+        self.record.epoch = epoch;
+        self.record.index = index.0;
+
         for (member, _) in configuration.members().filter(|(member, _)| member.id != cx.me) {
             let Some(recipient) = Party::from_member(member) else { continue };
             self.recipients.push(recipient);
@@ -119,8 +125,10 @@ impl Endorsements {
             }
         }
         self.record.chains.retain(|_, chain| self.recipients.contains(&chain.recipient));
+
         // Request missing chains on the next tick, and reset the backoff.
-        (self.request_at, self.request_pause) = (0, REQUEST_TICKS_MIN);
+        self.request_at = 0;
+        self.request_pause = REQUEST_TICKS_MIN;
     }
 
     /// Whether to drop this append or snapshot message because this member is new and still lacks
@@ -140,19 +148,23 @@ impl Endorsements {
         if !is_new || !is_replication || cx.key_pair().is_none() || cx.is_witness {
             return false;
         }
+
         // This member needs one chain per other member (`recipients`), except for the leader, which
         // already knows this member. Without recipients, the configuration is not known yet.
-        let is_covered = |it: &Party| it.node == message.from.node.0 || self.chain(*it).is_some();
+        let is_covered =
+            |party: &Party| party.node == message.from.node.0 || self.chain(*party).is_some();
         let has_chains = !self.recipients.is_empty() && self.recipients.iter().all(is_covered);
         let is_ready = has_chains && self.writer.is_idle();
+
         // The first dropped message starts the bounded wait.
         let deferred_at = *self.deferred_at.get_or_insert(cx.ticks);
-        let is_overdue = cx.ticks >= self.request_at.max(deferred_at) + DEFER_TICKS / 8;
+        let is_overdue = cx.ticks >= self.request_at.max(deferred_at) + CONFIGURATION_RETRY_TICKS;
         if self.recipients.is_empty() && is_overdue {
             // The configuration was lost in transit. An empty request asks for it again.
             self.request_at = cx.ticks;
             cx.send_control(message.from.node, &ControlMessage::ChainRequest(BTreeSet::new()));
         }
+
         !is_ready && cx.ticks < deferred_at + cx.exchange_ticks(DEFER_TICKS)
     }
 
@@ -162,13 +174,13 @@ impl Endorsements {
     pub(super) fn advance(
         &mut self,
         cx: &Context,
-        confirmed: &(Index, Configuration),
+        confirmed: &IndexedConfiguration,
         status: &StatusPublisher,
     ) -> Result<(), Stop> {
         // `recipients` are the other members. Nothing is needed if all their logs contain this one.
         if self.recipients.iter().any(|recipient| !self.is_known_to(NodeId(recipient.node))) {
             self.drop_unneeded_chains(cx, confirmed, status);
-            self.request_chains(cx, &confirmed.1);
+            self.request_chains(cx, &confirmed.configuration);
         }
         self.save(cx)
     }
@@ -179,17 +191,14 @@ impl Endorsements {
     fn drop_unneeded_chains(
         &mut self,
         cx: &Context,
-        confirmed: &(Index, Configuration),
+        confirmed: &IndexedConfiguration,
         status: &StatusPublisher,
     ) {
         let Some(overview) = status.current_overview(cx, &cx.raft.status()) else { return };
-        let (index, _) = confirmed;
+
         for recipient in self.recipients.clone() {
-            if overview
-                .matched
-                .get(&NodeId(recipient.node))
-                .is_some_and(|matched| *matched >= index.0)
-            {
+            let matched = overview.matched.get(&NodeId(recipient.node));
+            if matched.is_some_and(|matched| *matched >= confirmed.index.0) {
                 self.store(Chain::direct(recipient));
             }
         }
@@ -202,6 +211,7 @@ impl Endorsements {
         if cx.ticks < self.request_at {
             return;
         }
+
         let is_missing =
             |party: &&Party| !self.chain(**party).is_some_and(|chain| chain.is_anchored);
         let missing: BTreeSet<_> =
@@ -209,6 +219,7 @@ impl Endorsements {
         if missing.is_empty() {
             return;
         }
+
         let peers =
             cx.transport.peers().into_iter().filter(|peer| peer.reached != Reachability::Not);
         let mut peers: Vec<NodeId> = peers.map(|peer| peer.node).collect();
@@ -217,6 +228,7 @@ impl Endorsements {
         let next =
             peers.iter().find(|node| Some(**node) > self.last_requested_node).or(peers.first());
         let Some(&next) = next else { return };
+
         cx.send_control(next, &ControlMessage::ChainRequest(missing));
         self.last_requested_node = Some(next);
         self.request_at = cx.ticks + self.request_pause;
@@ -230,19 +242,17 @@ impl Endorsements {
     pub(super) fn on_chain_request(
         &self,
         cx: &Context,
-        confirmed: &(Index, Configuration),
+        confirmed: &IndexedConfiguration,
         from: MemberId,
         requested: &BTreeSet<u64>,
     ) {
-        let (index, configuration) = confirmed;
+        let Some(pair) = cx.key_pair() else { return };
         let is_sender =
-            |party: &&Party| (party.node, party.incarnation) == (from.node.0, from.incarnation.0);
-        let (Some(pair), Some(&subject)) = (cx.key_pair(), self.recipients.iter().find(is_sender))
-        else {
-            return;
-        };
+            |party: &&Party| party.node == from.node.0 && party.incarnation == from.incarnation.0;
+        let Some(&subject) = self.recipients.iter().find(is_sender) else { return };
+
         // The statement names the cluster's epoch and the configuration's index.
-        let position = (epoch_of(configuration), *index);
+        let position = (epoch_of(&confirmed.configuration), confirmed.index);
         for &recipient in self.recipients.iter().filter(|party| requested.contains(&party.node)) {
             // Without a chain of its own, this member starts one that the recipient may not accept.
             let mut chain = self.chain(recipient).cloned().unwrap_or(Chain::unanchored(recipient));

@@ -68,20 +68,26 @@ impl PeerAccess {
     /// of one is too old to contain the other. Expires temporary admissions, handles responses, and
     /// starts the next round of requests when it is due. Called on each tick.
     pub(super) fn advance_introductions(&mut self, cx: &Context, formation: &Formation) {
-        let (ticks, state) = (cx.ticks, &mut self.introductions);
+        let ticks = cx.ticks;
+        let state = &mut self.introductions;
+
         // A member that is bootstrapping a cluster cannot have a leader yet, and so does not count
         // as isolated.
         if cx.raft.leader().is_some() || formation.is_forming() {
             state.leader_seen_at = ticks;
             state.refused_by.clear();
         }
-        if state.admitted.extract_if(.., |_, (deadline, _)| *deadline < ticks).count() > 0 {
+
+        let expired = state.admitted.extract_if(.., |_, (deadline, _)| *deadline < ticks).count();
+        if expired > 0 {
             self.update_peers(cx);
         }
+
         // This is independent of the rounds, which an unreachable address can prolong.
         if ticks.is_multiple_of(PAUSE_TICKS) && !cx.is_witness {
             self.introduce_through_witness(cx);
         }
+
         while let Some(responses) = &mut self.introductions.responses {
             // The pause before the next round counts from the end of this one, which is when all
             // request tasks have dropped their senders (`Disconnected`).
@@ -92,6 +98,7 @@ impl PeerAccess {
                 Err(TryRecvError::Disconnected) => self.introductions.responses = None,
             }
         }
+
         if ticks >= self.introductions.requested_at + PAUSE_TICKS && !cx.is_stopping() {
             self.introductions.requested_at = ticks;
             self.start_introduction_round(cx);
@@ -105,9 +112,8 @@ impl PeerAccess {
 
     /// Whether the log of the disconnected peer `node` may lack this member.
     fn needs_introduction(&self, cx: &Context, node: NodeId) -> bool {
-        // `u64::MAX` selects the newest configuration. If its index is 1, it is the founding
-        // configuration, which all members know.
-        let (index, newest) = cx.raft.configuration_at(Index(u64::MAX));
+        // The configuration at index 1 is the founding one, which all members know.
+        let (index, newest) = cx.newest_configuration();
         let has_changed = index > Index(1) && newest.member(node).is_some();
         self.is_isolated(cx) || has_changed && !self.endorsements.is_known_to(node)
     }
@@ -120,13 +126,15 @@ impl PeerAccess {
             cx.capabilities.supports(*node, Capability::ForwardsIntroductions) == Some(true)
         };
         let witness = self.configurations().filter_map(witness_node).find(forwards);
-        let (Some(witness), Some(pair)) = (witness, cx.key_pair()) else { return };
+        let Some(witness) = witness else { return };
+        let Some(pair) = cx.key_pair() else { return };
+
         let linked: BTreeSet<_> =
             cx.transport.link_matrix().into_iter().flat_map(|member| member.links).collect();
         for &node in linked.difference(&cx.connected_nodes()) {
             if node != cx.me.node
                 && self.needs_introduction(cx, node)
-                && let Some(member) = self.configurations().find_map(|it| it.member(node))
+                && let Some(member) = self.configurations().find_map(|known| known.member(node))
                 && let Some(recipient) = Party::from_member(member)
                 && let Some(introduction) =
                     Introduction::new((cx.me, pair), recipient, self.credential_for(cx, node))
@@ -139,12 +147,14 @@ impl PeerAccess {
     /// On the witness, forwards an introduction. On its recipient, admits the sender under the same
     /// conditions as on a direct connection.
     pub(in crate::driver) fn on_relayed(&mut self, cx: &Context, introduction: Box<Introduction>) {
-        let (sender, recipient) = (introduction.sender, NodeId(introduction.recipient));
+        let sender = introduction.sender;
+        let recipient = NodeId(introduction.recipient);
+
         if cx.is_witness {
             cx.send_control(recipient, &ControlMessage::Introduction(introduction));
         } else if cx.key_pair().is_some_and(|pair| introduction.is_authentic(pair)) {
-            let (node, key) = (NodeId(sender.node), PublicKey(sender.key));
-            self.on_introduction(cx, node, Some(key), &introduction.credential);
+            let key = PublicKey(sender.key);
+            self.on_introduction(cx, NodeId(sender.node), Some(key), &introduction.credential);
         }
     }
 
@@ -153,32 +163,41 @@ impl PeerAccess {
     /// the credential to all disconnected peers that it may dial, because an unknown new member may
     /// now listen at one of their addresses.
     fn start_introduction_round(&mut self, cx: &Context) {
-        let (connected_nodes, is_isolated) = (cx.connected_nodes(), self.is_isolated(cx));
+        let connected_nodes = cx.connected_nodes();
+        let is_isolated = self.is_isolated(cx);
+
         let mut targets = BTreeSet::new();
         for peer in self.allowed_peers(cx).into_iter().chain(peers_from_file(&cx.config)) {
             let is_target =
                 !connected_nodes.contains(&peer.node) && self.needs_introduction(cx, peer.node);
             // `Dial::Dial` means that the topology allows this member to dial the peer.
-            if is_target && peer.dial == Dial::Dial {
-                targets.extend(peer.address.map(|address| (peer.node, address)));
+            if is_target
+                && peer.dial == Dial::Dial
+                && let Some(address) = peer.address
+            {
+                targets.insert((peer.node, address));
             }
         }
+
         if is_isolated {
             // Resend the committed configuration to the connected peers. A peer with an older log
             // needs the configuration to accept the other members, and a relay may have dropped the
             // first copy.
             self.send_confirmed_configuration(cx, |node| connected_nodes.contains(&node));
         }
-        let (sender, responses) = mpsc::channel(targets.len().max(1));
-        self.introductions.responses = Some(responses);
+
         // Earlier rounds may have failed because a link or the name lookup is slow.
         let rounds = &mut self.introductions.rounds;
         let timing = Timing::default().after_failures(*rounds);
         *rounds = if targets.is_empty() { 0 } else { rounds.saturating_add(1) };
+
+        let (sender, responses) = mpsc::channel(targets.len().max(1));
+        self.introductions.responses = Some(responses);
         for (node, address) in targets {
             let request = encode(&JoinRequest::Credential(self.credential_for(cx, node)));
             let caller = non_member_identity(&cx.config, &cx.env, cx.me);
-            let (network, sender) = (Arc::clone(&cx.env.network), sender.clone());
+            let network = Arc::clone(&cx.env.network);
+            let sender = sender.clone();
             tokio::task::spawn(async move {
                 match request_as_non_member(&*network, &address, caller, &request, timing).await {
                     // The send fails if the driver has stopped.
@@ -204,6 +223,7 @@ impl PeerAccess {
                 .member(cx.config.node)
                 .map(|member| MemberInfo::from(member).encode()),
         };
+
         let record = &self.endorsements.record;
         let chain = record.chains.get(&node.0).cloned();
         let stored_incarnation = chain.as_ref().map(|chain| chain.recipient.incarnation);
@@ -211,9 +231,7 @@ impl PeerAccess {
             incarnation: cx.me.incarnation.0,
             info: info.unwrap_or_default().into(),
             epoch: epoch_of(cx.raft.configuration()).0,
-            // `confirmed` is the index and content of the newest configuration known to be
-            // committed.
-            index: self.confirmed.0.0,
+            index: self.confirmed.index.0,
             // The incarnation that this member expects `node` to have.
             recipient: stored_incarnation.or_else(|| Some(find_member(node)?.id.incarnation.0)),
             chain,
@@ -231,8 +249,12 @@ impl PeerAccess {
         credential: &Credential,
     ) -> Option<Credential> {
         // Before the first tick, neither the commit index nor the retired keys are loaded.
-        (cx.ticks > 0).then_some(())?;
-        self.admit(cx, node, key, Some(credential)).map(|_| self.credential_for(cx, node))
+        if cx.ticks == 0 {
+            return None;
+        }
+
+        self.admit(cx, node, key, Some(credential))?;
+        Some(self.credential_for(cx, node))
     }
 
     /// Handles the response of the node at `address`, to which this member has sent its credential
@@ -258,6 +280,7 @@ impl PeerAccess {
             }
             _ => return,
         };
+
         let peer = self.admit(cx, response.by.node, response.key, credential.as_ref());
         if let Some(peer) = peer.filter(|peer| peer.address.as_ref() != Some(&address)) {
             self.introductions.discovered_addresses.insert(peer.node, address);
@@ -282,18 +305,21 @@ impl PeerAccess {
         if let Some(peer) = peers.iter().find(is_same) {
             return Some(peer.clone());
         }
+
         let is_own_key = key.is_some() && key == cx.key_pair().map(|pair| pair.public());
         // A member that has a leader needs no introductions, because it will receive the current
         // configuration through the log.
         if cx.raft.leader().is_some() || node == cx.me.node || is_own_key {
             return None;
         }
+
         let epoch = epoch_of(cx.raft.configuration());
         // Refuse a node from another epoch, that is, from a separately formed, restored or
         // recovered cluster.
         if credential.is_some_and(|credential| !epoch.is_compatible_with(Epoch(credential.epoch))) {
             return None;
         }
+
         let endorsed_member =
             credential.and_then(|presented| self.endorsed_member(cx, node, key, presented, &peers));
         let (member, proof) = match endorsed_member {
@@ -302,6 +328,7 @@ impl PeerAccess {
                 (self.member_from_topology_file(cx, node, key, credential)?, "the topology file")
             }
         };
+
         tracing::info!(
             node = cx.config.node,
             member = node.0,
@@ -344,6 +371,7 @@ impl PeerAccess {
                     && credential.recipient == Some(cx.me.incarnation.0)
             }
         };
+
         let info = MemberInfo::decode(&credential.info).ok().filter(|_| is_proven)?;
         Some(MemberInfo { key, ..info }.into_topology_member(node.0))
     }

@@ -1,6 +1,6 @@
 //! Tests which members may connect when their logs contain different configurations.
 
-use super::{PeerAccess, VouchResult};
+use super::{IndexedConfiguration, PeerAccess, VouchResult};
 use crate::cluster::endorsement::{Chain, Credential, Party};
 use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::cluster::member_info::MemberInfo;
@@ -92,7 +92,7 @@ async fn stale_member_follows_vouched_leader() {
 fn access(topology: &Topology) -> PeerAccess {
     let own = configuration(topology, &[MemberRole::Voter; 3]);
     let mut access = PeerAccess::new(own.clone());
-    assert!(!access.update_from_log(&own, (Index(4), &own)), "nothing new");
+    assert!(!access.update_from_log(&own, Index(4), &own), "nothing new");
     access
 }
 
@@ -120,15 +120,15 @@ fn newer_vouch_holds_until_log_catches_up() {
     );
     assert_eq!(allowed_nodes(&access), [1, 2, 3, 4, 5]);
     // The log catches up, first to the older configuration and then to the newer one.
-    assert!(access.update_from_log(&four, (Index(4), &own)), "appended");
-    assert!(!access.update_from_log(&four, (Index(9), &four)), "committed");
+    assert!(access.update_from_log(&four, Index(4), &own), "appended");
+    assert!(!access.update_from_log(&four, Index(9), &four), "committed");
     assert_eq!(
         allowed_nodes(&access),
         [1, 2, 3, 4, 5],
         "the second vouched configuration is still newer"
     );
-    assert!(access.update_from_log(&five, (Index(9), &four)));
-    assert!(access.update_from_log(&five, (Index(12), &five)));
+    assert!(access.update_from_log(&five, Index(9), &four));
+    assert!(access.update_from_log(&five, Index(12), &five));
     assert_eq!((allowed_nodes(&access), access.vouched), (vec![1, 2, 3, 4, 5], None));
 }
 
@@ -169,12 +169,12 @@ fn vouch_overrides_uncommitted_config() {
     let (four, five) = (&roles[..4], &roles[..]);
     let (four, five) = (configuration(&topology, four), configuration(&topology, five));
     let own = access.newest.clone();
-    assert!(access.update_from_log(&five, (Index(4), &own)), "appended at 9, by a deposed leader");
+    assert!(access.update_from_log(&five, Index(4), &own), "appended at 9, by a deposed leader");
     assert_eq!(access.vouch(Index(8), four.clone()), VouchResult::Newer);
     // Another configuration replaces the uncommitted one at the same index.
     roles[3] = MemberRole::Learner;
     let other = configuration(&topology, &roles[..4]);
-    assert!(access.update_from_log(&other, (Index(8), &four)), "replaced at index 9");
+    assert!(access.update_from_log(&other, Index(8), &four), "replaced at index 9");
     assert_eq!(allowed_nodes(&access), [1, 2, 3, 4]);
 }
 
@@ -361,8 +361,8 @@ fn report_older_than_confirmed_configuration_is_ignored() {
     // A power failure has lost the commit index, and the report arrives before the first tick.
     let mut access = PeerAccess::new(voters(3));
     assert_eq!(access.vouch(Index(5), voters(1)), VouchResult::Newer);
-    access.confirmed = (Index(7), voters(2));
-    assert!(access.update_from_log(&voters(3), (Index(1), &voters(1))));
+    access.confirmed = IndexedConfiguration { index: Index(7), configuration: voters(2) };
+    assert!(access.update_from_log(&voters(3), Index(1), &voters(1)));
     assert_eq!(access.vouch(Index(6), voters(1)), VouchResult::Known);
     assert_eq!(access.configurations().next(), Some(&voters(3)));
 }

@@ -31,8 +31,10 @@ impl BackupFile {
     /// `InvalidData` with a [`BackupError`](super::BackupError) inside, or any I/O error.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
         let invalid = |error| io::Error::new(ErrorKind::InvalidData, error);
-        let (mut file, mut verifier) = (File::open(path)?, BackupVerifier::new());
+        let mut file = File::open(path)?;
+        let mut verifier = BackupVerifier::new();
         let checksum = read_all(&mut file, |_, chunk| verifier.update(chunk).map_err(invalid))?;
+
         let data_offset = verifier.header_buffer.len().max(PREFIX_BYTES) as u64;
         let header = verifier.finish().map_err(invalid)?;
         Ok(Self { header, file: Arc::new(Mutex::new(file)), data_offset, checksum })
@@ -48,23 +50,33 @@ impl BackupFile {
     pub(crate) fn epoch_start(&self) -> io::Result<EpochStart> {
         let end = self.header.bytes() - DIGEST_BYTES as u64;
         let start = end.min(self.data_offset + DATA_HEAD_BYTES);
+
+        // The new snapshot's header depends on the first bytes of the data, so read those now.
         let mut head = Vec::new();
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         file.seek(SeekFrom::Start(self.data_offset))?;
         Read::take(&*file, start - self.data_offset).read_to_end(&mut head)?;
-        let (file, expected) = (Arc::clone(&self.file), self.checksum);
+
+        // Read the whole file again, because the checksum covers all of it.
+        let file = Arc::clone(&self.file);
+        let expected = self.checksum;
         let write_rest = move |writer: &mut dyn Write| {
             let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
             file.rewind()?;
             let checksum = read_all(&mut file, |offset, chunk| {
-                let [from, to] = [start, end].map(|bound| {
-                    usize::try_from(bound.saturating_sub(offset)).unwrap_or(usize::MAX)
-                });
-                writer.write_all(&chunk[from.min(chunk.len())..to.min(chunk.len())])
+                let position_in_chunk = |bound: u64| {
+                    let position = usize::try_from(bound.saturating_sub(offset));
+                    position.unwrap_or(usize::MAX).min(chunk.len())
+                };
+                writer.write_all(&chunk[position_in_chunk(start)..position_in_chunk(end)])
             })?;
-            let changed = || io::Error::new(ErrorKind::InvalidData, "the backup file has changed");
-            (checksum == expected).then_some(()).ok_or_else(changed)
+
+            if checksum != expected {
+                return Err(io::Error::new(ErrorKind::InvalidData, "the backup file has changed"));
+            }
+            Ok(())
         };
+
         let base = EpochStart::new(Some((self.header.meta(), &Bytes::from(head))), Vec::new());
         Ok(base.with_base_rest(end - start, Box::new(write_rest)))
     }
@@ -75,7 +87,10 @@ fn read_all(
     file: &mut File,
     mut consume: impl FnMut(u64, &[u8]) -> io::Result<()>,
 ) -> io::Result<u32> {
-    let (mut buffer, mut hasher, mut offset) = (vec![0; CHUNK_BYTES], crc32fast::Hasher::new(), 0);
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut hasher = crc32fast::Hasher::new();
+    let mut offset = 0;
+
     loop {
         let count = match file.read(&mut buffer) {
             Ok(0) => return Ok(hasher.finalize()),

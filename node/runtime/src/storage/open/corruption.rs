@@ -40,20 +40,25 @@ pub(crate) async fn open_or_repair(
             Err(OpenError::Log(error)) if is_corruption(&error) => error,
             storage => break storage?,
         };
+
         let diagnosis = Diagnosis::analyze(config, env, error)?;
         tracing::error!(node = config.node, "{}", diagnosis.explanation(config));
         // A corrupt snapshot is counted after the loop.
         if !matches!(diagnosis.error, Error::SnapshotDamaged { .. }) {
             metrics.record_corruption(CorruptFile::Log);
         }
+
         if diagnosis.discard_covered_segments(config, env)? {
             continue;
         }
+
+        // Without a peer, only an operator can accept the loss of entries.
         if diagnosis.is_only_member(config) && !diagnosis.is_lossless() {
             let stopped = Some(diagnosis.explanation(config));
             progress.send_replace(Status { stopped, ..diagnosis.status(config, Role::Stopped) });
             return Err(diagnosis.error.into());
         }
+
         let configuration = &diagnosis.configuration;
         if !diagnosis.is_lossless() && PeerRepair::is_possible(config, env, configuration) {
             progress.send_replace(diagnosis.status(config, Role::Repairing));
@@ -62,11 +67,13 @@ pub(crate) async fn open_or_repair(
                 continue;
             }
         }
+
         // Without a salvage plan, the corruption may hide a vote, so the member must not start.
         let Some(salvage) = diagnosis.salvage else { return Err(diagnosis.error.into()) };
         salvage.apply()?;
         break open_or_create(config, env)?;
     };
+
     for name in storage.snapshots.corrupt_files() {
         tracing::error!(node = config.node, "{name} is corrupt; a new snapshot will replace it");
         metrics.record_corruption(CorruptFile::Snapshot);
@@ -111,6 +118,7 @@ impl Diagnosis {
         error: Error,
     ) -> Result<Self, OpenError> {
         let (_, snapshot, _) = Snapshots::open_checked(Arc::clone(&env.disk))?;
+
         let options = Options { segment_bytes: config.segment_bytes };
         let start = snapshot.as_ref().map(|snapshot| snapshot.meta.log_start());
         let salvage = match Salvage::plan(&env.disk, options, start) {
@@ -122,14 +130,14 @@ impl Diagnosis {
             Ok(_) => return Err(error.into()),
             Err(error) => return Err(error.into()),
         };
+
         // Use the newest configuration in the salvageable entries, or else the snapshot's.
         let configuration = match salvage.as_ref().and_then(Salvage::configuration) {
             Some(entry) => Configuration::decode(entry.data.clone())
                 .map_err(|source| Error::Configuration { entry: entry.id, source })?,
             None => snapshot
-                .iter()
+                .as_ref()
                 .map(|intact| intact.meta.configuration.clone())
-                .next()
                 .unwrap_or_default(),
         };
         Ok(Self { error, salvage, snapshot, configuration })
@@ -141,6 +149,7 @@ impl Diagnosis {
         if self.salvage.as_ref().is_some_and(Salvage::has_lost_membership_change) {
             return false;
         }
+
         // If no configuration has survived, rely on the topology file.
         if self.configuration.is_empty() {
             return config.topology.members.iter().all(|member| member.id == config.node);
@@ -165,12 +174,9 @@ impl Diagnosis {
         let Some(snapshot) = &self.snapshot else { return Ok(false) };
         let options = Options { segment_bytes: config.segment_bytes };
         let is_own_identity = |identity| is_own_log(config, identity);
-        match Wal::discard_corrupt_segments(
-            &env.disk,
-            options,
-            snapshot.meta.log_start(),
-            is_own_identity,
-        ) {
+        let start = snapshot.meta.log_start();
+
+        match Wal::discard_corrupt_segments(&env.disk, options, start, is_own_identity) {
             // Discarding segments cannot fix a log with a missing file.
             Err(Error::Missing { .. }) => Ok(false),
             result => result,
@@ -189,6 +195,7 @@ impl Diagnosis {
             Error::SnapshotDamaged { name } => format!("{name} is corrupt"),
             other => other.to_string(),
         };
+
         let Some(salvage) = &self.salvage else {
             return format!(
                 "{cause}. The corruption may hide a vote. Unless a snapshot or another member has \
@@ -198,10 +205,12 @@ impl Diagnosis {
         let Some(lost) = salvage.lost() else {
             return format!("{cause}. No entry is lost, and a start repairs the log");
         };
+
         let loss = describe_loss(salvage.kept(), lost);
         if !self.is_only_member(config) {
             return format!("{cause}. {loss}; a start fetches them from the other members");
         }
+
         let acceptance = if self.configuration.is_empty() {
             "by moving the data directory aside".to_owned()
         } else {

@@ -69,8 +69,10 @@ impl PeerRepair {
     ) -> Result<Repaired, OpenError> {
         // `plan_repair` finds the first corrupt range, or returns `None` if the log is intact.
         let Some(corruption) = Wal::plan_repair(&*env.disk)? else { return Ok(Repaired::Yes) };
-        let (member, missing) = (corruption.identity().member, corruption.missing());
+        let member = corruption.identity().member;
+        let missing = corruption.missing();
         drop(corruption);
+
         let peers = known_peers(config, configuration);
         let mut nodes: Vec<NodeId> = peers.iter().map(|peer| peer.node).collect();
         // The witness's entries have the right ids, but no commands.
@@ -80,27 +82,29 @@ impl PeerRepair {
         ];
         bug!(WitnessOffersRepairs => witnesses = [None; 2]);
         nodes.retain(|node| !witnesses.contains(&Some(*node)));
+
         let links = match &mut self.links {
             Some(links) => links,
             None => {
                 // The cluster's epoch cannot be read from a corrupt log, so connect without one.
                 // This is safe, because offered entries are verified before they are written.
-                let identity = (member, Epoch::UNASSIGNED);
                 publish_island_addresses(config, env, [configuration]);
-                let transport = transport_config(config, env, identity, peers).await?;
-                let links = Transport::start(transport)?;
-                links.0.set_fallback_addresses(addresses_from_file(config));
-                self.links.insert(links)
+                let settings =
+                    transport_config(config, env, member, Epoch::UNASSIGNED, peers).await?;
+                let (transport, inbound) = Transport::start(settings)?;
+                transport.set_fallback_addresses(addresses_from_file(config));
+                self.links.insert((transport, inbound))
             }
         };
-        let (node, first, end) = (config.node, missing.start().0, missing.end().0);
+
+        let node = config.node;
         tracing::warn!(
             node,
-            first,
-            last = end,
+            first = missing.start().0,
+            last = missing.end().0,
             "requesting the corrupt entries from the other members"
         );
-        fetch_missing_entries(node, &nodes, (missing, last), links, &*env.disk).await
+        fetch_missing_entries(node, &nodes, missing, last, links, &*env.disk).await
     }
 
     pub(super) fn into_links(self) -> Option<Links> {
@@ -139,33 +143,27 @@ struct OfferedEntries {
 async fn fetch_missing_entries(
     node: u64,
     nodes: &[NodeId],
-    (missing, last): (RangeInclusive<Index>, Option<EntryId>),
-    (transport, inbound): &mut Links,
+    missing: RangeInclusive<Index>,
+    last: Option<EntryId>,
+    links: &mut Links,
     disk: &dyn Disk,
 ) -> Result<Repaired, OpenError> {
+    let (transport, inbound) = links;
     let mut ticker = tokio::time::interval(REQUEST_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut offers: BTreeMap<MemberId, OfferedEntries> = BTreeMap::new();
     let mut peers_without_entries = BTreeSet::new();
+
     loop {
         let event = tokio::select! {
             biased;
             event = inbound.recv() => event,
             _ = ticker.tick() => {
-                // On a thin link, a peer's previous offer may still be arriving.
-                let is_receiving = |to| transport.path_estimate(to).is_some_and(|p| p.is_receiving);
-                for to in nodes.iter().filter(|to| !is_receiving(**to)) {
-                    // Ask each peer for the entries after those that it has already offered.
-                    let peer_offer = offers.iter().find(|(member, _)| member.node == *to);
-                    let next = peer_offer.and_then(|(_, offered)| offered.entries.last());
-                    let next = next.map_or(*missing.start(), |entry| entry.id.index.next());
-                    // If the send fails, the next tick retries it.
-                    let request = ControlMessage::RepairRequest(next..=*missing.end());
-                    let _ = transport.send_control(*to, request.encode());
-                }
+                request_entries(transport, nodes, &offers, &missing);
                 continue;
             }
         };
+
         // A note is a control message.
         let Some(Inbound::Note { from, note: message }) = event else { continue };
         if !nodes.contains(&from.node) {
@@ -175,6 +173,7 @@ async fn fetch_missing_entries(
         let Ok(ControlMessage::RepairOffer(offer)) = ControlMessage::decode(message) else {
             continue;
         };
+
         // In an empty offer, `before` is the last entry of the peer's log. A peer whose log is at
         // least as up to date as the local one was can replace the rest by normal replication.
         if offer.entries.is_empty() && last.is_some_and(|last| offer.before >= last) {
@@ -188,6 +187,7 @@ async fn fetch_missing_entries(
                 from.node
             );
         }
+
         if !accumulate_offer(&mut offers, from, offer, &missing) {
             continue;
         }
@@ -202,6 +202,7 @@ async fn fetch_missing_entries(
             );
             return Ok(Repaired::Yes);
         }
+
         let from = from.node.0;
         tracing::warn!(node, from, "the offered entries could not be verified as the missing ones");
         // The offered entries do not fit the local log. If they are marked as committed, their
@@ -210,6 +211,29 @@ async fn fetch_missing_entries(
         if offered.committed && last.is_some() {
             return Ok(Repaired::No);
         }
+    }
+}
+
+/// Asks each of the peers `nodes` for the `missing` entries that it has not offered yet.
+fn request_entries(
+    transport: &Transport,
+    nodes: &[NodeId],
+    offers: &BTreeMap<MemberId, OfferedEntries>,
+    missing: &RangeInclusive<Index>,
+) {
+    for &to in nodes {
+        // On a slow link, the peer's previous offer may still be arriving.
+        if transport.path_estimate(to).is_some_and(|path| path.is_receiving) {
+            continue;
+        }
+
+        let peer_offer = offers.iter().find(|(member, _)| member.node == to);
+        let last_offered = peer_offer.and_then(|(_, offered)| offered.entries.last());
+        let next = last_offered.map_or(*missing.start(), |entry| entry.id.index.next());
+
+        // If the send fails, the next call retries it.
+        let request = ControlMessage::RepairRequest(next..=*missing.end());
+        let _ = transport.send_control(to, request.encode());
     }
 }
 
@@ -223,6 +247,7 @@ fn accumulate_offer(
 ) -> bool {
     let Some(first) = offer.entries.first().map(|entry| entry.id.index) else { return false };
     let bytes: u64 = offer.entries.iter().map(Entry::weight).sum();
+
     // An offer either starts the range anew, or must continue the peer's earlier offers. `before`
     // is the entry that precedes the offered ones.
     if first == *missing.start() {
@@ -238,6 +263,7 @@ fn accumulate_offer(
         offered.bytes += bytes;
         offered.entries.extend(offer.entries);
     }
+
     let last = offers.get(&from).and_then(|offered| offered.entries.last());
     last.is_some_and(|entry| entry.id.index == *missing.end())
 }
@@ -250,6 +276,7 @@ fn try_write_offer(offered: &OfferedEntries, disk: &dyn Disk) -> Result<bool, Er
     if offered.committed {
         proofs.push(Proof::Committed { before: offered.before });
     }
+
     for proof in proofs {
         // `fill` consumes the plan, so each attempt needs a new one. `None` means no corruption.
         let Some(corruption): Option<Repair> = Wal::plan_repair(disk)? else { return Ok(true) };

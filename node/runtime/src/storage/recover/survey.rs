@@ -31,22 +31,28 @@ pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<Memb
 pub(super) async fn find_available_members(
     config: &mut Config,
     env: &Environment,
-    (me, own_last): (MemberId, Option<EntryId>),
+    me: MemberId,
+    own_last: Option<EntryId>,
     configuration: &Configuration,
     timeout: Duration,
 ) -> Result<BTreeSet<MemberId>, OpenError> {
-    let mut reached: Reached = own_last.map(|last| (me, Some(last))).into_iter().collect();
+    let mut reached = Reached::new();
+    if own_last.is_some() {
+        reached.insert(me, own_last);
+    }
     let has_quorum =
         |reached: &Reached| is_quorum(configuration, &available(configuration, reached));
     if has_quorum(&reached) {
         return Ok(available(configuration, &reached));
     }
+
     let peers = configured_peers(config, configuration)?;
     publish_island_addresses(config, env, [configuration]);
     let transport_settings =
-        transport_config(config, env, (me, epoch_of(configuration)), peers).await?;
+        transport_config(config, env, me, epoch_of(configuration), peers).await?;
     let (transport, mut inbound) = Transport::start(transport_settings)?;
     transport.set_fallback_addresses(addresses_from_file(config));
+
     let deadline = deadline_after(timeout);
     while !has_quorum(&reached) {
         let event = tokio::select! {
@@ -63,14 +69,19 @@ pub(super) async fn find_available_members(
                     let _ = transport.send_control(peer.node, request.encode());
                 }
             }
-            Some(Inbound::Down { peer }) => drop(reached.remove(&peer)),
+            Some(Inbound::Down { peer }) => {
+                reached.remove(&peer);
+            }
             Some(Inbound::Note { from, note }) => {
-                reached.entry(from).and_modify(|last| *last = last_entry(note).or(*last));
+                if let Some(last) = reached.get_mut(&from) {
+                    *last = last_entry(note).or(*last);
+                }
             }
             Some(Inbound::Message(_)) => {}
             None => break,
         }
     }
+
     transport.shutdown().await;
     Ok(available(configuration, &reached))
 }
@@ -81,6 +92,7 @@ fn available(configuration: &Configuration, reached: &Reached) -> BTreeSet<Membe
     let is_data_voter = |id: MemberId| configuration.is_voter(id) && !configuration.is_witness(id);
     let data_voters = reached.iter().filter(|(id, _)| is_data_voter(**id));
     let latest = data_voters.filter_map(|(_, last)| *last).max();
+
     let would_vote = |(id, last): &(&MemberId, &Option<EntryId>)| {
         !configuration.is_witness(**id) || (last.is_some() && **last <= latest)
     };

@@ -56,7 +56,7 @@ impl Script {
     async fn start(sites: &Cluster<Store>) -> Arc<Self> {
         let (mut config, env) = (sites.config(WITNESS), sites.env(WITNESS));
         let peers = peers_from_file(&config);
-        let settings = transport_config(&mut config, &env, (ME, Epoch::UNASSIGNED), peers).await;
+        let settings = transport_config(&mut config, &env, ME, Epoch::UNASSIGNED, peers).await;
         let (transport, mut inbound) = Transport::start(settings.unwrap()).unwrap();
         let script = Arc::new(Self { transport, record: Mutex::default() });
         let running = Arc::clone(&script);

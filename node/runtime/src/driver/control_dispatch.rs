@@ -1,0 +1,149 @@
+//! Dispatches control messages, which members exchange outside the Raft protocol, to the driver's
+//! components.
+
+use super::context::Context;
+use super::rpc::{CallId, Service, respond_to_call, respond_urgently};
+use super::{Driver, negotiation, rollbacks};
+use crate::cluster::control::{Call, ControlMessage, RpcResponse};
+use crate::cluster::message_batch::MessageBatch;
+use crate::config::stop::Stop;
+use crate::state::replica::ReplicaError;
+use holm_raft_core::{MemberId, Message};
+
+impl Driver {
+    /// Dispatches a control message from another member to its handler.
+    pub(super) fn dispatch_control_message(
+        &mut self,
+        from: MemberId,
+        message: ControlMessage,
+    ) -> Result<(), Stop> {
+        if !message.is_allowed_from_witness() && self.access.is_witness(&self.cx, from.node) {
+            self.witness.refuse(&self.cx, from);
+            return Ok(());
+        }
+
+        let call_id = |number| CallId { member: from, number };
+        match message {
+            // The bootstrap of a new cluster.
+            ControlMessage::Ready(_) | ControlMessage::Formed(_)
+                if !self.identity.may_form_with(&self.cx, from.node) => {}
+            ControlMessage::Ready(storage) => {
+                self.formation.on_member_ready(&self.cx, from, storage)
+            }
+            ControlMessage::Formed(configuration) => {
+                self.formation.on_formed(&mut self.cx, configuration)
+            }
+            ControlMessage::FormedWithoutYou => {
+                self.formation.on_formed_without_us(&self.cx, from)?
+            }
+
+            // The peers' replication progress and timeouts.
+            ControlMessage::Overview(overview) => {
+                rollbacks::on_overview(&mut self.cx, from, &overview);
+                self.status.on_overview(from, overview)
+            }
+            ControlMessage::Report(epoch, report) => {
+                rollbacks::on_report(&mut self.cx, from, epoch, &report)
+            }
+            ControlMessage::Announcement(announcement) => {
+                self.cx.raft.set_announcement(from.node, Some(announcement))
+            }
+
+            // The peer reports a committed configuration that may be newer than the local log.
+            ControlMessage::Members(index, members) => {
+                self.access.on_vouched_configuration(&self.cx, from, index, members)?
+            }
+            // A chain is a sequence of endorsements, with which a member proves its membership to a
+            // peer whose log is too old to contain that member.
+            ControlMessage::ChainRequest(recipients) => {
+                self.access.on_chain_request(&self.cx, from, &recipients)
+            }
+            ControlMessage::Chain(chain) => self.access.on_chain(&self.cx, chain),
+            ControlMessage::Introduction(introduction) => {
+                self.access.on_relayed(&self.cx, introduction)
+            }
+
+            ControlMessage::RepairRequest(missing) => {
+                self.log.on_repair_request(&self.cx, from, missing)
+            }
+            // Only a member that repairs its log during startup handles repair offers.
+            ControlMessage::RepairOffer(_) => {}
+
+            ControlMessage::Version(version) => {
+                ReplicaError::check_version(version, self.cx.capabilities.own.version)?
+            }
+            ControlMessage::Batch(batch) => self.on_batch(from, batch)?,
+
+            ControlMessage::Call(number, call) => self.on_call(call_id(number), call),
+            ControlMessage::Response(number, response) => {
+                self.on_response(call_id(number), response)
+            }
+            ControlMessage::CallCancelled(number) => self.rpc.on_call_cancelled(call_id(number)),
+        }
+        Ok(())
+    }
+
+    /// Handles the messages of a batch as if each had arrived alone.
+    fn on_batch(&mut self, from: MemberId, batch: MessageBatch) -> Result<(), Stop> {
+        let to = MemberId::new(self.cx.me.node, batch.recipient);
+        for body in batch.bodies {
+            self.on_message(Message { from, to, term: batch.term, body })?;
+        }
+        Ok(())
+    }
+
+    /// Dispatches the response to one of this member's calls. The call number reveals whether the
+    /// call came from the rollback detection, the capability negotiation, or a local caller.
+    fn on_response(&mut self, id: CallId, response: RpcResponse) {
+        match response {
+            RpcResponse::Service(Ok(status)) if rollbacks::is_substitute(id.number) => {
+                rollbacks::on_substitute(&mut self.cx, id.member, id.number, &status)
+            }
+            RpcResponse::Service(Ok(response)) if negotiation::is_query(&self.cx, id.number) => {
+                negotiation::on_response(&mut self.cx, &self.access, id, &response)
+            }
+            response => self.rpc.on_call_response(&self.cx, id, response),
+        }
+    }
+
+    /// Dispatches a call from another member: a request to the leader, a call for the application,
+    /// a maintenance request, or a request for the status, the capabilities or the last entry.
+    fn on_call(&mut self, id: CallId, call: Call) {
+        match call {
+            Call::Leader(request) => self.membership.on_leader_call(&mut self.cx, id, request),
+            Call::Service(request) => {
+                self.rpc.serve_call(&self.cx, Service::Application, id, request)
+            }
+            Call::Maintenance(request) => {
+                self.rpc.serve_call(&self.cx, Service::Maintenance, id, request)
+            }
+            Call::NonMember(request) => {
+                self.rpc.serve_call(&self.cx, Service::NonMembers, id, request)
+            }
+
+            // This call is a fallback for older versions. This member sends a rollback report.
+            Call::Status if rollbacks::is_substitute(id.number) => {}
+            Call::Status => {
+                // The caller may compare logs, and the last tick's status lacks newer entries.
+                self.publish_status(None);
+                let status = self.status.encode_for_peer(&self.cx);
+                respond_urgently(&self.cx, id, RpcResponse::Service(Ok(status)));
+            }
+            Call::Capabilities => {
+                let Context { capabilities, raft, env, .. } = &self.cx;
+                let response = capabilities.response(raft.configuration(), env.clock.now());
+                let response = self.identity.append_to(&self.cx, &response);
+                respond_urgently(&self.cx, id, RpcResponse::Service(Ok(response)));
+            }
+            Call::Fetch(request) => {
+                let result =
+                    self.snapshots.serve_fetch(&self.cx, &self.applier, id.member.node, request);
+                respond_to_call(&self.cx, id, RpcResponse::Service(result));
+            }
+            Call::LastEntry => {
+                let last = self.cx.raft.status_summary().last;
+                respond_urgently(&self.cx, id, RpcResponse::last_entry(last));
+            }
+        }
+    }
+}

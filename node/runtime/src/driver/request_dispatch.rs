@@ -1,0 +1,136 @@
+//! Dispatches the requests of the node's handles to the driver's components.
+
+use super::context::SecretsUse;
+use super::requests::{DriverRequest, Proposal};
+use super::rpc::RpcCaller;
+use super::{Driver, negotiation, snapshots};
+use crate::cluster::capabilities::Capability;
+use crate::cluster::control::{Call, CallError};
+use crate::cluster::error::Error;
+use crate::config::stop::Stop;
+use crate::state::reply::RequestError;
+use bytes::Bytes;
+use holm_raft_core::{NodeId, bug};
+use holm_transport::KeyRing;
+
+impl Driver {
+    /// Dispatches a request from a node handle. Proposals and reads fail with `Busy` if too many
+    /// callers are already waiting.
+    pub(super) fn on_request(&mut self, request: DriverRequest) -> Result<(), Stop> {
+        let queued_callers = self.batcher.len() + self.applier.waiting_callers();
+        let is_at_capacity = self.pending.is_at_limit(&mut self.cx, queued_callers);
+
+        // Sending a reply fails only if the caller has stopped waiting.
+        match request {
+            DriverRequest::Propose(proposal) if is_at_capacity => {
+                proposal.reply.fail(RequestError::Busy);
+            }
+            DriverRequest::Propose(proposal) => self.on_proposal(proposal),
+            DriverRequest::Read { serve, .. } if is_at_capacity => {
+                serve.serve(Err(RequestError::Busy))
+            }
+            DriverRequest::Read { mode, deadline, serve } => {
+                bug!(ReadAtTheOwnCommit => self.applier.read(serve); return Ok(()));
+                self.pending.start_read(&mut self.cx, mode, deadline, serve);
+            }
+            DriverRequest::ReadLocal { serve, .. } if is_at_capacity => {
+                serve.serve(Err(RequestError::Busy))
+            }
+            DriverRequest::ReadLocal { from, deadline, serve } => {
+                self.pending.start_local_read(&mut self.cx, &self.applier, from, deadline, serve);
+            }
+            DriverRequest::Watch(watcher) => self.applier.watch(watcher),
+            // A caller that has timed out can see the result in the status.
+            DriverRequest::ChangeSecrets { ring, reply } => {
+                let _ = reply.send(self.change_secrets(ring));
+            }
+            DriverRequest::Call { to, call, deadline, reply } => {
+                match self.local_response(to, &call) {
+                    Some(response) => {
+                        let _ = reply.send(response);
+                    }
+                    None => self.rpc.call(&self.cx, to, call, deadline, RpcCaller::Member(reply)),
+                }
+            }
+            DriverRequest::Survey(reply) => {
+                let _ = reply.send(negotiation::survey(&mut self.cx));
+            }
+            DriverRequest::ServeCalls(service, calls) => self.rpc.register_service(service, calls),
+            DriverRequest::RespondToCall(id, response) => {
+                self.rpc.on_service_response(&self.cx, id, response)
+            }
+            DriverRequest::Members { reply } => {
+                let _ = reply.send(self.status.members(&self.cx));
+            }
+            DriverRequest::Committed { reply } => {
+                let (index, members) = self.cx.committed_configuration();
+                let _ = reply.send((self.cx.me, index, members.clone()));
+            }
+            // A node that this member's log may not contain presents proof of its membership.
+            DriverRequest::Introduce { from, key, credential, reply } => {
+                let _ = reply.send(self.access.on_introduction(&self.cx, from, key, &credential));
+            }
+            DriverRequest::Membership { request, deadline, reply } => {
+                self.membership.request_from_leader(
+                    &mut self.cx,
+                    &mut self.rpc,
+                    request,
+                    deadline,
+                    reply,
+                );
+            }
+            // A caller wants a copy of the replicated state, for a backup.
+            DriverRequest::Copy { reply } => {
+                self.snapshots.copy_state(&self.cx, &self.log, &self.applier, reply)?
+            }
+            DriverRequest::Snapshot(reply) => self.snapshots.request(&self.applier, reply),
+            DriverRequest::MeasureDisk(reply) => snapshots::measure_disk(&self.cx, reply),
+            DriverRequest::Shutdown => self.cx.begin_shutdown(Stop::Shutdown),
+        }
+        Ok(())
+    }
+
+    /// Returns the result of a call that must not or need not be sent.
+    fn local_response(&self, to: NodeId, call: &Call) -> Option<Result<Bytes, CallError>> {
+        let has_maintenance = self.cx.capabilities.supports(to, Capability::MaintenanceCalls);
+        match call {
+            // The request would show the witness application data.
+            Call::Service(_) if self.access.is_witness(&self.cx, to) => {
+                Some(Err(CallError::Unserved))
+            }
+            Call::Fetch(_)
+                if self.access.is_witness(&self.cx, to)
+                    || self.cx.capabilities.other_state_machine(to).is_some()
+                    || self.cx.capabilities.supports(to, Capability::FetchCalls) != Some(true) =>
+            {
+                Some(Err(CallError::Unreachable))
+            }
+            // An empty response means that the request is not supported.
+            Call::Maintenance(_) if has_maintenance == Some(false) => Some(Ok(Bytes::new())),
+            _ => None,
+        }
+    }
+
+    /// Adds a proposal to the next batch, unless this member could not reply to it.
+    fn on_proposal(&mut self, proposal: Proposal) {
+        if self.log.is_disk_full() {
+            // An entry that cannot be written to the local log cannot be applied locally either.
+            proposal.reply.fail(RequestError::DiskFull);
+        } else if self.cx.is_stopping() || self.cx.raft.has_diverged() || self.cx.is_state_blocked()
+        {
+            // A stopping member would exit before it could respond. A diverged member, whose
+            // committed log contradicts the leader's, would never apply the entry.
+            proposal.reply.fail(RequestError::Refused);
+        } else {
+            self.batcher.push(proposal);
+        }
+    }
+
+    /// Replaces the cluster secrets. The status lists their ids only if they are used for links.
+    fn change_secrets(&mut self, ring: KeyRing) -> Result<(), Error> {
+        if self.cx.change_secrets(ring)? == SecretsUse::Links {
+            self.publish_status(None);
+        }
+        Ok(())
+    }
+}
