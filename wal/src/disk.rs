@@ -24,6 +24,9 @@ use std::sync::Arc;
 /// waits for all writes that the device received earlier, so one large write would stall the log.
 pub(crate) const SYNC_STEP_BYTES: u64 = 2 << 20;
 
+/// The size of a disk sector, which is the unit of an atomic write.
+pub(crate) const SECTOR_BYTES: usize = 512;
+
 /// A unit of blocking disk I/O, to be executed by [`Disk::run`].
 pub type Job = Box<dyn FnOnce() -> io::Result<()> + Send>;
 /// Receives the result of a [`Job`]. The callback is invoked once, on any thread, and must not
@@ -160,6 +163,7 @@ pub trait File: Send + Sync {
         if offset.checked_add(len as u64).is_none_or(|end| end > self.len()) {
             return Err(read_beyond_end_error());
         }
+
         let mut bytes = vec![0; len];
         self.copy_to(offset, &mut bytes)?;
         Ok(bytes.into())

@@ -14,7 +14,7 @@ pub(crate) mod spares;
 pub(crate) mod sync;
 pub(crate) mod table;
 
-use crate::disk::Disk;
+use crate::disk::{Disk, SECTOR_BYTES};
 use crate::error::Error;
 use crate::log::append::COALESCED_RECORD_BYTES_MAX;
 use crate::log::footer::Footers;
@@ -102,7 +102,8 @@ pub(crate) enum DiskSpace {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { segment_bytes: 64 << 20 }
+        const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
+        Self { segment_bytes: SEGMENT_BYTES_DEFAULT }
     }
 }
 
@@ -126,9 +127,10 @@ impl Options {
 
     /// Checks that the segment size is within its bounds and is a multiple of the sector size.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        let (min, max) = (Self::SEGMENT_BYTES_MIN, Self::SEGMENT_BYTES_MAX);
+        let min = Self::SEGMENT_BYTES_MIN;
+        let max = Self::SEGMENT_BYTES_MAX;
         let found = self.segment_bytes;
-        let is_valid = (min..=max).contains(&found) && found.is_multiple_of(512);
+        let is_valid = (min..=max).contains(&found) && found.is_multiple_of(SECTOR_BYTES as u64);
         if is_valid { Ok(()) } else { Err(Error::SegmentBytes { found, min, max }) }
     }
 }
@@ -175,19 +177,25 @@ impl Wal {
         if Self::exists(&*disk)? {
             return Err(Error::Exists);
         }
+
         Self::remove_unfinished(&*disk)?;
         let bytes = first_bytes.clamp(Options::SEGMENT_BYTES_MIN, options.segment_bytes);
-        let file = create_segment_file(&*disk, Self::TEMP_SEGMENT_NAME, bytes / 512 * 512)?;
-        let state = Checkpoint::default();
+        let aligned_bytes = bytes - bytes % SECTOR_BYTES as u64;
+        let file = create_segment_file(&*disk, Self::TEMP_SEGMENT_NAME, aligned_bytes)?;
+
         // The first segment starts at log position 0, in a zero-filled file.
         let header = Header { identity, sequence: 1, base: 0, trailer: Trailer::Zeroes };
-        // The last argument is the number of unsynced bytes before the segment.
-        let segment = Segment::initialize(file, &header, state, 0)?;
+        let state = Checkpoint::default();
+        let unsynced_bytes = 0;
+        let segment = Segment::initialize(file, &header, state, unsynced_bytes)?;
+
+        // The file is durable before it gets its name, so a crash leaves a whole log or none.
         let name = segment.name();
         segment.file.sync().map_err(Error::io("syncing", Self::TEMP_SEGMENT_NAME))?;
         disk.rename(Self::TEMP_SEGMENT_NAME, &name)
             .map_err(Error::io("renaming a file to", &name))?;
         disk.sync_directory().map_err(Error::io("syncing the directory of", &name))?;
+
         let table = EntryTable::new(&state).expect("the empty state is consistent");
         // A new log has no spare files left over from an earlier run.
         Ok(Self::from_segments(disk, options, identity, VecDeque::from([segment]), table, &[]))
@@ -289,6 +297,7 @@ impl Wal {
         Err(Error::Sync { source })
     }
 
+    /// The segment to which records are appended.
     pub(crate) fn active(&self) -> &Segment {
         self.segments.back().expect("never empty")
     }
@@ -344,8 +353,10 @@ impl Wal {
     /// number of entries.
     #[must_use]
     pub fn weights(&self, samples_max: usize) -> Vec<(Index, u64)> {
-        let (start, last) = (self.start().id.index, self.last().index);
+        let start = self.start().id.index;
+        let last = self.last().index;
         let step = (last.0 - start.0).div_ceil(samples_max.max(1) as u64).max(1);
+
         let mut total_weight = 0;
         let mut samples = Vec::new();
         for index in start.0 + 1..=last.0 {
@@ -402,12 +413,15 @@ impl Wal {
     ) -> Result<Vec<Entry>, Error> {
         let (first, last) = range.into_inner();
         let mut entries = Vec::new();
-        let (mut index, mut budget_bytes) = (first, bytes_max);
+        let mut index = first;
+        let mut budget_bytes = bytes_max;
+
         while index <= last {
             let (count, size_bytes) = self.plan_read(index, last, budget_bytes)?;
             if count == 0 && !entries.is_empty() {
                 break;
             }
+
             // The first entry is read even if it exceeds the budget.
             let end = Index(index.0 + count.max(1));
             self.read_adjacent(index..=end.prev(), size_bytes, &mut budget_bytes, &mut entries)?;
@@ -426,8 +440,11 @@ impl Wal {
         budget_bytes: u64,
     ) -> Result<(u64, usize), Error> {
         let first = self.location(index)?;
-        let (mut count, mut size_bytes, mut weight) = (0, 0, 0_u64);
+        let mut count = 0;
+        let mut size_bytes = 0;
+        let mut weight = 0_u64;
         let mut location = first;
+
         loop {
             let record_bytes = entry_record_bytes(location.length);
             weight = weight.saturating_add(Entry::OVERHEAD + u64::from(location.length));
@@ -442,7 +459,9 @@ impl Wal {
             if !is_adjacent || !fits || weight > budget_bytes {
                 return Ok((count, if count == 0 { record_bytes } else { size_bytes }));
             }
-            (count, size_bytes) = (count + 1, size_bytes + record_bytes);
+
+            count += 1;
+            size_bytes += record_bytes;
             if index.0 + count > last.0 {
                 return Ok((count, size_bytes));
             }
@@ -463,6 +482,7 @@ impl Wal {
         let first = self.location(*indexes.start())?;
         let segment = self.segment(first);
         let bytes = segment.read(first, size_bytes)?;
+
         for index in indexes.start().0..=indexes.end().0 {
             let location = self.location(Index(index))?;
             let start = offset_of(location) - offset_of(first);
@@ -490,7 +510,8 @@ impl Wal {
 
     /// Returns the log time of the last entry, or of the log's start if the log is empty.
     pub(crate) fn last_time(&self) -> Result<LogTime, Error> {
-        let (last, start) = (self.last(), self.start());
+        let last = self.last();
+        let start = self.start();
         bug!(LogTimeOfAnEmptyLog => if last == start.id { return Ok(LogTime(0)) });
         if last == start.id { Ok(start.time) } else { Ok(self.entry(last.index)?.time) }
     }

@@ -69,7 +69,10 @@ impl Recovered {
     /// them for flow control. The count is one per 16 KiB of log and at least 4,096, so that a
     /// follower's flow control window always spans several samples.
     fn sample_count(wal: &Wal) -> usize {
-        usize::try_from(wal.bytes() >> 14).unwrap_or(usize::MAX).max(4096)
+        const BYTES_PER_SAMPLE: u64 = 16 << 10;
+        const SAMPLES_MIN: usize = 4096;
+
+        usize::try_from(wal.bytes() / BYTES_PER_SAMPLE).unwrap_or(usize::MAX).max(SAMPLES_MIN)
     }
 
     /// Builds the state from which a Raft core restarts. The driver must add the newest snapshot
@@ -85,6 +88,7 @@ impl Recovered {
             let to_error = |source| Error::Configuration { entry: entry.id, source };
             Ok((entry.id.index, configuration.map_err(to_error)?))
         };
+
         Ok(Restored {
             hard_state: self.hard_state,
             start: self.start.id,
@@ -144,6 +148,7 @@ impl Wal {
         options.check()?;
         let result = Self::recover(Arc::clone(&disk), options.clone(), mode);
         let Err(Error::Io { source, .. }) = &result else { return result };
+
         // Recovery rewrites the end of the log, which needs new space on Btrfs. On a full disk,
         // removing the spare files frees that space.
         if is_disk_full(source) && remove_spares(&*disk)? {
@@ -162,13 +167,17 @@ impl Wal {
         let names = disk.list().map_err(Error::io("listing", "the log's directory"))?;
         let mut replay = Replay::run(&*disk, &names, mode)?;
         replay.validate()?;
+
         // This step modifies the disk: it zeroes any torn tail, and syncs the segments.
         let torn = finish_recovery(&mut replay, &*disk, &names)?;
+
         let spares: Vec<String> =
             names.into_iter().filter(|name| spare_number(name).is_some()).collect();
-        let (segments, table) = (replay.segments, replay.table.ok_or(Error::Absent)?);
+        let segments = replay.segments;
+        let table = replay.table.ok_or(Error::Absent)?;
         let identity = replay.identity.unwrap_or_default();
         let wal = Self::from_segments(disk, options, identity, segments, table, &spares);
+
         let recovered = Recovered {
             identity: wal.identity,
             hard_state: wal.hard_state(),
@@ -213,12 +222,17 @@ impl Replay {
         if self.durable_end <= stop.position {
             return Ok(());
         }
+
         if let Some(name) = &stop.missing {
             return Err(Error::Missing { name: name.clone() });
         }
         let after = self.table.as_ref().map_or(UNKNOWN_ENTRY, |table| table.last());
-        let (segment, offset) = (stop.segment.clone(), stop.offset as u64);
-        Err(Error::Damaged { segment, offset, after, reason: stop.reason })
+        Err(Error::Damaged {
+            segment: stop.segment.clone(),
+            offset: stop.offset as u64,
+            after,
+            reason: stop.reason,
+        })
     }
 }
 
@@ -229,6 +243,7 @@ pub(crate) fn remove_spares(disk: &dyn Disk) -> Result<bool, Error> {
     for name in &names {
         disk.remove(name).map_err(Error::io("removing", name))?;
     }
+
     disk.sync_directory().map_err(Error::io("syncing", "the log's directory"))?;
     Ok(!names.is_empty())
 }
@@ -243,17 +258,29 @@ pub(crate) fn finish_recovery(
     disk: &dyn Disk,
     names: &[String],
 ) -> Result<Option<TornTail>, Error> {
+    remove_obsolete_files(replay, disk, names)?;
+
+    let torn = replay.stop.take().filter(|stop| stop.is_torn);
+    sync_segments(replay)?;
+    Ok(torn.map(|stop| TornTail { segment: stop.segment, offset: stop.offset as u64 }))
+}
+
+/// Durably removes the segments that are not part of the replayed log, and their footers. Then
+/// removes the marker files that name discarded segments. `names` lists the directory.
+fn remove_obsolete_files(replay: &Replay, disk: &dyn Disk, names: &[String]) -> Result<(), Error> {
     if !replay.discard_markers.is_empty() {
         // A discard marker must be durable before its segments are removed.
         disk.sync_directory().map_err(Error::io("syncing", "the log's directory"))?;
     }
-    let unfinished = Wal::TEMP_SEGMENT_NAME.to_owned();
-    let unfinished = names.contains(&unfinished).then_some(unfinished);
-    for name in
-        replay.segments_after_stop.iter().rev().chain(&replay.discarded_segments).chain(&unfinished)
-    {
+
+    for name in replay.segments_after_stop.iter().rev().chain(&replay.discarded_segments) {
         disk.remove(name).map_err(Error::io("removing", name))?;
     }
+    let unfinished = Wal::TEMP_SEGMENT_NAME;
+    if names.iter().any(|name| name == unfinished) {
+        disk.remove(unfinished).map_err(Error::io("removing", unfinished))?;
+    }
+
     let has_segment = |sequence| replay.segments.iter().any(|segment| segment.sequence == sequence);
     for sequence in names.iter().filter_map(|name| footer_sequence(name)) {
         if !has_segment(sequence) {
@@ -261,26 +288,34 @@ pub(crate) fn finish_recovery(
         }
     }
     sync_removals(disk)?;
+
     for name in &replay.discard_markers {
         // The discarded segments are durably removed, so a marker that reappears after a crash is
         // harmless.
         disk.remove(name).map_err(Error::io("removing", name))?;
     }
-    let torn = replay.stop.take().filter(|stop| stop.is_torn);
+    Ok(())
+}
+
+/// Makes all replayed records durable, and zeroes a torn tail in the last segment.
+fn sync_segments(replay: &Replay) -> Result<(), Error> {
     for position in segments_to_sync(replay) {
         let segment = &replay.segments[position];
         let is_torn = position + 1 == replay.segments.len() && replay.tail.has_data;
         let name = segment.name();
+
         if is_torn || segment.end() > replay.durable_end {
+            // Lift the write protection of bytes that were read earlier.
             segment.file.reclaim();
             rewrite_unsynced(segment, replay.durable_end).map_err(Error::io("rewriting", &name))?;
             if is_torn {
                 zero_torn_tail(segment).map_err(Error::io("zeroing the tail of", &name))?;
             }
         }
+
         segment.file.sync().map_err(Error::io("syncing", &name))?;
     }
-    Ok(torn.map(|stop| TornTail { segment: stop.segment, offset: stop.offset as u64 }))
+    Ok(())
 }
 
 /// Removals must be durable before the tail is zeroed. Otherwise a crash could bring back a later

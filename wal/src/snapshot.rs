@@ -100,6 +100,7 @@ impl Snapshots {
             // snapshots exist.
             disk.sync_directory().map_err(Error::io("syncing", "the snapshots' directory"))?;
         }
+
         let mut corrupt_files = Vec::new();
         let snapshot = read_newest_intact(&*disk, &names, &mut corrupt_files)?;
         match (scope, &snapshot, corrupt_files.first()) {
@@ -113,21 +114,23 @@ impl Snapshots {
             }
             _ => {}
         }
+
         for name in names.iter().filter(|name| is_unfinished(name)) {
             disk.remove(name).map_err(Error::io("removing", name))?;
         }
+
         let newest = snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
         let receiving = TransferFiles::find(&*disk, &names, newest)?;
         let partial = receiving.as_ref().map(|receiving| receiving.partial().clone());
         let transfer = receiving.map_or(Transfer::None, Transfer::InProgress);
-        let (received, saved, cleanup) = (None, None, Arc::default());
+
         let shared = Catalog {
             newest,
             corrupt_files: corrupt_files.clone(),
             transfer,
-            received,
-            saved,
-            cleanup,
+            received: None,
+            saved: None,
+            cleanup: Arc::default(),
         };
         let shared = Arc::new(Mutex::new(shared));
         Ok((Self { disk, corrupt_files, shared }, snapshot, partial))
@@ -168,13 +171,17 @@ impl Snapshots {
     /// [`newest_corrupt`](Self::newest_corrupt).
     #[must_use = "nothing is checked until the job has run"]
     pub fn verify_job(&self, snapshot: &Snapshot) -> Job {
-        let (shared, snapshot) = (Arc::clone(&self.shared), snapshot.clone());
+        let shared = Arc::clone(&self.shared);
+        let snapshot = snapshot.clone();
+
         Box::new(move || {
             let is_intact = crc32fast::hash(&snapshot.data) == snapshot.id().checksum;
-            let (name, mut catalog) = (snapshot_name(&snapshot.meta.last), lock(&shared));
+            let name = snapshot_name(&snapshot.meta.last);
+            let mut catalog = lock(&shared);
             if is_intact || catalog.corrupt_files.contains(&name) {
                 return Ok(());
             }
+
             let error = io::Error::new(io::ErrorKind::InvalidData, format!("{name} is corrupt"));
             catalog.corrupt_files.push(name);
             Err(error)
@@ -189,7 +196,8 @@ impl Snapshots {
     /// interrupted, the existing snapshots are unchanged.
     #[must_use = "nothing is saved until the job has run"]
     pub fn save_job(&self, snapshot: &Snapshot) -> Job {
-        let (disk, shared) = (Arc::clone(&self.disk), Arc::clone(&self.shared));
+        let disk = Arc::clone(&self.disk);
+        let shared = Arc::clone(&self.shared);
         let snapshot = snapshot.clone();
         Box::new(move || save(&*disk, &shared, &snapshot).map(drop))
     }
@@ -202,7 +210,9 @@ impl Snapshots {
         &self,
         build: impl FnOnce() -> io::Result<Snapshot> + Send + 'static,
     ) -> Job {
-        let (disk, shared) = (Arc::clone(&self.disk), Arc::clone(&self.shared));
+        let disk = Arc::clone(&self.disk);
+        let shared = Arc::clone(&self.shared);
+
         Box::new(move || {
             let saved = save(&*disk, &shared, &build()?)?;
             lock(&shared).saved = Some(saved);
@@ -219,9 +229,12 @@ impl Snapshots {
         meta: SnapshotMeta,
         build: impl FnOnce() -> io::Result<(u64, W)> + Send + 'static,
     ) -> Job {
-        let (disk, shared) = (Arc::clone(&self.disk), Arc::clone(&self.shared));
+        let disk = Arc::clone(&self.disk);
+        let shared = Arc::clone(&self.shared);
+
         Box::new(move || {
-            let ((length, data), last) = (build()?, meta.last);
+            let (length, data) = build()?;
+            let last = meta.last;
             let write = |name: &str| file::write_streamed(&*disk, name, meta, length, data);
             let saved = save_atomically(&*disk, &shared, &last, write)?;
             lock(&shared).saved = Some(saved);
@@ -237,8 +250,9 @@ impl Snapshots {
         let shared = Arc::clone(&self.shared);
         Box::new(move || {
             job()?;
+
             let saved = lock(&shared).saved.take();
-            let intact = saved.filter(|it| crc32fast::hash(&it.data) == it.id().checksum);
+            let intact = saved.filter(|saved| crc32fast::hash(&saved.data) == saved.id().checksum);
             let error = || io::Error::new(io::ErrorKind::InvalidData, "the new file is corrupt");
             lock(&shared).saved = Some(intact.ok_or_else(error)?);
             Ok(())
@@ -269,13 +283,16 @@ impl Snapshots {
     /// The job panics if a chunk neither starts at offset 0 nor follows the stored data.
     #[must_use = "nothing is stored until the job has run"]
     pub fn store_job(&self, chunks: Vec<Chunk>) -> Job {
-        let (disk, shared) = (Arc::clone(&self.disk), Arc::clone(&self.shared));
+        let disk = Arc::clone(&self.disk);
+        let shared = Arc::clone(&self.shared);
+
         Box::new(move || {
             let transfer = lock(&shared).check_out_transfer()?;
             let cleanup = Arc::clone(&lock(&shared).cleanup);
             // Wait until any concurrent save has finished removing an outdated transfer's files.
             drop(lock(&cleanup));
             let mut transfer = transfer.store(&*disk, &chunks)?;
+
             // A newer snapshot may have been saved meanwhile.
             let mut catalog = lock(&shared);
             if let Some(outdated) = transfer.abort_if_outdated(catalog.newest) {
@@ -318,7 +335,9 @@ impl Snapshots {
     /// The job panics if the snapshot is not completely stored.
     #[must_use = "nothing is finished until the job has run"]
     pub fn finish_job(&self, last: EntryId) -> Job {
-        let (disk, shared) = (Arc::clone(&self.disk), Arc::clone(&self.shared));
+        let disk = Arc::clone(&self.disk);
+        let shared = Arc::clone(&self.shared);
+
         Box::new(move || {
             let transfer = lock(&shared).check_out_transfer()?;
             let receiving = match transfer {
@@ -330,8 +349,10 @@ impl Snapshots {
                 }
                 _ => panic!("cannot finish snapshot {last}: no transfer is in progress"),
             };
+
             let snapshot = receiving.finish(&*disk, &last)?;
             register_snapshot(&*disk, &shared, &last)?;
+
             let mut shared = lock(&shared);
             shared.transfer = Transfer::None;
             shared.received = Some(snapshot);
@@ -369,18 +390,19 @@ fn register_snapshot(disk: &dyn Disk, shared: &Mutex<Catalog>, last: &EntryId) -
     let name = snapshot_name(last);
     let mut names = disk.list()?;
     names.retain(|other| is_snapshot(other) && *other <= name);
+
     let (corrupt_files, intact): (Vec<_>, Vec<_>) = {
         let mut catalog = lock(shared);
         catalog.newest = catalog.newest.max(last.index);
         catalog.corrupt_files.retain(|corrupt_name| *corrupt_name != name);
         names.into_iter().partition(|name| catalog.corrupt_files.contains(name))
     };
+
     let obsolete_count = intact.len().saturating_sub(Snapshots::KEPT);
     // A concurrent job may be removing the same files.
-    corrupt_files
-        .iter()
-        .chain(&intact[..obsolete_count])
-        .try_for_each(|name| remove_if_exists(disk, name))?;
+    for obsolete in corrupt_files.iter().chain(&intact[..obsolete_count]) {
+        remove_if_exists(disk, obsolete)?;
+    }
     lock(shared).corrupt_files.retain(|other| *other > name);
     Ok(())
 }
@@ -441,6 +463,7 @@ fn save_atomically(
     let name = snapshot_name(last);
     let unfinished = format!("{name}.new");
     remove_if_exists(disk, &unfinished)?;
+
     let result = write(&unfinished);
     if result
         .as_ref()
@@ -450,8 +473,10 @@ fn save_atomically(
         remove_if_exists(disk, &unfinished)?;
     }
     let saved = result?;
+
     disk.rename(&unfinished, &name)?;
     disk.sync_directory()?;
+
     register_snapshot(disk, shared, last)?;
     remove_outdated_transfer(disk, shared)?;
     Ok(saved)
@@ -462,21 +487,26 @@ fn save_atomically(
 fn remove_outdated_transfer(disk: &dyn Disk, shared: &Mutex<Catalog>) -> io::Result<()> {
     let cleanup = Arc::clone(&lock(shared).cleanup);
     let _cleanup = lock(&cleanup);
+
     let mut catalog = lock(shared);
     let newest = catalog.newest;
     let outdated = catalog.transfer.abort_if_outdated(newest);
     drop(catalog);
+
     outdated.map_or(Ok(()), |outdated| outdated.remove(disk))
 }
 
 /// Writes and syncs a snapshot file. Returns a copy of the snapshot whose data is a slice of that
 /// file.
 fn write_snapshot_file(disk: &dyn Disk, name: &str, snapshot: &Snapshot) -> io::Result<Snapshot> {
-    let (meta, id) = (snapshot.meta.clone(), snapshot.id());
+    let meta = snapshot.meta.clone();
+    let id = snapshot.id();
     let header = file::encode_header(&meta, id.length, id.checksum)?;
+
     let file = disk.create_to_fill(name, header.len() as u64 + id.length)?;
     file.write(0, &[&header, &snapshot.data])?;
     file.sync()?;
+
     let data = file.read(header.len() as u64, snapshot.data.len())?;
     Ok(Snapshot::with_checksum(meta, data, id.checksum))
 }

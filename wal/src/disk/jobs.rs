@@ -43,11 +43,15 @@ impl JobPool {
         if queue.state == PoolState::Closed || queue.jobs.len() >= self.jobs_max {
             return Err((job, done));
         }
+
         queue.jobs.push_back((job, done));
         let idle_worker = queue.idle.pop();
+
         // Unlock first, or the woken thread would block on the lock.
         drop(queue);
-        idle_worker.inspect(Thread::unpark);
+        if let Some(worker) = idle_worker {
+            worker.unpark();
+        }
         Ok(())
     }
 
@@ -55,7 +59,9 @@ impl JobPool {
     pub(super) fn close(&self) {
         let mut queue = self.lock();
         queue.state = PoolState::Closed;
-        queue.idle.iter().for_each(Thread::unpark);
+        for worker in &queue.idle {
+            worker.unpark();
+        }
     }
 
     /// The loop of a worker thread: runs jobs until the queue is closed and empty. A panic in a job
@@ -74,12 +80,14 @@ impl JobPool {
             let mut queue = self.lock();
             // `park` may return spuriously, which leaves this thread in the idle list.
             queue.idle.retain(|idle| idle.id() != current_thread.id());
+
             if let Some(job) = queue.jobs.pop_front() {
                 return Some(job);
             }
             if queue.state == PoolState::Closed {
                 return None;
             }
+
             queue.idle.push(current_thread.clone());
             drop(queue);
             thread::park();

@@ -70,6 +70,7 @@ mod bus_error {
     /// Installs `on_bus_error` as the SIGBUS handler, and stores the exit code for it.
     pub(super) fn install_handler(code: i32) -> io::Result<()> {
         EXIT_CODE.store(code, Ordering::Relaxed);
+
         // SAFETY: an all-zero `sigaction` is valid. The handler has the signature that SA_SIGINFO
         // requires, and is async-signal-safe.
         let status = unsafe {
@@ -88,19 +89,23 @@ mod bus_error {
         const MESSAGE: &str = "holm: cannot read a page of a mapped file: the disk has a bad \
                                sector, or another program has truncated the file; check the \
                                disk, then restart\n";
+
         // SAFETY: the kernel passes a valid `info`. `poll`, `write`, `_exit` and `signal` are
         // async-signal-safe, and the pointer and length both come from `MESSAGE`.
         unsafe {
             if (*info).si_code == libc::BUS_ADRERR {
-                let (fd, events) = (libc::STDERR_FILENO, libc::POLLOUT);
-                let mut stderr = libc::pollfd { fd, events, revents: 0 };
                 // Poll first: the process must exit even if a write to stderr would block.
-                // The arguments are one descriptor and a timeout of 0 ms.
-                if libc::poll(&raw mut stderr, 1, 0) == 1 {
+                let fd = libc::STDERR_FILENO;
+                let mut stderr = libc::pollfd { fd, events: libc::POLLOUT, revents: 0 };
+                let descriptor_count = 1;
+                let timeout_ms = 0;
+                if libc::poll(&raw mut stderr, descriptor_count, timeout_ms) == 1 {
                     libc::write(fd, MESSAGE.as_ptr().cast(), MESSAGE.len());
                 }
+
                 libc::_exit(EXIT_CODE.load(Ordering::Relaxed));
             }
+
             // For any other kind of SIGBUS, restore the default action. The instruction then runs
             // again, and the signal kills the process.
             libc::signal(libc::SIGBUS, libc::SIG_DFL);
@@ -151,11 +156,13 @@ impl Map {
     pub(super) fn write(&self, offset: u64, len: usize, slices: &[&[u8]]) -> io::Result<()> {
         let raw = self.raw.as_ref().ok_or(io::ErrorKind::Unsupported)?;
         let range = checked_range(self.len, offset, len).ok_or_else(write_beyond_end_error)?;
+
         // No code panics while holding the lock.
         let borrowed_end = self.borrowed_end.lock().unwrap_or_else(PoisonError::into_inner);
         if range.start < *borrowed_end {
             return Err(write_over_reader_error());
         }
+
         let mut cursor = range.start;
         for slice in slices {
             assert!(slice.len() <= range.end - cursor, "the slices exceed `len`");
@@ -185,8 +192,10 @@ impl Map {
         if self.raw.is_none() {
             return Ok(None);
         }
+
         let mut borrowed_end = self.borrowed_end.lock().unwrap_or_else(PoisonError::into_inner);
         *borrowed_end = range.end.max(*borrowed_end);
+
         // Clone under the lock, because `reclaim` counts the clones.
         let map = Arc::clone(self);
         drop(borrowed_end);
@@ -210,6 +219,7 @@ impl Map {
         if Arc::strong_count(self) != 1 || !self.registration.is_exclusive() {
             return false;
         }
+
         // Pairs with the release in each dropped `Arc` clone, so that the readers' accesses happen
         // before subsequent writes.
         fence(Ordering::Acquire);
@@ -230,6 +240,7 @@ impl Map {
         if range.start < *borrowed_end {
             return Err(write_over_reader_error());
         }
+
         let result = write();
         drop(borrowed_end);
         result

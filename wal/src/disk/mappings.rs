@@ -66,7 +66,9 @@ impl Drop for Registration {
         let mut files = files();
         match files.get_mut(&self.0) {
             Some(Usage::Maps(count)) if *count > 1 => *count -= 1,
-            _ => _ = files.remove(&self.0),
+            _ => {
+                files.remove(&self.0);
+            }
         }
     }
 }

@@ -51,10 +51,12 @@ impl Disk for MemoryDisk {
         if files.contains_key(name) {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, name.to_owned()));
         }
+
         let len = usize::try_from(bytes).map_err(|_| io::ErrorKind::StorageFull)?;
         // Probe with a fallible allocation that is freed at once. The size may come from a peer,
         // and `vec!` would abort the process if the allocation failed.
         Vec::<u8>::new().try_reserve_exact(len).map_err(|_| io::ErrorKind::StorageFull)?;
+
         let file = Arc::new(MemoryFile { bytes: Mutex::new(vec![0; len]) });
         files.insert(name.to_owned(), Arc::clone(&file));
         Ok(file)
@@ -105,6 +107,7 @@ impl File for MemoryFile {
         let mut bytes = self.bytes();
         let range = checked_range(bytes.len(), offset, total_len(slices))
             .ok_or_else(write_beyond_end_error)?;
+
         let mut cursor = range.start;
         for slice in slices {
             bytes[cursor..cursor + slice.len()].copy_from_slice(slice);

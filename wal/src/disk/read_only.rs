@@ -43,6 +43,7 @@ impl Disk for ReadOnlyDisk {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             result => return result,
         }
+
         let file = self.options.open(self.path.join(name))?;
         let len = file.metadata()?.len();
         Ok(Arc::new(ReadOnlyFile { file, len }))
@@ -59,8 +60,11 @@ impl Disk for ReadOnlyDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = self.new_files.list()?;
         for entry in fs::read_dir(&self.path)? {
-            names.extend(entry?.file_name().into_string());
+            if let Ok(name) = entry?.file_name().into_string() {
+                names.push(name);
+            }
         }
+
         names.sort_unstable();
         Ok(names)
     }

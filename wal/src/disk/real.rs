@@ -97,10 +97,12 @@ impl RealDisk {
         create_directory(&path, sync_directory).map_err(Error::io("creating", &name))?;
         let lock = Arc::new(DirectoryLock::acquire(&path)?);
         let descriptors = DescriptorReserve::new(&path).map_err(Error::io("opening", &name))?;
+
         let jobs = Arc::new(JobPool::new(Self::JOBS_MAX));
         let threads = (0..Self::THREADS)
             .map(|_| {
-                let (jobs, lock) = (Arc::clone(&jobs), Arc::clone(&lock));
+                let jobs = Arc::clone(&jobs);
+                let lock = Arc::clone(&lock);
                 thread::Builder::new().name("holm-disk".to_owned()).spawn(move || {
                     // The worker keeps the directory locked until its last job has finished.
                     jobs.run_worker();
@@ -109,15 +111,14 @@ impl RealDisk {
             })
             .collect::<Result<_, _>>()
             .map_err(Error::io("starting a thread for", &name))?;
-        let (platform, write_mode, open) =
-            (Platform::new(), WriteMode::default(), Mutex::default());
+
         Ok(Self {
             path,
-            platform,
-            write_mode,
+            platform: Platform::new(),
+            write_mode: WriteMode::default(),
             lock,
             descriptors,
-            open_files: open,
+            open_files: Mutex::default(),
             bytes_written: Arc::default(),
             jobs,
             threads,
@@ -133,6 +134,7 @@ impl RealDisk {
         self
     }
 
+    /// Returns the path of the file `name`, which must not have a directory part.
     fn path_of(&self, name: &str) -> io::Result<PathBuf> {
         let is_plain = Path::new(name).file_name() == Some(OsStr::new(name));
         if is_plain { Ok(self.path.join(name)) } else { Err(io::ErrorKind::InvalidInput.into()) }
@@ -152,6 +154,7 @@ impl RealDisk {
         if let Some(file) = open_files.get(&key).and_then(Weak::upgrade) {
             return Ok(file);
         }
+
         let registration = Registration::for_map(key)?;
         let len = file.metadata()?.len();
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::FileTooLarge)?;
@@ -160,19 +163,17 @@ impl RealDisk {
         } else {
             Map::unmapped(len, registration)
         });
-        let (platform, buffer) = (self.platform, WriteBuffer::default());
-        let (bytes_written, _lock) = (Arc::clone(&self.bytes_written), Arc::clone(&self.lock));
-        // The offset from which the file holds no live data. `u64::MAX` treats all bytes as live.
-        let unused_start = AtomicU64::new(u64::MAX);
+
         let file = Arc::new(RealFile {
             file,
             map,
-            platform,
+            platform: self.platform,
             write_mode,
-            buffer,
-            unused_start,
-            bytes_written,
-            _lock,
+            buffer: WriteBuffer::default(),
+            // Until `will_overwrite` is called, any byte may hold live data.
+            unused_start: AtomicU64::new(u64::MAX),
+            bytes_written: Arc::clone(&self.bytes_written),
+            _lock: Arc::clone(&self.lock),
         });
         open_files.insert(key, Arc::downgrade(&file));
         Ok(file)
@@ -190,11 +191,13 @@ impl RealDisk {
         let mut options = private_file_options();
         options.read(true).create_new(true);
         let file = self.descriptors.open(|| options.open(&path))?;
+
         let allocation_result = self.allocate_and_map(name, file, write_mode, bytes);
         if allocation_result.is_err() {
             // Ignore a failed removal, because the allocation error is the one to report.
             let _ = fs::remove_file(&path);
         }
+
         let file = allocation_result?;
         // Mark the whole file as free of live data, which allows writes to be padded with zeroes.
         file.will_overwrite();
@@ -217,6 +220,7 @@ impl RealDisk {
             #[cfg(windows)]
             super::space::check_free_space(&self.path, bytes)?;
         }
+
         match (allocation, write_mode) {
             // If the file system cannot preallocate, writing zeroes allocates the space. If it has
             // preallocated, writing zeroes still helps: later syncs then need not update the file's
@@ -237,6 +241,7 @@ impl RealDisk {
                 return file.sync().map(|()| file);
             }
         }
+
         self.map_file(name, file, write_mode)
     }
 }
@@ -258,6 +263,7 @@ impl RealFile {
                 return Ok(());
             }
             drop(extents);
+
             // Only repairs and zeroing reach this point, because appended records are contiguous.
             // `hand_over` flushes the buffer to the kernel, without fsync.
             self.hand_over()?;
@@ -276,13 +282,16 @@ impl RealFile {
     fn write_padded(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
         let end = offset + total_len(slices) as u64;
         let padded_end = end.next_multiple_of(BLOCK_BYTES as u64).min(self.len());
+
         // The file holds no live data from `unused_start` on. Test that offset, and raise it past
         // this write.
         let is_unused = self.unused_start.fetch_max(padded_end, Ordering::Relaxed) <= end;
+
         // Padding only helps on Linux, where all slices go into one write.
         if !is_unused || self.platform != Platform::Linux {
             return self.write_unbuffered(offset, slices);
         }
+
         let padding_bytes = usize::try_from(padded_end - end).expect("less than a block");
         self.write_unbuffered(offset, &[slices, &[&[0; BLOCK_BYTES][..padding_bytes]]].concat())
     }
@@ -317,6 +326,7 @@ impl Disk for RealDisk {
         let open = || OpenOptions::new().read(true).write(true).open(&path);
         let file = self.descriptors.open(open)?;
         let bytes = file.metadata()?.len();
+
         // A copied file may have holes, and a later write to a hole needs free space. If the disk
         // is full now, that write will report the error. Btrfs may report a full disk even if the
         // file is fully allocated.
@@ -326,6 +336,7 @@ impl Disk for RealDisk {
         {
             return Err(error);
         }
+
         Ok(self.map_file(name, file, self.write_mode)?)
     }
 
@@ -344,8 +355,11 @@ impl Disk for RealDisk {
             let entry = entry?;
             let is_file = entry.file_type()?.is_file();
             // Holm never creates names that are not UTF-8.
-            names.extend(entry.file_name().into_string().ok().filter(|_| is_file));
+            if is_file && let Ok(name) = entry.file_name().into_string() {
+                names.push(name);
+            }
         }
+
         names.retain(|name| name != DirectoryLock::NAME);
         names.sort_unstable();
         Ok(names)
@@ -393,6 +407,7 @@ impl File for RealFile {
         if self.write_mode != WriteMode::Buffered {
             return self.write(offset, &Slice::as_byte_slices(slices));
         }
+
         let len = slices.iter().map(|slice| slice.bytes().len()).sum();
         self.write_buffered(offset, len, |extents| extents.write_shared(offset, slices))
     }
@@ -411,12 +426,14 @@ impl File for RealFile {
             }
             self.map.protect(offset, len)?;
         }
+
         self.copy(offset, len)
     }
 
     /// Reads from the file, and overlays any newer bytes from the write buffer.
     fn copy_to(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         checked_range(self.map.len(), offset, buffer.len()).ok_or_else(read_beyond_end_error)?;
+
         let extents = self.buffer.lock();
         if !extents.contains(offset, buffer.len()) {
             self.file.read_exact_at(buffer, offset)?;
@@ -482,6 +499,7 @@ impl DirectoryLock {
             .truncate(false)
             .open(directory.join(Self::NAME))
             .map_err(Error::io("opening the lock file in", &name))?;
+
         match file.try_lock() {
             Ok(()) => Ok(Self(file)),
             Err(TryLockError::WouldBlock) => Err(Error::Locked { path: directory.to_owned() }),
@@ -540,6 +558,8 @@ impl DescriptorReserve {
                     return result;
                 }
             };
+
+            // Dropping a placeholder frees its descriptor for the next attempt.
             let released = self.reserve.lock().unwrap_or_else(PoisonError::into_inner).pop();
             if released.is_none() {
                 let message = format!("{error}; raise the limit of open files (ulimit -n)");

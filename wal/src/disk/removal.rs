@@ -11,6 +11,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+/// A file up to this size is freed at once.
+const SMALL_FILE_BYTES_MAX: u64 = 2 * SYNC_STEP_BYTES;
+
 /// Unlinks the file, then frees the space of a large file by truncating it step by step. Calls
 /// `sync_directory` before the first step, and `sync` after each step. A file that is still mapped
 /// or has another hard link is not truncated.
@@ -22,22 +25,29 @@ pub(super) fn remove(
     let open_result = fs::File::options().write(true).open(path);
     let open_result = open_result.and_then(|file| Ok((file_id(&file)?, file)));
     fs::remove_file(path)?;
+
     // If the file is not truncated here, closing it frees all its space at once.
     let Ok((id, file)) = open_result else { return Ok(()) };
     let Ok(metadata) = file.metadata() else { return Ok(()) };
-    if metadata.len() <= 2 * SYNC_STEP_BYTES || metadata.nlink() > 0 {
+    if metadata.len() <= SMALL_FILE_BYTES_MAX || metadata.nlink() > 0 {
         return Ok(());
     }
+
     // Dropped before `file`, whose inode number may be reused once the file is closed.
     let Some(_reserved) = Registration::for_truncation(id) else { return Ok(()) };
+
     // Without a directory sync, a crash could restore the name with only a part of the file. The
     // kernel reports a failed sync only once, so the error must reach the caller.
     sync_directory()?;
-    let _ = (0..metadata.len().div_ceil(SYNC_STEP_BYTES)).rev().try_for_each(|steps| {
-        file.set_len(steps * SYNC_STEP_BYTES)?;
-        // A journaling file system discards blocks when the journal is committed.
-        sync(&file)
-    });
+
+    // Sync each step, because a journaling file system discards blocks when the journal is
+    // committed. After an error, closing the file frees the rest.
+    for steps_left in (0..metadata.len().div_ceil(SYNC_STEP_BYTES)).rev() {
+        let result = file.set_len(steps_left * SYNC_STEP_BYTES).and_then(|()| sync(&file));
+        if result.is_err() {
+            break;
+        }
+    }
     Ok(())
 }
 

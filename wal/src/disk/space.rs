@@ -26,8 +26,9 @@ pub(super) enum Allocation {
 #[cfg(unix)]
 pub(super) fn check_free_space(file: &fs::File, bytes: u64) -> io::Result<()> {
     // A file system without a fixed size reports no blocks.
-    let is_too_large = rustix::fs::fstatvfs(file)
-        .is_ok_and(|it| it.f_blocks > 0 && it.f_bfree.saturating_mul(it.f_frsize) < bytes);
+    let is_too_large = rustix::fs::fstatvfs(file).is_ok_and(|stats| {
+        stats.f_blocks > 0 && stats.f_bfree.saturating_mul(stats.f_frsize) < bytes
+    });
     if is_too_large { Err(rustix::io::Errno::NOSPC.into()) } else { Ok(()) }
 }
 
@@ -58,22 +59,27 @@ pub(super) fn write_zeroes(
     // Larger writes would create large folios in the page cache; see
     // `docs/internals/wal-format.md`.
     const ZEROES: &[u8] = &[0; 64 << 10];
-    let (mut offset, mut step) = (0, ZERO_STEP_BYTES_MIN);
+
+    let mut offset = 0;
+    let mut step = ZERO_STEP_BYTES_MIN;
     loop {
-        let (end, log_bytes_before) = (bytes.min(offset + step), log_bytes.load(Relaxed));
+        let end = bytes.min(offset + step);
+        let log_bytes_before = log_bytes.load(Relaxed);
         while offset < end {
             let remaining = usize::try_from(bytes - offset).unwrap_or(usize::MAX);
             let chunk = &ZEROES[..remaining.min(ZEROES.len())];
             file.write_all_at(chunk, offset)?;
             offset += chunk.len() as u64;
         }
+
         sync(file)?;
         if offset == bytes {
             return Ok(());
         }
+
         let log_bytes_during_step = log_bytes.load(Relaxed) - log_bytes_before;
-        step = (2 * if log_bytes_during_step == 0 { step } else { log_bytes_during_step })
-            .clamp(ZERO_STEP_BYTES_MIN, SYNC_STEP_BYTES);
+        let basis = if log_bytes_during_step == 0 { step } else { log_bytes_during_step };
+        step = (2 * basis).clamp(ZERO_STEP_BYTES_MIN, SYNC_STEP_BYTES);
     }
 }
 
@@ -85,10 +91,12 @@ pub(super) fn create_directory(
 ) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
     let created: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
+
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     builder.recursive(true).create(path)?;
+
     for parent in created.into_iter().filter_map(Path::parent) {
         sync(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })?;
     }

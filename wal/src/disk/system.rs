@@ -85,6 +85,7 @@ impl Platform {
         if self == Self::Linux && slices.len() > 1 {
             return linux::write_all(file, offset, slices);
         }
+
         for slice in slices {
             file.write_all_at(slice, offset)?;
             offset += slice.len() as u64;
@@ -130,6 +131,7 @@ mod linux {
     pub(super) fn allocate(file: &fs::File, bytes: u64) -> io::Result<Allocation> {
         /// `BTRFS_SUPER_MAGIC` in `linux/magic.h`.
         const BTRFS: u32 = 0x9123_683e;
+
         match fallocate(file, FallocateFlags::empty(), 0, bytes) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(Allocation::Unknown),
             Err(error) => Err(error.into()),
@@ -144,6 +146,7 @@ mod linux {
     pub(super) fn write_all(file: &fs::File, mut offset: u64, slices: &[&[u8]]) -> io::Result<()> {
         let slices = slices.iter().filter(|slice| !slice.is_empty());
         let mut slices: Vec<_> = slices.map(|slice| IoSlice::new(slice)).collect();
+
         let mut remaining = &mut slices[..];
         while !remaining.is_empty() {
             // One call accepts at most 1,024 slices, and may write only some of them.

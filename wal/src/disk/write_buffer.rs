@@ -58,6 +58,7 @@ impl WriteBuffer {
         after_write: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
         let _flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
+
         // An extent that is still `in_flight` is from a failed flush.
         let retry_count = usize::from(self.lock().in_flight.is_some());
         for _ in 0..=retry_count {
@@ -80,12 +81,16 @@ impl Extents {
     /// far a member writes ahead of its syncs.
     pub(super) fn write(&mut self, offset: u64, slices: &[&[u8]]) -> bool {
         let Some(start_index) = self.active.position(offset) else { return false };
-        let (len, buffered_len) = (total_len(slices), self.active.bytes.len());
+        let len = total_len(slices);
         let bytes = &mut self.active.bytes;
-        if start_index + len >= buffered_len {
+
+        let reaches_end = start_index + len >= bytes.len();
+        if reaches_end {
             bytes.truncate(start_index);
             bytes.reserve(len);
-            slices.iter().for_each(|slice| bytes.extend_from_slice(slice));
+            for slice in slices {
+                bytes.extend_from_slice(slice);
+            }
         } else {
             let mut cursor = start_index;
             for slice in slices {
@@ -100,12 +105,13 @@ impl Extents {
     pub(super) fn write_shared(&mut self, offset: u64, slices: &[Slice<'_>]) -> bool {
         let extent = &mut self.active;
         let Some(start_index) = extent.position(offset) else { return false };
+
         // A write that ends inside the buffered bytes overwrites them in place, by copying.
-        if start_index + slices.iter().map(|slice| slice.bytes().len()).sum::<usize>()
-            < extent.bytes.len()
-        {
+        let len: usize = slices.iter().map(|slice| slice.bytes().len()).sum();
+        if start_index + len < extent.bytes.len() {
             return self.write(offset, &Slice::as_byte_slices(slices));
         }
+
         extent.bytes.truncate(start_index);
         for slice in slices {
             match *slice {
@@ -133,8 +139,8 @@ impl Extents {
             for (part_offset, bytes) in
                 extent.parts_from(offset).take_while(|(part_offset, _)| *part_offset < end)
             {
-                let (overlap_start, overlap_end) =
-                    (part_offset.max(offset), end.min(part_offset + bytes.len() as u64));
+                let overlap_start = part_offset.max(offset);
+                let overlap_end = end.min(part_offset + bytes.len() as u64);
                 let relative_range =
                     |start: u64| to_usize(overlap_start - start)..to_usize(overlap_end - start);
                 if overlap_start < overlap_end {

@@ -6,7 +6,7 @@
 //! fails during the salvage.
 
 use super::random_bytes;
-use crate::disk::sim::SimDisk;
+use crate::disk::{SECTOR_BYTES, sim::SimDisk};
 use crate::error::Error;
 use crate::log::append::Batch;
 use crate::log::commit_hint::CommitHint;
@@ -18,7 +18,15 @@ use holm_raft_core::{
     Entry, EntryId, EntryKind, HardState, Index, LogStart, LogTime, MemberId, Term, split_mix,
 };
 
-const OPTIONS: Options = Options { segment_bytes: 1024 };
+const SEGMENT_BYTES: usize = 1024;
+const OPTIONS: Options = Options { segment_bytes: SEGMENT_BYTES as u64 };
+/// The length of the log in which a bit is flipped.
+const BIT_FLIP_ENTRIES: usize = 12;
+/// The maximum number of writes to a log that is salvaged.
+const WRITES_MAX: usize = 24;
+/// The first attempt at a salvage is interrupted within this many disk operations.
+const SALVAGE_CRASH_OPERATIONS: usize = 24;
+const FLIPPED_BIT: u8 = 1 << 2;
 
 /// Writes a log, syncing each batch, then flips a random bit and reopens the log. If corruption is
 /// reported, also tries to discard the corrupt segments with the help of a snapshot.
@@ -29,7 +37,8 @@ pub(crate) fn check_bit_flip(seed: u64) -> Result<(), String> {
     let disk = SimDisk::new(seed, SimDisk::inline_runner());
     let to_message = |error: Error| error.to_string();
     let mut wal = Wal::create(disk.attach(), OPTIONS, Identity::default()).map_err(to_message)?;
-    let lengths = random_bytes(seed, 12);
+
+    let lengths = random_bytes(seed, BIT_FLIP_ENTRIES);
     for (index, length) in (1_u64..).zip(&lengths) {
         let id = self::entry_id(index);
         let data = vec![*length; usize::from(*length) * 2].into();
@@ -39,8 +48,10 @@ pub(crate) fn check_bit_flip(seed: u64) -> Result<(), String> {
     }
     drop(wal);
     let entry_count = lengths.len() as u64;
+
     // `rot` flips one random bit in a random file.
     let (name, offset) = disk.rot().ok_or("an empty disk")?;
+
     let operations_before = disk.operations();
     match Wal::open(disk.attach(), OPTIONS) {
         Ok((wal, recovered)) => {
@@ -74,6 +85,7 @@ fn check_discard(disk: &SimDisk, snapshot: u64, entry_count: u64) -> Result<(), 
     let start = LogStart { id: entry_id(snapshot), time: LogTime(snapshot) };
     let operations_before = disk.operations();
     let attached = disk.attach();
+
     // `|_| true` accepts the log's identity, whichever member it belongs to.
     if !Wal::discard_corrupt_segments(&attached, OPTIONS, start, |_| true).map_err(to_message)? {
         return if disk.operations() == operations_before {
@@ -82,6 +94,7 @@ fn check_discard(disk: &SimDisk, snapshot: u64, entry_count: u64) -> Result<(), 
             Err("a refusal modified the disk".to_owned())
         };
     }
+
     let (wal, _) = Wal::open(attached, OPTIONS).map_err(to_message)?;
     let remaining =
         (wal.start().id.index.0 + 1..=wal.last().index.0).map(|index| wal.entry(Index(index)));
@@ -89,6 +102,7 @@ fn check_discard(disk: &SimDisk, snapshot: u64, entry_count: u64) -> Result<(), 
         .map(|entry| entry.map(|entry| entry.id))
         .collect::<Result<_, _>>()
         .map_err(to_message)?;
+
     // No later record proves that the last entry was durable.
     let is_preserved =
         (snapshot + 1..entry_count).all(|index| remaining.contains(&entry_id(index)));
@@ -129,11 +143,20 @@ impl History {
         let disk = SimDisk::new(seed, SimDisk::inline_runner());
         let mut wal = Wal::create(disk.attach(), OPTIONS, Identity::default())?;
         let hint = CommitHint::for_wal(&wal)?;
-        let (logs, hard_state) = (Vec::new(), HardState { term: Term(1), vote: None });
-        let mut history =
-            Self { disk, rng_state: seed, logs, hard_state, snapshot: None, is_covered: false };
-        let (mut log, mut committed) = (Vec::<Entry>::new(), 0);
-        for step in 0..=history.random_below(24) {
+        let hard_state = HardState { term: Term(1), vote: None };
+        let mut history = Self {
+            disk,
+            rng_state: seed,
+            logs: Vec::new(),
+            hard_state,
+            snapshot: None,
+            is_covered: false,
+        };
+
+        let mut log = Vec::<Entry>::new();
+        let mut committed = 0;
+        for step in 0..=history.random_below(WRITES_MAX) {
+            // A new term may truncate uncommitted entries.
             let mut batch = Batch::default();
             if step == 0 || history.random_below(3) == 0 {
                 let vote = (history.random_below(2) == 0).then(MemberId::default);
@@ -143,26 +166,31 @@ impl History {
                 batch.truncate = (kept < log.len()).then_some(Index(kept as u64 + 1));
                 log.truncate(kept);
             }
+
             let first = log.len();
             for _ in 0..history.random_below(3) + usize::from(batch.truncate.is_some()) {
                 let id = EntryId::new(history.hard_state.term, Index(log.len() as u64 + 1));
                 let data = format!("entry {id};").repeat(1 + history.random_below(9)).into();
                 log.push(Entry { id, time: LogTime(0), kind: EntryKind::Command, data });
             }
+
             wal.append(&Batch { entries: &log[first..], ..batch })?;
-            // `begin_sync` returns the sync job, which the trailing `()` runs at once.
-            let synced = hint.begin_sync(&mut wal).expect("a write is not durable")();
-            wal.finish_sync(synced)?;
+            let sync_job = hint.begin_sync(&mut wal).expect("a write is not durable");
+            wal.finish_sync(sync_job())?;
+
             history.logs.push(log.clone());
             committed += history.random_below(log.len() - committed + 1);
         }
+
         if let Some(last) = log[..committed].last() {
             // Record the last committed entry in the commit hint file, running the job at once.
             hint.job(last.id).expect("no job is running")().expect("it always succeeds");
         }
+
         // The position in `log` of the snapshot's last entry, or `None` for no snapshot.
         let covered = history.random_below(committed.max(1)).checked_sub(1);
         history.snapshot = covered.map(|index| LogStart { id: log[index].id, time: LogTime(0) });
+
         // Simulate the kernel's periodic writeback of the commit hint file.
         let hint = history.disk.attach().open("committed").and_then(|file| file.sync());
         hint.map_err(Error::io("syncing", "the commit hint"))?;
@@ -182,14 +210,15 @@ impl History {
         let mut names = disk.list()?;
         names.retain(|name| segment_sequence(name).is_some());
         let name = names.swap_remove(self.random_below(names.len()));
-        let mut bytes = disk.open(&name)?.copy(0, 1024)?.to_vec();
-        let offset = PREAMBLE_BYTES + self.random_below(1024 - PREAMBLE_BYTES);
+        let mut bytes = disk.open(&name)?.copy(0, SEGMENT_BYTES)?.to_vec();
+
+        let offset = PREAMBLE_BYTES + self.random_below(SEGMENT_BYTES - PREAMBLE_BYTES);
         match self.random_below(6) {
             0 => bytes.truncate(offset - self.random_below(2) * PREAMBLE_BYTES),
             1 => bytes.clear(),
-            2 => bytes[offset / 512 * 512..][..512].fill(0),
+            2 => bytes[offset / SECTOR_BYTES * SECTOR_BYTES..][..SECTOR_BYTES].fill(0),
             3 => bytes[offset..].fill(0),
-            4 => bytes[offset] ^= 4,
+            4 => bytes[offset] ^= FLIPPED_BIT,
             _ => {
                 let snapshot_index = self.snapshot.map_or(0, |snapshot| snapshot.id.index.0);
                 let covered_entries =
@@ -199,11 +228,13 @@ impl History {
                 };
                 let offsets: Vec<usize> = covered_entries.filter_map(find).collect();
                 self.is_covered = !offsets.is_empty();
+
                 // Corrupt either the record's header or its data.
                 let offset = offsets.get(self.random_below(offsets.len().max(1))).copied();
-                bytes[offset.map_or(0, |data| data - self.random_below(6) * ALIGN)] ^= 4;
+                bytes[offset.map_or(0, |data| data - self.random_below(6) * ALIGN)] ^= FLIPPED_BIT;
             }
         }
+
         disk.remove(&name)?;
         if !bytes.is_empty() {
             let file = disk.create(&name, bytes.len() as u64)?;
@@ -232,11 +263,14 @@ impl History {
         let first = wal.start().id.index.0 + 1;
         let entries = (first..=wal.last().index.0).map(|index| wal.entry(Index(index)));
         let entries: Vec<Entry> = entries.collect::<Result<_, _>>().map_err(to_message)?;
+
         let skipped = usize::try_from(first - 1).expect("a short log");
         let has_prefix =
             |log: &Vec<Entry>| log.get(skipped..).is_some_and(|slice| slice.starts_with(&entries));
         let last_written = self.last_log().last().map_or(EntryId::ZERO, |entry| entry.id);
-        let (last, lost) = (wal.last(), CommitHint::for_wal(wal).map_err(to_message)?.lost());
+        let last = wal.last();
+        let lost = CommitHint::for_wal(wal).map_err(to_message)?.lost();
+
         if wal.hard_state() != self.hard_state {
             Err(format!("{} was written, and {} is found", self.hard_state, wal.hard_state()))
         } else if !self.logs.iter().any(has_prefix) {
@@ -259,10 +293,12 @@ impl History {
 pub(crate) fn check_salvage(seed: u64) -> Result<(), String> {
     let mut history = History::generate(seed).map_err(|error| error.to_string())?;
     history.corrupt().map_err(|error| error.to_string())?;
-    let operations = history.random_below(24) as u64;
+
+    let operations = history.random_below(SALVAGE_CRASH_OPERATIONS) as u64;
     history.disk.stop_after(history.disk.operations() + operations);
-    drop(history.open());
+    let _ = history.open();
     history.disk.power_cut();
+
     history.check(&history.open().map_err(|error| error.to_string())?)
 }
 
@@ -280,8 +316,8 @@ fn salvage_reports_lost_membership_change() {
         let mut wal = Wal::create(disk.attach(), OPTIONS, Identity::default()).unwrap();
         for index in 1..=4 {
             let kind = if index % 2 == 1 { EntryKind::Configuration } else { EntryKind::Noop };
-            let (id, data) = (EntryId::new(Term(0), Index(index)), bytes::Bytes::new());
-            let entries = [Entry { id, time: LogTime(0), kind, data }];
+            let id = EntryId::new(Term(0), Index(index));
+            let entries = [Entry { id, time: LogTime(0), kind, data: bytes::Bytes::new() }];
             wal.append(&Batch { entries: &entries, ..Batch::default() }).unwrap();
         }
         wal.sync().unwrap();

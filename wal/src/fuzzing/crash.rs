@@ -10,7 +10,7 @@ use crate::disk::sim::{Faults, Lie, SimDisk};
 use crate::error::Error;
 use crate::log::format::Identity;
 use crate::log::{Options, Wal};
-use holm_raft_core::EntryKind;
+use holm_raft_core::{Entry, EntryKind};
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,6 +20,16 @@ const OPTIONS: Options = Options { segment_bytes: 1024 };
 const CRASH_ROUNDS: u64 = 3;
 /// The maximum number of steps between two crashes.
 const STEPS_MAX: u32 = 40;
+/// After a recovery, the next crash comes within this many disk operations.
+const WORKLOAD_CRASH_OPERATIONS: u64 = 40;
+/// The first attempt at a recovery is interrupted within this many disk operations.
+const RECOVERY_CRASH_OPERATIONS: u64 = 12;
+/// One in this many steps makes the next sync fail.
+const FAILED_SYNC_ONE_IN: u64 = 64;
+/// The rate of syncs that fail for lack of space on a full copy-on-write disk.
+const FULL_SYNCS_PER_MILLION: u32 = 300_000;
+/// The multiplier of the 64-bit FNV hash.
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
 
 /// The source of a history's random choices: the input bytes, followed by zeroes.
 pub(super) struct Choices<'a> {
@@ -31,9 +41,13 @@ impl<'a> Choices<'a> {
         Self { data: data.iter() }
     }
 
-    /// Returns a number in `0..below`. The bound must be at most 256.
-    pub(super) fn below(&mut self, below: u64) -> u64 {
-        u64::from(self.data.next().copied().unwrap_or(0)) % below
+    /// Returns a number in `0..bound`. The bound must be at most 256.
+    pub(super) fn below(&mut self, bound: u64) -> u64 {
+        u64::from(self.byte()) % bound
+    }
+
+    pub(super) fn byte(&mut self) -> u8 {
+        self.data.next().copied().unwrap_or(0)
     }
 
     fn has_more(&self) -> bool {
@@ -118,11 +132,12 @@ impl<'a> CrashTest<'a> {
     /// silently do nothing. The first byte of `data` chooses whether disk jobs are deferred, and
     /// whether the log writes footers (index files of full segments).
     fn new(data: &'a [u8], crash_point: u64, lie: Lie) -> Self {
-        let mut choices = Choices::new(data);
-        // Hash the input into the disk's random seed. The multiplier is the 64-bit FNV prime.
+        // The disk's random seed is a hash of the input.
         let seed = data.iter().fold(crash_point, |seed, byte| {
-            seed.wrapping_mul(0x0100_0000_01b3).wrapping_add(u64::from(*byte))
+            seed.wrapping_mul(FNV_PRIME).wrapping_add(u64::from(*byte))
         });
+
+        let mut choices = Choices::new(data);
         let queue = Queue::default();
         let mode = choices.below(4);
         let runner: crate::Runner = if mode.is_multiple_of(2) {
@@ -133,9 +148,11 @@ impl<'a> CrashTest<'a> {
                 queue.lock().unwrap_or_else(PoisonError::into_inner).push_back(job);
             })
         };
+
         let disk = SimDisk::new(seed, runner);
         disk.set_lie(lie);
         disk.stop_after(crash_point);
+
         let outcome = CrashOutcome { first_run: RunEnd::Completed, acknowledged: 0, recovered: 0 };
         Self {
             choices,
@@ -163,16 +180,18 @@ impl<'a> CrashTest<'a> {
         if self.disk.operations() >= self.crash_point {
             self.outcome.first_run = RunEnd::Crashed;
         }
+
         for round in 0..CRASH_ROUNDS {
-            let Some(wal) = self.recover(&history).map_err(|e| format!("round {round}: {e}"))?
+            let Some(mut wal) =
+                self.recover(&history).map_err(|error| format!("round {round}: {error}"))?
             else {
                 return Ok(self.outcome);
             };
             let actual = Model::from_wal(&wal).map_err(|error| error.to_string())?;
             history = History::new(actual);
-            let mut wal = wal;
-            // Schedule the next crash within 40 disk operations.
-            self.disk.stop_after(self.disk.operations() + self.choices.below(40));
+
+            let operations_left = self.choices.below(WORKLOAD_CRASH_OPERATIONS);
+            self.disk.stop_after(self.disk.operations() + operations_left);
             self.run_workload(&mut history, &mut wal)?;
         }
         Ok(self.outcome)
@@ -184,18 +203,21 @@ impl<'a> CrashTest<'a> {
         match self.choices.below(8) {
             // A disk with space for only 2 to 5 segments.
             0 => self.disk.set_capacity((2 + self.choices.below(4)) * OPTIONS.segment_bytes),
-            // A full copy-on-write disk, on which 30% of the syncs (300,000 per million) fail for
-            // lack of space.
-            1 => self.disk.set_faults(Faults { full_syncs: 300_000, ..Faults::default() }),
+            // A full copy-on-write disk.
+            1 => self
+                .disk
+                .set_faults(Faults { full_syncs: FULL_SYNCS_PER_MILLION, ..Faults::default() }),
             _ => {}
         }
+
         for _ in 0..STEPS_MAX {
             if !self.choices.has_more() {
                 break;
             }
-            if self.choices.below(64) == 1 {
+            if self.choices.below(FAILED_SYNC_ONE_IN) == 1 {
                 self.disk.fail_syncs(1);
             }
+
             match history.step(wal, &mut self.choices, &self.queue) {
                 Ok(()) => {}
                 // The log tried to overwrite bytes that a reader may hold.
@@ -207,9 +229,11 @@ impl<'a> CrashTest<'a> {
                 // Any other error is an injected fault, which ends this run.
                 Err(_) => break,
             }
+
             // Entries that a simulated reader still holds must not have changed.
             history.check_held()?;
         }
+
         // Turn all injected faults off for the recovery.
         self.disk.fail_syncs(0);
         self.disk.set_faults(Faults::default());
@@ -218,28 +242,32 @@ impl<'a> CrashTest<'a> {
         Ok(())
     }
 
+    /// Cuts the power in two of three cases, and otherwise kills the process. Queued jobs are lost.
+    fn crash(&mut self) {
+        if self.choices.below(3) < 2 {
+            self.disk.power_cut();
+        } else {
+            self.disk.kill();
+        }
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
     /// Crashes the machine or only the process, then recovers the log and checks the result against
     /// `history`. The first recovery attempt is itself interrupted by a power cut. Returns `None`
     /// if the log was never completely created.
     fn recover(&mut self, history: &History) -> Result<Option<Wal>, String> {
-        let crash = |test: &mut Self| {
-            if test.choices.below(3) < 2 {
-                test.disk.power_cut();
-            } else {
-                test.disk.kill();
-            }
-            test.queue.lock().unwrap_or_else(PoisonError::into_inner).clear();
-        };
-        crash(self);
+        self.crash();
         let to_message = |error: Error| error.to_string();
         if !Wal::exists(&*self.disk.attach()).map_err(to_message)? {
             // The creation of the log was interrupted.
             return if self.was_created { Err("the log is gone".to_owned()) } else { Ok(None) };
         }
-        // The crash has reset the operation count. Stop the disk within the first 12 operations.
-        self.disk.stop_after(self.choices.below(12));
+
+        // The crash has reset the operation count.
+        self.disk.stop_after(self.choices.below(RECOVERY_CRASH_OPERATIONS));
         let first_recovery = self.open().map(|(wal, _)| Model::from_wal(&wal));
         self.disk.power_cut();
+
         // `is_clean` means that recovery found no torn tail.
         let (wal, is_clean) = match self.open() {
             // The creation of the log was interrupted.
@@ -247,6 +275,7 @@ impl<'a> CrashTest<'a> {
             result => result.map_err(to_message)?,
         };
         self.was_created = true;
+
         let actual = Model::from_wal(&wal).map_err(to_message)?;
         history.check_recovered(&actual)?;
         if history.is_fully_acknowledged() && !is_clean {
@@ -257,12 +286,14 @@ impl<'a> CrashTest<'a> {
         {
             return Err("a recovery was not durable when it returned".to_owned());
         }
+
         drop(wal);
-        crash(self);
+        self.crash();
         let (wal, is_clean) = self.open().map_err(to_message)?;
         if Model::from_wal(&wal).map_err(to_message)? != actual || !is_clean {
             return Err("a second recovery had a different result".to_owned());
         }
+
         self.outcome.recovered += 1;
         Ok(Some(wal))
     }
@@ -276,15 +307,15 @@ impl<'a> CrashTest<'a> {
             Wal::open(self.disk.attach(), OPTIONS)?
         };
         let model = Model::from_wal(&wal)?;
-        let is_configuration = |entry: &&_| -> bool {
-            let entry: &&holm_raft_core::Entry = entry;
-            entry.kind == EntryKind::Configuration
-        };
+
+        let is_configuration = |entry: &&Entry| entry.kind == EntryKind::Configuration;
         let configurations: Vec<_> = model.entries.iter().filter(is_configuration).collect();
         assert_eq!(recovered.configurations.iter().collect::<Vec<_>>(), configurations);
+
         let mut term_starts = model.entries.clone();
         term_starts.dedup_by_key(|entry| entry.id.term);
         assert_eq!(recovered.terms, term_starts.iter().map(|entry| entry.id).collect::<Vec<_>>());
+
         let time = model.entries.last().map_or(model.start.time, |entry| entry.time);
         assert_eq!((recovered.last, recovered.last_time), (model.last(), time));
         Ok((wal, recovered.torn.is_none()))

@@ -2,18 +2,17 @@
 //! segments, their footers, the commit hint, a snapshot, and a partly received snapshot.
 
 use super::fix_checksums;
-use crate::disk::{Disk, memory::MemoryDisk};
+use crate::disk::{Disk, SECTOR_BYTES, memory::MemoryDisk};
 use crate::log::append::Batch;
 use crate::log::commit_hint::CommitHint;
 use crate::log::footer::footer_sequence;
-use crate::log::format::{HEADER_BYTES, Identity, salt, seeded_crc};
+use crate::log::format::{CRC_BYTES, HEADER_BYTES, Identity, salt, seeded_crc};
 use crate::log::segment::segment_sequence;
 use crate::log::{Options, Wal};
 use crate::recovery::salvage::Salvage;
 use crate::snapshot::{Snapshot, Snapshots};
 use bytes::Bytes;
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term};
-use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 
 /// The names and contents of the files in a directory.
@@ -21,6 +20,11 @@ type Files = Vec<(String, Vec<u8>)>;
 
 const OPTIONS: Options = Options { segment_bytes: Options::SEGMENT_BYTES_MIN };
 const ENTRY_COUNT: u64 = 12;
+/// The bit of an edit's first byte that leaves the file's checksums uncorrected.
+const KEEP_CHECKSUMS: u8 = 0x80;
+/// The offset that makes an edit a rename.
+const RENAME_OFFSET: usize = 0xffff;
+const RESIZED_BYTES_MAX: usize = 2_048;
 
 static VALID_FILES: LazyLock<Files> = LazyLock::new(valid_files);
 
@@ -38,23 +42,30 @@ static VALID_FILES: LazyLock<Files> = LazyLock::new(valid_files);
 pub fn fuzz_files(mut data: &[u8]) -> bool {
     let mut files = VALID_FILES.clone();
     while let Some((&[selector, low, high, length], rest)) = data.split_first_chunk() {
-        let patch;
-        (patch, data) = rest.split_at(rest.len().min(length.into()));
-        let (name, bytes) = &mut files[usize::from(selector % 128) % VALID_FILES.len()];
+        let (patch, later_edits) = rest.split_at(rest.len().min(length.into()));
+        data = later_edits;
+
+        let (name, bytes) = &mut files[usize::from(selector & !KEEP_CHECKSUMS) % VALID_FILES.len()];
         match usize::from(u16::from_le_bytes([low, high])) {
-            0xffff => *name = String::from_utf8_lossy(patch).into_owned(),
-            offset if length == 0 => bytes.resize(offset % 2_048 + 1, 0),
+            RENAME_OFFSET => *name = String::from_utf8_lossy(patch).into_owned(),
+            offset if length == 0 => bytes.resize(offset % RESIZED_BYTES_MAX + 1, 0),
             offset => {
                 let start = offset % bytes.len();
-                bytes[start..].iter_mut().zip(patch).for_each(|(old, new)| *old = *new);
+                for (old, new) in bytes[start..].iter_mut().zip(patch) {
+                    *old = *new;
+                }
             }
         }
-        if selector < 128 {
+
+        if selector & KEEP_CHECKSUMS == 0 {
             correct_checksums(name, bytes);
         }
     }
+
     let disk = create_disk(&files);
-    check_log(&disk, &files) & check_snapshots(&disk)
+    let is_log_complete = check_log(&disk, &files);
+    let are_snapshots_complete = check_snapshots(&disk);
+    is_log_complete && are_snapshots_complete
 }
 
 fn create_disk(files: &Files) -> Arc<dyn Disk> {
@@ -68,6 +79,8 @@ fn create_disk(files: &Files) -> Arc<dyn Disk> {
     disk
 }
 
+/// Opens or salvages the log on `disk`, which was created from `files`, and asserts that the result
+/// is consistent. Returns whether all entries and the commit index were found.
 fn check_log(disk: &Arc<dyn Disk>, files: &Files) -> bool {
     let Ok((wal, first)) = Wal::open_fast(Arc::clone(disk), OPTIONS) else {
         if let Ok(salvage) = Salvage::plan(disk, OPTIONS, None) {
@@ -76,80 +89,120 @@ fn check_log(disk: &Arc<dyn Disk>, files: &Files) -> bool {
         }
         return false;
     };
+
     // A footer may list wrong locations, which reading must detect.
     let indexes = (first.start.id.index.0..first.last.index.0).map(|index| Index(index + 1));
-    let entries = indexes.filter_map(|index| Some((index, wal.entry(index).ok()?)));
-    let count = entries.inspect(|(index, entry)| assert_eq!(*index, entry.id.index)).count();
+    let mut count = 0;
+    for index in indexes {
+        if let Ok(entry) = wal.entry(index) {
+            assert_eq!(index, entry.id.index);
+            count += 1;
+        }
+    }
+
     let hint = CommitHint::open(Arc::clone(disk), first.identity);
     assert!(hint.committed_entries().is_sorted_by(|a, b| a >= b));
+
     drop(wal);
     let mut second = Wal::open_fast(Arc::clone(disk), OPTIONS).ok().map(|(_, second)| second);
     // Only the first recovery can find a torn tail.
-    second.iter_mut().for_each(|second| second.torn.clone_from(&first.torn));
+    if let Some(second) = &mut second {
+        second.torn.clone_from(&first.torn);
+    }
     if second.as_ref() != Some(&first) {
         // A footer that contradicts its segment is trusted until that segment becomes the last one.
         let scanned = Wal::open(create_disk(files), OPTIONS).ok().map(|(_, scanned)| scanned);
         assert_ne!(scanned, Some(first), "recovery is idempotent, but then finds {second:?}");
         return false;
     }
-    count as u64 == ENTRY_COUNT && !hint.committed_entries().is_empty()
+
+    count == ENTRY_COUNT && !hint.committed_entries().is_empty()
 }
 
+/// Opens the snapshots on `disk`, and asserts that the result is consistent. Returns whether both a
+/// complete and a partly received snapshot were found.
 fn check_snapshots(disk: &Arc<dyn Disk>) -> bool {
     let open = || Snapshots::open_checked(Arc::clone(disk)).map(|(_, new, part)| (new, part)).ok();
     let Some((snapshot, partial)) = open() else { return false };
     assert_eq!(open(), Some((snapshot.clone(), partial.clone())), "opening is idempotent");
     assert!(partial.iter().all(|partial| partial.stored <= partial.length));
+
+    // Saving the snapshot again must reproduce the file that it was read from.
     let Some(snapshot) = snapshot else { return false };
     let copy: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     save(&copy, &snapshot);
     let (_, saved) = read_files(&*copy).remove(0);
     assert!(read_files(&**disk).iter().any(|(_, bytes)| *bytes == saved), "{snapshot:?}");
+
     partial.is_some()
 }
 
 /// Corrects the checksums of a file, whose name determines its format.
 fn correct_checksums(name: &str, bytes: &mut [u8]) {
-    let (length, identity) = (bytes.len(), Identity::default());
-    let mut correct = |offset: usize, covered: Range<usize>, seed| {
-        if let Some(covered) = bytes.get(covered) {
-            let checksum = seeded_crc(covered, seed).to_le_bytes();
-            bytes.iter_mut().skip(offset).zip(checksum).for_each(|(old, new)| *old = new);
-        }
-    };
+    // Offsets within a file, or within one of its two slots.
+    const FOOTER_CRC: usize = 8;
+    const CRC_AFTER_VERSION: usize = 12;
+    const COMMIT_END: usize = 32;
+    const SYNC_POINT_END: usize = 160;
+    const PROGRESS_END: usize = 64;
+
+    let length = bytes.len();
+    let identity = Identity::default();
     if let Some(sequence) = segment_sequence(name) {
-        correct(HEADER_BYTES - 4, 0..HEADER_BYTES - 4, 0);
+        if let Some((covered, rest)) = bytes.split_at_mut_checked(HEADER_BYTES - CRC_BYTES) {
+            for (old, new) in rest.iter_mut().zip(seeded_crc(covered, 0).to_le_bytes()) {
+                *old = new;
+            }
+        }
         fix_checksums(bytes, salt(&identity, sequence));
     } else if let Some(sequence) = footer_sequence(name) {
-        correct(8, 12..length, salt(&identity, sequence));
+        correct_crc(bytes, FOOTER_CRC, length, salt(&identity, sequence));
     } else if name.ends_with(".holm") {
-        correct(12, 16..length, 0);
+        correct_crc(bytes, CRC_AFTER_VERSION, length, 0);
     } else {
-        for slot in [0, 512] {
+        for slot in [0, SECTOR_BYTES] {
             if name == "committed" {
-                correct(slot + 12, slot + 16..slot + 32, salt(&identity, 0));
-                correct(slot + 44, slot + 48..slot + 160, 0);
+                let commit_end = slot + COMMIT_END;
+                correct_crc(bytes, slot + CRC_AFTER_VERSION, commit_end, salt(&identity, 0));
+                correct_crc(bytes, commit_end + CRC_AFTER_VERSION, slot + SYNC_POINT_END, 0);
             } else {
-                correct(slot + 12, slot + 16..slot + 64, 0);
+                correct_crc(bytes, slot + CRC_AFTER_VERSION, slot + PROGRESS_END, 0);
             }
         }
     }
 }
 
+/// Corrects the CRC at `offset`, which covers the bytes after it up to `end`, if those exist.
+fn correct_crc(bytes: &mut [u8], offset: usize, end: usize, seed: u32) {
+    let start = offset + CRC_BYTES;
+    if let Some(covered) = bytes.get(start..end) {
+        let crc = seeded_crc(covered, seed);
+        bytes[offset..start].copy_from_slice(&crc.to_le_bytes());
+    }
+}
+
+/// Builds a directory with a log, its footers and commit hint, a snapshot and a partial snapshot.
 fn valid_files() -> Files {
+    const ENTRIES_PER_TERM: u64 = 4;
+    const ENTRY_DATA: &[u8] = &[7; 120];
+
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    let id = |index| EntryId::new(Term(1 + index / 4), Index(index));
+    let id = |index| EntryId::new(Term(1 + index / ENTRIES_PER_TERM), Index(index));
+
     let mut wal = Wal::create(Arc::clone(&disk), OPTIONS, Identity::default()).expect("a new log");
     wal.keep_footers();
     for index in 1..=ENTRY_COUNT {
-        let (time, data) = (LogTime(index), Bytes::from_static(&[7; 120]));
+        let time = LogTime(index);
+        let data = Bytes::from_static(ENTRY_DATA);
         let entries = &[Entry { id: id(index), time, kind: EntryKind::Command, data }];
         let hard_state = Some(holm_raft_core::HardState { term: id(index).term, vote: None });
         wal.append(&Batch { entries, hard_state, ..Batch::default() }).expect("the entry fits");
         wal.sync().expect("the disk is intact");
     }
+
     let hint = CommitHint::for_wal(&wal).expect("the disk is intact");
     hint.job(id(ENTRY_COUNT)).expect("no job is running")().expect("the disk is intact");
+
     // The part that has not arrived is zero, so the incomplete file has the final checksum.
     let snapshot = |index| {
         let meta = SnapshotMeta { last: id(index), ..SnapshotMeta::default() };
@@ -157,6 +210,7 @@ fn valid_files() -> Files {
     };
     let snapshots = save(&disk, &snapshot(2));
     snapshots.store_job(vec![snapshot(20).chunk(0, 5)])().expect("the disk is intact");
+
     let mut files = read_files(&*disk);
     files.retain(|(name, _)| !name.starts_with("spare-"));
     files

@@ -26,6 +26,7 @@ impl Model {
         self.entries.last().map_or(self.start.id, |entry| entry.id)
     }
 
+    /// Drops the entries up to `start`, or all entries if `start` is not among them.
     fn compact(&mut self, start: LogStart) {
         let contains_start = self.entries.iter().any(|entry| entry.id == start.id);
         self.entries.retain(|entry| contains_start && entry.id.index > start.id.index);
@@ -34,7 +35,8 @@ impl Model {
 
     /// Reads the whole contents of `wal`.
     pub(super) fn from_wal(wal: &Wal) -> Result<Self, Error> {
-        let (start, last) = (wal.start(), wal.last());
+        let start = wal.start();
+        let last = wal.last();
         let entries = if last == start.id {
             Vec::new()
         } else {
@@ -104,8 +106,10 @@ impl History {
         if self.states[self.acknowledged..].contains(recovered) {
             return Ok(());
         }
+
         let state_index = self.states.iter().rposition(|state| state == recovered);
-        let (state_count, acknowledged) = (self.states.len(), self.acknowledged);
+        let state_count = self.states.len();
+        let acknowledged = self.acknowledged;
         Err(format!(
             "state {state_index:?} of {state_count} was recovered, but {acknowledged} is durable"
         ))
@@ -153,11 +157,13 @@ impl History {
                 }
             }
         }
+
         // Record the writes that the log now reports as durable, which recovery must preserve.
         self.acknowledge(wal.durable());
         Ok(())
     }
 
+    /// Records that the writes up to `number` are durable.
     fn acknowledge(&mut self, number: WriteNumber) {
         let number = usize::try_from(number.0).expect("few");
         self.acknowledged = self.acknowledged.max(self.state_index_by_write[number]);
@@ -169,11 +175,13 @@ impl History {
         if choices.below(2) == 0 {
             self.held.pop_front();
         }
+
         let entries = &self.current().entries;
-        let choice = usize::try_from(choices.below(256)).expect("a byte");
+        let choice = usize::from(choices.byte());
         let Some(expected) = entries.get(choice % entries.len().max(1)).cloned() else {
             return Ok(());
         };
+
         let read = wal.entry(expected.id.index)?;
         assert_eq!(read, expected, "a read returns the written entry");
         self.held.push_back((read, expected));
@@ -191,6 +199,7 @@ impl History {
             truncate: generated.truncate,
             entries: &generated.entries,
         };
+
         match wal.append(&batch) {
             Ok(number) => {
                 assert_eq!(number.0, self.state_index_by_write.len() as u64);
@@ -210,6 +219,7 @@ impl History {
     fn generate_batch(&mut self, choices: &mut Choices<'_>) -> OwnedBatch {
         let mut model = self.current().clone();
         let mut batch = OwnedBatch::default();
+
         if choices.below(3) == 0 {
             let voter = MemberId::new(NodeId(choices.below(3)), Incarnation(1));
             let vote = (choices.below(2) == 0).then_some(voter);
@@ -217,32 +227,23 @@ impl History {
             batch.hard_state = Some(model.hard_state);
             self.states.push(model.clone());
         }
+
         batch.compact = random_compaction(&model, choices);
         if let Some(start) = batch.compact {
             model.compact(start);
             self.states.push(model.clone());
         }
+
         let length = model.entries.len();
         if length > 0 && choices.below(4) == 0 {
-            let keep = usize::try_from(choices.below(256)).expect("a byte") % length;
+            let keep = usize::from(choices.byte()) % length;
             batch.truncate = Some(model.entries[keep].id.index);
             model.entries.truncate(keep);
             self.states.push(model.clone());
         }
+
         for _ in 0..choices.below(4) {
-            let last = model.last();
-            let term = last.term.max(model.hard_state.term).max(Term(1));
-            let id = EntryId::new(Term(term.0 + choices.below(2)), last.index.next());
-            // Use only a few sizes, so that lost entries and their replacements often end at the
-            // same offset.
-            let length = usize::try_from(choices.below(3) * 130).expect("small");
-            let byte = u8::try_from(choices.below(256)).expect("a byte");
-            let kind = match choices.below(5) {
-                1 => EntryKind::Configuration,
-                _ => EntryKind::Command,
-            };
-            let time = LogTime(last.index.0 * 10);
-            let entry = Entry { id, time, kind, data: vec![byte; length].into() };
+            let entry = random_entry(&model, choices);
             batch.entries.push(entry.clone());
             model.entries.push(entry);
             self.states.push(model.clone());
@@ -261,14 +262,36 @@ impl PendingSync {
     }
 }
 
+/// Generates an entry that may follow the last entry of `model`.
+fn random_entry(model: &Model, choices: &mut Choices<'_>) -> Entry {
+    const LENGTH_STEP_BYTES: u64 = 130;
+    const ENTRY_INTERVAL_MS: u64 = 10;
+
+    let last = model.last();
+    let term = last.term.max(model.hard_state.term).max(Term(1));
+    let id = EntryId::new(Term(term.0 + choices.below(2)), last.index.next());
+
+    // Use only a few sizes, so that lost entries and their replacements often end at the same
+    // offset.
+    let length = usize::try_from(choices.below(3) * LENGTH_STEP_BYTES).expect("small");
+    let data = vec![choices.byte(); length].into();
+
+    let kind = match choices.below(5) {
+        1 => EntryKind::Configuration,
+        _ => EntryKind::Command,
+    };
+    Entry { id, time: LogTime(last.index.0 * ENTRY_INTERVAL_MS), kind, data }
+}
+
 /// Occasionally returns a random new log start: an entry of the log, or the end of a leader's
 /// snapshot.
 fn random_compaction(model: &Model, choices: &mut Choices<'_>) -> Option<LogStart> {
     if choices.below(6) != 1 {
         return None;
     }
+
     let length = model.entries.len();
-    let choice = usize::try_from(choices.below(256)).expect("a byte");
+    let choice = usize::from(choices.byte());
     let mut start = model.start;
     if choices.below(4) == 0 {
         // A leader's snapshot, whose last entry is not in the log.

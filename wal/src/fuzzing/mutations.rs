@@ -10,6 +10,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 /// The number of random histories, each with a crash at every operation, that are tried before a
 /// mutation counts as undetected.
 const HISTORIES: u64 = 400;
+/// The length of the random input that encodes one history.
+const HISTORY_BYTES: usize = 500;
 
 /// The check that detected a mutation, or the number of times that the mutated code ran undetected.
 enum Detection {
@@ -23,7 +25,7 @@ enum Detection {
 fn detect(mutation: Option<Mutation>, histories: u64) -> Detection {
     let mut reached = 0;
     for seed in 0..histories {
-        let data = super::random_bytes(seed, 500);
+        let data = super::random_bytes(seed, HISTORY_BYTES);
         let mut attempt = |run: &dyn Fn() -> Result<RunEnd, String>| {
             let (outcome, hits) = mutation::with(mutation, || catch_unwind(AssertUnwindSafe(run)));
             reached += hits;
@@ -37,6 +39,7 @@ fn detect(mutation: Option<Mutation>, histories: u64) -> Detection {
                 }
             }
         };
+
         for crash_point in 0.. {
             match attempt(&|| {
                 run_crash_history(&data, crash_point, Lie::None).map(|outcome| outcome.first_run)
@@ -50,6 +53,7 @@ fn detect(mutation: Option<Mutation>, histories: u64) -> Detection {
                 }
             }
         }
+
         if let Err(error) =
             attempt(&|| corruption::check_bit_flip(seed).map(|()| RunEnd::Completed))
         {
@@ -66,21 +70,25 @@ fn detect(mutation: Option<Mutation>, histories: u64) -> Detection {
 #[test]
 fn every_mutation_is_detected() {
     // Suppress the panic messages of detected mutations, but only on this thread.
-    let (hook, quiet_thread) = (take_hook(), std::thread::current().id());
+    let hook = take_hook();
+    let quiet_thread = std::thread::current().id();
     set_hook(Box::new(move |info| {
         if std::thread::current().id() != quiet_thread {
             hook(info);
         }
     }));
+
     let control = detect(None, 60);
     let found: Vec<_> = Mutation::ALL
         .iter()
         .map(|mutation| (*mutation, detect(Some(*mutation), HISTORIES)))
         .collect();
     drop(take_hook());
+
     if let Detection::Detected(description) = control {
         panic!("without a mutation: {description}");
     }
+
     let mut missed = Vec::new();
     for (mutation, found) in found {
         match found {

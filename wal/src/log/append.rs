@@ -71,6 +71,7 @@ impl Wal {
         if self.space == DiskSpace::Exhausted && !batch.entries.is_empty() {
             return Err(self.disk_full_error(ErrorKind::StorageFull.into()));
         }
+
         // Try the two fast paths first. Each validates and writes the entries itself.
         if batch.has_only_entries() {
             if let [entry] = batch.entries
@@ -82,6 +83,7 @@ impl Wal {
                 return self.write_entries(batch.entries, size_bytes);
             }
         }
+
         self.check_batch(batch)?;
         self.append_records(batch)
     }
@@ -97,10 +99,12 @@ impl Wal {
         if size_bytes + self.reserved_bytes_for(batch) <= self.active().free_bytes() {
             return true;
         }
+
         let records: Vec<_> = batch.records(compact).collect();
         if self.needs_larger_spares(&records) {
             return false;
         }
+
         let (ranges, free_bytes) = self.split_across_segments(&records);
         // Entries must leave some bytes free for hard state records on a full disk. If the batch
         // would use those bytes of its last segment, one more spare file must exist.
@@ -139,29 +143,43 @@ impl Wal {
         });
         let records = batch.records(compact);
         let size_bytes = records.clone().map(|record| record.size_bytes()).sum();
+
         let reserved = self.reserved_bytes_for(batch);
         let result = if size_bytes + reserved <= self.active().free_bytes() {
             self.write_records(records, size_bytes, batch)
         } else {
             let records: Vec<_> = records.collect();
-            if self.needs_larger_spares(&records) {
-                let bytes = self.options.segment_bytes;
-                self.spares
-                    .replace_with_larger(&*self.disk, bytes)
-                    .map_err(|source| creation_error("a segment file", bytes, source))?;
-            }
-            let (ranges, free_bytes) = self.split_across_segments(&records);
-            // Each range after the first needs a spare segment file. One more is needed if the
-            // batch uses the bytes that are reserved for hard state records on a full disk.
-            self.reserve_spares(ranges.len() - 1 + usize::from(free_bytes < reserved))?;
+            let ranges = self.reserve_segments(&records, reserved)?;
             self.write_across_segments(&records, ranges, batch)
         };
         if result.is_err() {
             self.health = Health::Poisoned;
         }
         result?;
+
         self.written.0 += 1;
         Ok(self.written)
+    }
+
+    /// Reserves the segment files for `records`, which must leave `reserved_bytes` free. Returns
+    /// one range of record indexes per segment, starting with the active segment.
+    fn reserve_segments(
+        &mut self,
+        records: &[Record<'_>],
+        reserved_bytes: usize,
+    ) -> Result<Vec<Range<usize>>, Error> {
+        if self.needs_larger_spares(records) {
+            let bytes = self.options.segment_bytes;
+            self.spares
+                .replace_with_larger(&*self.disk, bytes)
+                .map_err(|source| creation_error("a segment file", bytes, source))?;
+        }
+
+        // Each range after the first needs a spare segment file. One more is needed if the batch
+        // uses the bytes that are reserved for hard state records on a full disk.
+        let (ranges, free_bytes) = self.split_across_segments(records);
+        self.reserve_spares(ranges.len() - 1 + usize::from(free_bytes < reserved_bytes))?;
+        Ok(ranges)
     }
 
     /// Validates a batch against the log. Returns an error for an oversized entry, and panics if
@@ -174,16 +192,19 @@ impl Wal {
         if self.discards_all_entries(&start) {
             last = start.id.index;
         }
+
         if let Some(hard_state) = batch.hard_state {
             assert!(
                 hard_state.term >= self.table.hard_state().term,
                 "the hard state's term decreases"
             );
         }
+
         if let Some(index) = batch.truncate {
             assert!(index > start.id.index, "truncation at or before the log start");
             last = last.min(index.prev());
         }
+
         let term = if last == start.id.index { Some(start.id.term) } else { self.term(last) };
         self.check_entries(batch.entries, EntryId::new(term.unwrap_or_default(), last))
     }
@@ -192,12 +213,12 @@ impl Wal {
     fn check_entries(&self, entries: &[Entry], mut last: EntryId) -> Result<(), Error> {
         let bytes_max = self.options.entry_bytes_max();
         for entry in entries {
-            let (id, bytes) = (entry.id, entry.data.len() as u64);
+            let bytes = entry.data.len() as u64;
             if bytes > bytes_max {
                 return Err(Error::TooLarge { bytes, bytes_max });
             }
-            assert_follows(id, last);
-            last = id;
+            assert_follows(entry.id, last);
+            last = entry.id;
         }
         Ok(())
     }
@@ -241,6 +262,7 @@ impl Wal {
             // A record that is larger than a segment is rejected before the write.
             free_bytes = free_bytes.saturating_sub(record.size_bytes());
         }
+
         ranges.push(range_start..records.len());
         (ranges, free_bytes)
     }
@@ -252,8 +274,10 @@ impl Wal {
             // Start the background job that creates spare files, with no leftover files to remove.
             self.start_maintenance(Vec::new());
         }
+
         // Fail if that background job has hit a disk error.
         self.check_maintenance()?;
+
         while self.spares.count() < count {
             let bytes = self.spares.file_bytes();
             self.spares
@@ -279,11 +303,13 @@ impl Wal {
             let size_bytes = records.clone().map(|record| record.size_bytes()).sum();
             self.write_records(records, size_bytes, batch)?;
         }
+
         // Files of a new size must be zero-filled, whereas those of the same size are recycled.
         let is_long = self.bytes() >= SHORT_LOG_SEGMENTS * self.active().file.len();
         if is_long || self.start().id == EntryId::ZERO {
             self.spares.grow_if_empty(self.options.bytes_after(self.active()));
         }
+
         // Replenish the spare files in the background, with no leftover files to remove.
         self.start_maintenance(Vec::new());
         Ok(())
@@ -295,6 +321,7 @@ impl Wal {
         let spare = self.spares.take().expect("a spare file was reserved");
         // If enabled, queue the footer of the segment that is being sealed.
         self.footers.queue_for(self.segments.back().expect("never empty"), &self.table);
+
         let sequence = self.active().sequence.checked_add(1).expect("segments never run out");
         let header =
             Header { identity: self.identity, sequence, base: self.end(), trailer: spare.trailer };
@@ -302,6 +329,7 @@ impl Wal {
         // tell corruption from a torn tail.
         let unsynced_bytes = header.base + HEADER_BYTES as u64 - self.durable_end;
         let segment = Segment::initialize(spare.file, &header, self.table.state(), unsynced_bytes)?;
+
         self.spares.queue_rename(spare.name, segment.name());
         self.directory = DirectoryState::Unsynced;
         self.segments.push_back(segment);
@@ -314,23 +342,27 @@ impl Wal {
     fn write_entry(&mut self, entry: &Entry) -> Result<Option<WriteNumber>, Error> {
         let size_bytes = entry_record_bytes(entry);
         let segment = self.segments.back_mut().expect("never empty");
-        let (offset, free_bytes) = (segment.used, segment.free_bytes());
+        let offset = segment.used;
+        let free_bytes = segment.free_bytes();
         if size_bytes > COALESCED_RECORD_BYTES_MAX || size_bytes + self.reserved_bytes > free_bytes
         {
             return Ok(None);
         }
         assert_follows(entry.id, self.table.last());
+
         let (record, rest) = self.record_buffer.split_at_mut(size_bytes);
         let unsynced_bytes = segment.end() - self.durable_end;
         encode_entry(entry, seed(segment.salt, offset), unsynced_bytes, record);
         let marker_bytes = end_marker(segment, offset + size_bytes).len();
         *rest.first_chunk_mut().expect("space for an end marker") = [0_u8; RECORD_HEADER_BYTES];
+
         if let Err(source) =
             segment.file.write(offset as u64, &[&self.record_buffer[..size_bytes + marker_bytes]])
         {
             self.health = Health::Poisoned;
             return Err(Error::io("writing to", &segment.name())(source));
         }
+
         let location = segment.advance_past_entry(entry, size_bytes);
         self.table.push_checked(entry.id, entry.kind, location);
         self.written.0 += 1;
@@ -348,15 +380,22 @@ impl Wal {
         if self.scratch.len() < size_bytes {
             self.scratch.resize(size_bytes, 0);
         }
-        let (start_offset, mut offset, mut last) = (segment.used, segment.used, self.table.last());
+
+        let start_offset = segment.used;
+        let mut offset = start_offset;
+        let mut last = self.table.last();
         let mut rest = &mut self.scratch[..size_bytes];
         for entry in entries {
             assert_follows(entry.id, last);
             let (record, remainder) = rest.split_at_mut(entry_record_bytes(entry));
             let unsynced_bytes = segment.base + offset as u64 - self.durable_end;
             encode_entry(entry, seed(segment.salt, offset), unsynced_bytes, record);
-            (rest, offset, last) = (remainder, offset + record.len(), entry.id);
+
+            rest = remainder;
+            offset += record.len();
+            last = entry.id;
         }
+
         let end_marker = if size_bytes == 0 { &[] } else { end_marker(segment, offset) };
         if let Err(source) =
             segment.file.write(start_offset as u64, &[&self.scratch[..size_bytes], end_marker])
@@ -364,6 +403,7 @@ impl Wal {
             self.health = Health::Poisoned;
             return Err(Error::io("writing to", &segment.name())(source));
         }
+
         for entry in entries {
             let location = segment.advance_past_entry(entry, entry_record_bytes(entry));
             self.table.push_checked(entry.id, entry.kind, location);
@@ -384,13 +424,21 @@ impl Wal {
         if size_bytes == 0 {
             return Ok(());
         }
+
         let segment = self.segments.back_mut().expect("never empty");
         let end_marker = end_marker(segment, segment.used + size_bytes);
         self.scratch.clear();
-        let (salt, base, offset) = (segment.salt, segment.base, segment.used);
-        let mut cursor = RecordCursor { salt, base, offset, durable_end: self.durable_end };
+        let mut cursor = RecordCursor {
+            salt: segment.salt,
+            base: segment.base,
+            offset: segment.used,
+            durable_end: self.durable_end,
+        };
+
         let result = if should_coalesce(size_bytes, records.clone().count()) {
-            records.clone().for_each(|record| cursor.encode_whole(record, &mut self.scratch));
+            for record in records.clone() {
+                cursor.encode_whole(record, &mut self.scratch);
+            }
             self.scratch.extend_from_slice(end_marker);
             segment.file.write(segment.used as u64, &[&self.scratch])
         } else {
@@ -399,12 +447,13 @@ impl Wal {
                 let (seed, unsynced_bytes) = cursor.next(&record);
                 record.encode(seed, unsynced_bytes, &mut self.scratch);
             }
+
             let mut slices = Vec::new();
             let mut headers = self.scratch.as_slice();
             for record in records.clone() {
                 let (header, rest) = headers.split_at(record.fixed_bytes());
-                let (header, padding) =
-                    (Slice::Borrowed(header), Slice::Borrowed(record.padding()));
+                let header = Slice::Borrowed(header);
+                let padding = Slice::Borrowed(record.padding());
                 slices.extend([header, batch.payload_of(&record), padding]);
                 headers = rest;
             }
@@ -412,9 +461,11 @@ impl Wal {
             segment.file.write_shared(segment.used as u64, &slices)
         };
         result.map_err(|source| Error::io("writing to", &segment.name())(source))?;
+
         if self.scratch.capacity() > SCRATCH_BYTES_MAX {
             self.scratch = Vec::new();
         }
+
         for record in records {
             let location = segment.location(&record);
             segment.advance_past(&record);
@@ -438,6 +489,7 @@ fn assert_follows(id: EntryId, last: EntryId) {
     }
 }
 
+/// Returns whether records that total `size_bytes` are small enough to be copied into one buffer.
 fn should_coalesce(size_bytes: usize, record_count: usize) -> bool {
     !limit::is_exceeded("coalesced_bytes_max", size_bytes, COALESCED_BYTES_MAX)
         && size_bytes <= record_count.saturating_mul(COALESCED_RECORD_BYTES_MAX)
@@ -477,10 +529,10 @@ impl RecordCursor {
     /// Advances past `record`. Returns the record's checksum seed, and the number of unsynced bytes
     /// that precede the record.
     fn next(&mut self, record: &Record<'_>) -> (u32, u64) {
-        let seed_and_unsynced =
-            (seed(self.salt, self.offset), self.base + self.offset as u64 - self.durable_end);
+        let seed = seed(self.salt, self.offset);
+        let unsynced_bytes = self.base + self.offset as u64 - self.durable_end;
         self.offset += record.size_bytes();
-        seed_and_unsynced
+        (seed, unsynced_bytes)
     }
 }
 
@@ -512,10 +564,12 @@ impl<'a> Batch<'a> {
         &self,
         compact: Option<Record<'a>>,
     ) -> impl Iterator<Item = Record<'a>> + Clone + use<'a> {
-        let entries = self.entries.iter().map(entry_record);
-        let (mut first, mut last) = (self.hard_state.map(Record::HardState), None);
-        // Otherwise `last` stays `None`.
+        // `last` stays `None` unless a mutation test injects this bug.
+        let mut first = self.hard_state.map(Record::HardState);
+        let mut last = None;
         bug!(HardStateLast => (first, last) = (last, first));
+
+        let entries = self.entries.iter().map(entry_record);
         let truncate = self.truncate.map(Record::Truncate);
         first.into_iter().chain(compact).chain(truncate).chain(entries).chain(last)
     }
@@ -526,7 +580,9 @@ impl Options {
     /// so that hard states, truncations and compactions can still be written on a full disk.
     pub(crate) fn reserved_bytes(&self) -> usize {
         const RESERVED_BYTES_MAX: u64 = 64 << 10;
-        let bytes = (self.segment_bytes / 8).min(RESERVED_BYTES_MAX);
+        const SEGMENT_TO_RESERVE_RATIO: u64 = 8;
+
+        let bytes = (self.segment_bytes / SEGMENT_TO_RESERVE_RATIO).min(RESERVED_BYTES_MAX);
         usize::try_from(bytes).expect("64 KiB at most")
     }
 }

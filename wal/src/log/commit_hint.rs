@@ -57,11 +57,13 @@ struct Writer {
 }
 
 /// Clears the `busy` flag on drop, so that the next job can start even if this job never ran.
-struct BusyGuard(Arc<HintFile>);
+struct BusyGuard {
+    file: Arc<HintFile>,
+}
 
 impl Drop for BusyGuard {
     fn drop(&mut self) {
-        self.0.busy.store(false, Ordering::Release);
+        self.file.busy.store(false, Ordering::Release);
     }
 }
 
@@ -91,8 +93,10 @@ impl CommitHint {
     /// Builds the commit hint for the log with this identity from the slots that were read from
     /// disk.
     pub(crate) fn from_slots(disk: Arc<dyn Disk>, identity: Identity, slots: Slots) -> Self {
-        let (hint, next_offset) = (slots.newest(&identity), slots.older_offset(&identity));
+        let hint = slots.newest(&identity);
+        let next_offset = slots.older_offset(&identity);
         let committed_entries = slots.committed(&identity);
+
         let writer = Mutex::new(Writer { file: slots.file, next_offset, hint });
         let shared = Arc::new(HintFile { disk, identity, writer, busy: AtomicBool::new(false) });
         Self { committed_entries, lost: hint.lost(), shared }
@@ -115,7 +119,9 @@ impl CommitHint {
     /// Tells a newly started Raft core which entries are known to be committed, and the last entry
     /// that the log had before a salvage dropped entries.
     pub fn recall(&self, raft: &mut Raft) {
-        self.committed_entries.iter().for_each(|last| raft.recall_commit(*last));
+        for last in &self.committed_entries {
+            raft.recall_commit(*last);
+        }
         raft.recall_loss(self.lost);
     }
 
@@ -128,9 +134,10 @@ impl CommitHint {
         if self.shared.busy.swap(true, Ordering::Acquire) {
             return None;
         }
-        let busy_guard = BusyGuard(Arc::clone(&self.shared));
+
+        let busy_guard = BusyGuard { file: Arc::clone(&self.shared) };
         Some(Box::new(move || {
-            let _ = busy_guard.0.update(|hint| hint.committed = hint.committed.max(last));
+            let _ = busy_guard.file.update(|hint| hint.committed = hint.committed.max(last));
             Ok(())
         }))
     }
@@ -141,9 +148,12 @@ impl CommitHint {
     #[must_use = "nothing is durable until finish_sync receives the job's result"]
     pub fn begin_sync(&self, wal: &mut Wal) -> Option<Job> {
         let sync = wal.begin_sync()?.into_job();
-        let (point, shared) = (self.sync_point(wal), Arc::clone(&self.shared));
+        let point = self.sync_point(wal);
+        let shared = Arc::clone(&self.shared);
+
         Some(Box::new(move || {
             sync()?;
+            // A failed write is harmless, because the previous hint remains true.
             let _ = shared.update(|hint| hint.sync_point = Some(point));
             Ok(())
         }))
@@ -152,9 +162,13 @@ impl CommitHint {
     /// Returns the sync point to record once everything written to `wal` so far is durable: the
     /// log's end position and its state at that position.
     fn sync_point(&self, wal: &Wal) -> SyncPoint {
-        let (position, hard_state, last) = (wal.end(), wal.hard_state(), wal.last());
-        let configuration = wal.table.configurations().last().unwrap_or_default();
-        SyncPoint { position, hard_state, last, lost: self.lost, configuration }
+        SyncPoint {
+            position: wal.end(),
+            hard_state: wal.hard_state(),
+            last: wal.last(),
+            lost: self.lost,
+            configuration: wal.table.configurations().last().unwrap_or_default(),
+        }
     }
 
     /// Durably records `point`, the log's synced position and state: writes it into both slots of
@@ -177,6 +191,7 @@ impl HintFile {
     fn update(&self, change: impl FnOnce(&mut Hint)) -> io::Result<Arc<dyn File>> {
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut writer.hint);
+
         let file = match &writer.file {
             Some(file) => Arc::clone(file),
             None => {
@@ -185,6 +200,7 @@ impl HintFile {
                 Arc::clone(writer.file.insert(self.disk.create(FILE_NAME, 2 * SLOT_BYTES)?))
             }
         };
+
         file.write(writer.next_offset, &[&writer.hint.encode(&self.identity)])?;
         // Flush to the kernel without fsync, then switch to the other slot.
         file.hand_over()?;
@@ -203,6 +219,7 @@ const SYNC_MAGIC: [u8; 8] = *b"HOLMSYNC";
 const VERSION: u32 = 1;
 /// The size of a record's magic, version and checksum.
 const PREFIX_BYTES: usize = 16;
+const CHECKSUM_OFFSET: usize = 12;
 const COMMIT_BYTES: usize = 32;
 const SYNC_BYTES: usize = 128;
 /// The value that replaces the segment number in the checksum salt of the commit record. Segment
@@ -247,6 +264,7 @@ impl Slots {
             }
             _ => return Ok(Self::default()),
         };
+
         let slot = |offset| {
             file.copy(offset, COMMIT_BYTES + SYNC_BYTES).map_err(Error::io("reading", FILE_NAME))
         };
@@ -317,13 +335,16 @@ fn encode_record(magic: [u8; 8], seed: u32, prefix: &[u8], words: &[u64]) -> Vec
     let mut bytes = Vec::with_capacity(COMMIT_BYTES + SYNC_BYTES);
     bytes.put_slice(&magic);
     bytes.put_u32_le(VERSION);
-    // A placeholder for the checksum, which is written to bytes 12..16 below.
+    // A placeholder for the checksum.
     bytes.put_u32_le(0);
     bytes.put_slice(prefix);
-    words.iter().for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
+    for word in words {
+        bytes.extend_from_slice(&word.to_le_bytes());
+    }
+
     let mut hasher = Hasher::new_with_initial(seed);
     hasher.update(&bytes[PREFIX_BYTES..]);
-    bytes[12..PREFIX_BYTES].copy_from_slice(&hasher.finalize().to_le_bytes());
+    bytes[CHECKSUM_OFFSET..PREFIX_BYTES].copy_from_slice(&hasher.finalize().to_le_bytes());
     bytes
 }
 
@@ -344,12 +365,14 @@ fn decode_commit(slot: &[u8], identity: &Identity) -> Option<EntryId> {
 fn encode_sync_point(point: &SyncPoint, identity: &Identity) -> Vec<u8> {
     let SyncPoint { position, hard_state: HardState { term, vote }, last, lost, configuration } =
         *point;
-    let (member, candidate) = (identity.member, vote.unwrap_or_default());
+    let member = identity.member;
+    let candidate = vote.unwrap_or_default();
     let words: [&[u64]; 3] = [
         &[member.node.0, member.incarnation.0, position],
         &[term.0, u64::from(vote.is_some()), candidate.node.0, candidate.incarnation.0],
         &[last.index.0, last.term.0, lost.index.0, lost.term.0, configuration.0],
     ];
+
     // The checksum seed is 0: unlike the commit record, this record contains the identity itself.
     encode_record(SYNC_MAGIC, 0, &identity.cluster, &words.concat())
 }
@@ -360,12 +383,18 @@ fn decode_sync_point(slot: &[u8]) -> Option<(Identity, SyncPoint)> {
     let bytes = slot.get(COMMIT_BYTES..COMMIT_BYTES + SYNC_BYTES)?;
     let (cluster, mut rest) = bytes[PREFIX_BYTES..].split_first_chunk()?;
     let identity = Identity { cluster: *cluster, member: read_member(&mut rest) };
-    let (position, term) = (rest.get_u64_le(), Term(rest.get_u64_le()));
-    let (has_vote, candidate) = (rest.get_u64_le() == 1, read_member(&mut rest));
+    let position = rest.get_u64_le();
+
+    let term = Term(rest.get_u64_le());
+    let has_vote = rest.get_u64_le() == 1;
+    let candidate = read_member(&mut rest);
     let hard_state = HardState { term, vote: has_vote.then_some(candidate) };
-    let (last, lost) = (read_entry_id(&mut rest), read_entry_id(&mut rest));
+
+    let last = read_entry_id(&mut rest);
+    let lost = read_entry_id(&mut rest);
     let configuration = Index(rest.get_u64_le());
     let point = SyncPoint { position, hard_state, last, lost, configuration };
+
     // Re-encoding verifies the magic, the version and the checksum.
     (position <= POSITION_MAX && encode_sync_point(&point, &identity) == bytes)
         .then_some((identity, point))

@@ -4,7 +4,7 @@
 
 use crate::disk::Disk;
 use crate::log::format::{
-    Checkpoint, Header, PREAMBLE_BYTES, STATE_BODY_BYTES, VERSION, decode_checkpoint,
+    CRC_BYTES, Checkpoint, Header, PREAMBLE_BYTES, STATE_BODY_BYTES, VERSION, decode_checkpoint,
     encode_checkpoint, seeded_crc, u32_at, u64_at,
 };
 use crate::log::segment::Segment;
@@ -14,7 +14,30 @@ use std::io;
 
 const MAGIC: [u8; 8] = *b"HOLMFOO\0";
 /// The size of the fixed part of a footer, which precedes the lists.
-const FIXED_BYTES: usize = 64 + STATE_BODY_BYTES;
+const FIXED_BYTES: usize = field::CHECKPOINT + STATE_BODY_BYTES;
+/// The size of an entry's location: its offset and its length.
+const LOCATION_BYTES: usize = 8;
+/// The size of the ID of a term's first entry.
+const TERM_START_BYTES: usize = 16;
+/// The size of a configuration entry's index.
+const INDEX_BYTES: usize = 8;
+
+/// The byte offsets of the fields in the fixed part, which starts with `MAGIC`.
+mod field {
+    /// The CRC covers all later bytes of the footer.
+    pub(super) const CRC: usize = 8;
+    pub(super) const VERSION: usize = 12;
+    pub(super) const SEQUENCE: usize = 16;
+    pub(super) const USED: usize = 20;
+    pub(super) const LOCATION_COUNT: usize = 24;
+    pub(super) const TERM_COUNT: usize = 28;
+    pub(super) const CONFIGURATION_COUNT: usize = 32;
+    pub(super) const HAS_VOTE: usize = 36;
+    pub(super) const BASE: usize = 40;
+    pub(super) const HIGHEST_INDEX: usize = 48;
+    pub(super) const FIRST: usize = 56;
+    pub(super) const CHECKPOINT: usize = 64;
+}
 
 /// An index of a sealed segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +64,7 @@ impl Footer {
     /// reading the segment. `segment` must be the last segment in `table`.
     pub(crate) fn build(segment: &Segment, table: &EntryTable) -> Self {
         let (first, locations) = table.locations_in(segment.sequence);
+
         let clamp_to_first = |id: EntryId| EntryId::new(id.term, id.index.max(first));
         let mut terms: Vec<EntryId> = Vec::new();
         for id in table.terms().map(clamp_to_first) {
@@ -54,6 +78,7 @@ impl Footer {
         if locations.is_empty() {
             terms.clear();
         }
+
         Self {
             sequence: segment.sequence,
             base: segment.base,
@@ -71,12 +96,14 @@ impl Footer {
     /// fixed part is followed by three lists: entry locations (8 bytes each), the first entry of
     /// each term (16 bytes each), and configuration indexes (8 bytes each).
     pub(crate) fn encode(&self, salt: u32) -> Vec<u8> {
-        let list_bytes =
-            8 * self.locations.len() + 16 * self.terms.len() + 8 * self.configurations.len();
+        let list_bytes = LOCATION_BYTES * self.locations.len()
+            + TERM_START_BYTES * self.terms.len()
+            + INDEX_BYTES * self.configurations.len();
         let mut out = Vec::with_capacity(FIXED_BYTES + list_bytes);
+
         out.extend_from_slice(&MAGIC);
-        // A placeholder for the CRC in bytes 8..12, which covers all later bytes.
-        out.extend_from_slice(&[0; 4]);
+        // A placeholder for the CRC, which covers all later bytes.
+        out.extend_from_slice(&[0; CRC_BYTES]);
         out.extend_from_slice(&VERSION.to_le_bytes());
         out.extend_from_slice(&self.sequence.to_le_bytes());
         let to_u32 = |len: usize| u32::try_from(len).expect("bounded by the segment");
@@ -94,6 +121,7 @@ impl Footer {
         }
         encode_checkpoint(&self.state, &mut out);
         debug_assert_eq!(out.len(), FIXED_BYTES);
+
         for location in &self.locations {
             out.extend_from_slice(&location.offset.to_le_bytes());
             out.extend_from_slice(&location.length.to_le_bytes());
@@ -105,8 +133,9 @@ impl Footer {
         for index in &self.configurations {
             out.extend_from_slice(&index.0.to_le_bytes());
         }
-        let crc = seeded_crc(&out[12..], salt);
-        out[8..12].copy_from_slice(&crc.to_le_bytes());
+
+        let crc = seeded_crc(&out[field::CRC + CRC_BYTES..], salt);
+        out[field::CRC..][..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
         out
     }
 
@@ -119,50 +148,48 @@ impl Footer {
 
     /// Decodes a footer, the index file of a full segment. Returns `None` unless the footer is
     /// intact and belongs to the segment with this header.
-    ///
-    /// The fixed part has these fields, by byte offset: 0 magic, 8 CRC, 12 version, 16 segment
-    /// number, 20 used bytes, 24, 28 and 32 the lengths of the three lists, 36 whether the hard
-    /// state has a vote, 40 base position, 48 highest index, 56 first index, 64 checkpoint. The
-    /// lists follow: entry locations (8 bytes each), term starts (16 bytes each) and configuration
-    /// indexes (8 bytes each).
     pub(crate) fn decode(bytes: &[u8], header: &Header) -> Option<Self> {
         let (fixed, lists) = bytes.split_at_checked(FIXED_BYTES)?;
-        let is_intact = fixed[..8] == MAGIC
-            && u32_at(fixed, 8) == seeded_crc(&bytes[12..], header.salt())
-            && u32_at(fixed, 12) == VERSION;
-        let usize_at = |offset| usize::try_from(u32_at(fixed, offset)).ok();
-        let (location_count, term_count, configuration_count) =
-            (usize_at(24)?, usize_at(28)?, usize_at(32)?);
-        let (sequence, base) = (u32_at(fixed, 16), u64_at(fixed, 40));
-        let list_bytes = [location_count.checked_mul(8)?, term_count.checked_mul(16)?];
-        let remaining_bytes = lists.len().checked_sub(list_bytes[0])?.checked_sub(list_bytes[1])?;
-        if !is_intact
-            || (sequence, base) != (header.sequence, header.base)
-            || remaining_bytes != configuration_count.checked_mul(8)?
-        {
+        let is_intact = fixed.starts_with(&MAGIC)
+            && u32_at(fixed, field::CRC)
+                == seeded_crc(&bytes[field::CRC + CRC_BYTES..], header.salt())
+            && u32_at(fixed, field::VERSION) == VERSION;
+        let sequence = u32_at(fixed, field::SEQUENCE);
+        let base = u64_at(fixed, field::BASE);
+        if !is_intact || sequence != header.sequence || base != header.base {
             return None;
         }
-        let (locations, lists) = lists.split_at(list_bytes[0]);
-        let (terms, configurations) = lists.split_at(list_bytes[1]);
+
+        // The three lists must fill the rest of the file exactly.
+        let usize_at = |offset| usize::try_from(u32_at(fixed, offset)).ok();
+        let location_bytes = usize_at(field::LOCATION_COUNT)?.checked_mul(LOCATION_BYTES)?;
+        let term_bytes = usize_at(field::TERM_COUNT)?.checked_mul(TERM_START_BYTES)?;
+        let configuration_bytes = usize_at(field::CONFIGURATION_COUNT)?.checked_mul(INDEX_BYTES)?;
+        let (locations, lists) = lists.split_at_checked(location_bytes)?;
+        let (terms, configurations) = lists.split_at_checked(term_bytes)?;
+        if configurations.len() != configuration_bytes {
+            return None;
+        }
+
         let decode_location = |field_bytes: &[u8]| Location {
             segment: sequence,
             offset: u32_at(field_bytes, 0),
-            length: u32_at(field_bytes, 4),
+            length: u32_at(field_bytes, size_of::<u32>()),
         };
         let decode_term_start = |field_bytes: &[u8]| {
-            EntryId::new(Term(u64_at(field_bytes, 0)), Index(u64_at(field_bytes, 8)))
+            EntryId::new(Term(u64_at(field_bytes, 0)), Index(u64_at(field_bytes, size_of::<u64>())))
         };
         Some(Self {
             sequence,
             base,
-            used: usize_at(20)?,
-            highest_index: Index(u64_at(fixed, 48)),
-            state: decode_checkpoint(fixed[36], &fixed[64..]),
-            first: Index(u64_at(fixed, 56)),
-            locations: locations.chunks_exact(8).map(decode_location).collect(),
-            terms: terms.chunks_exact(16).map(decode_term_start).collect(),
+            used: usize_at(field::USED)?,
+            highest_index: Index(u64_at(fixed, field::HIGHEST_INDEX)),
+            state: decode_checkpoint(fixed[field::HAS_VOTE], &fixed[field::CHECKPOINT..]),
+            first: Index(u64_at(fixed, field::FIRST)),
+            locations: locations.chunks_exact(LOCATION_BYTES).map(decode_location).collect(),
+            terms: terms.chunks_exact(TERM_START_BYTES).map(decode_term_start).collect(),
             configurations: configurations
-                .chunks_exact(8)
+                .chunks_exact(INDEX_BYTES)
                 .map(|field_bytes| Index(u64_at(field_bytes, 0)))
                 .collect(),
         })
@@ -176,6 +203,7 @@ impl Footer {
         if buffer.len() < len {
             buffer.resize(len, 0);
         }
+
         let bytes = &mut buffer[..len];
         file.copy_to(0, bytes).ok()?;
         Self::decode(bytes, header)
@@ -208,6 +236,7 @@ impl Footers {
     ) -> Vec<(u32, Vec<u8>)> {
         let Self::Enabled(pending) = self else { return Vec::new() };
         pending.retain(|(sequence, _)| is_durable(*sequence).is_some());
+
         let ready = |(sequence, _): &mut (u32, Vec<u8>)| is_durable(*sequence) == Some(true);
         pending.extract_if(.., ready).collect()
     }

@@ -18,11 +18,15 @@ pub(crate) const VERSION: u32 = 2;
 /// The size of a segment header.
 pub(crate) const HEADER_BYTES: usize = 64;
 /// The size of the checksum at the start of a record.
-const CRC_BYTES: usize = 4;
+pub(crate) const CRC_BYTES: usize = 4;
+/// The size of one field of a record body.
+const WORD_BYTES: usize = size_of::<u64>();
+/// The size of the three fixed fields of a hard state, a compaction or an entry.
+const FIELDS_BYTES: usize = 3 * WORD_BYTES;
 /// The size of a record header.
 pub(crate) const RECORD_HEADER_BYTES: usize = 16;
 /// The size of an entry record without its data: the record header, term, index and log time.
-pub(crate) const ENTRY_HEADER_BYTES: usize = RECORD_HEADER_BYTES + 24;
+pub(crate) const ENTRY_HEADER_BYTES: usize = RECORD_HEADER_BYTES + FIELDS_BYTES;
 /// The size of a segment's preamble: the segment header and the state record.
 pub(crate) const PREAMBLE_BYTES: usize = HEADER_BYTES + RECORD_HEADER_BYTES + STATE_BODY_BYTES;
 /// Records start at multiples of this alignment.
@@ -31,6 +35,33 @@ pub(crate) const STATE_BODY_BYTES: usize = 56;
 /// The highest valid log position. No log gets this long, and sums with it can't overflow.
 pub(crate) const POSITION_MAX: u64 = u64::MAX / 2;
 
+/// The byte offsets of the fields of a segment header.
+mod header_field {
+    pub(super) const MAGIC: usize = 0;
+    pub(super) const VERSION: usize = 8;
+    pub(super) const SEQUENCE: usize = 12;
+    pub(super) const BASE: usize = 16;
+    pub(super) const CLUSTER: usize = 24;
+    pub(super) const NODE: usize = 40;
+    pub(super) const INCARNATION: usize = 48;
+    pub(super) const TRAILER: usize = 56;
+    /// The CRC covers all earlier bytes.
+    pub(super) const CRC: usize = 60;
+}
+
+/// The byte offsets of the fields of a record header.
+pub(crate) mod record_field {
+    pub(super) const CRC: usize = 0;
+    /// The length of the body, without padding.
+    pub(crate) const LENGTH: usize = 4;
+    pub(super) const KIND: usize = 8;
+    pub(super) const DETAIL: usize = 9;
+    pub(crate) const HEADER_CHECKSUM: std::ops::Range<usize> = 10..12;
+    /// The amount of unsynced data before the record, in units of `ALIGN` bytes.
+    pub(super) const UNSYNCED: usize = 12;
+}
+
+// The kinds of record.
 const STATE: u8 = 1;
 const HARD_STATE: u8 = 2;
 const COMPACT: u8 = 3;
@@ -127,23 +158,26 @@ pub(crate) struct ParsedRecord<'a> {
 }
 
 impl Header {
-    /// Encodes the 64-byte segment header. Byte 56 states whether the file holds zeroes or stale
-    /// bytes after its last record, and the last four bytes are the CRC of the rest.
+    /// Encodes the segment header, including its CRC.
     pub(crate) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
-        bytes[0..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        bytes[12..16].copy_from_slice(&self.sequence.to_le_bytes());
-        bytes[16..24].copy_from_slice(&self.base.to_le_bytes());
-        bytes[24..40].copy_from_slice(&self.identity.cluster);
-        bytes[40..48].copy_from_slice(&self.identity.member.node.0.to_le_bytes());
-        bytes[48..56].copy_from_slice(&self.identity.member.incarnation.0.to_le_bytes());
-        bytes[56] = match self.trailer {
+        let mut put = |offset: usize, field: &[u8]| {
+            bytes[offset..offset + field.len()].copy_from_slice(field);
+        };
+        put(header_field::MAGIC, &MAGIC);
+        put(header_field::VERSION, &VERSION.to_le_bytes());
+        put(header_field::SEQUENCE, &self.sequence.to_le_bytes());
+        put(header_field::BASE, &self.base.to_le_bytes());
+        put(header_field::CLUSTER, &self.identity.cluster);
+        put(header_field::NODE, &self.identity.member.node.0.to_le_bytes());
+        put(header_field::INCARNATION, &self.identity.member.incarnation.0.to_le_bytes());
+        bytes[header_field::TRAILER] = match self.trailer {
             Trailer::Zeroes => 0,
             Trailer::Stale => 1,
         };
-        let crc = crc32fast::hash(&bytes[..60]);
-        bytes[60..64].copy_from_slice(&crc.to_le_bytes());
+
+        let crc = crc32fast::hash(&bytes[..header_field::CRC]);
+        bytes[header_field::CRC..].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 
@@ -151,34 +185,41 @@ impl Header {
     /// except the one that shows that only the version field is corrupt.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         let bytes = bytes.get(..HEADER_BYTES).ok_or(HeaderError::Malformed)?;
-        if bytes[0..8] != MAGIC {
+        if !bytes.starts_with(&MAGIC) {
             return Err(HeaderError::Malformed);
         }
-        let version = u32_at(bytes, 8);
+
+        let stored_crc = u32_at(bytes, header_field::CRC);
+        let version = u32_at(bytes, header_field::VERSION);
         if version != VERSION {
-            let original = [&MAGIC[..], &VERSION.to_le_bytes(), &bytes[12..60]].concat();
-            let is_corrupt = version == 0 || u32_at(bytes, 60) == crc32fast::hash(&original);
+            let later_fields = &bytes[header_field::SEQUENCE..header_field::CRC];
+            let original = [&MAGIC[..], &VERSION.to_le_bytes(), later_fields].concat();
+            let is_corrupt = version == 0 || stored_crc == crc32fast::hash(&original);
             return Err(if is_corrupt {
                 HeaderError::Malformed
             } else {
                 HeaderError::Version(version)
             });
         }
-        if u32_at(bytes, 60) != crc32fast::hash(&bytes[..60]) || u64_at(bytes, 16) > POSITION_MAX {
+
+        let base = u64_at(bytes, header_field::BASE);
+        if stored_crc != crc32fast::hash(&bytes[..header_field::CRC]) || base > POSITION_MAX {
             return Err(HeaderError::Malformed);
         }
-        let trailer = match u32_at(bytes, 56) {
+        let trailer = match u32_at(bytes, header_field::TRAILER) {
             0 => Trailer::Zeroes,
             1 => Trailer::Stale,
             _ => return Err(HeaderError::Malformed),
         };
+
         let mut cluster = [0; 16];
-        cluster.copy_from_slice(&bytes[24..40]);
-        let member = MemberId::new(NodeId(u64_at(bytes, 40)), Incarnation(u64_at(bytes, 48)));
+        cluster.copy_from_slice(&bytes[header_field::CLUSTER..header_field::NODE]);
+        let node = NodeId(u64_at(bytes, header_field::NODE));
+        let incarnation = Incarnation(u64_at(bytes, header_field::INCARNATION));
         Ok(Self {
-            identity: Identity { cluster, member },
-            sequence: u32_at(bytes, 12),
-            base: u64_at(bytes, 16),
+            identity: Identity { cluster, member: MemberId::new(node, incarnation) },
+            sequence: u32_at(bytes, header_field::SEQUENCE),
+            base,
             trailer,
         })
     }
@@ -213,8 +254,8 @@ impl<'a> Record<'a> {
         RECORD_HEADER_BYTES
             + match self {
                 Self::State(_) => STATE_BODY_BYTES,
-                Self::HardState(_) | Self::Compact { .. } | Self::Entry { .. } => 24,
-                Self::Truncate(_) => 8,
+                Self::HardState(_) | Self::Compact { .. } | Self::Entry { .. } => FIELDS_BYTES,
+                Self::Truncate(_) => WORD_BYTES,
                 Self::Filler(len) => *len,
             }
     }
@@ -239,6 +280,7 @@ impl<'a> Record<'a> {
     /// not durable yet.
     pub(crate) fn encode(&self, seed: u32, unsynced_bytes: u64, out: &mut Vec<u8>) {
         let offset = self.put_header(seed, unsynced_bytes, out);
+
         let mut hasher = Hasher::new_with_initial(seed);
         hasher.update(&out[offset + CRC_BYTES..]);
         hasher.update(self.data());
@@ -252,6 +294,7 @@ impl<'a> Record<'a> {
         let offset = self.put_header(seed, unsynced_bytes, out);
         out.extend_from_slice(self.data());
         out.extend_from_slice(self.padding());
+
         let crc = checksum(&out[offset..], seed);
         out[offset..offset + CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
     }
@@ -262,7 +305,7 @@ impl<'a> Record<'a> {
         let offset = out.len();
         let (kind, detail) = self.type_codes();
         let length = self.fixed_bytes() - RECORD_HEADER_BYTES + self.data().len();
-        for word in header_words(length, [kind, detail], seed, unsynced_bytes) {
+        for word in header_words(length, kind, detail, seed, unsynced_bytes) {
             out.extend_from_slice(&word.to_le_bytes());
         }
         self.encode_fields(out);
@@ -314,16 +357,16 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the encoded size of the record with this header, or `None` if the header is corrupt.
-    /// The header holds the body length in bytes 4..8, the record kind (`STATE` to `FILLER`) in
-    /// byte 8, and the header's own checksum in bytes 10..12.
     pub(crate) fn size_from_header(header: &[u8], seed: u32) -> Option<usize> {
         let header = header.first_chunk::<RECORD_HEADER_BYTES>()?;
-        if !(STATE..=FILLER).contains(&header[8])
-            || header[10..12] != header_checksum(header, seed).to_le_bytes()
+        let is_known_kind = (STATE..=FILLER).contains(&header[record_field::KIND]);
+        if !is_known_kind
+            || header[record_field::HEADER_CHECKSUM] != header_checksum(header, seed).to_le_bytes()
         {
             return None;
         }
-        let length = usize::try_from(u32_at(header, 4)).ok()?;
+
+        let length = usize::try_from(u32_at(header, record_field::LENGTH)).ok()?;
         RECORD_HEADER_BYTES.checked_add(length)?.checked_next_multiple_of(ALIGN)
     }
 
@@ -332,49 +375,50 @@ impl<'a> Record<'a> {
     pub(crate) fn parse(bytes: &'a [u8], seed: u32) -> Option<ParsedRecord<'a>> {
         let size_bytes = Self::size_from_header(bytes, seed)?;
         let bytes = bytes.get(..size_bytes)?;
-        if u32_at(bytes, 0) != checksum(bytes, seed) {
+        if u32_at(bytes, record_field::CRC) != checksum(bytes, seed) {
             return None;
         }
         Self::parse_header(bytes, seed)
     }
 
     /// Like [`parse`](Self::parse), but verifies only the header's checksum, so the body may be
-    /// corrupt. The header holds the body length in bytes 4..8, the record kind and its detail in
-    /// bytes 8 and 9, and the amount of unsynced data before the record, in units of `ALIGN`, in
-    /// bytes 12..16.
+    /// corrupt.
     pub(crate) fn parse_header(bytes: &'a [u8], seed: u32) -> Option<ParsedRecord<'a>> {
         let size_bytes = Self::size_from_header(bytes, seed)?;
-        let length = usize::try_from(u32_at(bytes, 4)).ok()?;
+        let length = usize::try_from(u32_at(bytes, record_field::LENGTH)).ok()?;
         let body = bytes.get(RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + length)?;
-        let record = Self::decode(bytes[8], bytes[9], body)?;
+
+        let record = Self::decode(bytes[record_field::KIND], bytes[record_field::DETAIL], body)?;
         Some(ParsedRecord {
             record,
             size_bytes,
-            unsynced_bytes: u64::from(u32_at(bytes, 12)) * ALIGN as u64,
+            unsynced_bytes: u64::from(u32_at(bytes, record_field::UNSYNCED)) * ALIGN as u64,
         })
     }
 
     /// Decodes a record body, given the `kind` and `detail` bytes of its header. Returns `None` for
     /// an invalid combination or length. `detail` tells whether a hard state has a vote, whether a
-    /// compaction discards all entries, or the kind of an entry. A body of 24 bytes is three `u64`
-    /// fields.
+    /// compaction discards all entries, or the kind of an entry.
     fn decode(kind: u8, detail: u8, body: &'a [u8]) -> Option<Self> {
         Some(match (kind, detail, body.len()) {
             (STATE, 0 | 1, STATE_BODY_BYTES) => Self::State(decode_checkpoint(detail, body)),
-            (HARD_STATE, 0 | 1, 24) => Self::HardState(decode_hard_state(detail, body)),
-            (COMPACT, 0, 24) => {
+            (HARD_STATE, 0 | 1, FIELDS_BYTES) => Self::HardState(decode_hard_state(detail, body)),
+            (COMPACT, 0, FIELDS_BYTES) => {
                 Self::Compact { start: decode_start(body), retention: Retention::Suffix }
             }
-            (COMPACT, 1, 24) => {
+            (COMPACT, 1, FIELDS_BYTES) => {
                 Self::Compact { start: decode_start(body), retention: Retention::Nothing }
             }
-            (TRUNCATE, 0, 8) => Self::Truncate(Index(u64_at(body, 0))),
-            (ENTRY, code, 24..) => Self::Entry {
-                id: EntryId::new(Term(u64_at(body, 0)), Index(u64_at(body, 8))),
-                time: LogTime(u64_at(body, 16)),
-                kind: EntryKind::from_code(code)?,
-                data: &body[24..],
-            },
+            (TRUNCATE, 0, WORD_BYTES) => Self::Truncate(Index(u64_at(body, 0))),
+            (ENTRY, code, FIELDS_BYTES..) => {
+                let [term, index, time] = decode_words(body);
+                Self::Entry {
+                    id: EntryId::new(Term(term), Index(index)),
+                    time: LogTime(time),
+                    kind: EntryKind::from_code(code)?,
+                    data: &body[FIELDS_BYTES..],
+                }
+            }
             (FILLER, 0, len) => Self::Filler(len),
             _ => return None,
         })
@@ -392,7 +436,11 @@ pub(crate) fn encode_checkpoint(state: &Checkpoint, out: &mut Vec<u8>) {
 /// log's start (24 bytes) and the last index. `detail` is 1 if the hard state has a vote.
 pub(crate) fn decode_checkpoint(detail: u8, body: &[u8]) -> Checkpoint {
     let hard_state = decode_hard_state(detail, body);
-    Checkpoint { hard_state, start: decode_start(&body[24..]), last: Index(u64_at(body, 48)) }
+    Checkpoint {
+        hard_state,
+        start: decode_start(&body[FIELDS_BYTES..]),
+        last: Index(u64_at(body, 2 * FIELDS_BYTES)),
+    }
 }
 
 /// Computes the seeded CRC-32 of arbitrary bytes.
@@ -418,14 +466,15 @@ pub(crate) fn encode_entry(entry: &Entry, seed: u32, unsynced_bytes: u64, out: &
     *out.last_chunk_mut().expect("at least a header's size") = [0_u8; ALIGN];
     let (header, rest) = out.split_first_chunk_mut().expect("at least a header's size");
     let header: &mut [u8; ENTRY_HEADER_BYTES] = header;
-    let (length, type_codes) =
-        (ENTRY_HEADER_BYTES - RECORD_HEADER_BYTES + data.len(), [ENTRY, entry.kind.code()]);
-    let words = header_words(length, type_codes, seed, unsynced_bytes);
+
+    let length = FIELDS_BYTES + data.len();
+    let words = header_words(length, ENTRY, entry.kind.code(), seed, unsynced_bytes);
     let fields = [entry.id.term.0, entry.id.index.0, entry.time.0];
     for (bytes, word) in header.as_chunks_mut().0.iter_mut().zip(words.into_iter().chain(fields)) {
         *bytes = word.to_le_bytes();
     }
     rest[..data.len()].copy_from_slice(data);
+
     let crc = checksum(out, seed);
     out[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
 }
@@ -434,12 +483,13 @@ pub(crate) fn encode_entry(entry: &Entry, seed: u32, unsynced_bytes: u64, out: &
 /// body length (u32), two type bytes, header checksum (u16), and the amount of unsynced data before
 /// the record, in units of `ALIGN` bytes (u32).
 #[inline]
-fn header_words(length: usize, type_codes: [u8; 2], seed: u32, unsynced_bytes: u64) -> [u64; 2] {
+fn header_words(length: usize, kind: u8, detail: u8, seed: u32, unsynced_bytes: u64) -> [u64; 2] {
     // The stored amount is rounded up, and saturates at `u32::MAX` units (32 GiB).
     let unsynced_bytes = u32::try_from(unsynced_bytes.div_ceil(ALIGN as u64)).unwrap_or(u32::MAX);
     let length = u32::try_from(length).expect("segments are below 4 GiB");
-    let check = hash_header(length, type_codes, unsynced_bytes, seed);
-    let type_codes = u64::from(u16::from_le_bytes(type_codes));
+    let check = hash_header(length, kind, detail, unsynced_bytes, seed);
+
+    let type_codes = u64::from(u16::from_le_bytes([kind, detail]));
     [u64::from(length) << 32, type_codes | u64::from(check) << 16 | u64::from(unsynced_bytes) << 32]
 }
 
@@ -448,20 +498,23 @@ pub(crate) fn seed(salt: u32, offset: usize) -> u32 {
     salt ^ u32::try_from(offset).expect("segments are below 4 GiB")
 }
 
-/// Computes the 16-bit checksum of a record header, from the body length (offset 4), the two type
-/// bytes (8 and 9) and the amount of unsynced data (12). The checksum makes scanning a file for
-/// records cheap, and shows whether the header is intact when the body is corrupt.
+/// Computes the 16-bit checksum of a record header. The checksum makes scanning a file for records
+/// cheap, and shows whether the header is intact when the body is corrupt.
 pub(crate) fn header_checksum(header: &[u8; RECORD_HEADER_BYTES], seed: u32) -> u16 {
-    hash_header(u32_at(header, 4), [header[8], header[9]], u32_at(header, 12), seed)
+    let length = u32_at(header, record_field::LENGTH);
+    let unsynced = u32_at(header, record_field::UNSYNCED);
+    hash_header(length, header[record_field::KIND], header[record_field::DETAIL], unsynced, seed)
 }
 
 /// Hashes the fields of a record header and the record's seed to 16 bits. The fields are packed
 /// into two words and mixed by multiplicative hashing (`MULTIPLIER` is 2^64 divided by the golden
 /// ratio). The result is the top two bytes.
-fn hash_header(length: u32, [kind, detail]: [u8; 2], unsynced_bytes: u32, seed: u32) -> u16 {
+fn hash_header(length: u32, kind: u8, detail: u8, unsynced_bytes: u32, seed: u32) -> u16 {
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
     let shape_word = u64::from(length) | u64::from(kind) << 32 | u64::from(detail) << 40;
     let position_word = u64::from(unsynced_bytes) | u64::from(seed) << 32;
+
     let hash = (shape_word.wrapping_mul(MULTIPLIER) ^ position_word).wrapping_mul(MULTIPLIER);
     let [.., low, high] = (hash ^ hash >> 29).wrapping_mul(MULTIPLIER).to_le_bytes();
     u16::from_le_bytes([low, high])
@@ -475,9 +528,14 @@ pub(crate) fn checksum(record: &[u8], seed: u32) -> u32 {
     hasher.finalize()
 }
 
-fn encode_words(values: [u64; 3]) -> [u8; 24] {
-    let mut bytes = [0; 24];
-    for (bytes, value) in bytes.chunks_exact_mut(8).zip(values) {
+/// Decodes the three fixed fields at the start of a record body.
+fn decode_words(body: &[u8]) -> [u64; 3] {
+    [u64_at(body, 0), u64_at(body, WORD_BYTES), u64_at(body, 2 * WORD_BYTES)]
+}
+
+fn encode_words(values: [u64; 3]) -> [u8; FIELDS_BYTES] {
+    let mut bytes = [0; FIELDS_BYTES];
+    for (bytes, value) in bytes.chunks_exact_mut(WORD_BYTES).zip(values) {
         bytes.copy_from_slice(&value.to_le_bytes());
     }
     bytes
@@ -488,9 +546,11 @@ fn hard_state_fields(hard_state: &HardState) -> [u64; 3] {
     [hard_state.term.0, vote.node.0, vote.incarnation.0]
 }
 
+/// Decodes a term and a vote. `detail`, from the record header, is 1 if there is a vote.
 fn decode_hard_state(detail: u8, body: &[u8]) -> HardState {
-    let vote = MemberId::new(NodeId(u64_at(body, 8)), Incarnation(u64_at(body, 16)));
-    HardState { term: Term(u64_at(body, 0)), vote: (detail == 1).then_some(vote) }
+    let [term, node, incarnation] = decode_words(body);
+    let vote = MemberId::new(NodeId(node), Incarnation(incarnation));
+    HardState { term: Term(term), vote: (detail == 1).then_some(vote) }
 }
 
 fn start_fields(start: &LogStart) -> [u64; 3] {
@@ -498,8 +558,8 @@ fn start_fields(start: &LogStart) -> [u64; 3] {
 }
 
 fn decode_start(body: &[u8]) -> LogStart {
-    let id = EntryId::new(Term(u64_at(body, 0)), Index(u64_at(body, 8)));
-    LogStart { id, time: LogTime(u64_at(body, 16)) }
+    let [term, index, time] = decode_words(body);
+    LogStart { id: EntryId::new(Term(term), Index(index)), time: LogTime(time) }
 }
 
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {

@@ -54,11 +54,13 @@ impl Segment {
     ) -> Result<Self, Error> {
         let mut bytes = Vec::with_capacity(PREAMBLE_BYTES + RECORD_HEADER_BYTES);
         bytes.extend_from_slice(&header.encode());
+
         let mut segment = Self::new(file, header);
         let seed = seed(segment.salt, HEADER_BYTES);
         Record::State(state).encode_whole(seed, unsynced_bytes, &mut bytes);
         debug_assert_eq!(bytes.len(), PREAMBLE_BYTES);
         segment.used = PREAMBLE_BYTES;
+
         bytes.extend_from_slice(segment.end_marker(segment.used));
         segment.file.write(0, &[&bytes]).map_err(Error::io("initializing", &segment.name()))?;
         Ok(segment)
@@ -101,6 +103,7 @@ impl Segment {
             offset: u32::try_from(self.used).expect("segments are below 4 GiB"),
             length: u32::try_from(entry.data.len()).expect("segments are below 4 GiB"),
         };
+
         self.used += size_bytes;
         self.highest_index = self.highest_index.max(entry.id.index);
         location

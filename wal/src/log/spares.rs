@@ -4,7 +4,7 @@
 //! The first bytes of a spare file are durably zero. The rest may hold records of older segments,
 //! whose checksums are invalid in any later segment.
 
-use crate::disk::{Disk, File, Job, JobCallback};
+use crate::disk::{Disk, File, Job, JobCallback, SECTOR_BYTES};
 use crate::log::footer;
 use crate::log::format::{PREAMBLE_BYTES, RECORD_HEADER_BYTES, Trailer};
 use crate::log::segment::{is_disk_full, segment_sequence};
@@ -19,7 +19,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 pub(super) const PREALLOCATED_MAX: usize = 1;
 /// The number of bytes that are zeroed at the start of a recycled file: the segment header, the
 /// state record and the next record header, rounded up to whole sectors.
-const ZEROED_PREFIX_BYTES: usize = (PREAMBLE_BYTES + RECORD_HEADER_BYTES).next_multiple_of(512);
+const ZEROED_PREFIX_BYTES: usize =
+    (PREAMBLE_BYTES + RECORD_HEADER_BYTES).next_multiple_of(SECTOR_BYTES);
 
 /// A preallocated file that will become a segment.
 pub(crate) struct Spare {
@@ -94,7 +95,9 @@ impl Spares {
         let last_number =
             leftover_names.iter().filter_map(|name| spare_number(name)).max().unwrap_or(0);
         let pool = Mutex::new(Pool { file_bytes, last_number, ..Pool::default() });
-        let [step_lock, rename_lock] = [LogState::Open; 2].map(Mutex::new);
+
+        let step_lock = Mutex::new(LogState::Open);
+        let rename_lock = Mutex::new(LogState::Open);
         Self { shared: Arc::new(SparesInner { pool, step_lock, rename_lock }) }
     }
 
@@ -119,12 +122,16 @@ impl Spares {
     /// the old files remain.
     pub(crate) fn replace_with_larger(&self, disk: &dyn Disk, bytes: u64) -> io::Result<()> {
         let spare = self.shared.create_file(disk, bytes)?;
+
         let mut pool = self.shared.pool();
         pool.file_bytes = bytes;
         let smaller = std::mem::replace(&mut pool.files, [spare].into());
         drop(pool);
+
         // A file that remains is removed when the log is next opened.
-        smaller.into_iter().for_each(|spare| drop(disk.remove(&spare.name)));
+        for spare in smaller {
+            let _ = disk.remove(&spare.name);
+        }
         Ok(())
     }
 
@@ -146,7 +153,7 @@ impl Spares {
 
     /// Returns a handle through which a sync job performs the queued renames.
     pub(crate) fn pending_renames(&self) -> PendingRenames {
-        PendingRenames(Arc::clone(&self.shared))
+        PendingRenames { spares: Arc::clone(&self.shared) }
     }
 
     /// Takes the error of a failed maintenance job. After such an error, it is unknown which file
@@ -178,11 +185,14 @@ impl Spares {
             }
             pool.jobs_in_flight += 1;
         }
+
         // The job holds only a weak reference. The disk must be dropped by its owner rather than by
         // one of its own threads, so that the owner knows when the threads have exited and the lock
         // is released.
-        let (shared, weak_disk) = (Arc::clone(&self.shared), Arc::downgrade(disk));
+        let weak_disk = Arc::downgrade(disk);
+        let shared = Arc::clone(&self.shared);
         let job: Job = Box::new(move || shared.run_maintenance(&weak_disk, tasks));
+
         let shared = Arc::clone(&self.shared);
         let done: JobCallback = Box::new(move |result| {
             let mut pool = shared.pool();
@@ -204,15 +214,17 @@ impl Drop for Spares {
 }
 
 /// A handle to the renames that wait for the next sync.
-pub(crate) struct PendingRenames(Arc<SparesInner>);
+pub(crate) struct PendingRenames {
+    spares: Arc<SparesInner>,
+}
 
 impl PendingRenames {
     /// Performs the queued renames, oldest first. After an error, the next sync performs the
     /// remaining renames.
     pub(crate) fn run(&self, disk: &dyn Disk) -> io::Result<()> {
-        let log_state = lock(&self.0.rename_lock);
+        let log_state = lock(&self.spares.rename_lock);
         loop {
-            let next = self.0.pool().pending_renames.front().cloned();
+            let next = self.spares.pool().pending_renames.front().cloned();
             let Some([spare, segment]) = next else { return Ok(()) };
             if *log_state == LogState::Closed {
                 // Another log may have been opened in the same directory, and may be using the
@@ -221,8 +233,9 @@ impl PendingRenames {
                     "the log was closed before its segments were renamed",
                 ));
             }
+
             disk.rename(&spare, &segment)?;
-            self.0.pool().pending_renames.pop_front();
+            self.spares.pool().pending_renames.pop_front();
         }
     }
 }
@@ -244,9 +257,11 @@ impl SparesInner {
                 self.recycle_or_remove(disk, &name, file, tasks.spares_max)
             })?;
         }
+
         for name in tasks.leftover_names {
             self.run_step(disk, |disk| self.remove_leftover(disk, name))?;
         }
+
         for (sequence, bytes) in tasks.footers {
             self.run_step(disk, |disk| {
                 // A missing footer only makes opening the log slower.
@@ -254,6 +269,7 @@ impl SparesInner {
                 Ok(())
             })?;
         }
+
         while self.pool().files.len() < PREALLOCATED_MAX {
             let mut was_created = false;
             self.run_step(disk, |disk| {
@@ -277,11 +293,13 @@ impl SparesInner {
         work: impl FnOnce(&dyn Disk) -> io::Result<()>,
     ) -> io::Result<()> {
         let log_state = lock(&self.step_lock);
-        let (LogState::Open, Some(disk)) = (*log_state, disk.upgrade()) else { return Ok(()) };
-        if self.pool().health == JobHealth::Failed {
+        let Some(disk) = disk.upgrade() else { return Ok(()) };
+        if *log_state == LogState::Closed || self.pool().health == JobHealth::Failed {
             return Ok(());
         }
+
         let result = work(&*disk);
+
         // Release the disk before the lock, so that this thread never holds the last reference to
         // the disk.
         drop(disk);
@@ -314,6 +332,7 @@ impl SparesInner {
             pool.files.push_back(spare);
             return Ok(());
         }
+
         drop(pool);
         disk.remove(&spare.name)
     }
@@ -338,6 +357,7 @@ impl SparesInner {
         if let Some(sequence) = segment_sequence(name) {
             footer::remove(disk, sequence)?;
         }
+
         let is_needed = {
             let pool = self.pool();
             pool.files.len() < spares_max && file.len() == pool.file_bytes
@@ -348,9 +368,11 @@ impl SparesInner {
             disk.remove(name)?;
             return disk.sync_directory();
         }
+
         let spare_file_name = self.next_name();
         disk.rename(name, &spare_file_name)?;
         disk.sync_directory()?;
+
         // Only the old segment header is zeroed. The old records remain as stale bytes.
         file.will_overwrite();
         let zero_result = zero_prefix(&*file);
@@ -403,6 +425,7 @@ fn zero_prefix(file: &dyn File) -> io::Result<()> {
     file.sync()
 }
 
+/// Makes the file writable again. Returns `false` if a reader still holds some of its bytes.
 fn reclaim(file: &dyn File) -> bool {
     bug!(RecycledUnderAReader => file.reclaim(); return true);
     file.reclaim()

@@ -63,7 +63,10 @@ impl SyncJob {
     fn sync_files(&self) -> io::Result<()> {
         bug!(NoFileSync => return Ok(()));
         bug!(OnlyTheActiveSegmentSynced => return self.files.last().map_or(Ok(()), |it| it.sync()));
-        self.files.iter().try_for_each(|file| file.sync())
+        for file in &self.files {
+            file.sync()?;
+        }
+        Ok(())
     }
 
     fn sync_directory(&self) -> io::Result<()> {
@@ -89,6 +92,7 @@ impl Wal {
         if let Some(job) = self.begin_sync() {
             return self.finish_sync(job.into_job()());
         }
+
         self.check()?;
         Ok(self.durable())
     }
@@ -104,14 +108,20 @@ impl Wal {
         if self.in_flight_sync.is_some() || self.check_maintenance().is_err() || is_clean {
             return None;
         }
+
         let unsynced_segments = self.segments.iter().filter(|segment| self.is_unsynced(segment));
         let files = unsynced_segments.map(|segment| Arc::clone(&segment.file)).collect();
         self.in_flight_sync = Some(self.sync_target());
+
         // The job takes over any pending directory sync. `finish_sync` restores the flag if the
         // disk is full.
         let directory = std::mem::replace(&mut self.directory, DirectoryState::Durable);
-        let (disk, renames) = (Arc::clone(&self.disk), self.spares.pending_renames());
-        Some(SyncJob { disk, files, renames, directory })
+        Some(SyncJob {
+            disk: Arc::clone(&self.disk),
+            files,
+            renames: self.spares.pending_renames(),
+            directory,
+        })
     }
 
     fn is_unsynced(&self, segment: &Segment) -> bool {
@@ -119,9 +129,14 @@ impl Wal {
         segment.end() > self.durable_end
     }
 
+    /// The state that a sync makes durable if it begins now.
     fn sync_target(&self) -> SyncTarget {
-        let (number, start) = (self.written, self.start().id.index);
-        SyncTarget { number, end: self.end(), start, directory: self.directory }
+        SyncTarget {
+            number: self.written,
+            end: self.end(),
+            start: self.start().id.index,
+            directory: self.directory,
+        }
     }
 
     pub(crate) fn disk_full_error(&self, source: io::Error) -> Error {
@@ -163,6 +178,7 @@ impl Wal {
         self.durable = target.number;
         self.durable_end = target.end;
         self.durable_start = target.start;
+
         // The argument lists leftover files to remove, which exist only after recovery.
         self.start_maintenance(Vec::new());
     }
@@ -174,6 +190,8 @@ impl Wal {
             self.health = Health::Poisoned;
             return Err(Error::Sync { source });
         }
+
+        // The retry must include the directory sync that the failed job had taken over.
         self.space = DiskSpace::Exhausted;
         if target.directory == DirectoryState::Unsynced {
             self.directory = DirectoryState::Unsynced;
@@ -191,12 +209,13 @@ impl Wal {
         if self.check_maintenance().is_err() || self.spares.is_job_in_flight() {
             return;
         }
+
         let obsolete_segments = self.take_obsolete_segments();
-        let (segments, durable_end) = (&self.segments, self.durable_end);
         let footers = self.footers.take_ready(|sequence| {
-            let segment = segments.iter().find(|segment| segment.sequence == sequence);
-            segment.map(|segment| segment.end() < durable_end)
+            let segment = self.segments.iter().find(|segment| segment.sequence == sequence);
+            segment.map(|segment| segment.end() < self.durable_end)
         });
+
         // The log is likely to grow by its current number of segments again, so keep enough
         // obsolete segments as spare files for that. A new file would have to be zero-filled before
         // use, and freeing an old file's blocks stalls syncs on some devices.
@@ -214,12 +233,14 @@ impl Wal {
         if self.check_maintenance().is_err() || self.spares.is_job_in_flight() {
             return false;
         }
+
         let mut obsolete_segments = self.take_obsolete_segments();
         obsolete_segments.extend(self.spares.take_beyond(PREALLOCATED_MAX));
         if obsolete_segments.is_empty() {
             // A compaction makes segments obsolete only once the compaction is durable.
             return self.durable_start == self.start().id.index || self.is_disk_full();
         }
+
         let spares_max = PREALLOCATED_MAX;
         let tasks = MaintenanceTasks { obsolete_segments, spares_max, ..Default::default() };
         self.spares.start_maintenance(&self.disk, tasks);
@@ -241,8 +262,10 @@ impl Wal {
     /// Counts the oldest segments that are obsolete: their entries are compacted, and both the
     /// compaction and the start of the next segment are durable.
     fn obsolete_segment_count(&self) -> usize {
-        let (mut start, mut end) = (self.durable_start, self.durable_end);
+        let mut start = self.durable_start;
+        let mut end = self.durable_end;
         bug!(RemovedBeforeDurable => (start, end) = (self.start().id.index, self.end()));
+
         let sealed = self.segments.iter().take(self.segments.len() - 1);
         let is_obsolete =
             |segment: &&Segment| segment.highest_index <= start && segment.end() < end;
@@ -258,7 +281,10 @@ impl Wal {
     pub fn flush(&self) -> io::Result<()> {
         let durable_count =
             self.segments.partition_point(|segment| segment.end() <= self.durable_end);
-        self.segments.range(durable_count..).try_for_each(|segment| segment.file.hand_over())
+        for segment in self.segments.range(durable_count..) {
+            segment.file.hand_over()?;
+        }
+        Ok(())
     }
 
     /// Returns whether a sync is in flight, between [`begin_sync`](Self::begin_sync) and
@@ -285,6 +311,7 @@ impl Wal {
         while timestamps.front().is_some_and(|(number, _)| *number <= self.durable) {
             timestamps.pop_front();
         }
+
         let last_tracked = timestamps.back().map_or(self.durable, |(number, _)| *number);
         if self.written > last_tracked
             && !limit::is_reached(
@@ -295,6 +322,7 @@ impl Wal {
         {
             timestamps.push_back((self.written, now));
         }
+
         timestamps.front().map_or(0, |(_, since)| now.saturating_sub(*since))
     }
 }

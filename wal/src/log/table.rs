@@ -39,6 +39,7 @@ impl EntryTable {
         if state.last == INVALID_INDEX {
             return Err("log index overflow");
         }
+
         let mut table = Self {
             hard_state: state.hard_state,
             start: state.start,
@@ -77,6 +78,7 @@ impl EntryTable {
             Record::Entry { id, kind, .. } => self.push(id, kind, location)?,
             Record::Filler(_) => {}
         }
+
         debug_assert!(self.is_consistent());
         Ok(())
     }
@@ -90,6 +92,7 @@ impl EntryTable {
         if start.id.index == INVALID_INDEX {
             return Err("log index overflow");
         }
+
         if retention == Retention::Nothing {
             self.locations.clear();
             self.terms.clear();
@@ -98,28 +101,34 @@ impl EntryTable {
         } else if start.id.index > self.last().index {
             return Err("a compaction retains entries that do not exist");
         } else if start.id.index > self.base_index {
-            let dropped_count =
-                usize::try_from(start.id.index.0 - self.base_index.0).expect("held in memory");
-            let first = start.id.index.next();
-            self.locations.drop_front(dropped_count);
-            // Keep the term that contains `first`, and move its start to `first`.
-            let term_index = self
-                .terms
-                .partition_point(|term_start| term_start.index <= first)
-                .saturating_sub(1);
-            self.terms.drain(..term_index);
-            if self.locations.is_empty() {
-                self.terms.clear();
-            } else if let Some(term_start) = self.terms.front_mut() {
-                term_start.index = first;
-            }
-            let old_count = self.configurations.partition_point(|index| *index < first);
-            self.configurations.drain(..old_count);
-            self.base_index = start.id.index;
+            self.drop_through(start.id.index);
         }
+
         self.start = start;
         self.last = self.compute_last();
         Ok(())
+    }
+
+    /// Drops all entries up to and including `last_dropped`, which must be in the table.
+    fn drop_through(&mut self, last_dropped: Index) {
+        let dropped_count =
+            usize::try_from(last_dropped.0 - self.base_index.0).expect("held in memory");
+        self.locations.drop_front(dropped_count);
+        self.base_index = last_dropped;
+
+        // Keep the term that contains `first`, and move its start to `first`.
+        let first = last_dropped.next();
+        let term_index =
+            self.terms.partition_point(|term_start| term_start.index <= first).saturating_sub(1);
+        self.terms.drain(..term_index);
+        if self.locations.is_empty() {
+            self.terms.clear();
+        } else if let Some(term_start) = self.terms.front_mut() {
+            term_start.index = first;
+        }
+
+        let old_count = self.configurations.partition_point(|index| *index < first);
+        self.configurations.drain(..old_count);
     }
 
     fn truncate(&mut self, index: Index) -> Result<(), &'static str> {
@@ -138,6 +147,7 @@ impl EntryTable {
         self.configurations.truncate(
             self.configurations.partition_point(|configuration_index| *configuration_index < index),
         );
+
         self.base_index = self.base_index.min(index.prev());
         self.last = self.compute_last();
     }
@@ -162,12 +172,14 @@ impl EntryTable {
     #[inline]
     pub(crate) fn push_checked(&mut self, id: EntryId, kind: EntryKind, location: Location) {
         debug_assert_eq!(check_follows(id, self.last), Ok(()));
+
         if id.term != self.last.term || self.locations.is_empty() {
             self.terms.push_back(id);
         }
         if kind == EntryKind::Configuration {
             self.configurations.push_back(id.index);
         }
+
         self.locations.push(location);
         self.last = id;
     }
@@ -178,14 +190,17 @@ impl EntryTable {
     /// # Errors
     /// If the footer contradicts itself or the preceding log.
     pub(crate) fn apply_footer(&mut self, footer: &Footer) -> Result<(), &'static str> {
-        let (state, first) = (&footer.state, footer.first);
+        let state = &footer.state;
+        let first = footer.first;
         if first.0 == 0 || state.hard_state.term < self.hard_state.term {
             return Err("a footer contradicts the preceding segments");
         }
         self.hard_state = state.hard_state;
+
         // The segment's entries start at `first`, and replace any earlier entries from that index
         // on.
         self.drop_from(first);
+
         if state.start != self.start {
             // Apply any compaction within the segment. A start beyond the log's end discards all
             // entries.
@@ -195,10 +210,12 @@ impl EntryTable {
                 if is_beyond_log { Retention::Nothing } else { Retention::Suffix },
             )?;
         }
+
         if self.last().index.next() != first {
             // Within this segment, the log restarted after a snapshot.
             self.compact(state.start, Retention::Nothing)?;
         }
+
         self.extend(footer)?;
         if self.state() == *state { Ok(()) } else { Err("a footer contradicts itself") }
     }
@@ -206,9 +223,11 @@ impl EntryTable {
     /// Appends the entries that a footer lists, after checking that its lists of locations, terms
     /// and configurations are consistent.
     fn extend(&mut self, footer: &Footer) -> Result<(), &'static str> {
-        let (first, count) = (footer.first.0, footer.locations.len() as u64);
+        let first = footer.first.0;
+        let count = footer.locations.len() as u64;
         let end = first.checked_add(count).ok_or("log index overflow")?;
         let is_in_range = |index: &Index| (first..end).contains(&index.0);
+
         let last = self.last();
         let is_contiguous = footer.locations.is_empty() || last.index.0 + 1 == first;
         let has_first_term = footer.terms.first().map(|term_start| term_start.index.0)
@@ -223,6 +242,7 @@ impl EntryTable {
         if !(is_contiguous && has_first_term && are_terms_valid && are_configurations_valid) {
             return Err("a footer contradicts itself");
         }
+
         for term_start in &footer.terms {
             if self.terms.back().is_none_or(|previous| previous.term < term_start.term) {
                 self.terms.push_back(*term_start);
@@ -242,6 +262,7 @@ impl EntryTable {
             self.locations.get(*position).is_some_and(|location| location.segment == segment)
         };
         let from = (0..len).rev().take_while(is_in_segment).last().unwrap_or(len);
+
         let locations = (from..len).filter_map(|position| self.locations.get(position)).collect();
         (Index(self.base_index.0 + 1 + from as u64), locations)
     }
@@ -303,6 +324,7 @@ impl EntryTable {
         if index <= self.base_index || index > self.last().index {
             return None;
         }
+
         let term_index =
             self.terms.partition_point(|term_start| term_start.index <= index).checked_sub(1)?;
         Some(self.terms[term_index].term)
@@ -410,6 +432,7 @@ impl LocationQueue {
             if self.last_block.len().is_multiple_of(BLOCK_LEN) {
                 self.begin_block();
             }
+
             let free_slots = BLOCK_LEN - self.last_block.len();
             let (fitting, rest) = locations.split_at(free_slots.min(locations.len()));
             self.last_block.extend_from_slice(fitting);
@@ -435,6 +458,7 @@ impl LocationQueue {
             self.clear();
             return;
         }
+
         let end = self.dropped_count + len;
         while end <= self.full_blocks.len() * BLOCK_LEN {
             self.last_block = self.full_blocks.pop_back().expect("there is one");
@@ -448,6 +472,7 @@ impl LocationQueue {
             self.clear();
             return;
         }
+
         self.dropped_count += count;
         while self.dropped_count >= BLOCK_LEN {
             self.full_blocks.pop_front();

@@ -43,48 +43,60 @@ impl Wal {
     ) -> Result<bool, Error> {
         options.check()?;
         let mut names = disk.list().map_err(Error::io("listing", "the log's directory"))?;
-        let mut last_corrupt = None;
-        // Drop segments from the front until the remaining segments replay without corruption.
-        let mut replay = loop {
-            let result = Replay::run(&**disk, &names, ReplayMode::All).and_then(|replay| {
-                replay.validate_stop_point()?;
-                Ok(replay)
-            });
-            let corrupt_sequence = match result {
-                Ok(replay) => break replay,
-                Err(Error::Damaged { segment, .. }) => segment_sequence(&segment),
-                Err(error) => return Err(error),
-            };
-            last_corrupt = last_corrupt.max(corrupt_sequence);
-            names.retain(|name| {
-                segment_sequence(name).is_none_or(|sequence| Some(sequence) > corrupt_sequence)
-            });
-        };
+        let (mut replay, last_corrupt) = replay_intact_suffix(&**disk, &mut names)?;
         let Some(last_corrupt) = last_corrupt else { return Ok(false) };
+
         let next_sequence = last_corrupt.saturating_add(1);
         // `state` is the log's state at the start of the first intact segment.
         let next_preamble = read_preamble(&**disk, &names, next_sequence)
             .map_err(Error::io("reading", "a segment"))?;
-        let (Some((_, state)), Some(table)) = (next_preamble, &replay.table) else {
-            return Ok(false);
-        };
+        let Some((_, state)) = next_preamble else { return Ok(false) };
+        let Some(table) = &replay.table else { return Ok(false) };
         if !replay.identity.is_some_and(is_own_log) {
             return Ok(false);
         }
+
         let has_gap = table.has_gap();
         // A gap means that the corrupt segments held entries that were not compacted.
         if has_gap && !covers(snapshot, state.last) {
             return Ok(false);
         }
+
         // Sync the intact segments, which may exist only in the page cache so far.
         finish_recovery(&mut replay, &**disk, &names)?;
         if has_gap {
             compact_to_snapshot(disk, options, replay, snapshot)?;
         }
+
         // The commit point: once this marker file is durable, recovery ignores the corrupt
         // segments.
         write_discard_marker(&**disk, last_corrupt)?;
         Ok(true)
+    }
+}
+
+/// Drops the oldest segments from `names` until the others replay without corruption. Returns that
+/// replay, and the number of the last corrupt segment, if any.
+fn replay_intact_suffix(
+    disk: &dyn Disk,
+    names: &mut Vec<String>,
+) -> Result<(Replay, Option<u32>), Error> {
+    let mut last_corrupt = None;
+    loop {
+        let result = Replay::run(disk, names, ReplayMode::All).and_then(|replay| {
+            replay.validate_stop_point()?;
+            Ok(replay)
+        });
+        let corrupt_sequence = match result {
+            Ok(replay) => return Ok((replay, last_corrupt)),
+            Err(Error::Damaged { segment, .. }) => segment_sequence(&segment),
+            Err(error) => return Err(error),
+        };
+
+        last_corrupt = last_corrupt.max(corrupt_sequence);
+        names.retain(|name| {
+            segment_sequence(name).is_none_or(|sequence| Some(sequence) > corrupt_sequence)
+        });
     }
 }
 
@@ -100,9 +112,11 @@ fn compact_to_snapshot(
     let identity = replay.identity.unwrap_or_default();
     let mut wal =
         Wal::without_maintenance(Arc::clone(disk), options, identity, replay.segments, table, &[]);
+
     // Treat nothing as durable, so that no segment is recycled before the corrupt segments are
     // discarded.
     wal.durable_end = 0;
+
     wal.append(&Batch { compact: Some(snapshot), ..Batch::default() })?;
     match wal.begin_sync() {
         Some(job) => job.into_job()().map_err(|source| Error::Sync { source }),

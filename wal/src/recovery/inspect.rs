@@ -53,6 +53,7 @@ pub fn inspect(path: &Path, depth: Depth, out: &mut dyn Write) -> Result<Verdict
     let display_path = path.display().to_string();
     let disk = ReadOnlyDisk::new(path, std::fs::File::options().read(true));
     let names = disk.list().map_err(Error::io("listing", &display_path))?;
+
     for name in &names {
         let print_result = match segment_sequence(name) {
             Some(_) => print_segment(&disk, name, depth, out),
@@ -63,6 +64,7 @@ pub fn inspect(path: &Path, depth: Depth, out: &mut dyn Write) -> Result<Verdict
         };
         print_result.map_err(Error::io("printing", name))?;
     }
+
     let verdict = compute_verdict(&disk, &names);
     let print_result = match &verdict {
         Verdict::Sound => writeln!(out, "sound"),
@@ -83,6 +85,7 @@ fn compute_verdict(disk: &dyn Disk, names: &[String]) -> Verdict {
         replay.validate()?;
         Ok(replay.stop.filter(|stop| stop.is_torn))
     });
+
     match result {
         Ok(None) => Verdict::Sound,
         Ok(Some(stop)) => {
@@ -101,6 +104,7 @@ fn print_segment(disk: &dyn Disk, name: &str, depth: Depth, out: &mut dyn Write)
     };
     let len = usize::try_from(file.len().min(Options::SEGMENT_BYTES_MAX)).unwrap_or(usize::MAX);
     let mut scanner = Scanner::new(&*file, len, Vec::new());
+
     let header_result = match scanner.bytes(0, HEADER_BYTES) {
         Ok(header_bytes) => Header::decode(header_bytes),
         Err(error) => return writeln!(out, "{name}: cannot be read: {error}"),
@@ -115,12 +119,14 @@ fn print_segment(disk: &dyn Disk, name: &str, depth: Depth, out: &mut dyn Write)
         }
         Err(HeaderError::Malformed) => return writeln!(out, "{name}: corrupt header"),
     };
+
     let member = header.identity.member;
     writeln!(
         out,
         "{name}: number {}, {len} bytes, from position {}, of member {} incarnation {:016x}",
         header.sequence, header.base, member.node.0, member.incarnation.0
     )?;
+
     match print_records(&mut scanner, &header, depth, out)? {
         Ok(()) => Ok(()),
         Err(error) => writeln!(out, "  cannot be read further: {error}"),
@@ -135,18 +141,22 @@ fn print_records(
     depth: Depth,
     out: &mut dyn Write,
 ) -> io::Result<io::Result<()>> {
-    let (salt, mut offset) = (header.salt(), HEADER_BYTES);
-    let (mut count, mut index_range) = (0_u64, None::<(Index, Index)>);
+    let salt = header.salt();
+    let mut offset = HEADER_BYTES;
+    let mut count = 0_u64;
+    let mut index_range: Option<(Index, Index)> = None;
+
     loop {
-        let print_result = match scanner.record_at(offset, salt) {
+        match scanner.record_at(offset, salt) {
             Err(error) => return Ok(Err(error)),
             Ok(Some(parsed)) => {
                 if let Record::Entry { id, .. } = parsed.record {
                     let first = index_range.map_or(id.index, |(first, _)| first);
                     index_range = Some((first, id.index));
                 }
-                (count, offset) = (count + 1, offset + parsed.size_bytes);
-                print_record(offset - parsed.size_bytes, &parsed.record, depth, out)
+                print_record(offset, &parsed.record, depth, out)?;
+                count += 1;
+                offset += parsed.size_bytes;
             }
             Ok(None) => {
                 let next = match scanner.next_record(offset, salt) {
@@ -154,12 +164,12 @@ fn print_records(
                     Err(error) => return Ok(Err(error)),
                 };
                 let Some(next) = next else { break };
-                let gap_start = std::mem::replace(&mut offset, next);
-                writeln!(out, "  {gap_start:>9}  no intact record up to byte {next}")
+                writeln!(out, "  {offset:>9}  no intact record up to byte {next}")?;
+                offset = next;
             }
-        };
-        print_result?;
+        }
     }
+
     // After the last record, a new file must be zero up to its end. A recycled file holds stale
     // bytes, so only an end marker of one record header's size must be zero.
     let end = match header.trailer {
@@ -172,6 +182,7 @@ fn print_records(
         Ok(false) => "no intact record, but nonzero bytes",
     };
     writeln!(out, "  {offset:>9}  {tail_description}")?;
+
     match index_range {
         Some((first, last)) => writeln!(out, "  {count} records, entries {first} to {last}")?,
         None => writeln!(out, "  {count} records, no entries")?,
@@ -192,6 +203,7 @@ fn print_record(
         (Depth::Entry(_), _) => return Ok(()),
         (Depth::Records, _) => {}
     }
+
     write!(out, "  {offset:>9}  ")?;
     match record {
         Record::State(state) => writeln!(

@@ -8,8 +8,8 @@ use crate::error::Error;
 use crate::log::Wal;
 use crate::log::append::entry_record;
 use crate::log::format::{
-    ALIGN, Checkpoint, HEADER_BYTES, Header, Identity, ParsedRecord, RECORD_HEADER_BYTES, Record,
-    seed,
+    ALIGN, CRC_BYTES, Checkpoint, HEADER_BYTES, Header, Identity, ParsedRecord,
+    RECORD_HEADER_BYTES, Record, seed,
 };
 use crate::log::segment::{Segment, segment_name, segment_sequence};
 use crate::log::table::EntryTable;
@@ -87,6 +87,7 @@ impl Wal {
         let Error::Damaged { segment, offset, .. } = &error else { return Err(error) };
         let irreparable =
             |reason| Error::Irreparable { segment: segment.clone(), offset: *offset, reason };
+
         // Replay stops at the corruption. If that is in a segment's header or state record, the
         // segment was not replayed at all.
         let last_segment = replay.segments.back().ok_or(Error::Absent)?;
@@ -95,6 +96,7 @@ impl Wal {
                 "the corruption covers the start of a segment, which holds the hard state",
             ));
         }
+
         let repair =
             Repair::analyze(disk, &replay, &names).map_err(Error::io("reading", segment))?;
         repair.map(Some).map_err(irreparable)
@@ -117,9 +119,10 @@ impl Repair {
     /// missing entries, and the evidence (intact record headers or a known term) against which
     /// replacement entries from a peer can be verified.
     fn analyze(disk: &dyn Disk, replay: &Replay, names: &[String]) -> Diagnosis<Self> {
-        let (Some(last_segment), Some(table)) = (replay.segments.back(), &replay.table) else {
+        let Some((last_segment, table)) = replay.segments.back().zip(replay.table.as_ref()) else {
             return Ok(Err("no segment is intact"));
         };
+
         let mut scanner = Scanner::new(&*last_segment.file, last_segment.len, Vec::new());
         let next_preamble = read_preamble(disk, names, last_segment.sequence.saturating_add(1))?;
         let (bytes, next) =
@@ -127,6 +130,7 @@ impl Repair {
                 Ok(range_and_next) => range_and_next,
                 Err(reason) => return Ok(Err(reason)),
             };
+
         let prev_entry = table.last();
         let (last_missing, term_max) = match &next {
             NextRecord::Entry(id) => (id.index.prev(), id.term),
@@ -136,6 +140,7 @@ impl Repair {
         if missing.is_empty() {
             return Ok(Err("the corruption covers a truncation"));
         }
+
         let headers = read_surviving_headers(&mut scanner, &bytes, last_segment.salt, prev_entry)?;
         let headers_cover_range =
             headers.last().is_some_and(|header| header.id.index == last_missing)
@@ -148,16 +153,15 @@ impl Repair {
                 Err(reason) => return Ok(Err(reason)),
             }
         };
+
         // Rewrite the hard state only if it differs from the one before the corruption.
         let hard_state = hard_state.filter(|hard_state| *hard_state != table.hard_state());
-        let (file, segment, salt) =
-            (Arc::clone(&last_segment.file), last_segment.name(), last_segment.salt);
-        let identity = replay.identity.unwrap_or_default();
+
         Ok(Ok(Self {
-            identity,
-            file,
-            segment,
-            salt,
+            identity: replay.identity.unwrap_or_default(),
+            file: Arc::clone(&last_segment.file),
+            segment: last_segment.name(),
+            salt: last_segment.salt,
             bytes,
             prev_entry,
             missing,
@@ -192,6 +196,7 @@ impl Repair {
         if !self.missing.contains(&index) {
             return None;
         }
+
         match &self.evidence {
             Evidence::Headers(headers) => {
                 let id = headers.iter().map(|header| header.id).find(|id| id.index == index)?;
@@ -215,6 +220,7 @@ impl Repair {
         if !ids.eq(self.missing.start().0..=self.missing.end().0) {
             return Err(unproven(*self.missing.start()));
         }
+
         let mut last = self.prev_entry;
         for entry in entries {
             let is_term_valid = entry.id.term >= last.term && entry.id.term <= self.term_max;
@@ -234,6 +240,7 @@ impl Repair {
             }
             last = entry.id;
         }
+
         let read_error = || Error::io("reading", &self.segment);
         let bytes = match &self.evidence {
             Evidence::Headers(headers) => {
@@ -242,6 +249,7 @@ impl Repair {
             _ => self.encode_new_records(entries),
         };
         let bytes = bytes.map_err(unproven)?;
+
         // Lift the write protection of bytes that were read earlier.
         self.file.reclaim();
         let result = self.file.write(self.bytes.start as u64, &[&bytes]);
@@ -266,11 +274,12 @@ impl Repair {
                 header.unsynced_bytes,
                 &mut out,
             );
+
             let original = self.file.copy(header.offset as u64, header.size_bytes)?;
-            // The first 4 bytes of a record are its checksum.
-            let is_same =
-                out[offset..].get(..4) == original.get(..4) || out[offset + 4..] == original[4..];
-            if out.len() - offset != header.size_bytes || !is_same {
+            let encoded = &out[offset..];
+            let is_same = encoded.get(..CRC_BYTES) == original.get(..CRC_BYTES)
+                || encoded[CRC_BYTES..] == original[CRC_BYTES..];
+            if encoded.len() != header.size_bytes || !is_same {
                 return Ok(Err(entry.id.index));
             }
         }
@@ -289,6 +298,7 @@ impl Repair {
             record.encode_whole(seed, u64::MAX, &mut out);
             out.len()
         };
+
         if let Some(hard_state) = self.hard_state {
             put(Record::HardState(hard_state));
         }
@@ -296,6 +306,7 @@ impl Repair {
         for entry in entries {
             length = put(entry_record(entry));
         }
+
         if let Some(rest) = self.bytes.len().checked_sub(length).filter(|rest| *rest > 0) {
             let Some(rest) = rest.checked_sub(RECORD_HEADER_BYTES) else {
                 return Err(*self.missing.start());
@@ -326,6 +337,7 @@ fn find_corrupt_range(
     } else {
         return Ok(Err("no intact record follows the corruption"));
     };
+
     let is_valid = end > segment.used && end <= segment.len;
     Ok(if is_valid {
         Ok((segment.used..end, next))
@@ -350,6 +362,7 @@ fn infer_evidence(
     if next_state.start != table.start() {
         return Err("the corruption may cover a compaction");
     }
+
     match next {
         NextRecord::State(state) => Ok((Evidence::Nothing, state.hard_state)),
         // The next segment's hard state would be written before the entry `id`. If its term is
@@ -376,7 +389,10 @@ fn read_surviving_headers(
     salt: u32,
     prev_entry: EntryId,
 ) -> io::Result<Vec<SurvivingHeader>> {
-    let (mut headers, mut offset, mut last) = (Vec::new(), bytes.start, prev_entry);
+    let mut headers = Vec::new();
+    let mut offset = bytes.start;
+    let mut last = prev_entry;
+
     while offset < bytes.end {
         let Some(ParsedRecord { record: Record::Entry { id, .. }, size_bytes, unsynced_bytes }) =
             scanner.record_with_intact_header(offset, salt)?
@@ -386,6 +402,7 @@ fn read_surviving_headers(
         if offset + size_bytes > bytes.end {
             break;
         }
+
         last = EntryId::new(id.term, last.index.next());
         headers.push(SurvivingHeader { id: last, offset, size_bytes, unsynced_bytes });
         offset += size_bytes;
@@ -404,10 +421,12 @@ pub(crate) fn read_preamble(
     if !exists {
         return Ok(None);
     }
+
     let file = disk.open(&segment_name(sequence))?;
     let len = usize::try_from(file.len()).unwrap_or(0);
     let mut scanner = Scanner::new(&*file, len, Vec::new());
     let Ok(header) = Header::decode(scanner.bytes(0, HEADER_BYTES)?) else { return Ok(None) };
+
     let parsed = scanner.record_at(HEADER_BYTES, header.salt())?;
     Ok(match parsed.map(|parsed| parsed.record) {
         Some(Record::State(state)) => Some((header, state)),

@@ -82,13 +82,16 @@ impl Replay {
     /// preamble of the first segment is corrupt. Any I/O error.
     pub(crate) fn run(disk: &dyn Disk, names: &[String], mode: ReplayMode) -> Result<Self, Error> {
         let mut replay = Self { mode, ..Self::default() };
+
         // Read the commit hint before the segments, because the log may be in use and grow
         // meanwhile.
         let slots = Slots::read(disk)?;
+
         let last_sequence = names.iter().rev().find_map(|name| segment_sequence(name));
         let markers = names.iter().filter(|name| parse_discard_marker(name).is_some());
         replay.discard_markers = markers.cloned().collect();
         let last_discarded = names.iter().filter_map(|name| parse_discard_marker(name)).max();
+
         for name in names.iter().filter(|name| name.starts_with("segment-")) {
             let Some(sequence) = segment_sequence(name) else {
                 let reason = "invalid segment file name";
@@ -98,12 +101,14 @@ impl Replay {
                 replay.discarded_segments.push(name.clone());
                 continue;
             }
+
             // The last segment is always read in full, never through its footer.
             if last_sequence == Some(sequence) {
                 replay.mode = ReplayMode::All;
             }
             replay.read_segment(disk, sequence)?;
         }
+
         replay.scan_tail()?;
         replay.check_commit_hint(&slots, names);
         Ok(replay)
@@ -113,11 +118,10 @@ impl Replay {
     /// records, this method records a stop point within durable data, which recovery reports as
     /// corruption.
     fn check_commit_hint(&mut self, slots: &Slots, names: &[String]) {
-        let (Some(identity), Some(table), Some(segment)) =
-            (&self.identity, &self.table, self.segments.back())
-        else {
-            return;
-        };
+        let Some(identity) = &self.identity else { return };
+        let Some(table) = &self.table else { return };
+        let Some(segment) = self.segments.back() else { return };
+
         let end = segment.end();
         let durable_end = hinted_end(&slots.newest(identity), table.last(), end, names);
         if durable_end > end {
@@ -141,12 +145,14 @@ impl Replay {
         let file = disk.open(&name).map_err(Error::io("opening", &name))?;
         let len = usize::try_from(file.len().min(Options::SEGMENT_BYTES_MAX)).expect("bounded");
         let mut scanner = Scanner::new(&*file, len, std::mem::take(&mut self.buffer));
+
         let header_bytes = scanner.bytes(0, HEADER_BYTES).map_err(Error::io("reading", &name))?;
         let header = match Header::decode(header_bytes) {
             Ok(header) => Some(header),
             Err(HeaderError::Version(found)) => return Err(Error::Version { name, found }),
             Err(HeaderError::Malformed) => None,
         };
+
         if let Some(header) = &header {
             if *self.identity.get_or_insert(header.identity) != header.identity {
                 return Err(Error::Foreign { name });
@@ -156,6 +162,7 @@ impl Replay {
                 return Err(Error::Unexpected { name, reason });
             }
         }
+
         if self.stop.is_none() {
             let first =
                 header.as_ref().map(|header| scanner.record_at(HEADER_BYTES, header.salt()));
@@ -173,6 +180,7 @@ impl Replay {
                 return self.replay_segment(Arc::clone(&file), &header, footer, scanner);
             }
         }
+
         self.add_segment_after_stop(name, sequence, header.as_ref(), scanner)
     }
 
@@ -194,7 +202,8 @@ impl Replay {
                 .ok_or_else(|| self.corruption_error(&name, 0, reason))
                 .map(Some);
         };
-        let (position, offset, name) = (previous.end(), previous.used, previous.name());
+
+        let position = previous.end();
         let is_consecutive = previous.sequence.checked_add(1) == Some(sequence);
         if is_consecutive
             && let Some(header) = intact_header
@@ -202,11 +211,12 @@ impl Replay {
         {
             return Ok(Some(*header));
         }
+
         let missing = (!is_consecutive).then(|| segment_name(previous.sequence.saturating_add(1)));
         let (segment, offset, reason) = if is_consecutive && intact_header.is_none() {
             (segment_name(sequence), 0, "the segment has no valid header or state record")
         } else {
-            (name, offset, "no intact record follows")
+            (previous.name(), previous.used, "no intact record follows")
         };
         self.stop = Some(StopPoint { segment, offset, position, reason, missing, is_torn: false });
         Ok(None)
@@ -226,10 +236,12 @@ impl Replay {
         loop {
             let parsed = scanner.record_at(segment.used, segment.salt);
             let Some(parsed) = parsed.map_err(Error::io("reading", &name))? else { break };
+
             // Each record states how many bytes before it were unsynced, so all earlier bytes were
             // durable.
             self.durable_end =
                 self.durable_end.max(segment.end().saturating_sub(parsed.unsynced_bytes));
+
             let location = segment.location(&parsed.record);
             let result = match (&mut self.table, &parsed.record) {
                 (Some(table), record) => table.apply(record, location),
@@ -240,15 +252,20 @@ impl Replay {
             };
             result.map_err(|reason| self.corruption_error(&name, segment.used, reason))?;
             segment.advance_past(&parsed.record);
+
             // The state record comes first; the footer replaces all other records.
-            if let (Some(footer), Some(table)) = (&footer, &mut self.table) {
+            if let Some(footer) = &footer
+                && let Some(table) = &mut self.table
+            {
                 let result = table.apply_footer(footer);
                 result.map_err(|reason| self.corruption_error(&name, segment.used, reason))?;
-                (segment.used, segment.highest_index) = (footer.used, footer.highest_index);
+                segment.used = footer.used;
+                segment.highest_index = footer.highest_index;
                 self.durable_end = self.durable_end.max(segment.end());
                 break;
             }
         }
+
         self.segments.push_back(segment);
         self.buffer = scanner.into_buffer();
         Ok(())
@@ -266,14 +283,17 @@ impl Replay {
     ) -> Result<(), Error> {
         let stop = self.stop.as_mut().expect("replay has stopped");
         let identity = self.identity.unwrap_or_default();
+
         // Without a header, the base position is unknown, but it is not before the stop point.
         let base = header.map_or(stop.position, |header| header.base);
         let proven_durable_end =
             scan_durable_end(&mut scanner, HEADER_BYTES, salt(&identity, sequence), base);
         let proven_durable_end = proven_durable_end.map_err(Error::io("reading", &name))?;
+
         let is_blank = scanner.is_zero(0..PREAMBLE_BYTES).map_err(Error::io("reading", &name))?;
         stop.is_torn |= proven_durable_end.is_some() || !is_blank;
         self.durable_end = self.durable_end.max(proven_durable_end.unwrap_or(0));
+
         self.buffer = scanner.into_buffer();
         self.segments_after_stop.push(name);
         Ok(())
@@ -284,10 +304,12 @@ impl Replay {
     /// state how far the log was durable, which distinguishes corruption from a torn tail.
     fn scan_tail(&mut self) -> Result<(), Error> {
         let Some(last_segment) = self.segments.back() else { return Ok(()) };
-        let (name, end) = (last_segment.name(), last_segment.end());
+        let name = last_segment.name();
+        let end = last_segment.end();
         let file = Arc::clone(&last_segment.file);
         let mut scanner = Scanner::new(&*file, last_segment.len, std::mem::take(&mut self.buffer));
         let read_error = || Error::io("reading", &name);
+
         // After the last record, a new file must be zero up to its end. A recycled file holds stale
         // bytes, so only an end marker of one record header's size must be zero.
         let end_of_zeroes = match last_segment.trailer {
@@ -296,6 +318,7 @@ impl Replay {
         };
         let has_end_marker =
             scanner.is_zero(last_segment.used..end_of_zeroes).map_err(read_error())?;
+
         let proven_durable_end = if has_end_marker && end_of_zeroes >= last_segment.len {
             // Only zeroes follow, so there is no record to search for.
             None
@@ -303,12 +326,14 @@ impl Replay {
             scan_durable_end(&mut scanner, last_segment.used, last_segment.salt, last_segment.base)
                 .map_err(read_error())?
         };
+
         self.durable_end = self.durable_end.max(proven_durable_end.unwrap_or(0));
         self.tail = Tail { has_data: proven_durable_end.is_some() || !has_end_marker };
         self.buffer = scanner.into_buffer();
         if !self.tail.has_data {
             return Ok(());
         }
+
         let stop = self.stop.get_or_insert_with(|| StopPoint {
             segment: name.clone(),
             offset: last_segment.used,
@@ -318,10 +343,12 @@ impl Replay {
             is_torn: true,
         });
         stop.is_torn = true;
+
         // An earlier stop point may blame a missing or corrupt later segment. The data in this tail
         // comes first, so report that instead.
         if stop.missing.take().is_some() || stop.segment != name {
-            (stop.segment, stop.offset) = (name, last_segment.used);
+            stop.segment = name;
+            stop.offset = last_segment.used;
             stop.reason = "no intact record follows";
         }
         Ok(())
@@ -368,6 +395,7 @@ fn hinted_end(hint: &Hint, last: EntryId, end: u64, names: &[String]) -> u64 {
     let snapshot = names.iter().filter_map(|name| snapshot_index(name)).max();
     let lacks_committed = hint.committed.index > last.index.max(snapshot.unwrap_or_default())
         && hint.committed > last.max(hint.lost());
+
     let sync_position = hint.sync_point.unwrap_or_default().position;
     // The committed entry's position is unknown, but lies beyond `end`.
     if lacks_committed { sync_position.max(end + 1) } else { sync_position }

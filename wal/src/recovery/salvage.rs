@@ -1,7 +1,7 @@
 //! [`Salvage`] rebuilds a corrupt log from its intact records. `Survey` finds the records, and
 //! `SalvageAnalysis` decides which entries can be kept.
 
-use crate::disk::{Disk, File};
+use crate::disk::{Disk, File, SECTOR_BYTES};
 use crate::error::Error;
 use crate::log::append::entry_record;
 use crate::log::commit_hint::{CommitHint, Hint, Slots, SyncPoint};
@@ -69,15 +69,19 @@ impl Salvage {
         options.check()?;
         let slots = Slots::read(&**disk)?;
         let (survey, records) = Survey::read(&**disk, slots.identity())?;
+
         let hint = slots.newest(&survey.identity);
         let start = snapshot.unwrap_or_default();
         let analysis = SalvageAnalysis::analyze(&records, start.id, hint)?;
+
         let end = records.iter().map(|record| record.end).max().unwrap_or(0);
         let point = hint.sync_point.unwrap_or_default();
         // The new segment starts at a log position beyond everything in the old log.
         let base = end.max(point.position) + ALIGN as u64;
+
         let configuration = analysis.configuration.map(|entry| survey.entry(&entry)).transpose()?;
         let SalvageAnalysis { mut kept, hard_state, last, durable_end, .. } = analysis;
+
         // Keep only as many entries as fit into one segment of the maximum size.
         let mut bytes = overhead_bytes(&options);
         let fits = |entry: &&StoredEntry| {
@@ -85,6 +89,7 @@ impl Salvage {
             bytes <= Options::SEGMENT_BYTES_MAX
         };
         kept.truncate(kept.iter().take_while(fits).count());
+
         let disk = Arc::clone(disk);
         let commit_hint = CommitHint::from_slots(Arc::clone(&disk), survey.identity, slots);
         Ok(Self {
@@ -157,6 +162,7 @@ impl Salvage {
     /// [`Error::Full`], or any other I/O error.
     pub fn apply(self) -> Result<(), Error> {
         let disk = &*self.disk;
+
         // Write the commit hint file first, because only that file will record that entries were
         // lost. If entries are lost, the recorded synced position lies beyond the end of the old
         // log. After a crash, the old log then counts as corrupt, and cannot be opened with an
@@ -170,11 +176,13 @@ impl Salvage {
             lost: last,
             configuration,
         })?;
+
         remove_spares(disk)?;
         let name = self.write_segment()?;
         disk.rename(Wal::TEMP_SEGMENT_NAME, &name)
             .map_err(Error::io("renaming a file to", &name))?;
         disk.sync_directory().map_err(Error::io("syncing the directory of", &name))?;
+
         // The commit point: this marker file makes recovery ignore all old segments.
         discard::write_discard_marker(disk, self.survey.last_sequence)
     }
@@ -182,30 +190,41 @@ impl Salvage {
     /// Writes and syncs the new segment under a temporary name, and returns its final name.
     fn write_segment(&self) -> Result<String, Error> {
         let entry_bytes: u64 = self.kept.iter().map(|entry| entry.size_bytes).sum();
-        // Round the file size up to whole 512-byte sectors.
-        let bytes = (overhead_bytes(&self.options) + entry_bytes).next_multiple_of(512);
+        let bytes =
+            (overhead_bytes(&self.options) + entry_bytes).next_multiple_of(SECTOR_BYTES as u64);
         Wal::remove_unfinished(&*self.disk)?;
         let file = create_segment_file(
             &*self.disk,
             Wal::TEMP_SEGMENT_NAME,
             bytes.max(self.options.segment_bytes),
         )?;
-        let (identity, sequence) = (self.identity(), self.survey.last_sequence.saturating_add(1));
-        let header = Header { identity, sequence, base: self.base, trailer: Trailer::Zeroes };
-        let (hard_state, start) = (self.hard_state, self.start);
-        let state = Checkpoint { hard_state, start, last: start.id.index };
-        // The last argument is the number of unsynced bytes before the segment's first record.
-        let segment = Segment::initialize(file, &header, state, 0)?;
-        let (mut offset, mut buffer) = (segment.used, Vec::new());
+
+        let header = Header {
+            identity: self.identity(),
+            sequence: self.survey.last_sequence.saturating_add(1),
+            base: self.base,
+            trailer: Trailer::Zeroes,
+        };
+        let state = Checkpoint {
+            hard_state: self.hard_state,
+            start: self.start,
+            last: self.start.id.index,
+        };
+        // The segment is durable before it gets its name.
+        let unsynced_bytes = 0;
+        let segment = Segment::initialize(file, &header, state, unsynced_bytes)?;
+
+        let mut offset = segment.used;
+        let mut buffer = Vec::new();
         for stored in &self.kept {
             let entry = self.survey.entry(stored)?;
-            let record = entry_record(&entry);
-            // The segment is durable before it gets its name, so no bytes count as unsynced.
-            record.encode_whole(seed(segment.salt, offset + buffer.len()), 0, &mut buffer);
+            let seed = seed(segment.salt, offset + buffer.len());
+            entry_record(&entry).encode_whole(seed, unsynced_bytes, &mut buffer);
             if limit::is_reached("salvage_buffer_bytes_max", buffer.len(), COPY_STEP_BYTES) {
                 offset += flush(&*segment.file, offset, &mut buffer)?;
             }
         }
+
         flush(&*segment.file, offset, &mut buffer)?;
         segment.file.sync().map_err(Error::io("syncing", Wal::TEMP_SEGMENT_NAME))?;
         Ok(segment.name())
@@ -277,8 +296,10 @@ struct Gap {
     bytes: u64,
     /// Whether intact record headers show that the gap held only entries.
     has_only_entries: bool,
-    /// The segment number and offset at which the gap ends, for an error message.
-    end_location: (u32, usize),
+    /// The number of the segment in which the gap ends, for an error message.
+    end_sequence: u32,
+    /// The offset in that segment at which the gap ends.
+    end_offset: usize,
 }
 
 impl Survey {
@@ -292,7 +313,10 @@ impl Survey {
         let last_discarded =
             names.iter().filter_map(|name| parse_discard_marker(name)).max().unwrap_or(0);
         let sequences = names.iter().filter_map(|name| segment_sequence(name));
-        let (mut files, mut bases, mut identity) = (BTreeMap::new(), BTreeMap::new(), None);
+
+        let mut files = BTreeMap::new();
+        let mut bases = BTreeMap::new();
+        let mut identity = None;
         for sequence in sequences.filter(|sequence| *sequence > last_discarded) {
             let name = segment_name(sequence);
             let file = disk.open(&name).map_err(Error::io("opening", &name))?;
@@ -306,9 +330,12 @@ impl Survey {
             }
             files.insert(sequence, file);
         }
+
         let identity = identity.or(hinted_identity).ok_or(Error::Absent)?;
         let last_sequence = files.keys().next_back().copied().unwrap_or(last_discarded);
-        let (survey, mut records) = (Self { identity, last_sequence, files }, Vec::new());
+        let survey = Self { identity, last_sequence, files };
+
+        let mut records = Vec::new();
         for sequence in survey.files.keys() {
             let result = survey.scan(*sequence, bases.get(sequence).copied(), &mut records);
             result.map_err(Error::io("reading", &segment_name(*sequence)))?;
@@ -325,28 +352,36 @@ impl Survey {
         base: Option<u64>,
         records: &mut Vec<IntactRecord>,
     ) -> io::Result<()> {
-        let (file, salt) = (&self.files[&sequence], salt(&self.identity, sequence));
-        let mut scanner = new_scanner(&**file);
-        let mut previous_end = records.last().map_or(0, |record| record.end);
-        let position = |offset: usize, previous_end| base.unwrap_or(previous_end) + offset as u64;
-        let (prior_segment_end, mut expected_offset) = (previous_end, HEADER_BYTES);
+        let salt = salt(&self.identity, sequence);
+        let mut scanner = new_scanner(&*self.files[&sequence]);
+        let prior_segment_end = records.last().map_or(0, |record| record.end);
+        let position = |offset: usize| base.unwrap_or(prior_segment_end) + offset as u64;
+
+        let mut previous_end = prior_segment_end;
+        let mut expected_offset = HEADER_BYTES;
         while let Some(offset) = scanner.next_record(expected_offset, salt)? {
-            let (start, is_first) =
-                (position(offset, prior_segment_end), expected_offset == HEADER_BYTES);
+            let start = position(offset);
+            let is_first = expected_offset == HEADER_BYTES;
+
             // Before a segment's first record, the gap's size is known only if the segment starts
             // exactly where the previous intact record ended.
             let is_contiguous = !is_first || base == Some(prior_segment_end);
             let bytes = if is_contiguous { (offset - expected_offset) as u64 } else { u64::MAX };
             let has_only_entries =
                 !is_first && contains_only_entries(&mut scanner, expected_offset..offset, salt)?;
-            let (positions, end_location) = (previous_end..start, (sequence, offset));
-            let gap =
-                (bytes > 0).then_some(Gap { positions, bytes, has_only_entries, end_location });
+            let gap = (bytes > 0).then_some(Gap {
+                positions: previous_end..start,
+                bytes,
+                has_only_entries,
+                end_sequence: sequence,
+                end_offset: offset,
+            });
+
             let Some(parsed) = scanner.record_at(offset, salt)? else { break };
             expected_offset = offset + parsed.size_bytes;
-            previous_end = position(expected_offset, prior_segment_end);
-            let (effect, durable_end) =
-                (effect_of(&parsed, end_location), start.saturating_sub(parsed.unsynced_bytes));
+            previous_end = position(expected_offset);
+            let effect = effect_of(&parsed, sequence, offset);
+            let durable_end = start.saturating_sub(parsed.unsynced_bytes);
             records.push(IntactRecord { effect, gap, end: previous_end, durable_end });
         }
         Ok(())
@@ -355,10 +390,11 @@ impl Survey {
     /// Reads the entry's data from disk, and verifies its checksum again.
     fn entry(&self, stored: &StoredEntry) -> Result<Entry, Error> {
         let StoredEntry { id, time, kind, size_bytes, sequence, offset } = *stored;
-        let (name, size_bytes) =
-            (segment_name(sequence), usize::try_from(size_bytes).expect("in a segment"));
+        let name = segment_name(sequence);
+        let size_bytes = usize::try_from(size_bytes).expect("in a segment");
         let bytes = self.files[&sequence].copy(offset as u64, size_bytes);
         let bytes = bytes.map_err(Error::io("reading", &name))?;
+
         let seed = seed(salt(&self.identity, sequence), offset);
         let Some(record) = Record::parse_record(&bytes, seed) else {
             let reason = "an entry changed between two reads";
@@ -402,7 +438,7 @@ fn contains_only_entries(
 }
 
 /// Classifies a parsed record, which is located at `offset` in segment number `sequence`.
-fn effect_of(parsed: &ParsedRecord<'_>, (sequence, offset): (u32, usize)) -> RecordEffect {
+fn effect_of(parsed: &ParsedRecord<'_>, sequence: u32, offset: usize) -> RecordEffect {
     match parsed.record {
         Record::State(state) => RecordEffect::State(state),
         Record::HardState(hard_state) => RecordEffect::HardState(hard_state),
@@ -468,6 +504,7 @@ impl<'a> SalvageAnalysis<'a> {
             hard_state_gap: None,
             last_entry_gap: None,
         };
+
         for record in records {
             match &record.gap {
                 // This gap is a torn tail, so nothing after it was acknowledged.
@@ -477,13 +514,17 @@ impl<'a> SalvageAnalysis<'a> {
             }
             analysis.apply(record.effect);
         }
+
         if let Some(gap) = analysis.hard_state_gap.or(analysis.last_entry_gap) {
-            let (segment, offset) = (segment_name(gap.end_location.0), gap.end_location.1 as u64);
+            let segment = segment_name(gap.end_sequence);
+            let offset = gap.end_offset as u64;
             let reason = "the preceding bytes may have held a vote or the last entries";
             return Err(Error::Irreparable { segment, offset, reason });
         }
+
         let hinted_last = [point.last, point.lost, hint.committed, snapshot];
         analysis.last = hinted_last.into_iter().fold(analysis.last, EntryId::max);
+
         // Raise the term to that of the last entry. If this forgets a vote in that term, no harm is
         // done: any other candidate of the term lacks that entry, and so cannot get this member's
         // vote.
@@ -514,6 +555,7 @@ impl<'a> SalvageAnalysis<'a> {
                 let hinted_last = self.hint.sync_point.unwrap_or_default().last;
                 self.merge_hard_state(state.hard_state);
                 self.hard_state_gap = None;
+
                 // Either the log was empty there, or its last index may show that the gap hid no
                 // unknown entry.
                 if state.last == state.start.id.index {
@@ -550,10 +592,18 @@ impl<'a> SalvageAnalysis<'a> {
         self.hard_state = std::cmp::max_by_key(other, self.hard_state, recency);
     }
 
+    /// Records that the log ends at `last`, whichever entries earlier corrupt bytes may have held.
+    fn set_last(&mut self, last: EntryId) {
+        self.last = last;
+        self.last_entry_gap = None;
+        self.gap_bytes = 0;
+    }
+
     /// Records that the log now ends at `last`, an entry that the snapshot covers or that the log
     /// was restarted at. No entry up to `last` is kept.
     fn reset_to(&mut self, last: EntryId) {
-        (self.last, self.last_entry_gap, self.gap_bytes) = (last, None, 0);
+        self.set_last(last);
+
         // If the log has a different entry at the snapshot's last index, the following entries
         // conflict with the snapshot (Raft §7).
         self.is_connected = last.index < self.snapshot.index || last == self.snapshot;
@@ -567,6 +617,7 @@ impl<'a> SalvageAnalysis<'a> {
         if entry.kind == EntryKind::Configuration {
             self.configuration = Some(entry);
         }
+
         // If this entry directly follows the snapshot, an earlier conflict with the snapshot may be
         // resolved: the corrupt bytes before the entry may have replaced the conflicting entry.
         let may_reconnect = self.gap_bytes > 0 && self.count_before(entry.id.index) == 0;
@@ -575,7 +626,8 @@ impl<'a> SalvageAnalysis<'a> {
             self.kept.truncate(self.count_before(entry.id.index));
             self.kept.push(entry);
         }
-        (self.last, self.last_entry_gap, self.gap_bytes) = (entry.id, None, 0);
+
+        self.set_last(entry.id);
     }
 
     /// Returns whether the entries kept so far certainly preceded entry `id` in the log, whatever
@@ -588,6 +640,7 @@ impl<'a> SalvageAnalysis<'a> {
             Some(index) if index < self.kept.len() => self.kept[index].id,
             Some(_) => return false,
         };
+
         // Replacing an entry takes at least a truncation record and an entry record.
         let replacement_bytes =
             (Record::Truncate(id.index).size_bytes() + ENTRY_HEADER_BYTES) as u64;
@@ -597,6 +650,7 @@ impl<'a> SalvageAnalysis<'a> {
         } else {
             self.gap_bytes < replacement_bytes
         };
+
         // A term has one leader, and a leader has one log (Raft §5.3).
         id.term == previous.term || id.term > previous.term && is_verified
     }

@@ -56,14 +56,18 @@ impl<'a> Scanner<'a> {
                 self.buffer.resize(read_len, 0);
             }
             self.filled = 0;
+
             // The first read fetches only the segment's header. Do not read ahead yet, because the
             // segment's footer may make further reads unnecessary.
             if offset > 0 {
                 self.request_read_ahead(offset + read_len);
             }
+
             self.file.copy_to(offset as u64, &mut self.buffer[..read_len])?;
-            (self.start, self.filled) = (offset, read_len);
+            self.start = offset;
+            self.filled = read_len;
         }
+
         let cursor = offset - self.start;
         Ok(&self.buffer[cursor..cursor + count])
     }
@@ -98,6 +102,7 @@ impl<'a> Scanner<'a> {
         Ok(Record::parse_header(self.bytes(offset, size_bytes)?, seed(salt, offset)))
     }
 
+    /// Returns the size of the record at `offset`, if its header is intact and it fits in the file.
     fn size_from_header(&mut self, offset: usize, salt: u32) -> io::Result<Option<usize>> {
         let size_bytes =
             Record::size_from_header(self.bytes(offset, RECORD_HEADER_BYTES)?, seed(salt, offset));
@@ -117,6 +122,7 @@ impl<'a> Scanner<'a> {
                 cursor += chunk.len().saturating_sub(ALIGN).max(ALIGN);
                 continue;
             }
+
             let end = (cursor + ZEROES.len()).min(self.len);
             while cursor < end {
                 if self.record_at(cursor, salt)?.is_some() {
@@ -146,7 +152,9 @@ impl<'a> Scanner<'a> {
 pub(crate) fn zero_tail(file: &dyn File, from: usize) -> io::Result<()> {
     let len = usize::try_from(file.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
     let mut scanner = Scanner::new(file, len, Vec::new());
-    let (mut cursor, mut flushed_end) = (from, from);
+
+    let mut cursor = from;
+    let mut flushed_end = from;
     while cursor < len {
         let end = len.min(cursor + ZEROES.len());
         if !scanner.is_zero(cursor..end)? {

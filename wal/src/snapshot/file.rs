@@ -63,6 +63,7 @@ impl Snapshot {
         let length = self.data.len();
         let start = usize::try_from(offset).unwrap_or(length).min(length);
         let bytes = usize::try_from(bytes_max).unwrap_or(length).min(length - start);
+
         Chunk {
             meta: self.meta.clone(),
             length: length as u64,
@@ -84,7 +85,10 @@ pub(super) fn is_snapshot(name: &str) -> bool {
 
 /// The index of the last entry that the snapshot with this file name covers.
 pub(crate) fn snapshot_index(name: &str) -> Option<Index> {
-    let digits = name.strip_prefix("snapshot-")?.get(..16).filter(|_| is_snapshot(name))?;
+    const INDEX_DIGITS: usize = 16;
+
+    let digits =
+        name.strip_prefix("snapshot-")?.get(..INDEX_DIGITS).filter(|_| is_snapshot(name))?;
     u64::from_str_radix(digits, 16).ok().map(Index)
 }
 
@@ -100,6 +104,7 @@ pub(super) fn encode_header(meta: &SnapshotMeta, length: u64, checksum: u32) -> 
     let configuration = meta.configuration.encode();
     let configuration_len =
         u32::try_from(configuration.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
+
     let mut body = BytesMut::with_capacity(FIXED_BYTES - PREFIX_BYTES + configuration.len());
     body.put_u64_le(meta.last.index.0);
     body.put_u64_le(meta.last.term.0);
@@ -110,6 +115,7 @@ pub(super) fn encode_header(meta: &SnapshotMeta, length: u64, checksum: u32) -> 
     // Reserved.
     body.put_u32_le(0);
     body.put_slice(&configuration);
+
     let mut header = BytesMut::with_capacity(PREFIX_BYTES + body.len());
     header.put_slice(&MAGIC);
     header.put_u32_le(VERSION);
@@ -158,6 +164,7 @@ impl SnapshotHeader {
     /// match the file size.
     pub(super) fn read(file: &dyn File) -> Result<Self, ReadError> {
         use ReadError::{Corrupt, Version};
+
         if file.len() < FIXED_BYTES as u64 {
             return Err(Corrupt);
         }
@@ -165,10 +172,14 @@ impl SnapshotHeader {
         if bytes.split_to(MAGIC.len())[..] != MAGIC {
             return Err(Corrupt);
         }
-        match (bytes.get_u32_le(), Self::read_fields(file, bytes)) {
+
+        let version = bytes.get_u32_le();
+        match (version, Self::read_fields(file, bytes)) {
             (VERSION, result) | (_, result @ Err(ReadError::Io(_))) => result,
             // Every other version has another checksum, so only the version field is corrupt.
-            (_, Ok(it)) if it.matches_checksum(checksum(file, it.data_offset, it.length)?) => {
+            (_, Ok(header))
+                if header.matches_checksum(checksum(file, header.data_offset, header.length)?) =>
+            {
                 Err(Corrupt)
             }
             (0, _) => Err(Corrupt),
@@ -179,24 +190,29 @@ impl SnapshotHeader {
     /// Decodes the rest of the header. `bytes` holds its fixed fields after the version.
     fn read_fields(file: &dyn File, mut bytes: Bytes) -> Result<Self, ReadError> {
         use ReadError::Corrupt;
+
         let stored_checksum = bytes.get_u32_le();
         let mut body_hasher = Hasher::new();
         body_hasher.update(&bytes);
+
         let index = Index(bytes.get_u64_le());
         let term = Term(bytes.get_u64_le());
         let time = LogTime(bytes.get_u64_le());
         let configuration_index = Index(bytes.get_u64_le());
         let length = bytes.get_u64_le();
         let configuration_bytes = bytes.get_u32_le();
+
         let end = FIXED_BYTES as u64 + u64::from(configuration_bytes);
         // The next field is reserved, and must be zero.
         if bytes.get_u32_le() != 0 || end.checked_add(length) != Some(file.len()) {
             return Err(Corrupt);
         }
+
         let configuration_bytes = usize::try_from(configuration_bytes).map_err(|_| Corrupt)?;
         let configuration = file.copy(FIXED_BYTES as u64, configuration_bytes)?;
         body_hasher.update(&configuration);
         let configuration = Configuration::decode(configuration).map_err(|_| Corrupt)?;
+
         let last = EntryId::new(term, index);
         let meta = SnapshotMeta { last, time, configuration, configuration_index };
         Ok(Self {
@@ -222,6 +238,7 @@ pub(super) fn read(file: &dyn File) -> Result<Snapshot, ReadError> {
     if !header.matches_checksum(checksum) {
         return Err(ReadError::Corrupt);
     }
+
     let length = usize::try_from(header.length).map_err(|_| ReadError::Corrupt)?;
     let data = file.read(header.data_offset, length)?;
     Ok(Snapshot::with_checksum(header.meta, data, checksum))
@@ -255,6 +272,7 @@ pub(super) fn write_streamed(
     // The header's size does not depend on the checksum, so measure it with a placeholder of 0.
     let start = encode_header(&meta, length, 0)?.len() as u64;
     let file = disk.create_to_fill(name, start + length)?;
+
     let mut writer =
         SnapshotWriter { file: &*file, offset: start, hasher: Hasher::new(), first_error: None };
     let result = data(&mut writer);
@@ -263,9 +281,11 @@ pub(super) fn write_streamed(
     if writer.offset != file.len() {
         return Err(length_mismatch_error());
     }
+
     let checksum = writer.hasher.finalize();
     file.write(0, &[&encode_header(&meta, length, checksum)?])?;
     file.sync()?;
+
     let data = file.read(start, usize::try_from(length).map_err(io::Error::other)?)?;
     Ok(Snapshot::with_checksum(meta, data, checksum))
 }
@@ -292,8 +312,10 @@ impl SnapshotWriter<'_> {
         if end > self.file.len() {
             return Err(length_mismatch_error());
         }
+
         self.file.write(self.offset, &[bytes])?;
         self.hasher.update(bytes);
+
         let start = std::mem::replace(&mut self.offset, end);
         let step = limit::value("unsynced_snapshot_bytes_max", SYNC_STEP_BYTES);
         let is_due = limit::is_hit("unsynced_snapshot_bytes_max", start / step != end / step);
@@ -308,6 +330,7 @@ impl Write for SnapshotWriter<'_> {
         if self.first_error.is_none() {
             self.first_error = self.append(bytes).err();
         }
+
         self.first_error
             .as_ref()
             .map_or(Ok(bytes.len()), |error| Err(io::Error::other(error.to_string())))

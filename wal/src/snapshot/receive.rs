@@ -63,6 +63,7 @@ impl Transfer {
         for chunk in chunks {
             self = self.write_chunk(disk, chunk)?;
         }
+
         let Self::InProgress(mut files) = self else { return Ok(self) };
         match files.make_durable(disk) {
             Ok(()) => Ok(Self::InProgress(files)),
@@ -95,6 +96,7 @@ impl Transfer {
                 }
             }
         };
+
         match files.write_chunk(chunk) {
             Ok(()) => Ok(Self::InProgress(files)),
             Err(failure) => Self::handle_failure(disk, id, failure),
@@ -172,6 +174,7 @@ impl TransferFiles {
             Some(Ok((progress, slots))) => Self::from_slots(disk, newest, progress, slots)?,
             Some(Err(_)) | None => None,
         };
+
         let kept_name = resumed.as_ref().map(|files| transfer_file_name(&files.last()));
         for name in names.iter().filter(|name| is_transfer_file(name)) {
             let should_keep =
@@ -200,16 +203,20 @@ impl TransferFiles {
                 Err(error) if is_disk_full(&error) => return Ok(None),
                 result => result.map_err(Error::io("writing", PROGRESS_FILE_NAME))?,
             }
-            let (stored, checksum) = (slot.stored, slot.id.checksum);
-            let partial = Partial { meta: header.meta, length: header.length, checksum, stored };
-            let (data_start, durable_bytes) = (header.data_offset, Some(stored));
+
+            let partial = Partial {
+                meta: header.meta,
+                length: header.length,
+                checksum: slot.id.checksum,
+                stored: slot.stored,
+            };
             let resumed = Self {
                 partial,
                 prefix_checksum: slot.prefix_checksum,
                 file,
-                data_start,
+                data_start: header.data_offset,
                 progress,
-                durable_bytes,
+                durable_bytes: Some(slot.stored),
             };
             return Ok(Some(resumed));
         }
@@ -226,11 +233,17 @@ impl TransferFiles {
         let data_start = header.len() as u64;
         let too_large = || classify(io::ErrorKind::FileTooLarge.into());
         let bytes = data_start.checked_add(chunk.length).ok_or_else(too_large)?;
+
         let file = disk.create_to_fill(&transfer_file_name(last), bytes).map_err(classify)?;
         let progress = ProgressFile::create(disk).map_err(classify)?;
         file.write(0, &[&header])?;
-        let (meta, length, checksum) = (chunk.meta.clone(), chunk.length, chunk.checksum);
-        let partial = Partial { meta, length, checksum, stored: 0 };
+
+        let partial = Partial {
+            meta: chunk.meta.clone(),
+            length: chunk.length,
+            checksum: chunk.checksum,
+            stored: 0,
+        };
         Ok(Self { partial, prefix_checksum: 0, file, data_start, progress, durable_bytes: None })
     }
 
@@ -251,8 +264,10 @@ impl TransferFiles {
             );
             return Err(StoreError::Rejected(reason));
         }
+
         let result = self.file.write(self.data_start + self.partial.stored, &[&chunk.data]);
         result.map_err(|error| classify_error(error, &self.last(), self.partial.length))?;
+
         let mut hasher = Hasher::new_with_initial(self.prefix_checksum);
         hasher.update(&chunk.data);
         self.prefix_checksum = hasher.finalize();
@@ -268,6 +283,7 @@ impl TransferFiles {
         if self.durable_bytes == Some(stored) {
             return Ok(());
         }
+
         let classify = |error| classify_error(error, &self.partial.meta.last, self.partial.length);
         self.file.sync().map_err(classify)?;
         if self.partial.is_complete()
@@ -280,10 +296,12 @@ impl TransferFiles {
             );
             return Err(StoreError::Rejected(reason));
         }
+
         // On the first call, also make the names of the transfer's files durable.
         if self.durable_bytes.is_none() {
             disk.sync_directory()?;
         }
+
         let slot = Slot { id: self.partial.id(), stored, prefix_checksum: self.prefix_checksum };
         self.progress.write(&slot).map_err(classify)?;
         self.durable_bytes = Some(stored);
@@ -300,8 +318,9 @@ impl TransferFiles {
     /// If the transfer is incomplete, or is for another snapshot.
     pub(super) fn finish(self, disk: &dyn Disk, last: &EntryId) -> io::Result<Snapshot> {
         let Self { partial, file, data_start, durable_bytes, .. } = self;
-        let (received, stored, length) =
-            (partial.meta.last, durable_bytes.unwrap_or(0), partial.length);
+        let received = partial.meta.last;
+        let stored = durable_bytes.unwrap_or(0);
+        let length = partial.length;
         assert!(
             received == *last,
             "only the received snapshot can be finished: {received}, not {last}"
@@ -310,6 +329,7 @@ impl TransferFiles {
             durable_bytes == Some(length),
             "all of snapshot {last} is stored: {stored} of {length} bytes"
         );
+
         let length = usize::try_from(partial.length).map_err(|_| io::ErrorKind::FileTooLarge)?;
         // The state machine will be restored from these bytes, and the log before them will be
         // discarded, so verify them once more. The check copies the bytes instead of using the
@@ -320,6 +340,7 @@ impl TransferFiles {
             )));
         }
         let data = file.read(data_start, length)?;
+
         disk.rename(&transfer_file_name(last), &snapshot_name(last))?;
         disk.sync_directory()?;
         disk.remove(PROGRESS_FILE_NAME)?;
@@ -359,12 +380,14 @@ fn validate_slot(
     {
         return None;
     }
+
     let file = disk.open(&transfer_file_name(&id.last)).ok()?;
     let header = SnapshotHeader::read(&*file).ok()?;
     let matches_id = header.meta.last == id.last && header.length == id.length;
     if !matches_id || !header.matches_checksum(id.checksum) {
         return None;
     }
+
     let prefix_checksum = file::checksum(&*file, header.data_offset, slot.stored).ok()?;
     (prefix_checksum == slot.prefix_checksum).then_some((file, header))
 }
@@ -413,6 +436,8 @@ const SLOT_BYTES: u64 = 512;
 const PROGRESS_FILE_BYTES: u64 = 2 * SLOT_BYTES;
 /// The encoded size of a slot.
 const ENCODED_SLOT_BYTES: usize = 64;
+/// The size of a slot's magic, version and checksum.
+const SLOT_PREFIX_BYTES: usize = 16;
 
 /// `ProgressFile` records how much of an incoming snapshot is durable. The file has two slots in
 /// separate sectors, which are written alternately, so a crash corrupts at most one.
@@ -445,11 +470,12 @@ impl ProgressFile {
         if file.len() != PROGRESS_FILE_BYTES {
             return Err(io::ErrorKind::InvalidData.into());
         }
+
         let mut slots = Vec::new();
         for offset in [0, SLOT_BYTES] {
-            slots.extend(
-                decode_slot(file.copy(offset, ENCODED_SLOT_BYTES)?).map(|slot| (offset, slot)),
-            );
+            if let Some(slot) = decode_slot(file.copy(offset, ENCODED_SLOT_BYTES)?) {
+                slots.push((offset, slot));
+            }
         }
         Ok((Self { file, next_offset: 0 }, slots))
     }
@@ -477,8 +503,7 @@ impl ProgressFile {
 
 /// Encodes a slot of the progress file: magic, version, checksum, snapshot ID and stored prefix.
 fn encode_slot(slot: &Slot) -> Bytes {
-    // The magic, version and checksum take 16 bytes.
-    let mut body = BytesMut::with_capacity(ENCODED_SLOT_BYTES - 16);
+    let mut body = BytesMut::with_capacity(ENCODED_SLOT_BYTES - SLOT_PREFIX_BYTES);
     body.put_u64_le(slot.id.last.index.0);
     body.put_u64_le(slot.id.last.term.0);
     body.put_u64_le(slot.id.length);
@@ -487,6 +512,7 @@ fn encode_slot(slot: &Slot) -> Bytes {
     body.put_u32_le(slot.prefix_checksum);
     // Reserved.
     body.put_u64_le(0);
+
     let mut bytes = BytesMut::with_capacity(ENCODED_SLOT_BYTES);
     bytes.put_slice(&PROGRESS_MAGIC);
     bytes.put_u32_le(PROGRESS_VERSION);
@@ -505,6 +531,7 @@ fn decode_slot(mut bytes: Bytes) -> Option<Slot> {
     if bytes.get_u32_le() != crc32fast::hash(&bytes) {
         return None;
     }
+
     let index = Index(bytes.get_u64_le());
     let term = Term(bytes.get_u64_le());
     let length = bytes.get_u64_le();
@@ -512,6 +539,7 @@ fn decode_slot(mut bytes: Bytes) -> Option<Slot> {
     let checksum = bytes.get_u32_le();
     let prefix_checksum = bytes.get_u32_le();
     let id = SnapshotId { last: EntryId::new(term, index), length, checksum };
+
     // The last field is reserved, and must be zero.
     (bytes.get_u64_le() == 0).then_some(Slot { id, stored, prefix_checksum })
 }
