@@ -280,6 +280,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         mut serve: impl FnMut(&Policy, Q) -> Result<A, A>,
     ) -> Result<StepReply, CourierError> {
         let serve = &mut |policy: &Policy, request, _basis| serve(policy, request);
+
         // The rollback checks need the current revision and a way to compare values. This method
         // has neither, so pass placeholders that never signal a rollback: no bundle can acknowledge
         // a revision above `u64::MAX`, and all values compare as equal.
@@ -348,6 +349,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                 if open > 0 && !force {
                     return Err(CourierError::OpenRequests { name, open });
                 }
+
                 self.by_name.remove(&name);
                 self.changes += 1;
                 self.event.set(&name, "removed, with its imported keys");
@@ -367,40 +369,43 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
             Step::RequestWithId { name, epoch, id, request } => {
                 let courier = self.get_mut(&name)?;
                 let number = courier.enqueue(epoch, request)?;
-                courier
-                    .lineage
-                    .requests
-                    .insert(number, RequestInfo { id, remote_version: courier.imported_version() });
+
+                let info = RequestInfo { id, remote_version: courier.imported_version() };
+                courier.lineage.requests.insert(number, info);
                 return Ok(StepReply::Requested(number));
             }
             Step::Checkpoint { to, checkpoint, from } => {
-                self.record_export((from, to), checkpoint, host.revision)?;
+                self.record_export(from, to, checkpoint, host.revision)?;
             }
             Step::TakeChecked { epoch, delivery, history, force, now_ms } => {
                 let checks = Some(ImportChecks { history, force, now_ms });
                 return self.import_chunk(epoch, delivery, checks, host).map(StepReply::Taken);
             }
             Step::ReplaceKey { name, key } => {
-                let Courier { policy, nonce, .. } = self.get(&name)?;
-                let (policy, nonce) = (Policy { key, ..policy.clone() }, *nonce);
-                self.add(name, policy, nonce, Format::Extended)?;
+                let courier = self.get(&name)?;
+                let policy = Policy { key, ..courier.policy.clone() };
+                self.add(name, policy, courier.nonce, Format::Extended)?;
             }
         }
+
         Ok(StepReply::Changed)
     }
 
     /// Records the checkpoint of an export at `revision`, which will reveal a later rollback.
     fn record_export(
         &mut self,
-        (from, to): (Option<PublicKey>, PublicKey),
+        from: Option<PublicKey>,
+        to: PublicKey,
         checkpoint: Checkpoint,
         revision: u64,
     ) -> Result<(), CourierError> {
         let name = self.name_for_key(to)?;
         let courier = self.get_mut(&name)?;
+
         let is_new = courier.lineage.next(checkpoint.id) == checkpoint;
         courier.lineage.append(checkpoint)?;
         courier.activity.export_key = from.or(courier.activity.export_key);
+
         if is_new {
             self.event.set(&name, format_args!("exporting a bundle of revision {revision}"));
         }
@@ -452,6 +457,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         })
     }
 
+    /// Returns the oldest format that has all steps applied so far.
     const fn format(&self) -> Format {
         if self.served.details.is_some() { Format::Extended } else { Format::Released }
     }
@@ -466,13 +472,16 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         format: Format,
     ) -> Result<(), CourierError> {
         policy.check(&name)?;
+
         // Two couriers must not share a remote public key, because that key identifies a bundle's
         // sender.
         if let Some(name) = self.name_for_key(policy.key).ok().filter(|other| *other != name) {
             return Err(CourierError::KeyInUse { name });
         }
+
         let Some(courier) = self.by_name.get_mut(&name) else {
             Limit::Couriers.check(self.by_name.len() as u64 + 1)?;
+
             // The new value of the change counter also serves as the first generation of the
             // imported keys.
             self.changes += 1;
@@ -480,10 +489,12 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
             self.by_name.insert(name, Courier::new(policy, nonce, self.changes));
             return Ok(());
         };
+
         // A one-way courier carries no requests, so the open requests would never get a reply.
         if policy.one_way && courier.open_requests.len() > 0 {
             return Err(CourierError::OpenRequests { name, open: courier.open_requests.len() });
         }
+
         // If the exported prefixes (`gives`) or the direction change, a bundle with only the latest
         // changes cannot bring the remote cluster's copy up to date. A new nonce starts a new
         // origin, which makes the next bundle a full one.
@@ -494,15 +505,18 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         if !exports_same_keys || policy.one_way != courier.policy.one_way {
             courier.nonce = nonce;
         }
+
         if format == Format::Extended && policy.key != courier.policy.key {
             courier.activity.replace_key(courier.policy.key, policy.key);
             // The bundle that `base` refers to may be encrypted for a lost key, and a confirmation
             // may have been forged with a stolen key.
             courier.base = None;
         }
+
         if policy != courier.policy {
             self.event.set(&name, format_args!("changed; its key is {}", policy.key));
-            (courier.policy, courier.import) = (policy, None);
+            courier.policy = policy;
+            courier.import = None;
         }
         Ok(())
     }
@@ -584,6 +598,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         let Activity { last_import, export_key, .. } = &self.activity;
         let last_import = last_import.as_ref();
         let packed_at_ms = last_import.map_or(self.imported.packed_at_ms, |last| last.packed_at_ms);
+
         Summary {
             name: name.to_owned(),
             terms: self.policy.clone(),
@@ -609,12 +624,14 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             bug!(CourierQueuesOneWay => return Ok(1));
             return Err(CourierError::OneWay);
         }
+
         // The remote cluster deduplicates requests per origin.
         let request = (self.origin(epoch), request);
         let bytes = encoded_size(&request) as u64;
         Limit::ItemBytes.check(bytes)?;
         Limit::Requests.check(self.open_requests.len() + 1)?;
         Limit::RequestBytes.check(self.open_requests.bytes() + bytes)?;
+
         self.open_requests.push(request);
         Ok(self.open_requests.last())
     }
@@ -653,8 +670,12 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 
 impl<V, Q, A> Default for Couriers<V, Q, A> {
     fn default() -> Self {
-        let (by_name, served, event) = Default::default();
-        Self { by_name, served, changes: 0, event }
+        Self {
+            by_name: Tree::default(),
+            served: Served::default(),
+            changes: 0,
+            event: Event::default(),
+        }
     }
 }
 
@@ -680,6 +701,7 @@ impl<V: Payload, Q: Payload, A: Payload> From<Couriers<V, Q, A>> for StoredCouri
     fn from(Couriers { by_name, served, changes, .. }: Couriers<V, Q, A>) -> Self {
         let common = Common { by_name, served: served.highest, changes };
         let Some(details) = served.details else { return Self::First(common) };
+
         let skipped_fields = common.by_name.values().map(|courier| {
             (courier.lineage.clone(), courier.verification.clone(), courier.activity.clone())
         });
@@ -696,11 +718,15 @@ impl<V: Payload, Q: Payload, A: Payload> From<StoredCouriers<V, Q, A>> for Couri
                 (common, Some(details), skipped_fields)
             }
         };
+
         let mut skipped_fields = skipped_fields.into_iter();
         by_name.for_each_mut(|courier| {
-            (courier.lineage, courier.verification, courier.activity) =
-                skipped_fields.next().unwrap_or_default();
+            let (lineage, verification, activity) = skipped_fields.next().unwrap_or_default();
+            courier.lineage = lineage;
+            courier.verification = verification;
+            courier.activity = activity;
         });
+
         let served = Served { highest: served, details };
         Self { by_name, served, changes, event: Event::default() }
     }

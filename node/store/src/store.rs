@@ -214,6 +214,7 @@ impl Store {
         {
             return rejection;
         }
+
         let revision = self.next_revision();
         self.keys.put(key, value, revision, None);
         Reply::Put { revision }
@@ -224,6 +225,7 @@ impl Store {
         if let Some(rejection) = self.conflict(key, expect) {
             return rejection;
         }
+
         let revision = self.next_revision();
         if self.keys.remove(key, revision) { Reply::Deleted { revision } } else { Reply::Missing }
     }
@@ -333,6 +335,7 @@ impl Store {
         }));
     }
 
+    /// Returns whether an encoded command is outside the [`Command`] enum.
     fn is_extension(command: &[u8]) -> bool {
         command.first().is_some_and(|tag| *tag >= CHANGE_TAG)
     }
@@ -347,8 +350,7 @@ impl Store {
             [remote::TAG, rest @ ..] => {
                 encode(&self.apply_courier_step(decode(rest)?, index), Vec::new())
             }
-            // `to` is the feature level to upgrade to, and `rest` is an optional command to apply
-            // afterwards.
+            // The second byte is the feature level to upgrade to. Another command may follow.
             [upgrade::TAG, _, ..] => self.upgrade(command, index),
             [edit::TAG, rest @ ..] => self.apply_edit(rest),
             _ => Err("unknown command from a later version".to_owned()),
@@ -429,16 +431,20 @@ impl Store {
     fn change(&mut self, change: Change) -> Changed {
         // Record that the store now depends on this command type.
         self.has_changes = true;
+
         let Change { expect, put, delete } = change;
         let mut revisions = expect;
         // Keep only the mismatches, and replace each expected revision with the actual one.
         revisions.retain(|key, expected| {
             let revision = self.keys.revision_of(key.as_str());
-            std::mem::replace(expected, revision) != revision
+            let is_mismatch = *expected != revision;
+            *expected = revision;
+            is_mismatch
         });
         if !revisions.is_empty() {
             return Changed::Conflict { revisions };
         }
+
         let revision = self.next_revision();
         for (key, Put { value, ttl_ms }) in &put {
             let expiry =
@@ -448,6 +454,7 @@ impl Store {
         for key in delete.iter().filter(|key| !put.contains_key(*key)) {
             self.keys.remove(key, revision);
         }
+
         // `put` and `remove` have advanced the store's revision, unless nothing changed.
         Changed::Applied { revision: self.revision() }
     }

@@ -26,6 +26,10 @@ const MAGIC: &[u8] = b"HOLMBNDL";
 const VERSION: u8 = 1;
 /// The HPKE `info` string, which separates bundle keys from any other use of HPKE.
 const HPKE_INFO: &[u8] = b"holm bundle";
+const KEY_BYTES: usize = 32;
+/// The offset of the first public key in a header, after the magic bytes and the version.
+const KEYS_OFFSET: usize = MAGIC.len() + 1;
+const SHORT_ID_BITS: u32 = 48;
 const TAG_BYTES: usize = 16;
 pub(super) const DIGEST_BYTES: usize = 16;
 pub(super) const HEADER_BYTES: usize = 157;
@@ -68,7 +72,7 @@ impl Label {
 
     /// Returns the 48 bits of the id that appear in file names.
     pub(super) fn short_id(&self) -> u64 {
-        self.id() >> 16
+        self.id() >> (u64::BITS - SHORT_ID_BITS)
     }
 
     /// Encodes the label, preceded by the magic bytes and the format version.
@@ -106,8 +110,8 @@ impl Header {
 
     /// Returns the ephemeral key in a header that may be corrupt.
     pub(super) fn ephemeral_key(bytes: &[u8]) -> Option<PublicKey> {
-        // The version and two public keys follow the magic bytes.
-        bytes.get(MAGIC.len() + 1 + 2 * 32..)?.first_chunk().copied().map(PublicKey)
+        // The keys of the sender and the recipient come first.
+        bytes.get(KEYS_OFFSET + 2 * KEY_BYTES..)?.first_chunk().copied().map(PublicKey)
     }
 
     /// Decodes and validates the header of a part, one of the files that a bundle is split into.
@@ -121,23 +125,37 @@ impl Header {
         if let Some(version) = bytes.get(MAGIC.len()).filter(|version| **version != VERSION) {
             return Err(BundleErrorKind::Version(*version));
         }
+
         let (header, checksum) = bytes
             .get(..HEADER_BYTES)
             .ok_or(BundleErrorKind::Cut)?
             .split_at(HEADER_BYTES - DIGEST_BYTES);
-        // Skip the magic bytes and the version byte.
-        let mut rest = &header[MAGIC.len() + 1..];
-        // Read three 32-byte public keys, and then three `u64` fields.
-        let [from, to, ephemeral] = [(); 3].map(|()| PublicKey([(); 32].map(|()| rest.get_u8())));
-        let [packed_at_ms, since, revision] = [(); 3].map(|()| rest.get_u64_le());
-        let (part, parts, body_bytes) = (rest.get_u16_le(), rest.get_u16_le(), rest.get_u64_le());
+        let mut rest = &header[KEYS_OFFSET..];
+        let label = Label {
+            from: read_key(&mut rest),
+            to: read_key(&mut rest),
+            ephemeral: read_key(&mut rest),
+            packed_at_ms: rest.get_u64_le(),
+            since: rest.get_u64_le(),
+            revision: rest.get_u64_le(),
+        };
+        let part = rest.get_u16_le();
+        let parts = rest.get_u16_le();
+        let body_bytes = rest.get_u64_le();
+
         // Parts are numbered from 1. `Altered` also stands for accidental corruption.
         if digest(header) != checksum || !(1..=parts).contains(&part) {
             return Err(BundleErrorKind::Altered);
         }
-        let label = Label { from, to, ephemeral, packed_at_ms, since, revision };
         Ok(Self { label, part, parts, body_bytes })
     }
+}
+
+/// Reads a public key, and advances `bytes` past the key.
+fn read_key(bytes: &mut &[u8]) -> PublicKey {
+    let mut key = [0; KEY_BYTES];
+    bytes.copy_to_slice(&mut key);
+    PublicKey(key)
 }
 
 /// Encrypts or decrypts the chunks of one bundle. Chunks must be processed in order.
@@ -166,6 +184,7 @@ impl ChunkCipher {
                 label.to
             ))
         })?;
+
         Ok(Self { context, label: label.encode() })
     }
 
@@ -177,7 +196,9 @@ impl ChunkCipher {
         if label.to != key_pair.public() {
             return Err(BundleErrorKind::ForAnother(label.to));
         }
-        let (ephemeral, from) = (label.ephemeral.0.into(), label.from.0.into());
+
+        let ephemeral = label.ephemeral.0.into();
+        let from = label.from.0.into();
         let context = ModeAuth::new_recipient(&ephemeral, &private_key(key_pair), HPKE_INFO, &from);
         Ok(Self { context: context.map_err(|_| BundleErrorKind::Altered)?, label: label.encode() })
     }
@@ -190,9 +211,12 @@ impl ChunkCipher {
                 "a chunk exceeds {CHUNK_BYTES_MAX} bytes"
             )));
         }
+
         let compressed = compression::compress(plaintext)?;
         let length = |bytes: usize| u32::try_from(bytes).expect("checked above").to_le_bytes();
         let mut output = [length(compressed.len() + TAG_BYTES), length(plaintext.len())].concat();
+
+        // The label and the lengths stay in cleartext, but the tag authenticates them.
         let associated_data = [&self.label[..], &output].concat();
         output.resize(LENGTHS_BYTES + compressed.len() + TAG_BYTES, 0);
         let result = self.context.seal(&compressed, &associated_data, &mut output[LENGTHS_BYTES..]);
@@ -208,9 +232,10 @@ impl ChunkCipher {
         mut read: impl FnMut(usize) -> Result<Vec<u8>, BundleErrorKind>,
     ) -> Result<Vec<u8>, BundleErrorKind> {
         let lengths = read(LENGTHS_BYTES)?;
-        // The chunk starts with two `u32` lengths, at byte offsets 0 and 4.
-        let [ciphertext_len, plaintext_len] =
-            [0, 4].map(|offset| (&lengths[offset..]).get_u32_le() as usize);
+        let mut fields = &lengths[..];
+        let ciphertext_len = fields.get_u32_le() as usize;
+        let plaintext_len = fields.get_u32_le() as usize;
+
         // The lengths are not authenticated yet, so bound them before allocating. The factor 2
         // leaves space for data that compression enlarges.
         if !(TAG_BYTES..2 * CHUNK_BYTES_MAX).contains(&ciphertext_len)
@@ -218,12 +243,14 @@ impl ChunkCipher {
         {
             return Err(BundleErrorKind::Altered);
         }
-        let (associated_data, sealed) =
-            ([&self.label[..], &lengths].concat(), read(ciphertext_len)?);
+
+        let associated_data = [&self.label[..], &lengths].concat();
+        let sealed = read(ciphertext_len)?;
         let mut compressed = vec![0; sealed.len() - TAG_BYTES];
         self.context
             .open(&sealed, &associated_data, &mut compressed)
             .map_err(|_| BundleErrorKind::Altered)?;
+
         compression::decompress(&compressed, plaintext_len as u64).map_err(BundleErrorKind::Unknown)
     }
 }

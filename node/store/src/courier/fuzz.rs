@@ -14,9 +14,13 @@ use std::ops::Bound::Unbounded;
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
-/// The key pairs of the sender and the recipient.
-static KEYS: LazyLock<[KeyPair; 2]> =
-    LazyLock::new(|| [1, 2].map(|byte| KeyPair::from_private_key([byte; 32].into())));
+static SENDER: LazyLock<KeyPair> = LazyLock::new(|| KeyPair::from_private_key([1; 32].into()));
+static RECIPIENT: LazyLock<KeyPair> = LazyLock::new(|| KeyPair::from_private_key([2; 32].into()));
+
+/// The recipient's name for the sending cluster.
+const COURIER: &str = "other";
+/// An arbitrary length to expect from decompression.
+const DECOMPRESSED_BYTES: u64 = 64 << 10;
 
 /// Fuzzes the import of bundles, the encrypted files that clusters exchange. Interprets the input
 /// in three ways: as a bundle file, as a sequence of decrypted chunks, and as one compressed chunk.
@@ -26,11 +30,15 @@ static KEYS: LazyLock<[KeyPair; 2]> =
 /// # Panics
 /// Panics if an invariant is violated.
 pub fn fuzz_bundles(input: &[u8]) -> bool {
-    // The expected length of 64 KiB is arbitrary: the call only must not panic.
-    let _ = decompress(input, 1 << 16);
+    // Decompression may fail, but must not panic.
+    let _ = decompress(input, DECOMPRESSED_BYTES);
+
     let name = String::from_utf8_lossy(input);
     assert_eq!(names::parse(&name), names::parse(&format!("stick/{name}")));
-    fuzz_file(input.to_vec()) | fuzz_chunks(input)
+
+    let is_valid_file = fuzz_file(input.to_vec());
+    let is_imported = fuzz_chunks(input);
+    is_valid_file || is_imported
 }
 
 /// Parses and authenticates `file` as a bundle. Returns whether the bundle is valid.
@@ -40,55 +48,84 @@ fn fuzz_file(mut file: Vec<u8>) -> bool {
         let (header, checksum) = header.split_at_mut(HEADER_BYTES - DIGEST_BYTES);
         checksum.copy_from_slice(&digest(header));
     }
+
     let medium = InMemory([("a.bundle".to_owned(), file)].into());
     let (bundles, errors) = find(&medium).expect("an in-memory medium cannot fail");
     // The single file yields a bundle or an error, unless it belongs to another program.
     assert!(bundles.len() + errors.len() <= 1);
-    // `KEYS[1]` is the recipient's key pair.
-    bundles.iter().any(|bundle| bundle.check(&KEYS[1], |_: Chunk| ()).is_ok())
+
+    bundles.iter().any(|bundle| bundle.check(&RECIPIENT, |_: Chunk| ()).is_ok())
 }
 
 /// Imports `input` into a store as a sequence of decrypted chunks, and checks the store's
 /// invariants. Returns whether an import completed.
-fn fuzz_chunks(mut input: &[u8]) -> bool {
-    let (mut store, from, name) = (Store::default(), KEYS[0].public(), || "other".to_owned());
+fn fuzz_chunks(input: &[u8]) -> bool {
+    let mut store = store_with_courier();
+    let has_ended = import_chunks(&mut store, input);
+    check_invariants(store);
+    has_ended
+}
+
+/// Creates a store that accepts bundles from [`SENDER`].
+fn store_with_courier() -> Store {
     // The remote cluster may write only local keys that start with `in/`.
-    let policy = Policy { accepts: vec!["in/".into()], ..Policy::new(from) };
+    let policy = Policy { accepts: vec!["in/".into()], ..Policy::new(SENDER.public()) };
     let request = Request::Write(Write::default());
+
     // Add a courier, and queue a request that a bundle can answer. `terms` is the policy, and
     // `drawn` stands in for a random nonce. Epoch 0 denotes a cluster that was never restored.
+    let mut store = Store::default();
     for step in [
-        Step::Add { name: name(), terms: policy, drawn: 2, replace: false },
-        Step::Request { name: name(), epoch: 0, request },
+        Step::Add { name: COURIER.to_owned(), terms: policy, drawn: 2, replace: false },
+        Step::Request { name: COURIER.to_owned(), epoch: 0, request },
     ] {
         store.apply_courier_step(step, Index(1)).expect("the store is empty");
     }
-    // `bundle` is the id of the current bundle, and `number` is the chunk's position in that
-    // bundle.
-    let (mut bundle, mut number, mut has_ended) = (0, 0, false);
+    store
+}
+
+/// Imports chunks from `input` until one cannot be decoded. Returns whether an import completed.
+fn import_chunks(store: &mut Store, mut input: &[u8]) -> bool {
+    let from = SENDER.public();
+    let mut bundle = 0;
+    let mut number = 0;
+    let mut has_ended = false;
+
     while let Ok((chunk, rest)) = postcard::take_from_bytes::<Chunk>(input) {
-        (input, number) = (rest, number + 1);
+        input = rest;
+
+        // Each manifest starts a bundle with a new id, whose chunks are numbered from 0.
         if matches!(chunk, Chunk::Begin(_)) {
-            (bundle, number) = (bundle + 1, 0);
+            bundle += 1;
+            number = 0;
+        } else {
+            number += 1;
         }
+
         let is_last = chunk == Chunk::End;
         // `Step::Take` imports one chunk. `NewOrigin::Reset` accepts any history of the sender.
         let delivery =
             Delivery { from, bundle, number, new_origin: NewOrigin::Reset, piece: chunk };
-        has_ended |= store.apply_courier_step(Step::Take { epoch: 0, delivery }, Index(2)).is_ok()
-            && is_last;
+        let result = store.apply_courier_step(Step::Take { epoch: 0, delivery }, Index(2));
+        has_ended |= result.is_ok() && is_last;
     }
+    has_ended
+}
+
+/// Asserts what must hold for a store, whichever chunks it has imported.
+fn check_invariants(store: Store) {
     let local_keys = store.keys_of(None).expect("local keys always exist");
     assert!(
         local_keys.rows(Unbounded).all(|(key, ..)| key.starts_with("in/")),
         "only accepted keys are written"
     );
+
     // Listing the imported keys, and exporting a bundle in epoch 0, must succeed after any input.
-    let imported_keys = store.keys_of(Some(&name())).expect("the courier was added");
+    let imported_keys = store.keys_of(Some(COURIER)).expect("the courier was added");
     imported_keys.page(&KeyFilter::Prefix(String::new()), None).expect("a first page");
-    let contents = store.contents(&name(), 0).expect("the courier was added");
-    contents.chunks(SystemTime::UNIX_EPOCH).expect("within the limits").for_each(drop);
+    let contents = store.contents(COURIER, 0).expect("the courier was added");
+    for _chunk in contents.chunks(SystemTime::UNIX_EPOCH).expect("within the limits") {}
+
     let snapshot = codec::encode(&store, Vec::new()).expect("the store is serializable");
     assert_eq!(codec::decode(&snapshot), Ok(store), "a snapshot round-trips");
-    has_ended
 }

@@ -57,6 +57,7 @@ impl Directory {
             bytes.push(u8::from_str_radix(digits, 16).unwrap_or(0));
             bytes.extend(text.bytes());
         }
+
         #[cfg(unix)]
         let name: OsString = std::os::unix::ffi::OsStringExt::from_vec(bytes);
         #[cfg(not(unix))]
@@ -70,6 +71,7 @@ impl Directory {
         for entry in fs::read_dir(self.path(prefix))? {
             let entry = entry?;
             let name = Self::name_of(&entry.file_name());
+
             // Operating systems keep deleted files in `.Trashes` or `$RECYCLE.BIN`, for example.
             let is_searched = depth > 0 && !name.starts_with(['.', '$']);
             if entry.path().is_file() {

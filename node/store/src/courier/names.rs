@@ -5,6 +5,8 @@
 pub(super) const EXTENSION: &str = ".bundle";
 /// The extensions that programs give to a file while they are receiving it.
 const TRANSFER_EXTENSIONS: [&str; 5] = [".part", ".partial", ".filepart", ".crdownload", ".tmp"];
+/// The number of hexadecimal digits of a bundle's id in a file name.
+const SHORT_ID_DIGITS: usize = 12;
 
 /// Returns the last component of a file's name, in lower case.
 fn base_name(name: &str) -> String {
@@ -35,10 +37,12 @@ pub(super) fn is_bundle_name(name: &str) -> bool {
 pub(super) fn parse(name: &str) -> Option<(u64, u64)> {
     let name = base_name(name);
     let stem = name.strip_prefix("to-")?.strip_suffix(EXTENSION)?;
+
+    // Search from the end, because the courier's name may contain hyphens and digits.
     let fields: Vec<_> = stem.split(['-', ' ']).collect();
     fields
         .windows(2)
         .rev()
-        .filter(|pair| pair[1].len() == 12)
+        .filter(|pair| pair[1].len() == SHORT_ID_DIGITS)
         .find_map(|pair| Some((pair[0].parse().ok()?, u64::from_str_radix(pair[1], 16).ok()?)))
 }

@@ -27,24 +27,32 @@ pub(super) struct PartReader<'a> {
     parts: Vec<Vec<&'a PartFile>>,
     /// Whether identical copies have been removed from `parts`.
     is_deduplicated: bool,
-    /// The index of the current part, and the offset in its body.
-    position: (usize, u64),
+    position: Position,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Position {
+    /// The index of a part.
+    part: usize,
+    /// The offset in that part's body.
+    offset: u64,
 }
 
 impl<'a> PartReader<'a> {
     /// `parts` yields at least one part, and at least one copy of each.
     pub(super) fn new(medium: &'a dyn Medium, parts: impl Iterator<Item = &'a [PartFile]>) -> Self {
         let parts = parts.map(|copies| copies.iter().collect()).collect();
-        Self { medium, parts, is_deduplicated: false, position: (0, 0) }
+        Self { medium, parts, is_deduplicated: false, position: Position::default() }
     }
 
     /// Returns the name of the current file.
     pub(super) fn file(&self) -> &'a str {
-        &self.parts[self.position.0][0].name
+        &self.parts[self.position.part][0].name
     }
 
+    /// Returns whether the last part has been read to the end of one of its copies.
     pub(super) fn has_ended(&self) -> bool {
-        let (part, offset) = self.position;
+        let Position { part, offset } = self.position;
         part + 1 == self.parts.len()
             && self.parts[part].iter().any(|copy| copy.body_bytes == offset)
     }
@@ -53,18 +61,21 @@ impl<'a> PartReader<'a> {
     pub(super) fn read(&mut self, len: usize) -> Result<Vec<u8>, BundleErrorKind> {
         let mut buffer = vec![0; len];
         let mut rest = &mut buffer[..];
+
         while !rest.is_empty() {
-            let (part, offset) = self.position;
+            let Position { part, offset } = self.position;
             let file = self.parts[part][0];
             match file.body_bytes.checked_sub(offset) {
-                Some(0) if part + 1 < self.parts.len() => self.position = (part + 1, 0),
+                Some(0) if part + 1 < self.parts.len() => {
+                    self.position = Position { part: part + 1, offset: 0 };
+                }
                 // No file is truncated, so a chunk length or a header was altered.
                 Some(0) | None => return Err(BundleErrorKind::Altered),
                 Some(remaining) => {
                     let remaining = usize::try_from(remaining).unwrap_or(usize::MAX);
                     let (target, tail) = rest.split_at_mut(remaining.min(rest.len()));
                     self.medium.read(&file.name, HEADER_BYTES as u64 + offset, target)?;
-                    self.position.1 += target.len() as u64;
+                    self.position.offset += target.len() as u64;
                     rest = tail;
                 }
             }
@@ -85,12 +96,15 @@ impl<'a> PartReader<'a> {
             result => return result,
         };
         let failed_at = self.position;
+
+        // Only parts whose copies differ offer an alternative.
         self.deduplicate();
-        let ambiguous: Vec<_> = (start.0..self.parts.len())
+        let ambiguous: Vec<_> = (start.part..self.parts.len())
             .filter(|part| self.parts[*part].len() > 1)
             .map(|part| (part, self.parts[part].clone()))
             .collect();
         let counts: Vec<_> = ambiguous.iter().map(|(_, copies)| copies.len()).collect();
+
         for combination in combinations(&counts) {
             for ((part, copies), choice) in ambiguous.iter().zip(combination) {
                 self.parts[*part].clone_from(copies);
@@ -102,8 +116,11 @@ impl<'a> PartReader<'a> {
                 result => return result,
             }
         }
+
         // Let `file` name the file in which the first attempt failed.
-        ambiguous.into_iter().for_each(|(part, copies)| self.parts[part] = copies);
+        for (part, copies) in ambiguous {
+            self.parts[part] = copies;
+        }
         self.position = failed_at;
         Err(error)
     }
@@ -113,6 +130,7 @@ impl<'a> PartReader<'a> {
         if std::mem::replace(&mut self.is_deduplicated, true) {
             return;
         }
+
         for copies in self.parts.iter_mut().filter(|copies| copies.len() > 1) {
             let mut seen = BTreeSet::new();
             // The intact chunks of a partly unreadable copy may still be needed.
@@ -126,8 +144,10 @@ impl<'a> PartReader<'a> {
 /// later parts may lie beyond the chunk.
 fn combinations(counts: &[usize]) -> impl Iterator<Item = Vec<usize>> {
     let most = counts.iter().copied().max().unwrap_or(1);
-    let total = counts.iter().fold(1_usize, |total, count| total.saturating_mul(*count));
     let sets = (1..most).map(|set| counts.iter().map(|count| set.min(count - 1)).collect());
+
+    // Count in mixed radix, with one digit per part.
+    let total = counts.iter().fold(1_usize, |total, count| total.saturating_mul(*count));
     let mixed = (1..total).map(|mut number| {
         let digit = |count: &usize| {
             let digit = number % count;
@@ -136,12 +156,14 @@ fn combinations(counts: &[usize]) -> impl Iterator<Item = Vec<usize>> {
         };
         counts.iter().map(digit).collect()
     });
+
     sets.take(COMBINATIONS_MAX).chain(mixed.take(COMBINATIONS_MAX))
 }
 
 /// Returns a hash of a part's body, or `None` if the file cannot be read.
 fn hash_body(medium: &dyn Medium, file: &PartFile) -> Option<[u8; 32]> {
-    let (mut hash, mut block) = ([0; 32], Vec::new());
+    let mut hash = [0; 32];
+    let mut block = Vec::new();
     for offset in (0..file.body_bytes).step_by(BLOCK_BYTES) {
         let remaining = usize::try_from(file.body_bytes - offset).unwrap_or(usize::MAX);
         block.resize(remaining.min(BLOCK_BYTES), 0);

@@ -39,7 +39,9 @@ pub fn find(medium: &dyn Medium) -> io::Result<(Vec<Bundle<'_>>, Vec<BundleError
     names.retain(|name| !names::is_temporary(name));
     // An original precedes its copies, such as `NAME (1).bundle`.
     names.sort_unstable_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
-    let (mut bundles, mut invalid) = (BTreeMap::new(), Vec::new());
+
+    let mut bundles = BTreeMap::new();
+    let mut invalid = Vec::new();
     for name in names {
         let mut start = Vec::new();
         match read_header(medium, &name, &mut start) {
@@ -57,6 +59,7 @@ pub fn find(medium: &dyn Medium) -> io::Result<(Vec<Bundle<'_>>, Vec<BundleError
             Err(_) => {}
         }
     }
+
     let labels = bundles.values().map(|bundle| (bundle.label.short_id(), bundle.label)).collect();
     let errors = invalid.into_iter().map(|(error, start)| {
         let label = identify(&error, &start, &labels).map(Box::new);
@@ -77,6 +80,7 @@ fn read_header(
     start.resize(HEADER_BYTES.min(usize::try_from(length).unwrap_or(usize::MAX)), 0);
     medium.read(name, 0, start)?;
     let header = Header::decode(start)?;
+
     // `decode` has rejected a file that is shorter than a header.
     match (length - HEADER_BYTES as u64).cmp(&header.body_bytes) {
         Ordering::Less => Err(BundleErrorKind::Cut),
@@ -100,6 +104,7 @@ fn identify(error: &BundleError, start: &[u8], labels: &BTreeMap<u64, Label>) ->
     if matches!(error.flaw, BundleErrorKind::Io(_) | BundleErrorKind::Version(_)) {
         return None;
     }
+
     let by_header = Header::decode(start).ok().map(|header| header.label);
     let by_key = || {
         let ephemeral = Header::ephemeral_key(start)?;
@@ -121,12 +126,15 @@ impl<'a> Bundle<'a> {
         let Header { label, part, parts, body_bytes } =
             read_header(medium, name, &mut Vec::new()).map_err(|kind| kind.in_file(name))?;
         let mut bundle = Self { medium, label, parts, present_parts: BTreeMap::new() };
+
         if parts > 1 {
             let (all, _) =
                 find(medium).map_err(|error| BundleErrorKind::Io(error).in_file(name))?;
             let same = all.into_iter().find(|other| (other.label, other.parts) == (label, parts));
             bundle = same.unwrap_or(bundle);
         }
+
+        // The first copy of a part is the one that is read, so put the named file there.
         let copies = bundle.present_parts.entry(part).or_default();
         copies.retain(|copy| copy.name != name);
         copies.insert(0, PartFile { name: name.to_owned(), body_bytes });
@@ -181,6 +189,7 @@ impl<'a> Bundle<'a> {
     ) -> Result<Manifest, BundleError> {
         let (manifest, mut chunks) = self.open(key_pair)?;
         bug!(CourierTakesUnchecked => return Ok(manifest));
+
         loop {
             match chunks.next()? {
                 Chunk::End if chunks.stream.has_ended() => return Ok(manifest),
@@ -246,17 +255,24 @@ impl<'a> Bundle<'a> {
         })?;
         let mut history = History::decode(&history_bytes)
             .map_err(|reason| BundleErrorKind::Unknown(reason).in_file(self.name()))?;
+
         let (manifest, mut chunks) = self.open(key_pair)?;
-        let (from, bundle) = (self.label.from, self.label.id());
-        let (mut number, mut chunk) = (0, Chunk::Begin(Box::new(manifest)));
+        let from = self.label.from;
+        let bundle = self.label.id();
+        let mut number = 0;
+        let mut chunk = Chunk::Begin(Box::new(manifest));
         loop {
             let delivery = Delivery { from, bundle, number, new_origin, piece: chunk };
             let status = propose(delivery, history.take()).await?;
             let Some(next) = status.next else { return Ok(status) };
+
             // Skip the chunks that an earlier attempt has already imported.
-            (number, chunk) = (number + 1, chunks.next()?);
-            while number < next {
-                (number, chunk) = (number + 1, chunks.next()?);
+            loop {
+                chunk = chunks.next()?;
+                number += 1;
+                if number >= next {
+                    break;
+                }
             }
         }
     }
@@ -266,6 +282,7 @@ impl<'a> Bundle<'a> {
         let cipher = ChunkCipher::for_recipient(&self.label, key_pair)
             .map_err(|kind| kind.in_file(self.name()))?;
         self.check_parts()?;
+
         let stream = PartReader::new(self.medium, self.present_parts.values().map(Vec::as_slice));
         let mut chunks = ChunkReader { cipher, stream };
         // The manifest contains none of the state machine's types, so any type arguments work.

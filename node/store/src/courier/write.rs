@@ -16,8 +16,15 @@ pub struct Writer<'a> {
     /// The bundle's ephemeral key pair. If `None`, a random key pair is generated.
     ephemeral: Option<KeyPair>,
     /// Set once the first chunk, the manifest, has been written.
-    stream: Option<(Manifest, Label, ChunkCipher)>,
+    stream: Option<Stream>,
     has_ended: bool,
+}
+
+/// The metadata and the encryption state of the bundle that is being written.
+struct Stream {
+    manifest: Manifest,
+    label: Label,
+    cipher: ChunkCipher,
 }
 
 /// Describes a bundle that was written completely and durably.
@@ -77,7 +84,9 @@ impl<'a> Writer<'a> {
         mut self,
         chunks: impl IntoIterator<Item = Chunk<V, Q, A>>,
     ) -> Result<WrittenBundle, BundleError> {
-        chunks.into_iter().try_for_each(|chunk| self.write(&chunk))?;
+        for chunk in chunks {
+            self.write(&chunk)?;
+        }
         self.finish()
     }
 
@@ -90,19 +99,25 @@ impl<'a> Writer<'a> {
         &mut self,
         chunk: &Chunk<V, Q, A>,
     ) -> Result<(), BundleError> {
-        let mut write = || {
-            if let (Chunk::Begin(manifest), None) = (chunk, &self.stream) {
-                // The first chunk holds the manifest, from which `begin` creates `self.stream`.
-                self.begin(manifest)?;
-            }
-            let (.., cipher) = self.stream.as_mut().ok_or_else(incomplete_error)?;
-            let plaintext =
-                codec::encode(chunk, Vec::new()).map_err(BundleErrorKind::Unpackable)?;
-            self.parts.append(&cipher.encrypt(&plaintext)?)
-        };
-        write().map_err(|kind| kind.in_file(&self.parts.stem))?;
+        self.encrypt_and_append(chunk).map_err(|kind| kind.in_file(&self.parts.stem))?;
         self.has_ended = matches!(chunk, Chunk::End);
         Ok(())
+    }
+
+    fn encrypt_and_append<V: Payload, Q: Payload, A: Payload>(
+        &mut self,
+        chunk: &Chunk<V, Q, A>,
+    ) -> Result<(), BundleErrorKind> {
+        // The first chunk holds the manifest, from which `begin` creates `self.stream`.
+        if self.stream.is_none()
+            && let Chunk::Begin(manifest) = chunk
+        {
+            self.begin(manifest)?;
+        }
+
+        let stream = self.stream.as_mut().ok_or_else(incomplete_error)?;
+        let plaintext = codec::encode(chunk, Vec::new()).map_err(BundleErrorKind::Unpackable)?;
+        self.parts.append(&stream.cipher.encrypt(&plaintext)?)
     }
 
     /// Syncs the files and renames them to their final names.
@@ -112,9 +127,10 @@ impl<'a> Writer<'a> {
     /// [`Chunk::End`] was not written.
     pub fn finish(mut self) -> Result<WrittenBundle, BundleError> {
         // `stream` is set by the first chunk, and `has_ended` by the last chunk.
-        let Some((manifest, label, _)) = self.stream.filter(|_| self.has_ended) else {
+        let Some(Stream { manifest, label, .. }) = self.stream.filter(|_| self.has_ended) else {
             return Err(incomplete_error().in_file(&self.parts.stem));
         };
+
         let bytes = self.parts.lengths.iter().map(|bytes| HEADER_BYTES as u64 + bytes).sum();
         let files = self.parts.publish(label).map_err(|kind| kind.in_file(&self.parts.stem))?;
         Ok(WrittenBundle { manifest, files, bytes })
@@ -125,19 +141,19 @@ impl<'a> Writer<'a> {
     fn begin(&mut self, manifest: &Manifest) -> Result<(), BundleErrorKind> {
         let Manifest { to, packed_at_ms, since, revision, .. } = *manifest;
         let ephemeral_key = self.ephemeral.take().unwrap_or_else(KeyPair::random);
-        let (from, ephemeral) = (self.key_pair.public(), ephemeral_key.public());
+        let from = self.key_pair.public();
+        let ephemeral = ephemeral_key.public();
         if from == to {
             let message = "the courier is configured with this cluster's own key; use the remote cluster's public key";
             return Err(BundleErrorKind::Unpackable(message.to_owned()));
         }
+
         let label = Label { from, to, ephemeral, packed_at_ms, since, revision };
         // Append the revision, and 48 bits of the bundle's random id as 12 hex digits.
         self.parts.stem += &format!("-{revision}-{:012x}", label.short_id());
-        self.stream = Some((
-            manifest.clone(),
-            label,
-            ChunkCipher::for_sender(&label, self.key_pair, &ephemeral_key)?,
-        ));
+
+        let cipher = ChunkCipher::for_sender(&label, self.key_pair, &ephemeral_key)?;
+        self.stream = Some(Stream { manifest: manifest.clone(), label, cipher });
         Ok(())
     }
 }
@@ -167,10 +183,12 @@ impl TempParts<'_> {
                 }
                 self.lengths.push(0);
             }
+
             let name = self.temp_name(self.lengths.len());
             let length = self.lengths.last_mut().expect("a part was started above");
             let free_bytes = usize::try_from(self.body_bytes_max - *length).unwrap_or(usize::MAX);
             let (fitting, rest) = bytes.split_at(free_bytes.min(bytes.len()));
+
             // Reserve space for the header, which `publish` writes later.
             self.medium.write(&name, HEADER_BYTES as u64 + *length, fitting)?;
             *length += fitting.len() as u64;
@@ -188,6 +206,7 @@ impl TempParts<'_> {
             let temp_file = self.temp_name(part.into());
             let suffix = if parts == 1 { String::new() } else { format!("-{part}of{parts}") };
             let name = format!("{}{suffix}{EXTENSION}", self.stem);
+
             self.medium.write(
                 &temp_file,
                 0,
@@ -196,6 +215,7 @@ impl TempParts<'_> {
             self.medium.publish(&temp_file, &name)?;
             files.push(name);
         }
+
         // No temporary files remain, so `drop` must have nothing to remove.
         self.lengths.clear();
         Ok(files)

@@ -57,6 +57,7 @@ impl ImportRecord {
     /// has the same revision. This comparison is the fallback for bundles without checkpoints.
     pub(super) fn follows(&mut self, last: &Self) -> bool {
         self.highest_ms = self.highest_ms.max(last.highest_ms);
+
         let is_future = |at_ms| at_ms > self.imported_at_ms.saturating_add(CLOCK_SKEW_MS_MAX);
         match (is_future(last.packed_at_ms), is_future(self.packed_at_ms)) {
             // The sender's clock was ahead, and has been corrected.
@@ -78,8 +79,8 @@ impl<Q: Payload> Activity<Q> {
         }
     }
 
-    /// Keeps the outline of the answered request `number`, and evicts the oldest outlines beyond
-    /// the limits.
+    /// Keeps `outline`, a copy of the answered request `number` without its values, and evicts the
+    /// oldest outlines beyond the limits.
     pub(super) fn push_outline(&mut self, number: u64, outline: Q) {
         let outlines = &mut self.outlines;
         if outlines.last() + 1 != number {
@@ -87,6 +88,7 @@ impl<Q: Payload> Activity<Q> {
             outlines.drop_through(number - 1);
         }
         outlines.push(outline);
+
         while outlines.len() > REPLIES_KEPT || outlines.bytes() > OUTLINE_BYTES_KEPT {
             outlines.drop_through(outlines.dropped() + 1);
         }

@@ -4,7 +4,7 @@ use super::chunk::{Chunk, KeyChange, Manifest, Receipt};
 use super::error::CourierError;
 use super::history::History;
 use super::import::exported_bytes;
-use super::limits::{CHUNK_BYTES, Limit};
+use super::limits::{CHUNK_BYTES, Limit, MEBIBYTE};
 use super::{Courier, Couriers, Payload, Step};
 use holm_raft_core::bug;
 use holm_state::collections::table::{Listing, Table, TableView, encoded_size};
@@ -104,6 +104,7 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
         let checkpoint = lineage.next(id);
         lineage.append(checkpoint).expect("the checkpoint is the next in sequence");
         self.history = Some(lineage.history(&self.courier.policy));
+
         Step::Checkpoint { to: self.courier.policy.key, checkpoint, from: self.sender }
     }
 
@@ -116,14 +117,8 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
         &self,
         now: SystemTime,
     ) -> Result<impl Iterator<Item = Chunk<V, Q, A>>, CourierError> {
-        let mut total = 0;
-        for (key, _, value) in self.all_keys() {
-            let bytes = exported_bytes(key, Some(&value));
-            Limit::ItemBytes.check(bytes)?;
-            total += bytes;
-        }
-        // Check the total size of the exported keys, in MiB.
-        Limit::GivenMebibytes.check(total >> 20)?;
+        self.check_size()?;
+
         let keys = self.keys().map(|(key, revision, value)| KeyChange {
             key: key.to_owned(),
             revision,
@@ -131,6 +126,7 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
         });
         let history = self.history.iter().flat_map(History::encode);
         let history = batches(history, self.chunk_bytes.max(HISTORY_CHUNK_BYTES_MIN));
+
         Ok(iter::once(Chunk::Begin(Box::new(self.manifest(now))))
             .chain(batches(keys, self.chunk_bytes).map(Chunk::Keys))
             // `Switch` ends the keys, and makes the recipient publish them atomically.
@@ -146,14 +142,28 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
             .chain([Chunk::End]))
     }
 
+    /// Checks the size of each exported key, and their total size.
+    fn check_size(&self) -> Result<(), CourierError> {
+        let mut total_bytes = 0;
+        for (key, _, value) in self.all_keys() {
+            let bytes = exported_bytes(key, Some(&value));
+            Limit::ItemBytes.check(bytes)?;
+            total_bytes += bytes;
+        }
+        Limit::GivenMebibytes.check(total_bytes / MEBIBYTE)
+    }
+
     /// Builds the manifest, the first chunk of a bundle, with `now` as the export time. The
     /// manifest summarizes the contents and acknowledges what this cluster has imported.
     fn manifest(&self, now: SystemTime) -> Manifest {
         let Courier { policy, open_requests, unconfirmed_replies, imported, .. } = &self.courier;
+
         // The last queued reply has the number of the last remote request that this cluster has
         // executed.
-        let (revision, served) = (imported.keys.revision(), unconfirmed_replies.last());
+        let served = unconfirmed_replies.last();
+        let revision = imported.keys.revision();
         let receipt = imported.origin.map(|origin| Receipt { origin, revision, served });
+
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Manifest {
             to: policy.key,
@@ -199,6 +209,7 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
                 self.all_keys().map(|(key, revision, value)| (key, revision, Some(value))),
             );
         }
+
         let changes = self.table().changes_after(self.since() + 1, None);
         let exported = changes.filter(|(_, key)| self.exports_change(key));
         Box::new(exported.map(|(revision, key)| (key, revision, self.changed_value(key))))

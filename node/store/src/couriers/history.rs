@@ -75,6 +75,7 @@ impl Chain {
         Some(Checkpoint { number: self.after + self.ids.len() as u64, id: *self.ids.last()? })
     }
 
+    /// Returns the id of the checkpoint with this number, if the chain includes it.
     pub(super) fn get(&self, number: u64) -> Option<u64> {
         let position = number.checked_sub(self.after + 1)?;
         self.ids.get(usize::try_from(position).ok()?).copied()
@@ -162,6 +163,7 @@ impl Lineage {
         // The list starts after the checkpoint number `after`. Checkpoints up to `dropped` were
         // evicted and cannot be sent.
         let after = recent.min(unconfirmed).max(self.local.dropped());
+
         let ids = self.local.iter().filter(|(number, _)| *number > after).map(|(_, id)| id);
         History {
             checkpoints: Chain { after, ids: ids.collect() },
@@ -180,10 +182,9 @@ impl Lineage {
         let Some(chain) = history.map(|history| &history.checkpoints) else {
             return Ancestry::Unknown;
         };
-        let (Some(last), Some(last_imported)) = (chain.last(), self.imported.last_checkpoint())
-        else {
-            return Ancestry::Unknown;
-        };
+        let Some(last) = chain.last() else { return Ancestry::Unknown };
+        let Some(last_imported) = self.imported.last_checkpoint() else { return Ancestry::Unknown };
+
         let is_replaced = |id: u64| self.replaced.iter().any(|(_, replaced)| replaced == id);
         if self.imported.contains(last) {
             Ancestry::Ancestor
@@ -213,20 +214,23 @@ impl Lineage {
         if chain.last().is_some_and(|last| self.imported.contains(last)) {
             return;
         }
-        if self
+
+        let continues = self
             .imported
             .last_checkpoint()
-            .is_none_or(|checkpoint| chain.get(checkpoint.number) != Some(checkpoint.id))
-        {
+            .is_some_and(|checkpoint| chain.get(checkpoint.number) == Some(checkpoint.id));
+        if !continues {
             for (number, id) in std::mem::take(&mut self.imported).iter() {
                 if chain.get(number) != Some(id) {
                     push_bounded(&mut self.replaced, id);
                 }
             }
+
             // The queue is empty now, so this call only makes its numbering start where `chain`
             // starts.
             self.imported.drop_through(chain.after);
         }
+
         // Append the checkpoints of `chain` that follow the last recorded one.
         while let Some(id) = chain.get(self.imported.last() + 1) {
             push_bounded(&mut self.imported, id);
@@ -262,6 +266,7 @@ impl Lineage {
     }
 }
 
+/// Appends a checkpoint id, and evicts the oldest ids beyond [`CHECKPOINTS_KEPT`].
 fn push_bounded(ids: &mut Queue<u64>, id: u64) {
     ids.push(id);
     ids.drop_through(ids.last().saturating_sub(CHECKPOINTS_KEPT));

@@ -5,21 +5,26 @@
 //! The progress of an import is part of the replicated state. Therefore any chunk may be proposed
 //! twice, and an interrupted import can resume through any member.
 
+mod admission;
+mod staging;
+
+pub(super) use admission::ImportChecks;
+pub(super) use staging::{Imported, exported_bytes};
+
 use super::activity::ImportRecord;
-use super::chunk::{Chunk, Delivery, KeyChange, Manifest, NewOrigin, Origin, Receipt};
+use super::chunk::{Chunk, Delivery, KeyChange, Manifest, Origin, Receipt};
 use super::error::CourierError;
 use super::history::{Ancestry, Basis, Chain, History, RemoteVersion};
-use super::limits::{CHECKPOINTS_KEPT, Limit, REPLIES_KEPT};
+use super::limits::{Limit, REPLIES_KEPT};
 use super::policy::Policy;
 use super::queue::Queue;
 use super::served::Served;
 use super::{Courier, Couriers, Payload};
+use admission::{Admission, IncomingBundle};
 use holm_raft_core::bug;
-use holm_state::collections::table::{Table, encoded_size};
+use holm_state::collections::table::encoded_size;
 use serde::{Deserialize, Serialize};
-use smol_str::SmolStr;
-use std::cmp::Ordering;
-use std::ops::Bound::{self, Excluded, Unbounded};
+use staging::Staged;
 
 /// The progress of a bundle's import, and the changes that the import has made so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +95,10 @@ impl Verification {
     /// agree, which means that the sender's history has forked. If `on_difference` is `Ok`, marks
     /// the import as a fork; if it is `Err`, returns that error; if it is unset, does nothing.
     fn handle_difference(&mut self) -> Result<(), CourierError> {
-        self.is_fork |= self.on_difference.clone().transpose()?.is_some();
+        if let Some(action) = self.on_difference.clone() {
+            action?;
+            self.is_fork = true;
+        }
         Ok(())
     }
 }
@@ -111,18 +119,22 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         let Delivery { from, bundle, number, new_origin, piece: chunk } = delivery;
         let name = self.name_for_sender(from)?;
         let courier = self.by_name.get_mut(&name).expect("the name was just looked up");
+
         // The status of an earlier import of the same bundle, if any.
         let progress = courier.import.as_ref().filter(|import| import.bundle == bundle);
         let progress = progress.map(|import| import.status.clone());
+
         if let Chunk::Begin(manifest) = &chunk {
             let incoming =
                 IncomingBundle { name: &name, manifest, new_origin, checks: checks.as_ref() };
             let admission = courier.admit(&incoming)?;
+
             // Start a new import, unless this bundle is partly imported and can resume.
             if progress.as_ref().is_none_or(|status| status.next.is_none()) {
                 let before = (courier.activity.last_import.clone(), courier.imported.packed_at_ms);
                 let status =
-                    courier.begin_import(&incoming, admission, bundle, (epoch, host.revision));
+                    courier.begin_import(&incoming, admission, bundle, epoch, host.revision);
+
                 // A new bundle without new data is complete after its manifest.
                 let after = (courier.activity.last_import.clone(), courier.imported.packed_at_ms);
                 if status.next.is_none() && before != after {
@@ -131,6 +143,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                 return Ok(status);
             }
         }
+
         let mut import = match progress {
             // The import is complete, or this chunk is a duplicate.
             Some(status) if status.next.is_none_or(|next| number < next) => return Ok(status),
@@ -143,6 +156,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
             _ => return Err(CourierError::Interrupted),
         };
         import.status.next = Some(number + 1);
+
         let revision = import.manifest.revision;
         match (chunk, import.is_switched) {
             (Chunk::Keys(keys), false) => courier.stage(keys, &mut import, host.is_equal)?,
@@ -173,6 +187,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
             }
             _ => return Err(CourierError::malformed("a piece out of place")),
         }
+
         Ok(courier.import.insert(import).status.clone())
     }
 }
@@ -188,15 +203,18 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         incoming: &IncomingBundle,
         admission: Admission,
         bundle: u64,
-        (epoch, revision): (u64, u64),
+        epoch: u64,
+        revision: u64,
     ) -> ImportStatus {
-        let (name, mut manifest) = (incoming.name.to_owned(), incoming.manifest.clone());
+        let name = incoming.name.to_owned();
+        let mut manifest = incoming.manifest.clone();
         let verification = self.verification(incoming, admission);
         if let Some(verification) = &verification {
             // This call removes the manifest's receipt if this cluster has lost that data in a
             // rollback.
-            self.verify_receipt(&mut manifest, verification, bundle, (epoch, revision));
+            self.verify_receipt(&mut manifest, verification, bundle, epoch, revision);
         }
+
         let staged = if admission == Admission::Continues {
             // `on_difference` is set if the bundle's keys must be compared with the imported keys
             // to detect a fork. That needs a staged copy even if the bundle is not newer.
@@ -208,30 +226,44 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             // The generation 0 is a placeholder, which `switch` replaces.
             Some(Staged::new(Imported::new(0)))
         };
+
         // The bundle's requests are numbered from `answered + 1`. They are new if they go beyond
         // the last request that this cluster has replied to.
         let has_requests = manifest.answered + manifest.requests > self.unconfirmed_replies.last();
         if staged.is_none() && !has_requests && !self.has_new_replies(epoch, &manifest) {
-            // Record the bundle's checkpoints, unless they were imported already (`Ancestor`).
-            let verification = verification.filter(|checks| checks.ancestry != Ancestry::Ancestor);
-            if let Some(checks) = verification.as_ref().filter(|checks| checks.is_new) {
-                self.activity.last_import = Some(checks.record.clone());
-            }
-            if let Some(history) = verification.and_then(|checks| checks.history) {
-                self.lineage.record_import(&history.checkpoints);
-                // The last imported checkpoint has just changed. Another import that is still
-                // staging its keys was checked against the previous checkpoint, so abort that
-                // import.
-                self.import.take_if(|import| !import.is_switched);
+            if let Some(verification) = verification {
+                self.record_bundle_without_changes(verification);
             }
             self.confirm(epoch, &manifest);
             return ImportStatus { name, ..ImportStatus::default() };
         }
+
         self.verification = verification;
         // The manifest was chunk 0, so chunk 1 comes next.
         let status = ImportStatus { name, next: Some(1), ..ImportStatus::default() };
         let import = Import { bundle, manifest, staged, is_switched: false, status };
         self.import.insert(import).status.clone()
+    }
+
+    /// Records the import time and the checkpoints of a bundle that has no new keys, requests or
+    /// replies.
+    fn record_bundle_without_changes(&mut self, verification: Verification) {
+        let is_already_imported = verification.ancestry == Ancestry::Ancestor;
+        if is_already_imported {
+            return;
+        }
+
+        if verification.is_new {
+            self.activity.last_import = Some(verification.record);
+        }
+
+        if let Some(history) = verification.history {
+            self.lineage.record_import(&history.checkpoints);
+
+            // The last imported checkpoint has just changed. Another import that is still staging
+            // its keys was checked against the previous checkpoint, so abort that import.
+            self.import.take_if(|import| !import.is_switched);
+        }
     }
 
     fn has_newer_keys(&self, manifest: &Manifest) -> bool {
@@ -263,7 +295,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         manifest: &mut Manifest,
         verification: &Verification,
         bundle: u64,
-        (epoch, revision): (u64, u64),
+        epoch: u64,
+        revision: u64,
     ) {
         let is_lost = match (self.receipt(epoch, manifest), verification.remote_version) {
             // There is no receipt for the current origin. A receipt may still name the origin that
@@ -279,11 +312,13 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
                     // The remote cluster has seen more than this cluster has, but has no checkpoint
                     // by which to notice the rollback. Make it notice by starting a new origin,
                     // with the bundle's random id as the nonce.
-                    (self.lineage.abandoned, self.nonce) = (Some(receipt.origin), bundle);
+                    self.lineage.abandoned = Some(receipt.origin);
+                    self.nonce = bundle;
                 }
                 is_ahead
             }
         };
+
         // A bundle that is no newer than the last imported one must not change the flag.
         if verification.ancestry != Ancestry::Ancestor {
             self.lineage.is_rolled_back = is_lost;
@@ -313,6 +348,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             }
             staged.add(&import.manifest, key)?;
         }
+
         bug!(CourierSwitchesEarly => self.imported.keys = staged.imported.keys.clone());
         Ok(())
     }
@@ -323,43 +359,26 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// earlier ones, the import counts as a reset.
     fn switch(&mut self, import: &mut Import<V>, generation: u64) -> Result<(), CourierError> {
         import.is_switched = true;
-        if let Some(mut staged) = import.staged.take() {
-            staged.finish(&import.manifest)?;
-            if let Some(verification) = &mut self.verification
-                && staged.changed > 0
-                && import.manifest.revision == self.imported.keys.revision()
-            {
-                verification.handle_difference()?;
-            }
-            import.status.keys = staged.changed;
-            let previous_origin = std::mem::replace(&mut self.imported, staged.imported).origin;
-            let is_fork = self.verification.as_ref().is_some_and(|checks| checks.is_fork);
-            if is_fork || previous_origin != self.imported.origin {
-                self.imported.generation = generation;
-                import.status.reset = previous_origin.is_some();
-            }
-            // Retire the previous origin, so that its old bundles are rejected later. The bundle's
-            // origin is current, even if it was retired before.
-            if let Some(previous_origin) =
-                previous_origin.filter(|previous_origin| *previous_origin != import.manifest.origin)
-            {
-                self.retired_origins.insert(previous_origin, ());
-                self.retired_origins.remove(&import.manifest.origin);
-            }
+        if let Some(staged) = import.staged.take() {
+            self.publish_keys(staged, import, generation)?;
         }
+
         if import.status.reset {
             // After a reset, the remote cluster may have lost data that it had confirmed, and may
             // reuse request numbers. So drop the replies kept for it and, for a two-way courier,
             // send all keys again.
-            self.base = self.base.filter(|_| self.policy.one_way);
+            if !self.policy.one_way {
+                self.base = None;
+            }
             self.unconfirmed_replies = Queue::default();
         }
-        match &self.verification {
-            Some(checks) if !checks.is_new && !import.status.reset => {}
-            checks => {
-                self.activity.last_import = checks.as_ref().map(|checks| checks.record.clone())
-            }
+
+        let is_new = self.verification.as_ref().is_none_or(|checks| checks.is_new);
+        if is_new || import.status.reset {
+            self.activity.last_import =
+                self.verification.as_ref().map(|checks| checks.record.clone());
         }
+
         match self.verification.as_ref().and_then(|checks| checks.history.as_ref()) {
             Some(history) => self.lineage.record_import(&history.checkpoints),
             None if import.status.reset => {
@@ -368,6 +387,43 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
                 self.lineage.record_import(&Chain { after: 0, ids: Vec::new() })
             }
             None => {}
+        }
+        Ok(())
+    }
+
+    /// Completes the `staged` copy of the remote cluster's keys, and makes the copy visible to
+    /// readers. Keys from another history of that cluster get the new `generation`.
+    fn publish_keys(
+        &mut self,
+        mut staged: Staged<V>,
+        import: &mut Import<V>,
+        generation: u64,
+    ) -> Result<(), CourierError> {
+        staged.finish(&import.manifest)?;
+
+        // Within one history, the same revision means the same keys.
+        if let Some(verification) = &mut self.verification
+            && staged.changed > 0
+            && import.manifest.revision == self.imported.keys.revision()
+        {
+            verification.handle_difference()?;
+        }
+
+        import.status.keys = staged.changed;
+        let previous_origin = std::mem::replace(&mut self.imported, staged.imported).origin;
+        let is_fork = self.verification.as_ref().is_some_and(|checks| checks.is_fork);
+        if is_fork || previous_origin != self.imported.origin {
+            self.imported.generation = generation;
+            import.status.reset = previous_origin.is_some();
+        }
+
+        // Retire the previous origin, so that its old bundles are rejected later. The bundle's
+        // origin is current, even if it was retired before.
+        if let Some(previous_origin) = previous_origin
+            && previous_origin != import.manifest.origin
+        {
+            self.retired_origins.insert(previous_origin, ());
+            self.retired_origins.remove(&import.manifest.origin);
         }
         Ok(())
     }
@@ -385,8 +441,10 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         if let Some(receipt) = self.receipt(epoch, manifest) {
             self.base = Some((receipt.origin, receipt.revision.max(self.base_revision(epoch))));
         }
+
         // `answered` is the last request number for which the remote cluster has a reply.
         self.unconfirmed_replies.drop_through(manifest.answered);
+
         // The imported keys were still current when this bundle was exported, so update their
         // timestamp.
         if manifest.revision == self.imported.keys.revision() {
@@ -396,12 +454,14 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 
     /// Stores the remote cluster's replies to this cluster's unanswered requests, in order, and
     /// evicts the oldest replies beyond the limits. Returns the number of requests completed.
+    /// `outline` copies a request without its values, to be kept for operators.
     fn store_replies(
         &mut self,
         replies: Vec<(u64, Option<A>)>,
         outline: Option<fn(&Q) -> Q>,
     ) -> u64 {
         let completed_before = self.open_requests.dropped();
+
         // An import without verification may be in the released `Format`, which has no outlines.
         let outline = outline.filter(|_| self.verification.is_some());
         for (number, reply) in replies {
@@ -416,6 +476,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
                 self.replies.push(reply);
             }
         }
+
         // Evict the oldest reply until both limits are met.
         while self.replies.len() > REPLIES_KEPT || self.replies.bytes() > Limit::AnswerBytes.max() {
             self.replies.drop_through(self.replies.dropped() + 1);
@@ -437,6 +498,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         for (number, (origin, request)) in requests {
             let (id, remote_version) = self.request_info(number);
             let basis = self.lineage.basis(remote_version, epoch, host.revision);
+
             // Replies have the numbers of their requests, so this request already has a reply.
             if number <= self.unconfirmed_replies.last() {
                 bug!(CourierServesTwice => _ = (host.serve)(&self.policy, request, basis));
@@ -445,18 +507,26 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             if number != self.unconfirmed_replies.last() + 1 {
                 return Err(CourierError::malformed("requests out of order"));
             }
+
             Limit::Requests.check(self.unconfirmed_replies.len() + 1)?;
             // The reply's size is known only after the request took effect, so reserve the maximum.
             Limit::AnswerBytes.check(self.unconfirmed_replies.bytes() + Limit::ItemBytes.max())?;
+
             // `served` remembers requests even after a reset has cleared the replies. A request
             // that may have been executed before is not executed again.
-            let is_new = served.insert(self.policy.key, (origin, number, id))?;
-            let reply = is_new.then(|| {
+            let is_new = served.insert(self.policy.key, origin, number, id)?;
+            let reply = if is_new {
                 let result = (host.serve)(&self.policy, request, basis);
-                status.requests += u64::from(result.is_ok());
-                status.refused += u64::from(result.is_err());
-                result.unwrap_or_else(|rejection| rejection)
-            });
+                if result.is_ok() {
+                    status.requests += 1;
+                } else {
+                    status.refused += 1;
+                }
+                Some(result.unwrap_or_else(|rejection| rejection))
+            } else {
+                None
+            };
+
             let fits = |reply: &A| encoded_size(reply) as u64 <= Limit::ItemBytes.max();
             // `None` tells the requester that the reply is lost: the request may have been executed
             // earlier, or the reply is too large.
@@ -471,320 +541,5 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         let Some(checks) = &self.verification else { return (None, RemoteVersion::Nothing) };
         let info = checks.history.as_ref().and_then(|history| history.requests.get(&number));
         info.map_or((None, checks.remote_version), |info| (Some(info.id), info.remote_version))
-    }
-}
-
-/// An upper bound for revisions and request numbers. No correct sender reaches the bound, and sums
-/// of values below it cannot overflow.
-const NUMBER_MAX: u64 = 1 << 62;
-
-/// The fields that [`Step::TakeChecked`](super::Step::TakeChecked) adds to a delivery.
-pub(super) struct ImportChecks {
-    pub(super) history: Option<History>,
-    pub(super) force: bool,
-    pub(super) now_ms: u64,
-}
-
-/// The effect of an admitted bundle on the imported keys.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Admission {
-    Continues,
-    Replaces,
-}
-
-/// The manifest of an incoming bundle, with the options that the operator chose for the import.
-pub(super) struct IncomingBundle<'a> {
-    pub(super) name: &'a str,
-    pub(super) manifest: &'a Manifest,
-    pub(super) new_origin: NewOrigin,
-    /// `None` for [`Step::Take`](super::Step::Take), which detects no rollbacks.
-    pub(super) checks: Option<&'a ImportChecks>,
-}
-
-impl IncomingBundle<'_> {
-    fn history(&self) -> Option<&History> {
-        self.checks?.history.as_ref()
-    }
-
-    /// Returns whether the manifest or the history exceeds a bound that no correct sender reaches.
-    fn is_malformed(&self) -> bool {
-        let Manifest { revision, answered, requests, .. } = *self.manifest;
-        let chain = self.history().map(|history| &history.checkpoints);
-        revision.max(answered).max(requests) > NUMBER_MAX
-            || chain.is_some_and(|chain| {
-                chain.after > NUMBER_MAX || chain.ids.len() as u64 > CHECKPOINTS_KEPT
-            })
-    }
-}
-
-impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
-    /// Decides whether an incoming bundle continues the keys imported so far, or replaces them.
-    /// Replacing is necessary if the sender has a new [`Origin`] or its history has forked, and is
-    /// rejected unless the operator allowed a reset. A bundle that would leave a gap in the
-    /// revisions is rejected too.
-    pub(super) fn admit(&self, bundle: &IncomingBundle) -> Result<Admission, CourierError> {
-        let (name, manifest) = (bundle.name.to_owned(), bundle.manifest);
-        if bundle.is_malformed() {
-            return Err(CourierError::malformed("a number that is too high"));
-        }
-        let ancestry = self.lineage.ancestry(bundle.history(), &self.policy);
-        let is_same_origin = self.imported.origin == Some(manifest.origin);
-        let is_fork = is_same_origin && bundle.checks.is_some() && self.is_fork(manifest, ancestry);
-        let continues = is_same_origin && !is_fork;
-        if !continues {
-            self.check_order(bundle, ancestry)?;
-        }
-        if manifest.one_way != self.policy.one_way {
-            // Only one of the two clusters has configured the courier as one-way.
-            return Err(CourierError::OtherWay { name });
-        }
-        // Only a full bundle can replace the keys.
-        if is_fork && !(manifest.is_full() && allows_reset(bundle)) {
-            return Err(CourierError::Forked { name });
-        }
-        // The sender has a new origin. Only the very first import needs no reset for that.
-        if !is_same_origin && self.imported.origin.is_some() && !allows_reset(bundle) {
-            return Err(CourierError::OtherOrigin { name });
-        }
-        // A bundle that replaces the keys is applied to an empty table, at revision 0.
-        let held = if continues { self.imported.keys.revision() } else { 0 };
-        if leaves_gap(manifest, held) {
-            return Err(CourierError::Gap { name, since: manifest.since, held });
-        }
-        Ok(if continues { Admission::Continues } else { Admission::Replaces })
-    }
-
-    /// Returns whether the sender's history has diverged from the imported keys although its origin
-    /// is unchanged, as after a rollback to an older copy of its data. If the [`Ancestry`] is
-    /// unknown, a fork shows as a later export time combined with a lower revision or request
-    /// number.
-    fn is_fork(&self, manifest: &Manifest, ancestry: Ancestry) -> bool {
-        match ancestry {
-            Ancestry::Ancestor | Ancestry::Descendant => false,
-            Ancestry::Replaced | Ancestry::DescendantOfReplaced | Ancestry::Diverged => true,
-            Ancestry::Unknown => {
-                manifest.packed_at_ms > self.imported.packed_at_ms
-                    && (manifest.revision < self.imported.keys.revision()
-                        // The bundle's highest request number is below that of a request that this
-                        // cluster has already replied to.
-                        || manifest.answered + manifest.requests < self.unconfirmed_replies.last())
-            }
-        }
-    }
-
-    /// Rejects a bundle that would replace the imported keys with a history of the sender that is,
-    /// or may be, older. The [`Ancestry`] decides the order where possible. Otherwise the bundle is
-    /// suspect if an earlier reset replaced its origin, or if its export time is earlier; `force`
-    /// overrides that suspicion.
-    fn check_order(&self, bundle: &IncomingBundle, ancestry: Ancestry) -> Result<(), CourierError> {
-        let (name, manifest) = (bundle.name.to_owned(), bundle.manifest);
-        let is_retired = self.retired_origins.contains_key(&manifest.origin);
-        // Without rollback checks, reject only an origin that a reset has replaced (retired).
-        let Some(checks) = self.order_checks(bundle) else {
-            return if is_retired { Err(CourierError::OldOrigin { name }) } else { Ok(()) };
-        };
-        let is_earlier = manifest.packed_at_ms < self.imported.packed_at_ms;
-        match ancestry {
-            Ancestry::Ancestor | Ancestry::Replaced => Err(CourierError::OldOrigin { name }),
-            Ancestry::Descendant => Ok(()),
-            _ if checks.force => Ok(()),
-            Ancestry::Unknown
-                if is_retired && manifest.packed_at_ms <= self.imported.packed_at_ms =>
-            {
-                Err(CourierError::OldOrigin { name })
-            }
-            Ancestry::DescendantOfReplaced => Err(CourierError::MaybeOlder { name }),
-            _ if is_retired || is_earlier => Err(CourierError::MaybeOlder { name }),
-            _ => Ok(()),
-        }
-    }
-
-    fn order_checks<'a>(&self, bundle: &IncomingBundle<'a>) -> Option<&'a ImportChecks> {
-        bug!(CourierResetsToOlder =>
-            if !self.retired_origins.contains_key(&bundle.manifest.origin) { return None });
-        bundle.checks
-    }
-
-    /// Builds the state for checking, chunk by chunk, whether the sender of an accepted bundle was
-    /// rolled back. If checkpoints cannot tell and the bundle has all keys, the keys themselves
-    /// will be compared with the imported copy. Returns `None` for an import without rollback
-    /// checks.
-    pub(super) fn verification(
-        &self,
-        bundle: &IncomingBundle,
-        admission: Admission,
-    ) -> Option<Verification> {
-        let (manifest, history) = (bundle.manifest, bundle.checks?.history.clone());
-        let ancestry = self.lineage.ancestry(history.as_ref(), &self.policy);
-        // A bundle with a lower revision than the imported keys may legitimately differ from them,
-        // so it is not compared.
-        let compares_keys = admission == Admission::Continues
-            && ancestry == Ancestry::Unknown
-            && manifest.is_full()
-            && manifest.revision >= self.imported.keys.revision();
-        // Decide now what a differing key will mean: `Ok` allows a reset of the imported keys, and
-        // `Err` rejects the bundle.
-        let on_difference = compares_keys.then(|| {
-            self.check_order(bundle, ancestry)?;
-            let name = bundle.name.to_owned();
-            if allows_reset(bundle) { Ok(()) } else { Err(CourierError::Forked { name }) }
-        });
-        // The version of this cluster's state that the sender had imported when it exported the
-        // bundle.
-        let remote_view =
-            match (history.as_ref().and_then(|history| history.received), manifest.receipt) {
-                (Some(checkpoint), _) => RemoteVersion::Checkpoint(checkpoint),
-                (None, Some(receipt)) => RemoteVersion::Revision(receipt.origin, receipt.revision),
-                (None, None) => RemoteVersion::Nothing,
-            };
-        // A bundle that replaces the keys although the sender's origin is unchanged comes from a
-        // fork, caused by a rollback.
-        let is_fork =
-            admission == Admission::Replaces && self.imported.origin == Some(manifest.origin);
-        let mut record = ImportRecord::new(manifest, bundle.checks?.now_ms);
-        let is_new = admission == Admission::Replaces
-            || match manifest.revision.cmp(&self.imported.keys.revision()) {
-                Ordering::Equal if ancestry == Ancestry::Unknown => {
-                    match &self.activity.last_import {
-                        Some(last) => record.follows(last),
-                        None => manifest.packed_at_ms > self.imported.packed_at_ms,
-                    }
-                }
-                Ordering::Equal => ancestry == Ancestry::Descendant,
-                order => order.is_gt(),
-            };
-        Some(Verification {
-            history,
-            ancestry,
-            remote_version: remote_view,
-            on_difference,
-            is_fork,
-            record,
-            is_new,
-        })
-    }
-}
-
-fn allows_reset(bundle: &IncomingBundle) -> bool {
-    bug!(CourierResetsUnasked => return true);
-    bundle.new_origin == NewOrigin::Reset
-}
-
-fn leaves_gap(manifest: &Manifest, imported_revision: u64) -> bool {
-    bug!(CourierIgnoresGap => return false);
-    manifest.since > imported_revision
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(bound = "V: Payload")]
-pub(super) struct Imported<V> {
-    /// `None` before the first bundle.
-    pub(super) origin: Option<Origin>,
-    pub(super) generation: u64,
-    pub(super) packed_at_ms: u64,
-    pub(super) keys: Table<SmolStr, V>,
-    pub(super) bytes: u64,
-}
-
-/// A copy of the imported keys, with the changes of the current bundle applied so far.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(bound = "V: Payload")]
-pub(super) struct Staged<V> {
-    #[serde(rename = "held")]
-    pub(super) imported: Imported<V>,
-    /// The last key received from a full bundle.
-    last: Option<String>,
-    /// The number of keys written or removed.
-    pub(super) changed: u64,
-}
-
-/// Returns the bytes that a key and its value count towards [`Limit::GivenMebibytes`]. A removed
-/// key counts as 0.
-pub(super) fn exported_bytes(key: &str, value: Option<&impl Serialize>) -> u64 {
-    value.map_or(0, |value| (key.len() + encoded_size(value)) as u64)
-}
-
-impl<V> Imported<V> {
-    pub(super) fn new(generation: u64) -> Self {
-        Self { origin: None, generation, packed_at_ms: 0, keys: Table::default(), bytes: 0 }
-    }
-}
-
-impl<V: Payload> Staged<V> {
-    pub(super) const fn new(imported: Imported<V>) -> Self {
-        Self { imported, last: None, changed: 0 }
-    }
-
-    /// Applies one key change from the bundle to the staged copy, unless the copy already includes
-    /// that revision. A full bundle lists all keys in order, so the keys that it skips are removed.
-    /// Rejects a change outside the bundle's revision range, and unsorted keys in a full bundle.
-    pub(super) fn add(
-        &mut self,
-        manifest: &Manifest,
-        change: KeyChange<V>,
-    ) -> Result<(), CourierError> {
-        let KeyChange { key, revision, value } = change;
-        if revision <= manifest.since || revision > manifest.revision {
-            return Err(CourierError::malformed("a key outside its revisions"));
-        }
-        if manifest.is_full() {
-            if self.last.as_ref().is_some_and(|last| *last >= key) {
-                return Err(CourierError::malformed("keys out of order"));
-            }
-            self.remove_skipped(Excluded(&key), manifest.revision);
-            self.last = Some(key.clone());
-        }
-        if revision > self.imported.keys.revision() {
-            self.set(key.into(), revision, value);
-        }
-        // Check the size of the imported keys, in MiB. Allow twice the limit for now: new keys may
-        // precede the removals that free space for them.
-        Limit::GivenMebibytes.check((self.imported.bytes / 2) >> 20)
-    }
-
-    /// Compares a key from a bundle with the copy that was imported earlier. If the key's revision
-    /// is not above the imported revision, the two must be identical unless the sender's history
-    /// has forked. Overwrites the copy if they differ, and returns whether they differed.
-    pub(super) fn repair(&mut self, change: &KeyChange<V>, is_equal: fn(&V, &V) -> bool) -> bool {
-        let (keys, key) = (&self.imported.keys, change.key.as_str());
-        let is_identical = keys.revision_of(key) == change.revision
-            && keys.get(key).zip(change.value.as_ref()).is_some_and(|(a, b)| is_equal(a, b));
-        let differs = change.revision <= keys.revision() && !is_identical;
-        if differs {
-            self.set(key.into(), change.revision, change.value.clone());
-        }
-        differs
-    }
-
-    /// Completes the staged copy, which then equals the sender's exported keys at the bundle's
-    /// revision.
-    pub(super) fn finish(&mut self, manifest: &Manifest) -> Result<(), CourierError> {
-        if manifest.is_full() {
-            // A full bundle lists every key, so remove the keys after the last one received.
-            self.remove_skipped(Unbounded, manifest.revision);
-        }
-        self.imported.keys.set_revision(manifest.revision);
-        (self.imported.origin, self.imported.packed_at_ms) =
-            (Some(manifest.origin), manifest.packed_at_ms);
-        Limit::GivenMebibytes.check(self.imported.bytes >> 20)
-    }
-
-    /// Removes the keys between the last received key and `end`. A full bundle lists no removals,
-    /// so every key that the bundle skips has been removed.
-    fn remove_skipped(&mut self, end: Bound<&str>, revision: u64) {
-        let start = self.last.as_deref().map_or(Unbounded, Excluded);
-        let skipped = self.imported.keys.range::<str>((start, end)).map(|row| row.key.clone());
-        for key in skipped.collect::<Vec<_>>() {
-            self.set(key, revision, None);
-        }
-    }
-
-    /// Writes a key of the staged copy, or removes the key if `value` is `None`. Updates the size
-    /// and change counters.
-    fn set(&mut self, key: SmolStr, revision: u64, value: Option<V>) {
-        let Imported { keys, bytes, .. } = &mut self.imported;
-        *bytes += exported_bytes(&key, value.as_ref());
-        *bytes = bytes.saturating_sub(exported_bytes(&key, keys.get(&key)));
-        self.changed += u64::from(keys.apply_change(key, revision, value));
     }
 }

@@ -4,6 +4,8 @@
 use super::error::CourierError;
 use serde::{Deserialize, Serialize};
 
+pub(super) const MEBIBYTE: u64 = 1 << 20;
+
 /// The default size of a bundle chunk, in bytes. Each chunk becomes one log entry.
 pub const CHUNK_BYTES: usize = 512 << 10;
 /// The maximum size of an encoded chunk or delivery, in bytes: one item of maximum size plus
@@ -46,36 +48,44 @@ pub enum Limit {
     Origins,
 }
 
+struct Definition {
+    name: &'static str,
+    max: u64,
+    hint: &'static str,
+}
+
 impl Limit {
     /// Returns the limit's name, as used in error messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
-        self.definition().0
+        self.definition().name
     }
 
     /// Returns the maximum allowed value.
     #[must_use]
     pub const fn max(self) -> u64 {
-        self.definition().1
+        self.definition().max
     }
 
     /// Returns advice for an operator who has reached the limit.
     pub(super) const fn hint(self) -> &'static str {
-        self.definition().2
+        self.definition().hint
     }
 
     /// Returns the limit's name, maximum and hint.
-    const fn definition(self) -> (&'static str, u64, &'static str) {
+    const fn definition(self) -> Definition {
         const EXCHANGE: &str = "export a bundle to the remote cluster, and import one from there";
-        match self {
+
+        let (name, max, hint) = match self {
             Self::Couriers => ("couriers_max", 1_000, "remove a courier"),
             Self::GivenMebibytes => ("courier_given_mib_max", 256, "export fewer keys"),
             Self::Requests => ("courier_requests_max", 10_000, EXCHANGE),
-            Self::RequestBytes => ("courier_request_bytes_max", 64 << 20, EXCHANGE),
-            Self::AnswerBytes => ("courier_answer_bytes_max", 64 << 20, EXCHANGE),
+            Self::RequestBytes => ("courier_request_bytes_max", 64 * MEBIBYTE, EXCHANGE),
+            Self::AnswerBytes => ("courier_answer_bytes_max", 64 * MEBIBYTE, EXCHANGE),
             Self::ItemBytes => ("courier_item_bytes_max", ITEM_BYTES_MAX as u64, "split the value"),
             Self::Origins => ("courier_origins_max", 1_000_000, "check the sender of this bundle"),
-        }
+        };
+        Definition { name, max, hint }
     }
 
     pub(super) const fn check(self, needed: u64) -> Result<(), CourierError> {

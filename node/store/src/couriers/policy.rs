@@ -65,6 +65,8 @@ impl Policy {
         // Names become part of file names, and some file systems are case-insensitive.
         let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.');
         let is_valid_name = name.starts_with(char::is_alphanumeric) && name.bytes().all(is_allowed);
+
+        let mut prefixes = self.gives.iter().chain(&self.accepts);
         let why = if !is_valid_name || name.len() > NAME_BYTES_MAX {
             format!(
                 "a courier's name has up to {NAME_BYTES_MAX} lower-case letters, digits, `-`, `_` \
@@ -72,12 +74,7 @@ impl Policy {
             )
         } else if self.gives.len().max(self.accepts.len()) > PREFIXES_MAX {
             format!("a courier gives and accepts at most {PREFIXES_MAX} prefixes each")
-        } else if self
-            .gives
-            .iter()
-            .chain(&self.accepts)
-            .any(|prefix| prefix.len() > PREFIX_BYTES_MAX)
-        {
+        } else if prefixes.any(|prefix| prefix.len() > PREFIX_BYTES_MAX) {
             format!("a prefix has at most {PREFIX_BYTES_MAX} bytes")
         } else if self.one_way && !self.accepts.is_empty() {
             "a one-way courier carries no requests, so it can't accept any".to_owned()

@@ -43,38 +43,45 @@ impl Served {
     pub(super) fn insert(
         &mut self,
         sender: PublicKey,
-        (origin, number, id): (Origin, u64, Option<u64>),
+        origin: Origin,
+        number: u64,
+        id: Option<u64>,
     ) -> Result<bool, CourierError> {
         let highest = self.highest_of(origin);
         if highest.is_none() {
             self.count_origin(sender)?;
         }
-        if highest >= Some(number) && !id.is_some_and(|id| self.is_new_id((origin, number, id))) {
+
+        if highest >= Some(number) && !id.is_some_and(|id| self.is_new_id(origin, number, id)) {
             return Ok(false);
         }
+
         let highest = highest.unwrap_or(0);
         self.highest.insert(origin, highest.max(number));
         match (&mut self.details, id) {
-            (Some(details), Some(id)) => details.insert((origin, number, id), highest),
+            (Some(details), Some(id)) => details.insert(origin, number, id, highest),
             // A request without an id leaves a gap in the record of ids, so the record is no longer
             // complete.
-            (Some(details), None) => drop(details.complete_after.remove(&origin)),
+            (Some(details), None) => {
+                details.complete_after.remove(&origin);
+            }
             (None, _) => {}
         }
         Ok(true)
     }
 
+    /// Returns the highest number among the requests from `origin` that were served.
     fn highest_of(&self, origin: Origin) -> Option<u64> {
         bug!(CourierForgetsServed => return None);
         self.highest.get(&origin).copied()
     }
 
     /// Whether a request is missing from the range in which all served requests are on record.
-    fn is_new_id(&self, request @ (origin, number, _): RequestIdentity) -> bool {
+    fn is_new_id(&self, origin: Origin, number: u64, id: u64) -> bool {
         bug!(CourierIgnoresRequestIds => return false);
         let Some(details) = &self.details else { return false };
         details.complete_after.get(&origin).is_some_and(|after| number > *after)
-            && !details.requests.contains_key(&request)
+            && !details.requests.contains_key(&(origin, number, id))
     }
 
     /// Counts a new origin of the remote cluster `sender` against [`Limit::Origins`]. Without
@@ -83,6 +90,7 @@ impl Served {
         let Some(Details { origins, .. }) = &mut self.details else {
             return Limit::Origins.check(self.highest.len() as u64 + 1);
         };
+
         let count = origins.get(&sender).unwrap_or(&0) + 1;
         Limit::Origins.check(count)?;
         origins.insert(sender, count);
@@ -95,22 +103,26 @@ impl Details {
     /// [`REQUEST_IDS_KEPT`]. Maintains `complete_after`, the number per origin above which every
     /// served request is on record. That number starts at `highest`, the highest number previously
     /// served for the origin.
-    fn insert(&mut self, request: RequestIdentity, highest: u64) {
-        if !self.complete_after.contains_key(&request.0) {
-            self.complete_after.insert(request.0, highest);
+    fn insert(&mut self, origin: Origin, number: u64, id: u64, highest: u64) {
+        if !self.complete_after.contains_key(&origin) {
+            self.complete_after.insert(origin, highest);
         }
+
+        let request = (origin, number, id);
         self.requests.insert(request, ());
         self.order.push(request);
+
         if self.order.len() > REQUEST_IDS_KEPT {
             let first = self.order.dropped() + 1;
-            let oldest @ (origin, number, _) =
-                *self.order.get(first).expect("the queue is not empty");
+            let oldest = *self.order.get(first).expect("the queue is not empty");
             self.order.drop_through(first);
             self.requests.remove(&oldest);
+
             // The evicted request is no longer on record, so the record is complete only above its
             // number.
-            if let Some(after) = self.complete_after.get_mut(&origin) {
-                *after = number.max(*after);
+            let (evicted_origin, evicted_number, _) = oldest;
+            if let Some(after) = self.complete_after.get_mut(&evicted_origin) {
+                *after = evicted_number.max(*after);
             }
         }
     }
@@ -132,17 +144,17 @@ mod tests {
         let mut served = served();
         served.details.as_mut().unwrap().origins.insert(SENDER, Limit::Origins.max() - 1);
         let other = Origin { nonce: 2, epoch: 0 };
-        assert_eq!(served.insert(SENDER, (ORIGIN, 1, None)), Ok(true));
+        assert_eq!(served.insert(SENDER, ORIGIN, 1, None), Ok(true));
         let error = CourierError::Limit { limit: Limit::Origins, needed: Limit::Origins.max() + 1 };
-        assert_eq!(served.insert(SENDER, (other, 1, None)), Err(error));
-        assert_eq!(served.insert(SENDER, (ORIGIN, 2, None)), Ok(true));
-        assert_eq!(served.insert(PublicKey([2; 32]), (other, 1, None)), Ok(true));
+        assert_eq!(served.insert(SENDER, other, 1, None), Err(error));
+        assert_eq!(served.insert(SENDER, ORIGIN, 2, None), Ok(true));
+        assert_eq!(served.insert(PublicKey([2; 32]), other, 1, None), Ok(true));
     }
 
     #[test]
     fn reused_number_needs_new_id() {
         let mut served = served();
-        let mut insert = |number, id| served.insert(SENDER, (ORIGIN, number, id)).unwrap();
+        let mut insert = |number, id| served.insert(SENDER, ORIGIN, number, id).unwrap();
         assert!(insert(1, None) && insert(2, Some(7)));
         assert!(!insert(1, Some(8)), "request 1 was served without an id");
         assert!(!insert(2, Some(7)) && !insert(2, None));

@@ -42,6 +42,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         // for a snapshot, it does not count twice.
         let staged = self.import.as_ref().and_then(|import| import.staged.as_ref());
         let staged_bytes = staged.map_or(0, |staged| imported_bytes(&staged.imported, sum));
+
         imported_bytes(&self.imported, sum)
             .max(staged_bytes)
             .saturating_add(queue_bytes(&self.open_requests, sum))
@@ -56,6 +57,7 @@ fn imported_bytes<V: Payload>(Imported { keys, bytes, .. }: &Imported<V>, sum: S
         Sum::Tracked => *bytes,
         Sum::Recounted => keys.iter().map(|row| exported_bytes(row.key, row.value)).sum(),
     };
+
     let (tombstones, tombstone_bytes) = keys.tombstone_size();
     bytes.saturating_add(tombstone_bytes + (keys.len() as u64 + tombstones) * ITEM_OVERHEAD_BYTES)
 }

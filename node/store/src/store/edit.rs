@@ -18,6 +18,12 @@ use std::time::Duration;
 /// The first byte of an encoded [`Edit`].
 pub(super) const TAG: u8 = 6;
 
+// The second byte of an encoded `Edit`, which is the number of its variant.
+pub(super) const TRANSACTION: u8 = 0;
+pub(super) const RENEWAL: u8 = 1;
+pub(super) const DELETE_COUNTER: u8 = 2;
+pub(super) const DELETE_COUNTERS: u8 = 3;
+
 /// A [`Change`] that can also delete keys by prefix, and write keys without ending their TTL.
 /// Everything is applied atomically under one revision. Propose it with `Node::transact`.
 ///
@@ -142,7 +148,11 @@ impl Edit<'_> {
 
 /// Returns whether an encoded command may delete any number of keys or counters.
 pub(super) const fn is_slow(command: &[u8]) -> bool {
-    matches!(command, [TAG, 0 | 3, ..] | [upgrade::TAG, _, TAG, 0 | 3, ..])
+    matches!(
+        command,
+        [TAG, TRANSACTION | DELETE_COUNTERS, ..]
+            | [upgrade::TAG, _, TAG, TRANSACTION | DELETE_COUNTERS, ..]
+    )
 }
 
 impl Store {
@@ -161,10 +171,12 @@ impl Store {
             }
             Edit::Renewal(renewal) => encode(&self.renew(&renewal), Vec::new()),
             Edit::DeleteCounter(name) => {
-                encode(&(self.delete_counters(&name, |it| it == name) > 0), Vec::new())
+                let deleted = self.delete_counters(&name, |other| other == name);
+                encode(&(deleted > 0), Vec::new())
             }
             Edit::DeleteCounters(prefix) => {
-                encode(&self.delete_counters(&prefix, |it| it.starts_with(&*prefix)), Vec::new())
+                let deleted = self.delete_counters(&prefix, |name| name.starts_with(&*prefix));
+                encode(&deleted, Vec::new())
             }
         }
     }
@@ -172,25 +184,35 @@ impl Store {
     /// Deletes counters in name order from `first` on while they match, and returns their number.
     fn delete_counters(&mut self, first: &str, matches: impl Fn(&str) -> bool) -> u64 {
         self.upgraded_to = self.upgraded_to.max(Extension::CounterDeletion);
+
         let mut deleted = 0;
         loop {
             let next = self.counters.range::<str>(Included(first)).next();
             let Some((name, _)) = next.filter(|(name, _)| matches(name)) else { return deleted };
+
             self.counter_bytes -= super::size::counter_bytes(name);
             self.counters.remove(&name.clone());
             deleted += 1;
         }
     }
 
+    /// Applies the writes and deletions of a transaction under one revision, or none on a conflict.
     fn transact(&mut self, transaction: Transaction) -> TransactionReply {
         let Transaction { mut change, delete_prefixes, keep_ttl } = transaction;
         for (key, put) in change.put.iter_mut().filter(|(key, _)| keep_ttl.contains(*key)) {
             put.ttl_ms = self.ttl_to_keep(key).or(put.ttl_ms);
         }
+
+        // Deleting by prefix under the revision of the change spares the keys that it has written.
         let revision = self.next_revision();
         let changed = self.change(change);
-        let prefixes = delete_prefixes.iter().filter(|_| Self::deletes_prefixes(&changed));
-        let deleted = prefixes.map(|prefix| self.keys.remove_prefix(prefix, revision)).sum();
+        let mut deleted = 0;
+        for prefix in &delete_prefixes {
+            if Self::deletes_prefixes(&changed) {
+                deleted += self.keys.remove_prefix(prefix, revision);
+            }
+        }
+
         if !matches!(changed, Changed::Applied { .. }) {
             return changed.into();
         }
@@ -203,11 +225,13 @@ impl Store {
         Some(holm_state::time::millis(self.keys.expiry(key)?.saturating_sub(self.now)))
     }
 
+    /// Returns whether a transaction whose writes had this result goes on to delete its prefixes.
     fn deletes_prefixes(changed: &Changed) -> bool {
         bug!(StoreDeletesDespiteConflict => return true);
         matches!(changed, Changed::Applied { .. })
     }
 
+    /// Restarts the TTL of a key that has one, unless its revision is not the expected one.
     fn renew(&mut self, Renewal { key, ttl_ms, expect }: &Renewal) -> RenewalReply {
         let revision = self.keys.revision_of(key);
         if expect.is_some_and(|expect| expect != revision) {
@@ -216,6 +240,7 @@ impl Store {
         if self.keys.expiry(key).is_none() {
             return if revision == 0 { RenewalReply::Missing } else { RenewalReply::Permanent };
         }
+
         self.keys.replace_expiry(key, self.now.saturating_add(Duration::from_millis(*ttl_ms)));
         RenewalReply::Renewed { revision }
     }

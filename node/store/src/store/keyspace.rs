@@ -104,14 +104,14 @@ impl Keyspace {
     }
 
     fn stamp(&self, key: &str) -> Option<Stamp> {
-        Some(Stamp::split(self.rows.get(key.as_bytes())?.bytes).0)
+        Some(Stamp::read(self.rows.get(key.as_bytes())?.bytes))
     }
 
     /// Loads the rows and journal entries of `keys` into the CPU cache, ahead of changing them.
     pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a str>) {
         if limit::is_exceeded("cached_keys_max", self.rows.len(), CACHED_KEYS_MAX) {
             let rows = self.rows.prefetch(&keys.map(str::as_bytes).collect::<Vec<_>>());
-            let slots: Vec<_> = rows.iter().map(|row| Stamp::split(row).0.slot).collect();
+            let slots: Vec<_> = rows.iter().map(|row| Stamp::read(row).slot).collect();
             self.journal.prefetch(&slots);
         }
     }
@@ -127,12 +127,16 @@ impl Keyspace {
     pub(super) fn put(&mut self, key: &str, value: &[u8], revision: u64, expiry: Option<Duration>) {
         let slot = self.journal.push(revision, key.as_bytes());
         Stamp { slot, expiry_ms: expiry.map(expiry_ms) }.write(value, &mut self.row_buffer);
+
         match self.rows.replace(key.as_bytes(), &self.row_buffer, Stamp::with_value_len) {
-            Some(old_row) => self.unindex(key, old_row),
+            Some((old_stamp, old_value_len)) => self.unindex(key, old_stamp, old_value_len),
             // The key is new. If it was removed earlier, its tombstone is now obsolete.
-            None => drop(self.tombstones.remove(&key.into())),
+            None => {
+                self.tombstones.remove(&key.into());
+            }
         }
         self.row_buffer.clear();
+
         self.expiring_count += usize::from(expiry.is_some());
         self.bytes += key_bytes(key.len(), value.len());
         self.set_revision(revision);
@@ -144,6 +148,7 @@ impl Keyspace {
         if !self.remove_row(key) {
             return false;
         }
+
         // No index refers to tombstones, so an evicted tombstone needs no cleanup.
         self.tombstones.add(key.into(), revision, |_, _| ());
         self.set_revision(revision);
@@ -152,10 +157,11 @@ impl Keyspace {
 
     /// Removes a key without leaving a tombstone. Returns whether the key existed.
     fn remove_row(&mut self, key: &str) -> bool {
-        let Some(old_row) = self.rows.remove(key.as_bytes(), Stamp::with_value_len) else {
+        let Some((stamp, value_len)) = self.rows.remove(key.as_bytes(), Stamp::with_value_len)
+        else {
             return false;
         };
-        self.unindex(key, old_row);
+        self.unindex(key, stamp, value_len);
         true
     }
 
@@ -166,6 +172,7 @@ impl Keyspace {
             let value = value.to_vec();
             return self.put(key, &value, self.revision + 1, Some(expiry));
         });
+
         Stamp { expiry_ms: Some(expiry_ms(expiry)), ..stamp }.write(value, &mut self.row_buffer);
         self.rows.insert(key.as_bytes(), &self.row_buffer);
         self.row_buffer.clear();
@@ -194,7 +201,7 @@ impl Keyspace {
     }
 
     /// Removes the journal entry, the TTL count and the size of an overwritten or deleted value.
-    fn unindex(&mut self, key: &str, (stamp, value_len): (Stamp, usize)) {
+    fn unindex(&mut self, key: &str, stamp: Stamp, value_len: usize) {
         self.bytes -= key_bytes(key.len(), value_len);
         self.journal.remove(stamp.slot, key.as_bytes());
         self.expiring_count -= usize::from(stamp.expiry_ms.is_some());
@@ -238,11 +245,13 @@ impl TableView<Versioned> for Keyspace {
     fn changes_after(&self, revision: u64, key: Option<&str>) -> Listing<'_, (u64, &str)> {
         let writes = self.journal.after(revision, key.map(str::as_bytes));
         let mut writes = writes.map(|(key_revision, key)| (key_revision, key_str(key))).peekable();
+
         let removals = self.tombstones.order();
         let removals = removals
             .skip(|(key_revision, name)| (*key_revision, Some(name.as_str())) <= (revision, key));
         let mut removals =
             removals.map(|((key_revision, name), ())| (*key_revision, name.as_str())).peekable();
+
         Box::new(std::iter::from_fn(move || {
             let comes_first = |removal: &_| writes.peek().is_none_or(|write| removal < write);
             removals.next_if(comes_first).or_else(|| writes.next())
@@ -258,8 +267,9 @@ impl Default for Keyspace {
 
 impl PartialEq for Keyspace {
     fn eq(&self, other: &Self) -> bool {
-        (self.revision, self.bytes, &self.tombstones)
-            == (other.revision, other.bytes, &other.tombstones)
+        self.revision == other.revision
+            && self.bytes == other.bytes
+            && self.tombstones == other.tombstones
             && self.contents().eq(other.contents())
     }
 }
@@ -276,6 +286,7 @@ impl fmt::Debug for Keyspace {
     }
 }
 
+/// Decodes a stored row into its value and revision.
 fn unpack(row: &PackedValue<'_>) -> Versioned {
     let (stamp, value) = Stamp::split(row.bytes);
     Versioned { value: row.share(value), revision: stamp.slot.revision }
@@ -328,15 +339,23 @@ impl Stamp {
         (Self { slot: Slot { revision, nth: tagged_nth / 2 }, expiry_ms }, &row[offset..])
     }
 
+    /// Decodes the stamp at the start of a row.
+    #[inline]
+    fn read(row: &[u8]) -> Self {
+        let (stamp, _value) = Self::split(row);
+        stamp
+    }
+
     /// Returns a row's stamp and the length of its value.
     fn with_value_len(row: &[u8]) -> (Self, usize) {
         let (stamp, value) = Self::split(row);
         (stamp, value.len())
     }
 
+    /// Returns a row's expiry time in milliseconds, or `NEVER`.
     fn expiry_of(row: &[u8]) -> u64 {
         // A varint starts with its lowest bits, so the first byte says whether the value expires.
-        if row[0].is_multiple_of(2) { NEVER } else { Self::split(row).0.expiry_ms.unwrap_or(NEVER) }
+        if row[0].is_multiple_of(2) { NEVER } else { Self::read(row).expiry_ms.unwrap_or(NEVER) }
     }
 }
 
@@ -346,11 +365,14 @@ impl Stamp {
 #[derive(Default)]
 pub(super) struct UnpackedCache(OnceLock<Box<TrieNode>>);
 
+/// The number of hash bits that select a child of a trie node.
+const TRIE_LEVEL_BITS: u32 = 2;
+const TRIE_FANOUT: u64 = 1 << TRIE_LEVEL_BITS;
+
 struct TrieNode {
     key: Key,
     value: Versioned,
-    /// The subtries. Two bits of a key's hash select one of them.
-    children: [UnpackedCache; 4],
+    children: [UnpackedCache; 1 << TRIE_LEVEL_BITS],
 }
 
 impl UnpackedCache {
@@ -361,7 +383,8 @@ impl UnpackedCache {
         key: &str,
         unpack: impl Fn() -> Option<Versioned>,
     ) -> Option<&Versioned> {
-        let (mut slot, mut hash) = (self, BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
+        let mut slot = self;
+        let mut hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(key);
         loop {
             let node = if let Some(node) = slot.0.get() {
                 node
@@ -373,15 +396,20 @@ impl UnpackedCache {
             if node.key == key {
                 return Some(&node.value);
             }
-            slot = &node.children[(hash % 4) as usize];
-            hash = hash.rotate_right(2);
+
+            slot = &node.children[(hash % TRIE_FANOUT) as usize];
+            hash = hash.rotate_right(TRIE_LEVEL_BITS);
         }
     }
 
     /// Estimates whether the cache holds thousands of values. The cache is a hash trie with four
     /// children per node, so a path of 7 nodes suggests about 4⁶ values.
     pub(super) fn is_large(&self) -> bool {
-        std::iter::successors(self.0.get(), |node| node.children[0].0.get()).nth(6).is_some()
+        const LARGE_DEPTH: usize = 6;
+
+        let mut leftmost_path =
+            std::iter::successors(self.0.get(), |node| node.children[0].0.get());
+        leftmost_path.nth(LARGE_DEPTH).is_some()
     }
 }
 
@@ -392,6 +420,8 @@ impl Clone for UnpackedCache {
 }
 
 const NUMBER_BYTES: usize = size_of::<u64>();
+/// The number of keys that are prefetched together while the journal is rebuilt.
+const PREFETCH_KEYS: usize = 64;
 
 /// The tombstones and expiry times of a keyspace. A snapshot stores the map from keys to
 /// [`Versioned`] values first, and this data in a later section. Loading rebuilds the indexes from
@@ -418,41 +448,51 @@ struct VersionedRef<'a> {
 struct ExpiryTimesRef<'a>(&'a Keyspace);
 
 impl Keyspace {
+    /// Returns the tombstones and expiry times, for a snapshot.
     pub(crate) fn lifetimes(&self) -> Lifetimes<impl Serialize> {
-        let (forgotten, removed) =
-            (self.tombstones.evicted_up_to(), self.tombstones.keys().clone());
-        Lifetimes { forgotten, removed, due: ExpiryTimesRef(self) }
+        Lifetimes {
+            forgotten: self.tombstones.evicted_up_to(),
+            removed: self.tombstones.keys().clone(),
+            due: ExpiryTimesRef(self),
+        }
     }
 
     /// Rebuilds a keyspace from the parts of a snapshot. Builds the journal, and writes each key's
     /// journal slot and expiry time into the `Stamp` that prefixes its value.
     pub(crate) fn from_snapshot(revision: u64, Values(rows): Values, lifetimes: Lifetimes) -> Self {
         let Lifetimes { forgotten, removed, due } = lifetimes;
+
         // Frees one copy of the names before the journal needs two more.
         let times = due.into_positions(&rows);
         let (journal, slots_and_keys) = build_journal(&rows);
-        let (expiring, mut times) = (times.len(), times.into_iter().peekable());
-        let (mut offset, mut position, mut bytes) = (0, 0, 0);
+        let expiring_count = times.len();
+
+        let mut times = times.into_iter().peekable();
+        let mut offset = 0;
+        let mut position = 0;
+        let mut bytes = 0;
         let rows = rows.rewrite_prefixes(Stamp::expiry_of, |(key, row), buffer| {
             let (mut stamp, value) = Stamp::split(row);
             bytes += key_bytes(key.len(), value.len());
+
             // `slots_and_keys` lists the keys in the same order, each preceded by its journal
             // position as a `u64`.
             stamp.slot.nth = read_u64(&slots_and_keys[offset..]);
             offset += NUMBER_BYTES + key.len();
             stamp.expiry_ms = times.next_if(|(at, _)| *at == position).map(|(_, time)| time);
             position += 1;
+
             // Emit the new stamp without a value, and return the length of the old stamp that it
             // replaces.
             stamp.write(&[], buffer);
             row.len() - value.len()
         });
-        let removed = Tombstones::from_snapshot(removed, forgotten);
+
         Self {
             rows,
             journal,
-            tombstones: removed,
-            expiring_count: expiring,
+            tombstones: Tombstones::from_snapshot(removed, forgotten),
+            expiring_count,
             bytes,
             revision,
             unpacked: <_>::default(),
@@ -467,7 +507,8 @@ impl ExpiryTimes {
         let mut keys = rows.iter().map(|(key, _)| key).enumerate().peekable();
         let locate = |(key, time): (&[u8], &[u8])| {
             while keys.next_if(|(_, other)| *other < key).is_some() {}
-            Some((keys.next_if(|(_, other)| *other == key)?.0, read_u64(time)))
+            let (position, _) = keys.next_if(|(_, other)| *other == key)?;
+            Some((position, read_u64(time)))
         };
         self.0.iter().filter_map(locate).collect()
     }
@@ -483,21 +524,24 @@ fn build_journal(rows: &PackedMap) -> (Journal, Vec<u8>) {
     let mut order = Vec::with_capacity(rows.len());
     let mut names = Vec::with_capacity(rows.iter().map(|(key, _)| NUMBER_BYTES + key.len()).sum());
     for (key, row) in rows.iter() {
-        order.push((Stamp::split(row).0.slot.revision, names.len()));
+        order.push((Stamp::read(row).slot.revision, names.len()));
         // Store the key's length for now. The loop below replaces the length with the slot's `nth`.
         names.extend_from_slice(&(key.len() as u64).to_le_bytes());
         names.extend_from_slice(key);
     }
+
     // Sort by revision and then by offset, which is key order. Both are packed into one integer.
     order.sort_unstable_by_key(|(revision, offset)| u128::from(*revision) << 64 | *offset as u128);
+
     let mut journal = Journal::default();
-    for batch in order.chunks(64) {
+    for batch in order.chunks(PREFETCH_KEYS) {
         // Prefetch a batch of keys, so that the cache misses overlap.
         std::hint::black_box(batch.iter().map(|(_, offset)| names[*offset]).max());
         for (revision, offset) in batch {
             let (header, rest) = names[*offset..].split_at_mut(NUMBER_BYTES);
             let len = usize::try_from(read_u64(header)).expect("the value was written as a length");
-            header.copy_from_slice(&journal.push(*revision, &rest[..len]).nth.to_le_bytes());
+            let slot = journal.push(*revision, &rest[..len]);
+            header.copy_from_slice(&slot.nth.to_le_bytes());
         }
     }
     (journal, names)
@@ -538,14 +582,15 @@ impl<'de> Deserialize<'de> for Values {
 impl FromIterator<(String, Versioned)> for Values {
     /// Packs the decoded keys and values. Journal slots and expiry times are filled in later.
     fn from_iter<I: IntoIterator<Item = (String, Versioned)>>(rows: I) -> Self {
-        let (mut builder, mut row) = (Builder::default(), Vec::new());
-        rows.into_iter().for_each(|(key, Versioned { value, revision })| {
+        let mut builder = Builder::default();
+        let mut row = Vec::new();
+        for (key, Versioned { value, revision }) in rows {
             row.clear();
             // `nth: 0` is a placeholder for the position in the journal, the list of keys in write
             // order.
             Stamp { slot: Slot { revision, nth: 0 }, expiry_ms: None }.write(&value, &mut row);
             builder.push(key.as_bytes(), &row);
-        });
+        }
         Self(builder.finish())
     }
 }

@@ -132,7 +132,9 @@ impl Cursor {
     /// Advances a complete cursor to `quiet_until`, a revision up to which no selected key has
     /// changed. Other cursors are left unchanged.
     pub fn skip_to(&mut self, quiet_until: Option<u64>) {
-        if let (Self::Seen { revision, key: None }, Some(quiet_revision)) = (self, quiet_until) {
+        if let Self::Seen { revision, key: None } = self
+            && let Some(quiet_revision) = quiet_until
+        {
             *revision = quiet_revision.max(*revision);
         }
     }
@@ -172,7 +174,8 @@ impl dyn KeyView {
         cursor: Option<&Cursor>,
         min_revision: u64,
     ) -> Option<Page> {
-        let (revision, evicted_up_to) = (self.revision(), self.evicted_up_to());
+        let revision = self.revision();
+        let evicted_up_to = self.evicted_up_to();
         let cursor = match cursor {
             Some(cursor) if cursor.revision().max(min_revision) > revision => return None,
             // Tombstones up to `evicted_up_to` may be gone, including some of that revision itself.
@@ -181,12 +184,19 @@ impl dyn KeyView {
             Some(Cursor::Seen { revision, key: Some(_) }) if *revision <= evicted_up_to => None,
             cursor => cursor.filter(|cursor| cursor.revision() >= evicted_up_to),
         };
+
         Some(match cursor {
             None => Page { reset: true, ..self.list(filters, revision, None) },
             Some(Cursor::Listed { revision, key }) => self.list(filters, *revision, Some(key)),
             Some(start_cursor @ Cursor::Seen { revision, key }) => {
-                let after = Self::resume_point(*revision, key.as_deref());
-                self.list_changes(filters, after, PageBuilder::default(), start_cursor.clone())
+                let (revision, key) = Self::resume_point(*revision, key.as_deref());
+                self.list_changes(
+                    filters,
+                    revision,
+                    key,
+                    PageBuilder::default(),
+                    start_cursor.clone(),
+                )
             }
         })
     }
@@ -205,10 +215,12 @@ impl dyn KeyView {
             let first = Self::listing_start(filter.lowest_key(), after);
             self.rows(first).take_while(move |(key, ..)| filter.matches(key))
         });
+
         let mut page = PageBuilder::default();
         // Add rows until `add` refuses one because the page is full.
         let is_full =
             rows.any(|(key, key_revision, value)| !page.add(key, key_revision, Some(value)));
+
         // The cursor resumes after the last listed key. A page without keys is never full, so the
         // default is not used.
         let last = page.entries.last().map(|entry| entry.key.as_str());
@@ -218,9 +230,11 @@ impl dyn KeyView {
             let revision = self.revision();
             return Page { reset: false, keys: page.entries, more: true, next, revision };
         }
-        self.list_changes(filters, (next.revision().saturating_add(1), None), page, next)
+
+        self.list_changes(filters, next.revision().saturating_add(1), None, page, next)
     }
 
+    /// A listing resumes after the key `after`, but never starts below a filter's `lowest` key.
     fn listing_start<'k>(lowest: &'k str, mut after: Option<&'k str>) -> Bound<&'k str> {
         bug!(StoreSkipsLowestKey => after = after.or(Some("")));
         after.filter(|after| *after >= lowest).map_or(Included(lowest), Excluded)
@@ -232,30 +246,37 @@ impl dyn KeyView {
         Cursor::Listed { revision: since, key }
     }
 
-    /// Adds the selected changes after the position `after` (a revision and a key) to `page`, until
-    /// the page is full or [`CHANGES_MAX`] changes were scanned. `start_cursor` is returned as the
-    /// next cursor if the page is full before the first change.
+    /// Adds the selected changes to `page`, until the page is full or [`CHANGES_MAX`] changes were
+    /// scanned. Starts within `from_revision`, after `after_key` if that is set. `start_cursor` is
+    /// returned as the next cursor if the page is full before the first change.
     fn list_changes(
         &self,
         filters: &[KeyFilter],
-        after: (u64, Option<&str>),
+        from_revision: u64,
+        after_key: Option<&str>,
         mut page: PageBuilder,
         start_cursor: Cursor,
     ) -> Page {
         let mut last = None;
         let revision = self.revision();
-        for (count, (key_revision, key)) in self.changes_after(after.0, after.1).enumerate() {
+        let changes = self.changes_after(from_revision, after_key);
+
+        for (count, (key_revision, key)) in changes.enumerate() {
             // `add` appends the change to the page, or returns `false` if the page is full.
             if limit::is_reached("changes_max", count, CHANGES_MAX)
                 || selects(filters, key) && !page.add(key, key_revision, self.value(key))
             {
-                let cursor_at =
-                    |(revision, key): (u64, &str)| Cursor::Seen { revision, key: Some(key.into()) };
-                let next = last.map_or(start_cursor, cursor_at);
+                let next = match last {
+                    Some((revision, key)) => {
+                        Cursor::Seen { revision, key: Some(String::from(key)) }
+                    }
+                    None => start_cursor,
+                };
                 return Page { reset: false, keys: page.entries, more: true, next, revision };
             }
             last = Some((key_revision, key));
         }
+
         let next = Cursor::Seen { revision, key: None };
         Page { reset: false, keys: page.entries, more: false, next, revision }
     }
@@ -277,6 +298,7 @@ impl Store {
         if !self.keys.knows_changes_after(since) {
             return ChangedKeys::TooMany;
         }
+
         let changes = self.keys.changes_after(since.saturating_add(1), None);
         let names: Vec<_> = changes.take(CHANGES_MAX + 1).map(|(_, key)| key.into()).collect();
         if limit::is_exceeded("changes_max", names.len(), CHANGES_MAX) {
@@ -292,10 +314,13 @@ impl Store {
     pub fn counters(&self, prefix: &str, after: Option<&str>) -> (Vec<(String, i64)>, bool) {
         let first = after.filter(|after| *after >= prefix).map_or(Included(prefix), Excluded);
         let counters = self.counters.range::<str>(first);
+
+        // One counter beyond the limit shows whether there are more.
         let keys_max = limit::value("page_keys_max", PAGE_KEYS_MAX);
         let counters = counters.take_while(|(name, _)| name.starts_with(prefix)).take(keys_max + 1);
         let mut counters: Vec<_> =
             counters.map(|(name, value)| (name.to_string(), *value)).collect();
+
         let more = counters.len() > keys_max;
         counters.truncate(keys_max);
         (counters, more)
@@ -310,6 +335,7 @@ impl PageBuilder {
         let bytes = self.bytes + key.len() + value.as_ref().map_or(0, Bytes::len);
         let fits = !limit::is_reached("page_keys_max", self.entries.len(), PAGE_KEYS_MAX)
             && !limit::is_exceeded("page_bytes_max", bytes, PAGE_BYTES_MAX);
+
         if fits || self.entries.is_empty() {
             self.bytes = bytes;
             self.entries.push(PageEntry { key: key.to_owned(), revision, value });

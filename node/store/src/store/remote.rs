@@ -120,9 +120,15 @@ impl Request {
     fn outline(&self) -> Self {
         let mut outline = self.clone();
         match &mut outline {
-            Self::Write(write) => write.value.iter_mut().for_each(|value| *value = Bytes::new()),
+            Self::Write(write) => {
+                if let Some(value) = &mut write.value {
+                    *value = Bytes::new();
+                }
+            }
             Self::Change(change) => {
-                change.put.values_mut().for_each(|put| put.value = Bytes::new())
+                for put in change.put.values_mut() {
+                    put.value = Bytes::new();
+                }
             }
         }
         outline
@@ -171,6 +177,7 @@ impl Store {
     ) -> Result<StepReply, CourierError> {
         // Move the couriers out temporarily, so that the closure can borrow the store mutably.
         let mut couriers = std::mem::take(&mut self.couriers);
+
         let revision = self.revision();
         let serve = &mut |policy: &Policy, request, basis| {
             let reply = self.serve(policy, request, basis, index.0);
@@ -179,6 +186,7 @@ impl Store {
         let host =
             Host { revision, is_equal: Versioned::eq, outline: Some(Request::outline), serve };
         let result = couriers.apply_with_host(step, host);
+
         self.couriers = couriers;
         self.courier_bytes = self.couriers.bytes();
         result
@@ -198,6 +206,7 @@ impl Store {
         if let Some(key) = request.first_forbidden_key(policy) {
             return RemoteReply::Forbidden { key: key.clone() };
         }
+
         // An expected revision of 0 means "key does not exist", which is valid in every history.
         let is_from_lost_history = |expected: &u64| basis != Basis::ThisHistory && *expected != 0;
         match request {
@@ -207,7 +216,9 @@ impl Store {
                 // Report the actual revisions, except for keys that are absent as expected.
                 expect.retain(|key, expected| {
                     let revision = self.keys.revision_of(key);
-                    std::mem::replace(expected, revision) != 0 || revision != 0
+                    let is_absent_as_expected = *expected == 0 && revision == 0;
+                    *expected = revision;
+                    !is_absent_as_expected
                 });
                 RemoteReply::Changed { changed: Changed::Conflict { revisions: expect }, index }
             }
@@ -222,8 +233,10 @@ impl Store {
         }
     }
 
+    /// Applies a remote cluster's change of one key, at the log index `index`.
     fn serve_write(&mut self, mut write: Write, index: u64) -> RemoteReply {
         bug!(CourierIgnoresExpect => write.expect = None);
+
         // A write with a TTL must be applied as a multi-key `Change`. A write without a
         // value is a removal.
         let reply = match (write.to_ttl_change(), write.value) {

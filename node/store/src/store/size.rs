@@ -40,15 +40,19 @@ impl Store {
     /// Returns an upper bound of the bytes that an encoded command adds to any store.
     #[doc(hidden)]
     pub fn growth_max(mut command: &[u8]) -> u64 {
+        // An upgrade adds nothing itself, but may be followed by another command.
         while let [upgrade::TAG, _, rest @ ..] = command {
             command = rest;
         }
+
         match command {
             [] => 0,
             // A transaction begins with its change.
-            [CHANGE_TAG, change @ ..] | [edit::TAG, 0, change @ ..] => change_growth_max(change),
+            [CHANGE_TAG, change @ ..] | [edit::TAG, edit::TRANSACTION, change @ ..] => {
+                change_growth_max(change)
+            }
             // A renewal only replaces an expiry time, and the other edits delete counters.
-            [edit::TAG, 1..=3, ..] => 0,
+            [edit::TAG, edit::RENEWAL | edit::DELETE_COUNTER | edit::DELETE_COUNTERS, ..] => 0,
             [remote::TAG, step @ ..] => step.len() as u64 * STEP_GROWTH_FACTOR,
             _ => match postcard::from_bytes(command) {
                 Ok(CommandRef::Put { key, value, .. }) => key_bytes(key.len(), value.len()),
@@ -66,9 +70,9 @@ impl Store {
         for command in commands {
             // The reply is irrelevant, and so is the log index that a reply may contain.
             if Self::is_extension(command) {
-                drop(self.apply_extension(command, Index(0)));
+                let _ = self.apply_extension(command, Index(0));
             } else {
-                drop(self.apply_encoded(command));
+                let _ = self.apply_encoded(command);
             }
         }
         self.bytes().saturating_sub(bytes_before)

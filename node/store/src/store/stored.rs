@@ -24,6 +24,10 @@ use std::time::Duration;
 const VERSION: u8 = 3;
 const VERSION_WITHOUT_EXTENSION: u8 = 2;
 const VERSION_WITHOUT_COURIERS: u8 = 1;
+/// The three base fields and the trailer.
+const FIELD_COUNT: usize = 4;
+/// The version, the [`Trailer`], the couriers and the extension.
+const TRAILER_ELEMENTS_MAX: usize = 4;
 
 /// The snapshot fields after the base fields.
 #[derive(Default, Serialize, Deserialize)]
@@ -52,13 +56,20 @@ impl Serialize for Store {
     /// represent the store.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let now_ms = u64::try_from(self.now.as_millis()).unwrap_or(u64::MAX);
-        let (keys, couriers) = (self.keys.lifetimes(), self.couriers.clone());
-        let (has_changes, upgraded_to) = (self.has_changes, self.upgraded_to);
-        let trailer = Trailer { now_ms, has_changes, keys, couriers, upgraded_to };
-        let mut store = serializer.serialize_struct("Store", 4)?;
+        let upgraded_to = self.upgraded_to;
+        let trailer = Trailer {
+            now_ms,
+            has_changes: self.has_changes,
+            keys: self.keys.lifetimes(),
+            couriers: self.couriers.clone(),
+            upgraded_to,
+        };
+
+        let mut store = serializer.serialize_struct("Store", FIELD_COUNT)?;
         store.serialize_field("counters", &self.counters)?;
         store.serialize_field("keys", &self.keys)?;
         store.serialize_field("revision", &self.keys.revision())?;
+
         // The field `more` holds the format version and the trailer. The trailer's own
         // serialization skips the couriers and the extension, so newer versions append them.
         if upgraded_to == Extension::None && self.extension() < Extension::Couriers {
@@ -85,24 +96,26 @@ impl<'de> Deserialize<'de> for Store {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let StoredStore { counters, keys, revision, more: trailer } =
             StoredStore::deserialize(deserializer)?;
+
         // Without a trailer there are no tombstones, so all removals up to `revision` are unknown.
         let Trailer { now_ms, has_changes, keys: lifetimes, couriers, upgraded_to } = trailer
             .unwrap_or_else(|| Trailer {
                 keys: Lifetimes { forgotten: revision, ..Lifetimes::default() },
                 ..Trailer::default()
             });
-        let (keys, now) =
-            (Keyspace::from_snapshot(revision, keys, lifetimes), Duration::from_millis(now_ms));
+
+        let keys = Keyspace::from_snapshot(revision, keys, lifetimes);
         if !keys.is_consistent() {
             return Err(D::Error::custom("the keys of a store contradict its revisions"));
         }
-        let (counter_bytes, courier_bytes) =
-            (size::total_counter_bytes(&counters), couriers.bytes());
+
+        let counter_bytes = size::total_counter_bytes(&counters);
+        let courier_bytes = couriers.bytes();
         Ok(Self {
             counters,
             counter_bytes,
             keys,
-            now,
+            now: Duration::from_millis(now_ms),
             has_changes,
             upgraded_to,
             couriers,
@@ -133,6 +146,7 @@ fn deserialize_trailer<'de, D: Deserializer<'de>>(
                     format!("a store of version {version}, this build reads 1 to {VERSION}");
                 return Err(A::Error::custom(message));
             }
+
             let Some(mut trailer) = parts.next_element::<Trailer>()? else { return Ok(None) };
             if version > VERSION_WITHOUT_COURIERS {
                 trailer.couriers =
@@ -147,6 +161,5 @@ fn deserialize_trailer<'de, D: Deserializer<'de>>(
         }
     }
 
-    // At most four elements follow: the version, the trailer, the couriers and the extension.
-    deserializer.deserialize_tuple(4, TrailerVisitor)
+    deserializer.deserialize_tuple(TRAILER_ELEMENTS_MAX, TrailerVisitor)
 }

@@ -37,6 +37,7 @@ impl Store {
             self.upgraded_to = self.upgraded_to.max(decode_extension(*extension)?);
             command = rest;
         }
+
         if command.is_empty() { Ok(Vec::new()) } else { self.apply_extension(command, index) }
     }
 }

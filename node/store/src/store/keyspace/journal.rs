@@ -13,6 +13,11 @@ const RUN_ENTRIES: u64 = 512;
 const RUN_BYTES: usize = 16 << 10;
 /// The number of entries between two indexed entries of the open run.
 const INDEX_INTERVAL: u64 = 8;
+/// A closed run is compacted once more than one in this many of its bytes are dead.
+const DEAD_BYTES_ONE_IN: usize = 3;
+/// The size of a word of [`LiveBits`], and the number of words.
+const WORD_BITS: u64 = 64;
+const WORD_COUNT: u64 = RUN_ENTRIES / WORD_BITS;
 
 /// An append-only list of key names, split into *runs* of consecutive entries. Full runs are in
 /// `closed`, keyed by the slot (address) of their first entry, even after that entry is removed.
@@ -68,11 +73,13 @@ impl Journal {
         // Within one revision, `nth` keeps counting across runs, so that slots stay unique.
         let nth = if revision == self.next.revision { self.next.nth } else { position };
         let slot = Slot { revision, nth };
+
         // `open` is the run being filled, and `start` is that run's first slot.
         let (start, run) = self.open.get_or_insert_with(|| (slot, Run::default()));
         if position.is_multiple_of(INDEX_INTERVAL) {
             self.open_index.push((revision, run.bytes.len()));
         }
+
         for number in slot.header(*start, name) {
             varint::write(number, |byte| run.bytes.push(byte));
         }
@@ -80,6 +87,7 @@ impl Journal {
         // The bit was clear, so this marks the entry as live.
         run.live.flip(position);
         self.next = Slot { revision, nth: nth + 1 };
+
         if position + 1 == RUN_ENTRIES
             || limit::is_reached("journal_run_bytes_max", run.bytes.len(), RUN_BYTES)
         {
@@ -99,11 +107,12 @@ impl Journal {
         if let Some((start, run)) = self.open.as_mut().filter(|(start, _)| *start <= slot) {
             return run.remove(slot.header(*start, name), name);
         }
+
         let (&start, run) = self.closed.floor_mut(&slot).expect("the slot is in use");
         run.remove(slot.header(start, name), name);
         if run.dead_bytes == run.bytes.len() {
             self.closed.remove_present(&start);
-        } else if run.dead_bytes > run.bytes.len() / 3 {
+        } else if run.dead_bytes > run.bytes.len() / DEAD_BYTES_ONE_IN {
             *run = run.compacted();
         }
     }
@@ -123,19 +132,29 @@ impl Journal {
         revision: u64,
         name: Option<&[u8]>,
     ) -> impl Iterator<Item = (u64, &[u8])> + use<'_> {
-        let is_before = |entry: &(u64, &[u8])| (entry.0, Some(entry.1)) <= (revision, name);
+        let is_before = |entry: &(u64, &[u8])| {
+            let (entry_revision, entry_name) = *entry;
+            (entry_revision, Some(entry_name)) <= (revision, name)
+        };
+
         // Entries are stored in runs (blocks), keyed by their first slot: full runs in `closed`,
         // and the last run in `open`. Start at the run that may hold the first entry of `revision`.
         let from = self.closed.floor(&Slot { revision, nth: 0 });
         let closed = self.closed.range(from.map_or(Unbounded, |(start, _)| Included(start)));
         let closed = closed.map(|(start, run)| run.live.entries(*start, &run.bytes));
-        let earlier = &self.open_index[..self.open_index.partition_point(|it| it.0 < revision)];
-        let (offset, closed) = earlier.last().map_or((0, Some(closed)), |it| (it.1, None));
+
+        // If the open run has an indexed entry before `revision`, start there instead.
+        let earlier_count = self.open_index.partition_point(|(indexed, _)| *indexed < revision);
+        let (offset, closed) = match self.open_index[..earlier_count].last() {
+            Some((_, offset)) => (*offset, None),
+            None => (0, Some(closed)),
+        };
         let open = self
             .open
             .iter()
             .map(move |(start, run)| run.live.entries(*start, &run.bytes[offset..]));
         let mut runs = closed.into_iter().flatten().chain(open).peekable();
+
         // One revision may span many runs, so skip to the last run that starts before the cursor.
         let mut first = None;
         while let Some(run) =
@@ -144,6 +163,7 @@ impl Journal {
             first = Some(run);
         }
         let mut entries = first.into_iter().chain(runs).flatten().peekable();
+
         // Skip the remaining entries up to the cursor.
         while entries.next_if(is_before).is_some() {}
         entries
@@ -160,7 +180,8 @@ impl Slot {
 
 impl<B: AsRef<[u8]>> Run<B> {
     /// Marks the entry with this header and name as dead, and adds its size to `dead_bytes`.
-    fn remove(&mut self, header @ [position, ..]: [u64; 3], name: &[u8]) {
+    fn remove(&mut self, header: [u64; 3], name: &[u8]) {
+        let [position, ..] = header;
         assert!(self.live.is_set(position), "the slot is in use");
         self.live.flip(position);
         self.dead_bytes += header.into_iter().map(varint::len).sum::<usize>() + name.len();
@@ -168,19 +189,22 @@ impl<B: AsRef<[u8]>> Run<B> {
 
     /// Returns a copy of the run without its removed entries.
     fn compacted(&self) -> Run<Arc<[u8]>> {
-        let (bytes, mut offset) = (self.bytes.as_ref(), 0);
-        let (mut live_bytes, mut copied_to) =
-            (Vec::with_capacity(bytes.len() - self.dead_bytes), 0);
+        let bytes = self.bytes.as_ref();
+        let mut live_bytes = Vec::with_capacity(bytes.len() - self.dead_bytes);
+        let mut offset = 0;
+        let mut copied_to = 0;
+
         // `copied_to - live_bytes.len()` is the number of dead bytes skipped so far. Once all are
         // skipped, the rest is copied in one piece.
         while copied_to - live_bytes.len() < self.dead_bytes {
             let start = offset;
-            // The first field of an entry is its position, which indexes the `live` bitmap.
-            if !self.live.is_set(read_entry(bytes, &mut offset).0) {
+            let entry = read_entry(bytes, &mut offset);
+            if !self.live.is_set(entry.position) {
                 live_bytes.extend_from_slice(&bytes[copied_to..start]);
                 copied_to = offset;
             }
         }
+
         live_bytes.extend_from_slice(&bytes[copied_to..]);
         Run { bytes: live_bytes.into(), live: self.live, dead_bytes: 0 }
     }
@@ -188,30 +212,40 @@ impl<B: AsRef<[u8]>> Run<B> {
 
 impl LiveBits {
     const fn is_set(&self, position: u64) -> bool {
-        self.0[(position / 64 % 8) as usize] & 1 << (position % 64) != 0
+        self.0[(position / WORD_BITS % WORD_COUNT) as usize] & 1 << (position % WORD_BITS) != 0
     }
 
     const fn flip(&mut self, position: u64) {
-        self.0[(position / 64 % 8) as usize] ^= 1 << (position % 64);
+        self.0[(position / WORD_BITS % WORD_COUNT) as usize] ^= 1 << (position % WORD_BITS);
     }
 
     /// Iterates over the revisions and names of a run's live entries.
     fn entries(self, run_start: Slot, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> + Clone {
         let mut offset = 0;
         std::iter::from_fn(move || (offset < bytes.len()).then(|| read_entry(bytes, &mut offset)))
-            .filter(move |(position, ..)| self.is_set(*position))
-            .map(move |(_, revision_offset, name)| (run_start.revision + revision_offset, name))
+            .filter(move |entry| self.is_set(entry.position))
+            .map(move |entry| (run_start.revision + entry.revision_offset, entry.name))
     }
 }
 
-/// Reads the entry at `offset` and advances `offset`. Returns the entry's position, revision offset
-/// and name.
+/// A decoded entry of a [`Run`].
+struct Entry<'a> {
+    position: u64,
+    /// The entry's revision minus the first revision of its run.
+    revision_offset: u64,
+    name: &'a [u8],
+}
+
+/// Reads the entry at `offset` and advances `offset`.
 #[inline]
-fn read_entry<'a>(bytes: &'a [u8], offset: &mut usize) -> (u64, u64, &'a [u8]) {
-    let (position, revision_offset) = (varint::read(bytes, offset), varint::read(bytes, offset));
+fn read_entry<'a>(bytes: &'a [u8], offset: &mut usize) -> Entry<'a> {
+    let position = varint::read(bytes, offset);
+    let revision_offset = varint::read(bytes, offset);
     let len = varint::read_len(bytes, offset);
+
+    let name = &bytes[*offset..*offset + len];
     *offset += len;
-    (position, revision_offset, &bytes[*offset - len..*offset])
+    Entry { position, revision_offset, name }
 }
 
 #[cfg(test)]

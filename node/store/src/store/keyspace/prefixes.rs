@@ -14,9 +14,11 @@ impl Keyspace {
     /// removed keys.
     pub(in crate::store) fn remove_prefix(&mut self, prefix: &str, revision: u64) -> u64 {
         let count = self.keys_before(revision, prefix, prefix).count();
+
         // If the tombstones can't record every removal, all readers must start over anyway, so
         // don't spend time on tombstones.
         let keeps_tombstones = !limit::is_exceeded("tombstones_max", count, TOMBSTONES_MAX);
+
         let batch_keys = limit::value("deletion_batch_keys_max", BATCH_KEYS_MAX);
         limit::is_hit("deletion_batch_keys_max", count > batch_keys);
         let mut start = Key::from(prefix);
@@ -33,6 +35,7 @@ impl Keyspace {
             }
             self.set_revision(revision);
         }
+
         if !keeps_tombstones {
             self.tombstones = Tombstones::empty_at(revision);
         }
@@ -44,7 +47,7 @@ impl Keyspace {
         self.rows
             .range(Included(start.as_bytes()))
             .take_while(move |(key, _)| key.starts_with(prefix.as_bytes()))
-            .filter(move |(_, row)| Stamp::split(row.bytes).0.slot.revision < revision)
+            .filter(move |(_, row)| Stamp::read(row.bytes).slot.revision < revision)
             .map(|(key, _)| key_str(key))
     }
 }
