@@ -20,6 +20,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
+use tempfile::TempDir;
 
 const SIZES: [usize; 3] = [128, 1 << 10, 16 << 10];
 /// The maximum amount of data that a round writes, in bytes.
@@ -57,6 +58,7 @@ fn main() -> Result<()> {
             let count = batches.min(method.batches_max) * method.batch;
             let records = &LazyCell::new(|| Records::new(0, count, size));
             let padded = &LazyCell::new(|| Records::new(0, count, size + HEADER_BYTES));
+
             let run = |subject: Subject, records| {
                 subject(tempfile::tempdir_in(data_directory()?)?.path(), records, method)
             };
@@ -72,13 +74,17 @@ fn main() -> Result<()> {
             )?;
         }
     }
+
     long_run(&mut harness)
 }
 
 /// A file size that fits the round, so that no segment is created during the measurement.
 fn file_bytes(records: &Records) -> u64 {
-    ((records.len() + 64) * (records[0].len() + RECORD_OVERHEAD_BYTES)).next_multiple_of(4096)
-        as u64
+    const EXTRA_RECORDS: usize = 64;
+    const PAGE_BYTES: usize = 4096;
+
+    let bytes = (records.len() + EXTRA_RECORDS) * (records[0].len() + RECORD_OVERHEAD_BYTES);
+    bytes.next_multiple_of(PAGE_BYTES) as u64
 }
 
 /// Times `write`, which receives the number of each batch's first record. Then checks that the
@@ -87,11 +93,14 @@ fn measure(
     path: &Path,
     records: &Records,
     method: Method,
-    write: impl FnMut(usize) -> Result<()>,
+    mut write: impl FnMut(usize) -> Result<()>,
 ) -> Result<f64> {
     let start = Instant::now();
-    (0..records.len()).step_by(method.batch).try_for_each(write)?;
+    for first in (0..records.len()).step_by(method.batch) {
+        write(first)?;
+    }
     let rate = to_f64(records.len() as u64) / start.elapsed().as_secs_f64();
+
     records.check_written(records.len(), path)?;
     Ok(rate)
 }
@@ -103,11 +112,12 @@ fn append(wal: &mut Wal, records: &[Bytes], method: Method) -> Result<()> {
         Entry { id, time: LogTime(0), kind: EntryKind::Command, data: data.clone() }
     };
     let entries: Vec<Entry> = (wal.last().index.0 + 1..).zip(records).map(entry).collect();
+
     wal.append(&Batch { entries: &entries, ..Batch::default() })?;
     if method.is_synced {
-        wal.sync().map(drop)?
+        wal.sync()?;
     } else {
-        wal.flush()?
+        wal.flush()?;
     }
     Ok(())
 }
@@ -117,6 +127,7 @@ fn wal(path: &Path, records: &Records, method: Method) -> Result<f64> {
     let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(path)?));
     let options = Options { segment_bytes: file_bytes(records) };
     let mut wal = Wal::create(disk, options, Identity::default())?;
+
     measure(path, records, method, |first| {
         append(&mut wal, &records[first..][..method.batch], method)
     })
@@ -127,6 +138,7 @@ fn mapped(path: &Path, records: &Records, method: Method) -> Result<f64> {
     let disk = RealDisk::open(path)?.with_mmap_writes();
     let file = disk.create("floor", file_bytes(records))?;
     let size = records[0].len();
+
     measure(path, records, method, |first| {
         file.write((first * size) as u64, &[records.joined(first, method.batch)])?;
         if method.is_synced { Ok(file.sync()?) } else { Ok(()) }
@@ -141,10 +153,11 @@ fn pwrite(path: &Path, records: &Records, method: Method) -> Result<f64> {
 
 /// Creates a file that is written in small pages, like the log's files.
 fn prewritten_file(path: &Path, bytes: u64) -> Result<File> {
-    drop(RealDisk::open(path)?.create("floor", bytes)?);
+    RealDisk::open(path)?.create("floor", bytes)?;
     Ok(OpenOptions::new().write(true).open(path.join("floor"))?)
 }
 
+/// Measures writing each batch of `records` with one `pwrite`, from offset `start` of `file` on.
 fn pwrite_at(
     path: &Path,
     file: &File,
@@ -159,39 +172,58 @@ fn pwrite_at(
     })
 }
 
+/// The log and the baseline's file, which all rounds of [`long_run`] share.
+struct LongRunFiles {
+    wal: RefCell<Wal>,
+    baseline: File,
+    log_directory: TempDir,
+    baseline_directory: TempDir,
+}
+
+impl LongRunFiles {
+    fn create(baseline_bytes: u64) -> Result<Self> {
+        let log_directory = tempfile::tempdir_in(data_directory()?)?;
+        let baseline_directory = tempfile::tempdir_in(data_directory()?)?;
+
+        let disk = Arc::new(RealDisk::open(log_directory.path())?);
+        let wal = Wal::create(disk, Options::default(), Identity::default())?;
+        let baseline = prewritten_file(baseline_directory.path(), baseline_bytes)?;
+        Ok(Self { wal: RefCell::new(wal), baseline, log_directory, baseline_directory })
+    }
+}
+
 /// Measures a log with default options as a loaded member uses it: synced batches of 64 records of
 /// 1 KiB. Each round fills more than a segment, and then compacts the previous round, as a snapshot
 /// does. Background jobs create and recycle the segments. The baseline reuses one file.
 fn long_run(harness: &mut Harness) -> Result<()> {
     const RECORDS: usize = 64 << 10;
     const SIZE: usize = 1 << 10;
+
     let method = Method { name: "long_run", batch: 64, is_synced: true, batches_max: usize::MAX };
-    let open = || -> Result<_> {
-        let directories = [(); 2].map(|()| Ok(tempfile::tempdir_in(data_directory()?)?));
-        let [log, baseline]: [Result<_>; 2] = directories;
-        let (log, baseline) = (log?, baseline?);
-        let disk = Arc::new(RealDisk::open(log.path())?);
-        let wal = Wal::create(disk, Options::default(), Identity::default())?;
-        let file = prewritten_file(baseline.path(), 2 * (RECORDS * SIZE) as u64)?;
-        Ok((RefCell::new(wal), file, log, baseline))
-    };
-    let state = LazyCell::new(|| open().expect("the files can be created"));
+    let round_bytes = (RECORDS * SIZE) as u64;
+    let files =
+        LazyCell::new(|| LongRunFiles::create(2 * round_bytes).expect("the files can be created"));
+
     // Each round has other records, so that those of an earlier round can't pass its check.
-    let round = || state.0.borrow().last().index.0 / RECORDS as u64;
+    let round = || files.wal.borrow().last().index.0 / RECORDS as u64;
     let wal = || {
         let records = Records::new(round(), RECORDS, SIZE);
-        let mut wal = state.0.borrow_mut();
+        let mut wal = files.wal.borrow_mut();
         let compact = Some(LogStart { id: wal.last(), time: LogTime(0) });
-        measure(state.2.path(), &records, method, |first| {
+        measure(files.log_directory.path(), &records, method, |first| {
             if first + method.batch == RECORDS {
                 wal.append(&Batch { compact, ..Batch::default() })?;
             }
             append(&mut wal, &records[first..][..method.batch], method)
         })
     };
+
+    // The baseline alternates between the two halves of its file.
     let pwrite = || {
-        let (records, half) = (Records::new(round(), RECORDS, SIZE), round() % 2);
-        pwrite_at(state.3.path(), &state.1, half * (RECORDS * SIZE) as u64, &records, method)
+        let records = Records::new(round(), RECORDS, SIZE);
+        let start = round() % 2 * round_bytes;
+        pwrite_at(files.baseline_directory.path(), &files.baseline, start, &records, method)
     };
+
     harness.compare(method.name, UNIT, [("holm-wal", &wal), ("pwrite", &pwrite)]).map(drop)
 }

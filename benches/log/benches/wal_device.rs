@@ -25,9 +25,16 @@ use std::sync::Arc;
 const RUNS: usize = 10;
 const APPENDS: u64 = 32;
 const DATA_BYTES: usize = 128;
-/// The number and the size of the records of an append.
-const CASES: [(usize, usize); 6] =
-    [(1, DATA_BYTES), (1, 1 << 10), (1, 16 << 10), (64, DATA_BYTES), (64, 1 << 10), (64, 16 << 10)];
+const CASES: [Case; 6] = [
+    Case { records: 1, record_bytes: DATA_BYTES },
+    Case { records: 1, record_bytes: 1 << 10 },
+    Case { records: 1, record_bytes: 16 << 10 },
+    Case { records: 64, record_bytes: DATA_BYTES },
+    Case { records: 64, record_bytes: 1 << 10 },
+    Case { records: 64, record_bytes: 16 << 10 },
+];
+/// The size of the end marker, which the log writes together with the records.
+const END_MARKER_BYTES: u64 = 16;
 /// A file of this size holds any run.
 const FILE_BYTES: u64 = 40 << 20;
 const PAGE_BYTES: u64 = 4096;
@@ -50,13 +57,20 @@ struct Arguments {
     bench: bool,
 }
 
+/// The number and the size of the records of an append.
+#[derive(Clone, Copy)]
+struct Case {
+    records: usize,
+    record_bytes: usize,
+}
+
 /// The process's write calls, and the device's writes, bytes and flushes.
 type Counters = [u64; 4];
 const COUNTER_NAMES: [&str; 4] = ["write calls", "device writes", "device bytes", "flushes"];
 
 /// Prepares files in a directory, and returns the function that makes one durable append of this
 /// number and size of records. That function returns the number of pages that it has touched.
-type Subject = fn(&Path, (usize, usize)) -> Result<Box<dyn FnMut() -> Result<u64>>>;
+type Subject = fn(&Path, Case) -> Result<Box<dyn FnMut() -> Result<u64>>>;
 
 /// Counts the writes, bytes and flushes that durable appends cause on the block device, and fails
 /// if a count is out of bounds. Uses the minimum of each count over all runs.
@@ -70,29 +84,45 @@ fn main() -> Result<ExitCode> {
             return Ok(ExitCode::from(NOT_RUN));
         }
     };
+
     csv::create("wal_device")?;
     println!("per append at {}, the least of {RUNS} runs", device.display());
     println!("{:<28}{}", "", COUNTER_NAMES.map(|name| format!("{name:>15}")).concat());
+
     let mut results = Vec::new();
     for case in CASES {
         for (name, subject) in [("holm-wal", wal as Subject), ("pwrite", pwrite)] {
             let (counters, pages) = minimum(&root, &device, subject, case)?;
-            let case = format!("{} x {} B", case.0, case.1);
-            print!("{case:<16}{name:<12}");
-            for (unit, count) in COUNTER_NAMES.into_iter().zip(counters) {
-                let per_append = to_f64(count) / to_f64(APPENDS);
-                print!("{per_append:>15.2}");
-                csv::record(&case, name, unit, &[per_append]);
-            }
-            println!();
+            report(case, name, counters);
             results.push((counters, pages));
         }
     }
-    let ([_, writes, bytes, flushes], pages) = results[0];
+
+    // The bounds apply to the first result: one small record, appended to the log.
+    let (counters, pages) = results[0];
+    Ok(check_bounds(&device, counters, pages))
+}
+
+/// Prints a row with the counts per append, and adds them to the CSV file.
+fn report(case: Case, name: &str, counters: Counters) {
+    let case = format!("{} x {} B", case.records, case.record_bytes);
+    print!("{case:<16}{name:<12}");
+
+    for (unit, count) in COUNTER_NAMES.into_iter().zip(counters) {
+        let per_append = to_f64(count) / to_f64(APPENDS);
+        print!("{per_append:>15.2}");
+        csv::record(&case, name, unit, &[per_append]);
+    }
+    println!();
+}
+
+/// Checks the counts of a run that has touched `pages` pages, and prints those out of bounds.
+fn check_bounds(device: &Path, counters: Counters, pages: u64) -> ExitCode {
+    let [_, writes, bytes, flushes] = counters;
     let mut exit_code = ExitCode::SUCCESS;
     for (label, actual, min, max) in [
         // A device without a write cache receives no flushes.
-        ("flushes", flushes, flushes_min(&device), APPENDS + EXTRA_REQUESTS_MAX),
+        ("flushes", flushes, flushes_min(device), APPENDS + EXTRA_REQUESTS_MAX),
         ("writes", writes, APPENDS, 2 * APPENDS + EXTRA_REQUESTS_MAX),
         ("bytes", bytes, APPENDS * DATA_BYTES as u64, BYTES_PER_PAGE_MAX * pages),
     ] {
@@ -101,33 +131,39 @@ fn main() -> Result<ExitCode> {
             exit_code = ExitCode::FAILURE;
         }
     }
-    Ok(exit_code)
+    exit_code
 }
 
 /// Returns the `/sys` directory of the block device that holds `directory`. Fails if the device
 /// lacks the required counters.
 fn device(directory: &Path) -> Result<PathBuf> {
     let device = rustix::fs::stat(directory)?.st_dev;
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
+
     let path = fs::canonicalize(format!("/sys/dev/block/{major}:{minor}"));
     let mut path = path.map_err(|e| format!("no block device {major}:{minor} is known: {e}"))?;
     if path.join("partition").exists() {
         // Flushes are counted for the whole disk only.
         path.pop();
     }
+
     counters(&path)?;
     Ok(path)
 }
 
+/// The fewest flushes that a run must cause: one per append if the device has a write cache.
 fn flushes_min(device: &Path) -> u64 {
     let cache = fs::read_to_string(device.join("queue/write_cache")).unwrap_or_default();
     if cache.trim() == "write back" { APPENDS } else { 0 }
 }
 
+/// Reads the kernel's I/O counters for this process and for the block device.
 fn counters(device: &Path) -> Result<Counters> {
     let process = fs::read_to_string("/proc/self/io")?;
     let calls = process.lines().find_map(|line| line.strip_prefix("syscw: "));
     let calls = calls.ok_or("/proc/self/io does not report syscw")?.parse()?;
+
     let text = fs::read_to_string(device.join("stat"))?;
     let fields: Vec<u64> =
         text.split_whitespace().map(str::parse).collect::<std::result::Result<_, _>>()?;
@@ -140,48 +176,52 @@ fn counters(device: &Path) -> Result<Counters> {
 }
 
 /// Returns the least increase of each counter over all runs, and the pages that a run touches.
-fn minimum(
-    root: &Path,
-    device: &Path,
-    subject: Subject,
-    case: (usize, usize),
-) -> Result<(Counters, u64)> {
-    let (mut minimum, mut pages) = ([u64::MAX; 4], 0);
+fn minimum(root: &Path, device: &Path, subject: Subject, case: Case) -> Result<(Counters, u64)> {
+    let mut minimum = [u64::MAX; 4];
+    let mut pages = 0;
     for _ in 0..RUNS {
         let directory = tempfile::tempdir_in(root)?;
         let mut append = subject(directory.path(), case)?;
         append()?;
+
         let before = counters(device)?;
         pages = (0..APPENDS).map(|_| append()).sum::<Result<u64>>()?;
         let after = counters(device)?;
-        minimum = std::array::from_fn(|it| minimum[it].min(after[it] - before[it]));
+        minimum = std::array::from_fn(|index| minimum[index].min(after[index] - before[index]));
     }
     Ok((minimum, pages))
 }
 
-fn wal(path: &Path, (count, size): (usize, usize)) -> Result<Box<dyn FnMut() -> Result<u64>>> {
+/// Returns a function that makes one durable append to a new log, and counts the pages touched.
+fn wal(path: &Path, case: Case) -> Result<Box<dyn FnMut() -> Result<u64>>> {
     let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(path)?));
     // No segment fills up, and the spare file is created before counting starts.
     let mut wal = Wal::create(disk, Options { segment_bytes: FILE_BYTES }, Identity::default())?;
-    let data = bytes::Bytes::from(vec![7; size]);
+    let data = bytes::Bytes::from(vec![7; case.record_bytes]);
+
     Ok(Box::new(move || {
         let entry = |index| {
             let id = EntryId::new(Term(1), Index(index));
             Entry { id, time: LogTime(0), kind: EntryKind::Command, data: data.clone() }
         };
-        let entries: Vec<_> = (wal.last().index.0 + 1..).take(count).map(entry).collect();
+        let entries: Vec<_> = (wal.last().index.0 + 1..).take(case.records).map(entry).collect();
+
         let start = wal.bytes();
         wal.append(&Batch { entries: &entries, ..Batch::default() })?;
         wal.sync()?;
-        // The 16-byte end marker is written together with the records.
-        Ok((wal.bytes() + 15) / PAGE_BYTES - start / PAGE_BYTES + 1)
+
+        let end = wal.bytes() + END_MARKER_BYTES;
+        Ok(end.div_ceil(PAGE_BYTES) - start / PAGE_BYTES)
     }))
 }
 
-fn pwrite(path: &Path, (count, size): (usize, usize)) -> Result<Box<dyn FnMut() -> Result<u64>>> {
-    drop(RealDisk::open(path)?.create("floor", FILE_BYTES)?);
+/// Returns a function that appends with `pwrite` and `fdatasync`, and counts the pages touched.
+fn pwrite(path: &Path, case: Case) -> Result<Box<dyn FnMut() -> Result<u64>>> {
+    RealDisk::open(path)?.create("floor", FILE_BYTES)?;
     let file = OpenOptions::new().write(true).open(path.join("floor"))?;
-    let (data, mut end) = (vec![7; count * size], 0);
+    let data = vec![7; case.records * case.record_bytes];
+
+    let mut end = 0;
     Ok(Box::new(move || {
         let start = end;
         end += data.len() as u64;

@@ -9,13 +9,17 @@ use holm_benches::records::Records;
 use holm_benches::{Result, csv, data_directory, median, to_f64};
 use holm_raft_core::{Entry, EntryId, EntryKind, LogTime, Term};
 use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+const MEBIBYTE: u64 = 1 << 20;
+const GIBIBYTE: u64 = 1 << 30;
+const NANOS_PER_SECOND: f64 = 1e9;
 /// The payload size of a record, in bytes.
 const DATA_BYTES: usize = 1 << 10;
 /// The payload bytes written between two points of the plot.
-const STEP_BYTES: u64 = 1 << 30;
+const STEP_BYTES: u64 = GIBIBYTE;
 /// The log is synced after this many appends, outside the measured time. Otherwise the kernel would
 /// throttle appends because of too much dirty data.
 const SYNC_APPENDS: usize = 4096;
@@ -35,51 +39,75 @@ struct Arguments {
 /// over groups of [`SYNC_APPENDS`], and the mean. The mean includes waiting for new segments,
 /// because this log is written faster than the disk can create them.
 fn main() -> Result<()> {
-    let bytes = u64::from(Arguments::parse().gib) << 30;
+    let bytes = u64::from(Arguments::parse().gib) * GIBIBYTE;
     csv::create("wal_grow")?;
+
     let directory = tempfile::tempdir_in(data_directory()?)?;
     let path = directory.path();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
     let mut wal = Wal::create(disk, Options::default(), Identity::default())?;
-    let mut points = Vec::new();
+
     println!("append by the log's length: records of {DATA_BYTES} bytes, syncs not counted\n");
     println!("{:>10} {:>12} {:>12} {:>12}", "GiB", "ns/append", "mean", "sync, ms");
+
+    let mut points = Vec::new();
     let mut written = 0;
     while written < bytes {
         let step = STEP_BYTES.min(bytes - written);
         let appends = step.div_ceil(DATA_BYTES as u64);
-        let (mut costs, mut append_time, mut sync_time) =
-            (Vec::new(), Duration::ZERO, Duration::ZERO);
         let records = Records::new(written, SYNC_APPENDS, DATA_BYTES);
-        let mut remaining = usize::try_from(appends)?;
-        while remaining > 0 {
-            let count = remaining.min(SYNC_APPENDS);
-            let start = Instant::now();
-            for record in &records[..count] {
-                let id = EntryId::new(Term(1), wal.last().index.next());
-                let (kind, data) = (EntryKind::Command, record.clone());
-                let entries = [Entry { id, time: LogTime(0), kind, data }];
-                wal.append(&Batch { entries: &entries, ..Batch::default() })?;
-                wal.flush()?;
-            }
-            append_time += start.elapsed();
-            costs.push(start.elapsed().as_secs_f64() * 1e9 / to_f64(count as u64));
-            // The later groups of this step repeat the same records.
-            if costs.len() == 1 {
-                records.check_written(count, path)?;
-            }
-            let start = Instant::now();
-            wal.sync()?;
-            sync_time += start.elapsed();
-            remaining -= count;
-        }
+        let Timings { mut costs, append_time, sync_time } =
+            measure(&mut wal, path, &records, appends)?;
         written += step;
-        let (cost, mean) = (median(&mut costs), append_time.as_secs_f64() * 1e9 / to_f64(appends));
-        let gib = to_f64(written >> 20) / 1024.0;
+
+        let cost = median(&mut costs);
+        let mean = append_time.as_secs_f64() * NANOS_PER_SECOND / to_f64(appends);
+        // `to_f64` accepts only 32 bits, so convert whole MiB.
+        let gib = to_f64(written / MEBIBYTE) / to_f64(GIBIBYTE / MEBIBYTE);
         println!("{gib:>10.2} {cost:>12.0} {mean:>12.0} {:>12}", sync_time.as_millis());
         csv::record(&format!("{gib} GiB"), "holm-wal", "ns per append", &costs);
         points.push((gib, cost));
     }
+
     let axes = [Axis::Linear("GiB"), Axis::Linear("ns per append of 1 KiB")];
     plot::write("wal_grow", axes, &[("holm-wal", points)])
+}
+
+#[derive(Default)]
+struct Timings {
+    /// The nanoseconds per append in each group of [`SYNC_APPENDS`].
+    costs: Vec<f64>,
+    append_time: Duration,
+    sync_time: Duration,
+}
+
+/// Times `appends` appends to the log in the directory `path`, with a sync after each group.
+fn measure(wal: &mut Wal, path: &Path, records: &Records, appends: u64) -> Result<Timings> {
+    let mut timings = Timings::default();
+    let mut remaining = usize::try_from(appends)?;
+
+    while remaining > 0 {
+        let count = remaining.min(SYNC_APPENDS);
+        let start = Instant::now();
+        for record in &records[..count] {
+            let id = EntryId::new(Term(1), wal.last().index.next());
+            let data = record.clone();
+            let entries = [Entry { id, time: LogTime(0), kind: EntryKind::Command, data }];
+            wal.append(&Batch { entries: &entries, ..Batch::default() })?;
+            wal.flush()?;
+        }
+        timings.append_time += start.elapsed();
+        timings.costs.push(start.elapsed().as_secs_f64() * NANOS_PER_SECOND / to_f64(count as u64));
+
+        // The later groups repeat the same records.
+        if timings.costs.len() == 1 {
+            records.check_written(count, path)?;
+        }
+
+        let start = Instant::now();
+        wal.sync()?;
+        timings.sync_time += start.elapsed();
+        remaining -= count;
+    }
+    Ok(timings)
 }

@@ -19,12 +19,23 @@ use std::time::Instant;
 
 const RECORDS: u64 = 1 << 20;
 const RANDOM_READS: u64 = 200_000;
+const DATA_BYTES: usize = 1 << 10;
+/// The number of entries between two syncs while the log is created.
+const BATCH_ENTRIES: usize = 1024;
+/// With a cold cache, at least this share of the log must be read from the device.
+const FETCHED_PERCENT_MIN: u64 = 95;
 /// The size of a record, including its header and the entry's fields.
-const ENCODED_RECORD_BYTES: usize = (1 << 10) + 40;
+const ENCODED_RECORD_BYTES: usize = DATA_BYTES + 40;
 /// The maximum size of one read during replay, in bytes.
 const REPLAYED_BYTES: u64 = 1 << 20;
 
 const UNIT: &str = "records per second";
+
+/// The same files, opened as a log and mapped for the baseline.
+struct Opened {
+    wal: Wal,
+    baseline: MappedRecords,
+}
 
 fn main() -> Result<()> {
     let mut harness = Harness::new("wal_open");
@@ -35,6 +46,7 @@ fn main() -> Result<()> {
         directory
     });
     let disk = || -> Result<Arc<dyn Disk>> { Ok(Arc::new(RealDisk::open(directory.path())?)) };
+
     let read_files = || {
         let path = directory.path();
         rate(RECORDS, || Ok(checksum_files(path)?))
@@ -45,6 +57,7 @@ fn main() -> Result<()> {
         || disk().and_then(|disk| rate(RECORDS, || Ok(Wal::open_fast(disk, Options::default())?)));
     let cold_open = || with_cold_cache(directory.path(), open);
     let cold_files = || with_cold_cache(directory.path(), read_files);
+
     harness.compare("open/cold", UNIT, [("holm-wal", &cold_open), ("baseline", &cold_files)])?;
     harness.compare("open/warm", UNIT, [("holm-wal", &open), ("baseline", &read_files)])?;
     harness.compare("open/footers", UNIT, [("holm-wal", &open_fast)])?;
@@ -54,22 +67,29 @@ fn main() -> Result<()> {
         let baseline = MappedRecords::map(&*disk, ENCODED_RECORD_BYTES).expect("the files map");
         // The first access to the map has to load its pages.
         baseline.checksum_all(1..=RECORDS).expect("the records exist");
-        (Wal::open_fast(disk, Options::default()).expect("the log opens").0, baseline)
+        let (wal, _) = Wal::open_fast(disk, Options::default()).expect("the log opens");
+        Opened { wal, baseline }
     });
-    let sequential = || rate(RECORDS, || replay(&opened.0, RECORDS));
-    let baseline = || rate(RECORDS, || opened.1.checksum_all(1..=RECORDS));
+
+    let sequential = || rate(RECORDS, || replay(&opened.wal, RECORDS));
+    let baseline = || rate(RECORDS, || opened.baseline.checksum_all(1..=RECORDS));
     harness.compare("replay", UNIT, [("holm-wal", &sequential), ("baseline", &baseline)])?;
-    let read = |index| Ok(opened.0.entry(Index(index)).map(drop)?);
+
+    let read = |index| Ok(opened.wal.entry(Index(index)).map(drop)?);
     let random = || rate(RANDOM_READS, || scattered(RECORDS).try_for_each(read));
-    let baseline = || rate(RANDOM_READS, || opened.1.checksum_all(scattered(RECORDS)));
+    let baseline = || rate(RANDOM_READS, || opened.baseline.checksum_all(scattered(RECORDS)));
     harness.compare("random", UNIT, [("holm-wal", &random), ("baseline", &baseline)]).map(drop)
 }
 
 /// Runs `measure` after dropping the log's pages from the cache. Fails if they were not dropped.
 fn with_cold_cache(path: &Path, measure: impl Fn() -> Result<f64>) -> Result<f64> {
-    let (bytes, before) = (evict_cache(path)?, fetched_bytes()?);
-    let (rate, fetched) = (measure()?, fetched_bytes()? - before);
-    if fetched < bytes / 100 * 95 {
+    let bytes = evict_cache(path)?;
+
+    let before = fetched_bytes()?;
+    let rate = measure()?;
+    let fetched = fetched_bytes()? - before;
+
+    if fetched < bytes / 100 * FETCHED_PERCENT_MIN {
         let hint = "set BENCH_DIR to a directory on a disk, not on tmpfs";
         return Err(format!("only {fetched} of {bytes} bytes came from the device; {hint}").into());
     }
@@ -78,11 +98,15 @@ fn with_cold_cache(path: &Path, measure: impl Fn() -> Result<f64>) -> Result<f64
 
 /// Returns record numbers in pseudorandom order.
 fn scattered(records: u64) -> impl Iterator<Item = u64> {
+    // A linear congruential generator with full period over the 32-bit numbers.
+    const MULTIPLIER: u64 = 1_664_525;
+    const INCREMENT: u64 = 1_013_904_223;
+    const MODULUS: u64 = 1 << 32;
+
     let mut state = 0;
     (0..RANDOM_READS).map(move |_| {
-        // A linear congruential generator with full period over the 32-bit numbers.
-        state = (state * 1_664_525 + 1_013_904_223_u64) % (1 << 32);
-        state * records / (1 << 32) + 1
+        state = (state * MULTIPLIER + INCREMENT) % MODULUS;
+        state * records / MODULUS + 1
     })
 }
 
@@ -101,23 +125,31 @@ fn write(path: &Path, records: u64) -> Result<()> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
     let mut wal = Wal::create(disk.clone(), Options::default(), Identity::default())?;
     wal.keep_footers();
-    for first in (1..=records).step_by(1024) {
+
+    for first in (1..=records).step_by(BATCH_ENTRIES) {
         let entry = |index| Entry {
             id: EntryId::new(Term(1), Index(index)),
             time: LogTime(0),
             kind: EntryKind::Command,
-            data: vec![7; 1 << 10].into(),
+            data: vec![7; DATA_BYTES].into(),
         };
-        let entries: Vec<Entry> = (first..=records.min(first + 1023)).map(entry).collect();
+        let entries: Vec<Entry> = (first..=records).take(BATCH_ENTRIES).map(entry).collect();
+
         wal.append(&Batch { entries: &entries, ..Batch::default() })?;
         let job = wal.begin_sync().ok_or("a write waits")?.into_job();
         wal.finish_sync(job())?;
     }
+
     // A background job writes the footer of the last sealed segment; dropping the log waits for
     // that job.
     drop(wal);
     let (done, finished) = mpsc::channel();
-    disk.run(Box::new(|| Ok(())), Box::new(move |result| drop(done.send(result))));
+    disk.run(
+        Box::new(|| Ok(())),
+        Box::new(move |result| {
+            let _ = done.send(result);
+        }),
+    );
     Ok(finished.recv()??)
 }
 
@@ -137,6 +169,7 @@ fn evict_cache(directory: &Path) -> io::Result<u64> {
         let file = File::open(entry.path())?;
         file.sync_all()?;
         drop_cached(&file)?;
+
         if entry.file_name().to_string_lossy().starts_with("segment-") {
             bytes += file.metadata()?.len();
         }
