@@ -258,6 +258,7 @@ impl Config {
         if bytes == 0 || bytes > Self::CLUSTER_BYTES_MAX {
             return Err(Error::Cluster { bytes });
         }
+
         validate_peers(self.me.node, self.security.own_key(), &self.peers)?;
         self.limits.validate()?;
         self.timing.validate()
@@ -284,6 +285,7 @@ pub(crate) fn validate_peers(
 ) -> Result<(), Error> {
     let mut seen = BTreeSet::new();
     let mut keys: BTreeSet<_> = own_key.into_iter().collect();
+
     for Peer { node, address, dial, key } in peers {
         let node = *node;
         if node == me {
@@ -292,15 +294,18 @@ pub(crate) fn validate_peers(
         if !seen.insert(node) {
             return Err(Error::Twice { node });
         }
+
         if *dial == Dial::Dial && address.is_none() {
             return Err(Error::NoAddress { node });
         }
+
         match key {
             Some(key) if !keys.insert(*key) => return Err(Error::KeyTwice { node }),
             None if own_key.is_some() => return Err(Error::NoKey { node }),
             _ => (),
         }
     }
+
     Ok(())
 }
 
@@ -316,13 +321,16 @@ impl Limits {
     fn validate(&self) -> Result<(), Error> {
         let frames = Self::FRAME_BYTES_LEAST..=Self::FRAME_BYTES_MOST;
         let message = 1..=Self::MESSAGE_BYTES_MOST;
+
         // A queue must hold the largest Raft message or control message (note), with its framing.
         let queue_bytes_min = self.message_bytes_max.max(self.note_bytes_max);
         let queue_bytes_min =
             queue_bytes_min.saturating_add(crate::wire::frame::OVERHEAD_BYTES_MAX);
+
         // The upper bound of the limits that have no natural maximum.
         let max = usize::MAX >> 4;
         let positive = 1..=max;
+
         let rows = [
             ("frame_bytes_max", self.frame_bytes_max, frames, "use 1 KiB to 16 MiB"),
             ("message_bytes_max", self.message_bytes_max, message.clone(), "use 1 byte to 1 GiB"),
@@ -350,11 +358,13 @@ impl Limits {
                 "use at least frame_bytes_max",
             ),
         ];
+
         for (name, value, bounds, hint) in rows {
             if !bounds.contains(&value) {
                 return Err(Error::Bound { name, value: value.to_string(), mend: hint });
             }
         }
+
         Ok(())
     }
 }
@@ -379,6 +389,7 @@ impl Timing {
             ("keepalive_interval", self.keepalive_interval, Duration::ZERO),
             ("keepalive_timeout", self.keepalive_timeout, self.keepalive_interval),
         ];
+
         for (name, value, lower_bound) in rows {
             if value <= lower_bound {
                 let hint = if lower_bound.is_zero() {
@@ -389,6 +400,7 @@ impl Timing {
                 return Err(Error::Bound { name, value: format!("{value:?}"), mend: hint });
             }
         }
+
         Ok(())
     }
 }
@@ -405,10 +417,8 @@ impl Default for Limits {
             inbound_frames_max: 4096,
             handshakes_max: 64,
             handshakes_per_address_max: 16,
-            // The next two values are 32 and 16 MiB: `MIN` is 1, and adding to it avoids an
-            // `unwrap`.
-            handshakes_per_second: NonZeroU32::MIN.saturating_add(31),
-            relay_bytes_per_second: NonZeroU64::MIN.saturating_add((16 << 20) - 1),
+            handshakes_per_second: const { NonZeroU32::new(32).unwrap() },
+            relay_bytes_per_second: const { NonZeroU64::new(16 << 20).unwrap() },
             relay_queue_bytes_max: 4 << 20,
             hops_max: None,
             snapshot_bytes_per_second: None,

@@ -64,6 +64,7 @@ pub(crate) fn check_frames(data: &[u8]) -> FrameCoverage {
     while let Ok(Some(frame)) = raw.next_frame() {
         check_reencoded(frame);
     }
+
     let stream = with_checksums(data);
     let mut decoder = FrameDecoder::new(FRAME_BYTES_MAX);
     let mut coverage = FrameCoverage::default();
@@ -76,6 +77,7 @@ pub(crate) fn check_frames(data: &[u8]) -> FrameCoverage {
             coverage.bodies += usize::from(check_reencoded(frame));
         }
     }
+
     coverage
 }
 
@@ -86,6 +88,7 @@ fn with_checksums(mut data: &[u8]) -> BytesMut {
     while let Ok(length) = data.try_get_u16_le() {
         let (content, rest) = data.split_at(usize::from(length).min(data.len()));
         data = rest;
+
         let frame_length = content.len() + size_of::<u32>();
         stream.put_u32_le(u32::try_from(frame_length).expect("the length fits in u32"));
         stream.put_u32_le(crc32fast::hash(content));
@@ -99,17 +102,18 @@ fn with_checksums(mut data: &[u8]) -> BytesMut {
 fn check_reencoded(frame: Frame) -> bool {
     let mut out = FrameEncoder::default();
     out.encode_frame(frame.header, |sink| sink.fields().put_slice(&frame.body));
+
     let mut decoder = FrameDecoder::new(FRAME_BYTES_MAX);
     decoder.buffer().put(out.unwritten());
     assert_eq!(decoder.next_frame().as_ref(), Ok(&Some(frame.clone())), "a frame changed");
     let bytes = LENGTH_BYTES + CHECKSUM_BYTES + Header::BYTES + frame.body.len();
     assert_eq!(out.pending_bytes(), bytes, "a frame's length is wrong");
+
     let body = frame.body.clone();
     // A body that decodes must also re-encode to the same bytes.
-    reencode_body(frame).is_some_and(|reencoded| {
-        assert_eq!(reencoded, body, "a body changed");
-        true
-    })
+    let Some(reencoded) = reencode_body(frame) else { return false };
+    assert_eq!(reencoded, body, "a body changed");
+    true
 }
 
 /// Decodes the frame's body and encodes it again. Returns `None` if the body does not decode.
@@ -131,11 +135,18 @@ fn reencode_body(frame: Frame) -> Option<BytesMut> {
         FrameKind::Welcome => Hello::decode(&body).ok()?.encode(&mut out),
         _ => return None,
     }
+
     Some(out)
 }
 
 /// The number of members, whose ids start at 1.
 const MEMBERS: u64 = 6;
+/// The size of each link-state record in the fuzz input.
+const RECORD_BYTES: usize = 72;
+/// The time that passes before a record, per unit of its selector byte, in milliseconds.
+const SELECTOR_UNIT_MS: u64 = 4;
+/// The maximum number of records that a table may send in response to one record.
+const FLOOD_RECORDS_MAX: usize = 64;
 
 /// Feeds `data` to a routing table as link-state records. Each record has 72 bytes, and is preceded
 /// by one byte that selects its sender and the elapsed time.
@@ -155,33 +166,38 @@ pub(crate) fn check_records(data: &[u8]) -> usize {
     let mut table = RoutingTable::new(me, 1, Relaying::On);
     table.set_peers((2..=MEMBERS).map(NodeId).collect());
     let mut now = Duration::ZERO;
-    let mut decoded = 0;
     for neighbour in [2, 3] {
         table.link_up(NodeId(neighbour), now);
     }
-    for chunk in data.chunks(73) {
-        let Some((from, bytes)) = chunk.split_first() else { continue };
-        // The selector byte `from` advances time by 4 ms per unit, and below it selects the sender.
-        now += Duration::from_millis(u64::from(*from) * 4);
+
+    let mut decoded = 0;
+    for chunk in data.chunks(1 + RECORD_BYTES) {
+        let Some((selector, bytes)) = chunk.split_first() else { continue };
+        now += Duration::from_millis(u64::from(*selector) * SELECTOR_UNIT_MS);
+        let from = NodeId(u64::from(*selector) % MEMBERS + 1);
+
         if let Ok(record) = LinkStateRecord::decode(bytes) {
             let mut reencoded = BytesMut::new();
             record.encode(&mut reencoded);
             assert_eq!(reencoded, bytes, "a record has one encoding");
             decoded += 1;
         }
-        let from = NodeId(u64::from(*from) % MEMBERS + 1);
+
         // Ignore the error, because malformed records are part of the test.
         let _ = table.receive(from, bytes, now);
+
         if now >= table.deadline() {
             table.tick(now);
             assert!(table.deadline() > now, "tick must advance the deadline");
         }
-        assert!(table.drain().len() <= 64, "one record causes a bounded flood");
+        assert!(table.drain().len() <= FLOOD_RECORDS_MAX, "one record causes a bounded flood");
+
         // Records expire at `AGE_MAX`, but remain in the table until the next `tick`, hence the
         // margin.
         assert!(
             table.link_matrix(now).iter().all(|row| row.age.is_none_or(|age| age <= AGE_MAX * 2))
         );
+
         for node in (2..=MEMBERS).map(NodeId) {
             // Ask for a route that avoids `from`, as a relay does for a frame from that member.
             if let Some((next_hop, _)) = table.next_hop(node, Some(from)) {
@@ -193,6 +209,7 @@ pub(crate) fn check_records(data: &[u8]) -> usize {
             }
         }
     }
+
     decoded
 }
 
@@ -227,17 +244,20 @@ pub(crate) enum HandshakeOutcome {
 pub(crate) fn run_handshake(data: &[u8]) -> HandshakeOutcome {
     let [selector, raw @ ..] = data else { return HandshakeOutcome::TooShort };
     let [truncation, mask @ ..] = raw else { return HandshakeOutcome::TooShort };
+
     // `selector % 3` selects the message, and bit 2 of `selector` selects a direct handshake.
     let stage = Stage::ALL[usize::from(selector % 3)];
     let channel = if selector & 4 == 0 {
         Channel::Relayed
     } else {
-        Channel::Direct(Challenge([*selector; 16]))
+        Channel::Direct(Challenge([*selector; Challenge::BYTES]))
     };
+
     assert!(
         !handshake_succeeds(channel, stage, |message| *message = raw.to_vec()),
         "{stage:?} of {channel:?}"
     );
+
     let mut is_altered = false;
     let established = handshake_succeeds(channel, stage, |message| {
         let genuine = message.clone();
@@ -251,6 +271,7 @@ pub(crate) fn run_handshake(data: &[u8]) -> HandshakeOutcome {
         is_altered = *message != genuine;
     });
     assert_eq!(established, !is_altered, "{stage:?} of {channel:?}");
+
     if established { HandshakeOutcome::Established } else { HandshakeOutcome::Refused(stage) }
 }
 
@@ -277,10 +298,13 @@ pub(super) fn handshake_succeeds(
     // Generate the keys only once, because that costs more than the rest of the handshake.
     static CREDENTIALS: LazyLock<[Credentials; 2]> = LazyLock::new(|| [2, 3].map(credentials));
     let [initiator_credentials, responder_credentials] = &*CREDENTIALS;
+
     let introduction =
         |node| Introduction { node, incarnation: Incarnation(3), start_id: 9, epoch: Epoch::FIRST };
     let mut random = SecureRng::new(Zeroizing::new([8; 32]));
-    let (initiator_id, responder_id) = (NodeId(1), NodeId(2));
+    let initiator_id = NodeId(1);
+    let responder_id = NodeId(2);
+
     let mut change = Some(change);
     let mut maybe_alter = |current: Stage, message: &[u8]| {
         let mut message = message.to_vec();
@@ -289,6 +313,7 @@ pub(super) fn handshake_succeeds(
         }
         message
     };
+
     let (initiator, first) = Initiator::begin(
         initiator_credentials,
         channel,
@@ -296,6 +321,7 @@ pub(super) fn handshake_succeeds(
         responder_id,
         &mut random,
     );
+
     let first = maybe_alter(Stage::First, &first);
     let Ok((responder, second)) = Responder::accept(
         responder_credentials,
@@ -306,10 +332,13 @@ pub(super) fn handshake_succeeds(
     ) else {
         return false;
     };
+
     let second = maybe_alter(Stage::Second, &second);
     let Ok((third, at_initiator)) = initiator.finish(&second) else { return false };
+
     let third = maybe_alter(Stage::Third, &third);
     let Ok(at_responder) = responder.finish(&third) else { return false };
+
     at_initiator.introduction.node == responder_id && at_responder.introduction.node == initiator_id
 }
 

@@ -31,7 +31,7 @@ use crate::peer::{PeerHandle, ProcessId};
 use crate::relay::update_route;
 use crate::shared::Shared;
 use crate::status::Reachability;
-use holm_raft_core::{MemberId, NodeId};
+use holm_raft_core::NodeId;
 use std::future::{Future, pending};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -62,6 +62,7 @@ pub(crate) async fn run_link(
         start_history: StartHistory::default(),
         backoff,
     };
+
     link.start_dialling();
     loop {
         let event = link.next_event(&mut accepted).await;
@@ -94,11 +95,22 @@ struct Link {
 
 /// A connection in use, with the future that reads and writes it.
 struct ActiveConnection {
-    dialler: Dialler,
-    start_id: u64,
-    member: MemberId,
+    origin: ConnectionOrigin,
     future: Pinned<CloseReason>,
     supersede: oneshot::Sender<()>,
+}
+
+/// The peer's process at the other end of a connection, and the side that dialled.
+#[derive(Clone, Copy)]
+struct ConnectionOrigin {
+    process: ProcessId,
+    dialler: Dialler,
+}
+
+impl From<&Connection> for ConnectionOrigin {
+    fn from(connection: &Connection) -> Self {
+        Self { process: connection.process, dialler: connection.dialler }
+    }
 }
 
 enum LinkEvent {
@@ -122,6 +134,7 @@ impl Link {
                 None => pending().await, // Without a listener, no connection is ever accepted.
             }
         };
+
         let current = self.current.as_mut().map(|active| &mut active.future);
         let draining = self.draining.as_mut().map(|active| &mut active.future);
         tokio::select! { biased;
@@ -140,6 +153,7 @@ impl Link {
     async fn handle(&mut self, event: LinkEvent) {
         match event {
             LinkEvent::Accepted(connection) => self.on_connection(connection).await,
+
             // The peer prefers another connection. Keep the link up until that replacement arrives
             // or the deadline passes.
             LinkEvent::Ended(CloseReason::Duplicate) => {
@@ -154,29 +168,26 @@ impl Link {
                 self.schedule_redial();
             }
             LinkEvent::Drained => self.draining = None,
+
             LinkEvent::Dialled(Ok(connection)) => {
                 self.is_address_unconfirmed = false;
                 self.on_connection(connection).await;
             }
-            LinkEvent::Dialled(Err(error)) => {
-                self.record_dial_failure(&error);
-                self.is_address_unconfirmed &= !matches!(error, DialError::Duplicate);
-                if self.current.is_none() || self.is_address_unconfirmed {
-                    self.schedule_redial();
-                } else {
-                    self.dials.cancel_overdue();
-                }
-            }
+            LinkEvent::Dialled(Err(error)) => self.on_dial_failure(&error),
             LinkEvent::Redial => self.start_dialling(),
+
             LinkEvent::AddressChanged => {
                 self.is_address_unconfirmed = true;
                 self.restart_dialling();
             }
             LinkEvent::RestartRequested => {
-                (self.current, self.draining, self.replacement_deadline) = (None, None, None);
+                self.current = None;
+                self.draining = None;
+                self.replacement_deadline = None;
                 self.mark_down("the member's address or key has changed").await;
                 self.restart_dialling();
             }
+
             LinkEvent::ReplacementTimedOut => {
                 self.replacement_deadline = None;
                 self.mark_down(
@@ -188,6 +199,22 @@ impl Link {
         }
     }
 
+    /// Dials again if the link is down, or if no dial has reached the peer's new address yet.
+    fn on_dial_failure(&mut self, error: &DialError) {
+        self.record_dial_failure(error);
+
+        // A connection that the peer has closed as a duplicate did reach the peer.
+        if matches!(error, DialError::Duplicate) {
+            self.is_address_unconfirmed = false;
+        }
+
+        if self.current.is_none() || self.is_address_unconfirmed {
+            self.schedule_redial();
+        } else {
+            self.dials.cancel_overdue();
+        }
+    }
+
     /// Decides what to do with a connection that has just completed its handshake: use it, refuse
     /// it, or drain it (close it as a duplicate, but still read its frames in flight). If the new
     /// connection replaces a live one, the old connection is drained.
@@ -195,20 +222,13 @@ impl Link {
         if self.should_refuse_clone(&new) {
             return;
         }
+
         let preferred = preferred_dialler(self.shared.me.node, self.peer.node);
-        let current = self.current.as_ref().map(|old| (old.member, old.start_id, old.dialler));
-        match decide(current, (new.member, new.start_id, new.dialler), preferred) {
+        let current = self.current.as_ref().map(|old| old.origin);
+        match decide(current, ConnectionOrigin::from(&new), preferred) {
             Decision::Use => self.install(new).await,
             Decision::Replace => {
-                if let Some(old) = self.current.take() {
-                    // Sending fails only if the old connection has just ended.
-                    let _ = old.supersede.send(());
-                    // Keep polling the old connection while it drains. Its sender was consumed
-                    // above, so a dummy sender fills the field.
-                    self.draining =
-                        Some(ActiveConnection { supersede: oneshot::channel().0, ..old });
-                    self.peer.record_duplicate();
-                }
+                self.drain_current();
                 self.install(new).await;
             }
             Decision::ReplaceDead => {
@@ -224,40 +244,59 @@ impl Link {
         }
     }
 
+    /// Closes the current connection as a duplicate, but keeps reading its frames in flight.
+    fn drain_current(&mut self) {
+        let Some(old) = self.current.take() else { return };
+
+        // Sending fails only if the old connection has just ended.
+        let _ = old.supersede.send(());
+
+        // Sending has consumed the sender, so a dummy fills its field.
+        let (supersede, _) = oneshot::channel();
+        self.draining = Some(ActiveConnection { supersede, ..old });
+        self.peer.record_duplicate();
+    }
+
     /// Returns whether `new` must be refused because it comes from a clone: a second process that
     /// runs concurrently as the same member, on a copy of its storage. Both processes could
     /// otherwise vote, so all peers keep the one with the lower start id.
     fn should_refuse_clone(&mut self, new: &Connection) -> bool {
-        self.start_history.observe((new.member, new.start_id), new.handshake_started_at);
+        self.start_history.observe(new.process, new.handshake_started_at);
+
         let Some(old) = &self.current else { return false };
-        let are_clones =
-            self.start_history.are_clones((old.member, old.start_id), (new.member, new.start_id));
+        let are_clones = self.start_history.are_clones(old.origin.process, new.process);
         if are_clones {
-            self.shared.record_clone(&self.peer, new.member);
+            self.shared.record_clone(&self.peer, new.process.member);
         }
-        are_clones && old.start_id < new.start_id
+
+        are_clones && old.origin.process.start_id < new.process.start_id
     }
 
     /// Makes `new` the current connection. If it belongs to a new process of the peer, reports the
     /// old process as down and the new one as up.
     async fn install(&mut self, new: Connection) {
-        let process = (new.member, new.start_id);
+        let process = new.process;
         let reachability = match new.dialler {
             Dialler::Local => Reachability::Direct,
             Dialler::Peer => Reachability::Inbound,
         };
+
         if self.peer_process != Some(process) {
             self.mark_down("the peer has restarted").await;
         }
+
         self.dials.cancel_overdue();
         self.peer.reset_path(PathKind::Direct, new.round_trip);
         self.peer.set_link(process, reachability);
         self.peer.announce_reachability().await;
+
         self.peer_process = Some(process);
-        // Also when a connection is replaced, because that connection may have lost records.
-        self.shared.link_up(process);
+        // Also when a connection is replaced, because it may have lost link-state records.
+        self.shared.link_up(process.member.node);
+
         self.current = Some(self.activate(new, Mode::Live));
-        (self.redial_at, self.is_address_unconfirmed) = (None, false);
+        self.redial_at = None;
+        self.is_address_unconfirmed = false;
         self.replacement_deadline = None;
         self.backoff.reset();
     }
@@ -270,17 +309,20 @@ impl Link {
         new: Connection,
         mode: fn(oneshot::Receiver<()>) -> Mode,
     ) -> ActiveConnection {
-        let (dialler, start_id, member) = (new.dialler, new.start_id, new.member);
+        let origin = ConnectionOrigin::from(&new);
         let (supersede, superseded) = oneshot::channel();
-        let (shared, peer) = (Arc::clone(&self.shared), Arc::clone(&self.peer));
+
+        let shared = Arc::clone(&self.shared);
+        let peer = Arc::clone(&self.peer);
         let future = Box::pin(run(new, shared, peer, mode(superseded)));
-        ActiveConnection { dialler, start_id, member, future, supersede }
+        ActiveConnection { origin, future, supersede }
     }
 
     /// Marks the direct link as down, if it was up, and falls back to a route through relays if one
     /// exists.
     async fn mark_down(&mut self, reason: &str) {
-        let Some((member, _)) = self.peer_process.take() else { return };
+        let Some(ProcessId { member, .. }) = self.peer_process.take() else { return };
+
         tracing::debug!(peer = %member, "link down: {reason}");
         self.shared.link_down(&self.peer, reason);
         update_route(&self.shared, &self.peer).await;
@@ -292,6 +334,7 @@ impl Link {
         if let DialError::Duplicate = error {
             return self.peer.record_duplicate();
         }
+
         // Get the address first, because recording the failure switches to the peer's other
         // address.
         let address = self.shared.next_dial_address(&self.peer);
@@ -299,6 +342,7 @@ impl Link {
         if let Some((reason, detail)) = error.refusal() {
             self.shared.record_refusal(&address, reason, detail);
         }
+
         let failures = self.backoff.failures() + 1;
         if failures.is_power_of_two() {
             tracing::debug!(peer = self.peer.node.0, failures, "dial failed: {error}");
@@ -347,23 +391,18 @@ fn preferred_dialler(me: NodeId, peer: NodeId) -> Dialler {
     if me < peer { Dialler::Local } else { Dialler::Peer }
 }
 
-/// Chooses between the `current` connection to a peer, if any, and a new one. Each connection is
-/// described by the peer's member id, the peer's start id (which changes at each restart) and the
-/// side that dialled. The new connection wins if the peer has restarted, if the same side dialled
-/// both connections, or if the `preferred` side dialled the new one.
+/// Chooses between the `current` connection to a peer, if any, and a new one. The new connection
+/// wins if the peer has restarted, if the same side dialled both connections, or if the `preferred`
+/// side dialled the new one.
 fn decide(
-    current: Option<(MemberId, u64, Dialler)>,
-    (member, start_id, dialler): (MemberId, u64, Dialler),
+    current: Option<ConnectionOrigin>,
+    new: ConnectionOrigin,
     preferred: Dialler,
 ) -> Decision {
     match current {
         None => Decision::Use,
-        Some((old_member, old_start_id, _)) if (old_member, old_start_id) != (member, start_id) => {
-            Decision::ReplaceDead
-        }
-        Some((_, _, old_dialler)) if old_dialler == dialler || dialler == preferred => {
-            Decision::Replace
-        }
+        Some(old) if old.process != new.process => Decision::ReplaceDead,
+        Some(old) if old.dialler == new.dialler || new.dialler == preferred => Decision::Replace,
         Some(_) => Decision::Drain,
     }
 }
@@ -413,6 +452,7 @@ impl StartHistory {
             existing.alive_after = existing.alive_after.max(handshake_started_at);
             return;
         }
+
         if self.0.len() >= STARTS_MAX {
             self.0.remove(0);
         }
@@ -427,10 +467,11 @@ impl StartHistory {
     /// whose running times overlap.
     pub(crate) fn are_clones(&self, one: ProcessId, other: ProcessId) -> bool {
         let find = |process| self.0.iter().find(|start| start.process == process);
-        let (Some(first), Some(second)) = (find(one), find(other)) else { return false };
-        // Each process is a pair of member id and start id.
-        one.0 == other.0
-            && one.1 != other.1
+        let Some(first) = find(one) else { return false };
+        let Some(second) = find(other) else { return false };
+
+        one.member == other.member
+            && one.start_id != other.start_id
             && first.alive_after > second.started_by
             && second.alive_after > first.started_by
     }
@@ -443,12 +484,20 @@ mod tests {
     use std::time::Duration;
     use tokio::time::advance;
 
+    fn origin(member: MemberId, start_id: u64, dialler: Dialler) -> ConnectionOrigin {
+        ConnectionOrigin { process: ProcessId::new(member, start_id), dialler }
+    }
+
     #[test]
     fn lower_id_dial_or_newer_connection_wins() {
         let (low, high) = (NodeId(1), NodeId(2));
         let choose = |me, peer, old, new| {
             let member = MemberId::new(peer, Incarnation(1));
-            decide(Some((member, 7, old)), (member, 7, new), preferred_dialler(me, peer))
+            decide(
+                Some(origin(member, 7, old)),
+                origin(member, 7, new),
+                preferred_dialler(me, peer),
+            )
         };
         // Both members have dialled. Check both orders of arrival at both ends.
         assert_eq!(choose(low, high, Dialler::Peer, Dialler::Local), Decision::Replace);
@@ -466,15 +515,22 @@ mod tests {
         let old = MemberId::new(NodeId(2), Incarnation(1));
         let new = MemberId::new(NodeId(2), Incarnation(2));
         for dialler in [Dialler::Local, Dialler::Peer] {
-            let current = Some((old, 7, Dialler::Local));
-            assert_eq!(decide(None, (old, 7, dialler), Dialler::Local), Decision::Use);
-            assert_eq!(decide(current, (old, 8, dialler), Dialler::Local), Decision::ReplaceDead);
-            assert_eq!(decide(current, (new, 7, dialler), Dialler::Local), Decision::ReplaceDead);
+            let current = Some(origin(old, 7, Dialler::Local));
+            assert_eq!(decide(None, origin(old, 7, dialler), Dialler::Local), Decision::Use);
+            assert_eq!(
+                decide(current, origin(old, 8, dialler), Dialler::Local),
+                Decision::ReplaceDead
+            );
+            assert_eq!(
+                decide(current, origin(new, 7, dialler), Dialler::Local),
+                Decision::ReplaceDead
+            );
         }
     }
 
-    const OLD: ProcessId = (MemberId { node: NodeId(3), incarnation: Incarnation(1) }, 7);
-    const NEW: ProcessId = (OLD.0, 8);
+    const OLD: ProcessId =
+        ProcessId::new(MemberId { node: NodeId(3), incarnation: Incarnation(1) }, 7);
+    const NEW: ProcessId = ProcessId::new(OLD.member, 8);
 
     #[tokio::test(start_paused = true)]
     async fn overlapping_processes_are_clones() {
@@ -496,15 +552,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn new_incarnation_or_restart_is_no_clone() {
         let mut starts = StartHistory::default();
-        let wiped = (MemberId { incarnation: Incarnation(2), ..OLD.0 }, 9);
+        let wiped = ProcessId::new(MemberId { incarnation: Incarnation(2), ..OLD.member }, 9);
         for process in [OLD, wiped, OLD] {
             starts.observe(process, Instant::now());
         }
         assert!(!starts.are_clones(OLD, wiped));
         for start in 100..200 {
             advance(Duration::from_secs(1)).await;
-            starts.observe((OLD.0, start), Instant::now());
-            assert!(!starts.are_clones((OLD.0, start), (OLD.0, start - 1)));
+            starts.observe(ProcessId::new(OLD.member, start), Instant::now());
+            assert!(!starts.are_clones(
+                ProcessId::new(OLD.member, start),
+                ProcessId::new(OLD.member, start - 1)
+            ));
         }
         assert_eq!(starts.0.len(), STARTS_MAX);
     }

@@ -12,6 +12,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 const PACKET_BYTES_MAX: usize = 64 << 10;
+/// Packets are so small that each takes at most 10 ms to transmit.
+const PACKETS_PER_SECOND_MIN: usize = 100;
 
 /// A network of numbered hosts, each of which may listen on any address. Clones share the network.
 #[derive(Clone, Debug, Default)]
@@ -91,7 +93,10 @@ impl MemoryNetwork {
 
     /// Ends all cuts.
     pub fn heal(&self) {
-        self.faults.send_modify(|faults| (faults.cuts, faults.resets) = Default::default());
+        self.faults.send_modify(|faults| {
+            faults.cuts.clear();
+            faults.resets.clear();
+        });
     }
 
     /// Makes the current listener at `address` reachable at `alias` too.
@@ -122,7 +127,7 @@ impl MemoryNetwork {
     }
 
     async fn wait_for(&self, condition: impl FnMut(&Faults) -> bool) {
-        drop(self.faults.subscribe().wait_for(condition).await);
+        let _ = self.faults.subscribe().wait_for(condition).await;
     }
 }
 
@@ -149,65 +154,83 @@ impl Interface {
 
     /// Carries a connection that this host has dialled, until it is closed or a host is killed.
     async fn run_connection(self, near: DuplexStream, far: DuplexStream, peer: Process) {
-        let (me, near, far) = (self.process, split(near), split(far));
-        let outbound = self.carry(near.0, far.1, (me.host, peer.host));
-        let inbound = self.carry(far.0, near.1, (peer.host, me.host));
+        let me = self.process;
+        let (near_reader, near_writer) = split(near);
+        let (far_reader, far_writer) = split(far);
+        let outbound = self.carry(near_reader, far_writer, me.host, peer.host);
+        let inbound = self.carry(far_reader, near_writer, peer.host, me.host);
+
+        let is_killed = |faults: &Faults| faults.is_killed(me) || faults.is_killed(peer);
         tokio::select! {
             biased;
-            () = self.network.wait_for(|it| it.is_killed(me) || it.is_killed(peer)) => {}
-            () = self.network.wait_for(|it| it.resets.contains(&(me.host, peer.host))) => {}
+            () = self.network.wait_for(is_killed) => {}
+            () = self.network.wait_for(|faults| faults.resets.contains(&(me.host, peer.host))) => {}
             _ = async { tokio::join!(outbound, inbound) } => {}
         }
     }
 
-    /// Carries one direction of a connection.
+    /// Carries one direction of a connection, from the host `from` to the host `to`.
     async fn carry(
         &self,
         mut source: ReadHalf<DuplexStream>,
         mut sink: WriteHalf<DuplexStream>,
-        (from, to): (u64, u64),
+        from: u64,
+        to: u64,
     ) {
         let (sender, mut in_flight) = unbounded_channel();
+
         let send = async move {
-            let (mut idle_at, mut buffer) = (Instant::now(), vec![0; PACKET_BYTES_MAX]);
+            let mut idle_at = Instant::now();
+            let mut buffer = vec![0; PACKET_BYTES_MAX];
             loop {
-                // A packet takes at most 10 ms.
-                let packet_bytes = (self.shape().bytes_per_second as usize / 100).min(buffer.len());
+                let packet_bytes = self.shape().bytes_per_second as usize / PACKETS_PER_SECOND_MIN;
+                let packet_bytes = packet_bytes.min(buffer.len());
                 let bytes = source.read(&mut buffer[..packet_bytes]).await.unwrap_or(0);
+
                 let Shape { round_trip, bytes_per_second: rate, .. } = self.shape();
                 idle_at = idle_at.max(Instant::now()) + Duration::from_secs(bytes as u64) / rate;
                 let _ = sender.send((idle_at + round_trip / 2, buffer[..bytes].to_vec()));
+
                 // The empty packet delays the end of the stream like any data.
                 if bytes == 0 {
                     break;
                 }
             }
         };
+
         let deliver = async {
             while let Some((arrival, packet)) = in_flight.recv().await {
                 sleep_until(arrival).await;
                 self.network.wait_for(|faults| !faults.cuts.contains(&(from, to))).await;
+
                 *self.network.state().received_bytes.entry(to).or_default() += packet.len() as u64;
                 self.network.state().packets += 1;
                 let _ = sink.write_all(&packet).await;
             }
             let _ = sink.shutdown().await;
         };
+
         tokio::join!(send, deliver);
     }
 }
 
 impl Network for Interface {
     fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
-        let (address, host) = (address.to_owned(), self.process.host);
+        let address = address.to_owned();
+        let host = self.process.host;
+
         Box::pin(async move {
             sleep(self.shape().lookup + self.shape().round_trip).await;
+
             let listener = self.network.state().listeners.get(&address).cloned();
             let (peer, listener) = listener.ok_or(ErrorKind::ConnectionRefused)?;
             self.network.wait_for(|faults| !faults.cuts.contains(&(host, peer.host))).await;
-            let [(local, near), (remote, far)] = [(); 2].map(|()| duplex(PACKET_BYTES_MAX));
+
+            let (local, near) = duplex(PACKET_BYTES_MAX);
+            let (remote, far) = duplex(PACKET_BYTES_MAX);
             let accepted = listener.send(stream(remote, &format!("host-{host}")));
             accepted.map_err(|_| ErrorKind::ConnectionRefused)?;
+
             tokio::task::spawn(self.clone().run_connection(near, far, peer));
             Ok(stream(local, &format!("host-{}", peer.host)))
         })
@@ -220,6 +243,7 @@ impl Network for Interface {
             if listeners.get(&address).is_some_and(|(_, listener)| !listener.is_closed()) {
                 return Err(ErrorKind::AddrInUse.into());
             }
+
             let (sender, backlog) = unbounded_channel();
             listeners.insert(address, (self.process, sender));
             Ok(Box::new(Backlog(backlog)) as Listener)

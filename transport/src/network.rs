@@ -134,6 +134,7 @@ impl Tcp {
     fn stream(stream: TcpStream, from: String) -> io::Result<Stream> {
         stream.set_nodelay(true)?;
         limit_unsent_bytes(&stream)?;
+
         let (reader, writer) = tokio::io::split(stream);
         Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), from })
     }
@@ -166,6 +167,7 @@ async fn bind(address: &str) -> io::Result<TcpListener> {
         io::ErrorKind::InvalidInput => error,
         _ => io::Error::new(io::ErrorKind::NotFound, error),
     });
+
     let addresses: Vec<_> = addresses?.collect();
     TcpListener::bind(&addresses[..]).await
 }

@@ -98,6 +98,7 @@ pub async fn request_as_non_member(
 ) -> Result<NonMemberResponse, NonMemberError> {
     let request_error =
         |message: String| NonMemberError { address: address.to_owned(), why: message };
+
     let limit = timing.connect_timeout;
     let timed_result = timeout(limit, network.dial(address)).await;
     let stream = match timed_result {
@@ -105,6 +106,7 @@ pub async fn request_as_non_member(
         Ok(Err(error)) => return Err(request_error(error.to_string())),
         Ok(Ok(stream)) => stream,
     };
+
     let limit = timing.hello_timeout.saturating_mul(TIMEOUT_FACTOR_MAX);
     match timeout(limit, exchange(stream, &caller, request)).await {
         Err(_) => Err(request_error(format!("the request timed out after {limit:?}"))),
@@ -125,59 +127,81 @@ pub async fn request_as_non_member(
 }
 
 /// Runs the handshake on `stream` as a non-member, sends `request`, and receives the response.
-///
-/// The caller may not know the id of the member that it has dialled, so its frames go to
-/// `ANY_MEMBER`. The start id and the recovery epoch matter only between members, so the caller
-/// sends the placeholders 0 and `UNASSIGNED`.
 async fn exchange(
     stream: Stream,
     caller: &Caller,
     request: &[u8],
 ) -> Result<NonMemberResponse, DialError> {
-    let Caller { cluster, me, security, .. } = caller;
-    let mut frames = FrameStream::new(stream, me.node);
-    let Frame { header, body } = frames.receive().await?;
-    let opening = Opening::decode(&body)?;
-    let (responder, key) = match (security, opening.security) {
-        (Security::Insecure, LinkSecurity::Insecure) => {
-            let (incarnation, cluster) = (me.incarnation, cluster.clone());
-            let hello =
-                Hello { incarnation, start_id: 0, cluster, epoch: Epoch::UNASSIGNED.folded() };
-            frames.send(ANY_MEMBER, FrameKind::Hello, |out| hello.encode(out)).await?;
-            // An insecure acceptor does not send its incarnation, so use the default.
-            (MemberId { node: header.source, ..MemberId::default() }, None)
-        }
-        (Security::Sealed { pair, ring }, LinkSecurity::Encrypted) => {
-            let (cluster, ring, pair) = (cluster.clone(), ring.clone(), pair.clone());
-            let credentials = Credentials { cluster, features: 0, ring, pair };
-            let MemberId { node, incarnation } = *me;
-            let introduction =
-                Introduction { node, incarnation, start_id: 0, epoch: Epoch::UNASSIGNED };
-            let mut random = SecureRng::new(caller.seed.into());
-            let channel = Channel::Direct(opening.challenge);
-            let initiation =
-                Initiator::begin(&credentials, channel, introduction, ANY_MEMBER, &mut random);
-            let established = frames.exchange_keys(ANY_MEMBER, initiation).await?;
-            let (Introduction { node, incarnation, .. }, key) =
-                (established.introduction, established.key);
-            frames.enable_encryption(established);
-            (MemberId::new(node, incarnation), Some(key))
-        }
-        (Security::Insecure, LinkSecurity::Encrypted) => {
-            let detail = "the member's links are encrypted; provide the cluster secret";
-            return Err(HandshakeError::new(RefusalReason::Security, detail).into());
-        }
-        (Security::Sealed { .. }, LinkSecurity::Insecure) => {
-            let detail = "the member's links are insecure and use no secret; omit the secret";
-            return Err(HandshakeError::new(RefusalReason::Security, detail).into());
-        }
-    };
+    let mut frames = FrameStream::new(stream, caller.me.node);
+    let (responder, key) = handshake(&mut frames, caller).await?;
+
     frames.set_body_limit(NON_MEMBER_RESPONSE_BYTES_MAX);
     frames.send(ANY_MEMBER, FrameKind::Control, |out| out.extend_from_slice(request)).await?;
+
     let Frame { header, body } = frames.receive().await?;
     if header.kind != FrameKind::Control || header.source != responder.node {
         let detail = "expected a response from the member";
         return Err(HandshakeError::new(RefusalReason::Garbage, detail).into());
     }
     Ok(NonMemberResponse { by: responder, key, answer: body.freeze() })
+}
+
+/// Runs the dialling side of the handshake as a non-member. Returns the member at the other end,
+/// and its public key if links are encrypted.
+///
+/// The caller may not know the id of the member that it has dialled, so its frames go to
+/// `ANY_MEMBER`. The start id and the recovery epoch matter only between members, so the caller
+/// sends the placeholders 0 and `UNASSIGNED`.
+async fn handshake(
+    frames: &mut FrameStream,
+    caller: &Caller,
+) -> Result<(MemberId, Option<PublicKey>), DialError> {
+    let Caller { cluster, me, security, .. } = caller;
+    let Frame { header, body } = frames.receive().await?;
+    let opening = Opening::decode(&body)?;
+
+    match (security, opening.security) {
+        (Security::Insecure, LinkSecurity::Insecure) => {
+            let hello = Hello {
+                incarnation: me.incarnation,
+                start_id: 0,
+                cluster: cluster.clone(),
+                epoch: Epoch::UNASSIGNED.folded(),
+            };
+            frames.send(ANY_MEMBER, FrameKind::Hello, |out| hello.encode(out)).await?;
+
+            // An insecure acceptor does not send its incarnation, so use the default.
+            Ok((MemberId { node: header.source, ..MemberId::default() }, None))
+        }
+        (Security::Sealed { pair, ring }, LinkSecurity::Encrypted) => {
+            let credentials = Credentials {
+                cluster: cluster.clone(),
+                features: 0,
+                ring: ring.clone(),
+                pair: pair.clone(),
+            };
+            let MemberId { node, incarnation } = *me;
+            let introduction =
+                Introduction { node, incarnation, start_id: 0, epoch: Epoch::UNASSIGNED };
+
+            let mut random = SecureRng::new(caller.seed.into());
+            let channel = Channel::Direct(opening.challenge);
+            let (initiator, first) =
+                Initiator::begin(&credentials, channel, introduction, ANY_MEMBER, &mut random);
+            let established = frames.exchange_keys(ANY_MEMBER, initiator, &first).await?;
+
+            let Introduction { node, incarnation, .. } = established.introduction;
+            let key = established.key;
+            frames.enable_encryption(established);
+            Ok((MemberId::new(node, incarnation), Some(key)))
+        }
+        (Security::Insecure, LinkSecurity::Encrypted) => {
+            let detail = "the member's links are encrypted; provide the cluster secret";
+            Err(HandshakeError::new(RefusalReason::Security, detail).into())
+        }
+        (Security::Sealed { .. }, LinkSecurity::Insecure) => {
+            let detail = "the member's links are insecure and use no secret; omit the secret";
+            Err(HandshakeError::new(RefusalReason::Security, detail).into())
+        }
+    }
 }

@@ -91,6 +91,7 @@ impl Path {
     pub(crate) fn ping(&mut self, now: Duration) -> u64 {
         let timestamp = self.next_timestamp(now);
         self.keepalive.on_ping(now);
+
         // Relays forward the ping ahead of data, so its pong would acknowledge too much.
         if self.kind == PathKind::Direct || self.window.is_unloaded() {
             self.window.on_ping(timestamp, now);
@@ -98,7 +99,7 @@ impl Path {
         timestamp
     }
 
-    /// Records a probe, and returns its timestamp.
+    /// Records a probe (a ping that follows data, and is not urgent), and returns its timestamp.
     pub(crate) fn probe(&mut self, now: Duration) -> u64 {
         let timestamp = self.next_timestamp(now) | PROBE_BIT;
         self.window.on_probe(timestamp, now);
@@ -109,9 +110,12 @@ impl Path {
     /// the pong has measured one. A timestamp in the future is forged, and is ignored.
     pub(crate) fn on_pong(&mut self, timestamp: u64, now: Duration) -> Option<Duration> {
         self.window.on_pong(timestamp, now);
+
+        // At a relay, a probe waits behind the data that urgent frames overtake.
         if self.kind == PathKind::Relayed && timestamp & PROBE_BIT != 0 {
             return None;
         }
+
         let sent_at = Duration::from_micros(timestamp);
         let round_trip = now.checked_sub(sent_at)?;
         self.keepalive.on_pong(sent_at, now);

@@ -25,7 +25,17 @@ const ESTIMATED_WINDOW_BYTES_MIN: usize = 1 << 20;
 
 /// Identifies one run of a member's process: the member id, and the random start id that its
 /// transport generated at start.
-pub(crate) type ProcessId = (MemberId, u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ProcessId {
+    pub(crate) member: MemberId,
+    pub(crate) start_id: u64,
+}
+
+impl ProcessId {
+    pub(crate) const fn new(member: MemberId, start_id: u64) -> Self {
+        Self { member, start_id }
+    }
+}
 
 /// The peer's process that was last reported to the application as up, if any. The lock is held
 /// while an `Up` or `Down` event is delivered, which keeps these events in order.
@@ -116,6 +126,7 @@ impl PeerHandle {
             duplicates: 0,
             last_error: None,
         };
+
         let peer = Self {
             node: config.node,
             queue: Queue::new(limits),
@@ -176,10 +187,11 @@ impl PeerHandle {
 
     /// Queues `payload` on the link to the next hop of the peer's relay route.
     fn send_relayed(self: &Arc<Self>, payload: Payload) -> Result<(), DropReason> {
-        let RelayRoute { process: (member, _), next_hop } =
-            self.relay_route().ok_or(DropReason::NoLink)?;
+        let RelayRoute { process, next_hop } = self.relay_route().ok_or(DropReason::NoLink)?;
         match &payload {
-            Payload::Message(message) if message.to != member => Err(DropReason::OtherIncarnation),
+            Payload::Message(message) if message.to != process.member => {
+                Err(DropReason::OtherIncarnation)
+            }
             _ => next_hop.queue.send_relayed(payload, self),
         }
     }
@@ -222,8 +234,11 @@ impl PeerHandle {
             let is_queued = self.relay_route()?.next_hop.queue.has_data_for(Some(self.node));
             (PathKind::Relayed, is_queued, limits.relay_queue_bytes_max.min(WINDOW_BYTES_MAX))
         };
+        // Each partly sent message holds a clone of `partly_sent`.
         let is_queued = is_queued || Arc::strong_count(&self.partly_sent) > 1;
-        let (path, now) = (self.path(kind), self.started_at.elapsed());
+
+        let path = self.path(kind);
+        let now = self.started_at.elapsed();
         Some(PathEstimate {
             round_trip: path.keepalive.round_trip()?,
             bytes_per_second: path.window.rate(),
@@ -241,9 +256,10 @@ impl PeerHandle {
     /// delayed are no longer accepted.
     pub(crate) fn set_link(&self, process: ProcessId, reached: Reachability) {
         self.relay_channel.with_sessions(|sessions| sessions.drop_stale(process));
+
         let mut routes = lock(&self.routes);
         routes.link = Some((process, reached));
-        self.queue.open(process.0);
+        self.queue.open(process.member);
     }
 
     /// Records that the direct link is down, and closes the send queue. Returns the queued items,
@@ -251,8 +267,10 @@ impl PeerHandle {
     pub(crate) fn clear_link(&self, reason: String) -> Vec<Item> {
         {
             let mut routes = lock(&self.routes);
-            (routes.link, routes.link_error) = (None, Some(reason));
+            routes.link = None;
+            routes.link_error = Some(reason);
         }
+
         let dropped = self.queue.close();
         for item in &dropped {
             // Count the drop against the item's final destination, which is this peer unless the
@@ -268,11 +286,13 @@ impl PeerHandle {
     /// precedence over a route through relays.
     pub(crate) async fn announce_reachability(&self) {
         let mut announced = self.announced.lock().await;
+
         let (current, reached, link_error) = {
             let routes = lock(&self.routes);
             if routes.is_removed {
                 return;
             }
+
             let relayed = routes.relay_route.as_ref();
             let relayed =
                 relayed.map(|route| (route.process, Reachability::Via(route.next_hop.node)));
@@ -280,8 +300,9 @@ impl PeerHandle {
             let reached = route.map_or(Reachability::Not, |(_, reached)| reached);
             (route.map(|(process, _)| process), reached, routes.link_error.clone())
         };
+
         if *announced != current {
-            if let Some((peer, _)) = *announced {
+            if let Some(ProcessId { member: peer, .. }) = *announced {
                 let reason =
                     link_error.unwrap_or_else(|| "no relay route to the peer remains".into());
                 tracing::debug!(%peer, "peer unreachable: {reason}");
@@ -291,21 +312,24 @@ impl PeerHandle {
                 // while it waits.
                 *announced = None;
             }
-            if let Some((peer, start)) = current {
+
+            if let Some(ProcessId { member: peer, start_id: start }) = current {
                 tracing::debug!(%peer, start, ?reached, "reached");
                 probe::emit(|| Probe::PeerReached { peer: peer.node, boot: start });
                 self.deliver(Inbound::Up { peer }).await;
             }
             *announced = current;
         }
-        self.update_reachability(current.map(|(member, _)| member), reached);
+
+        self.update_reachability(current.map(|process| process.member), reached);
     }
 
     /// Marks the peer as removed, so that it is never reported as up again, even if its link task
     /// is still running.
     pub(crate) fn mark_removed(&self) {
         let mut routes = lock(&self.routes);
-        (routes.is_removed, routes.relay_route) = (true, None);
+        routes.is_removed = true;
+        routes.relay_route = None;
     }
 
     /// Delivers the `Down` event for a removed peer. Does nothing if the peer has been added again,
@@ -313,7 +337,7 @@ impl PeerHandle {
     pub(crate) async fn announce_removal(&self, was_added_again: impl FnOnce() -> bool) {
         let mut announced = self.announced.lock().await;
         if !was_added_again()
-            && let Some((peer, _)) = *announced
+            && let Some(ProcessId { member: peer, .. }) = *announced
         {
             tracing::debug!(%peer, "peer unreachable: removed from the cluster");
             self.deliver(Inbound::Down { peer }).await;
@@ -344,9 +368,11 @@ impl PeerHandle {
     pub(crate) fn record_dropped(&self, reason: DropReason, frames: usize) {
         limit::is_hit("queue_frames_max", reason == DropReason::QueueFull);
         limit::is_hit("inbound_frames_max", reason == DropReason::InboundFull);
+
         let frames = u64::try_from(frames).unwrap_or(u64::MAX);
         if let Some(total) = self.stats().dropped.add(reason, frames) {
-            let (peer, name) = (self.node.0, reason.name());
+            let peer = self.node.0;
+            let name = reason.name();
             if reason.is_suspicious() {
                 tracing::warn!(peer, reason = name, total, "frames dropped: {reason}");
             } else {
@@ -359,14 +385,19 @@ impl PeerHandle {
     /// measured round-trip time.
     fn update_reachability(&self, member: Option<MemberId>, reachability: Reachability) {
         let mut stats = self.stats();
-        if (stats.member, stats.reached) != (member, reachability) {
-            if let Some(peer) = member.filter(|peer| Some(*peer) == stats.member) {
-                tracing::debug!(%peer, reached = ?reachability, "route to peer changed");
-                probe::emit(|| Probe::RouteChanged);
-            }
-            (stats.since, stats.round_trip) = (Instant::now(), None);
-            (stats.member, stats.reached) = (member, reachability);
+        if stats.member == member && stats.reached == reachability {
+            return;
         }
+
+        if let Some(peer) = member.filter(|peer| Some(*peer) == stats.member) {
+            tracing::debug!(%peer, reached = ?reachability, "route to peer changed");
+            probe::emit(|| Probe::RouteChanged);
+        }
+
+        stats.since = Instant::now();
+        stats.round_trip = None;
+        stats.member = member;
+        stats.reached = reachability;
     }
 
     pub(crate) fn record_sent(&self, frames: usize, bytes: usize) {
@@ -384,9 +415,14 @@ impl PeerHandle {
         if round_trip.is_some() {
             self.stats().round_trip = round_trip;
         }
+
         match kind {
             PathKind::Direct => self.queue.wake(),
-            PathKind::Relayed => self.relay_route().iter().for_each(|to| to.next_hop.queue.wake()),
+            PathKind::Relayed => {
+                if let Some(route) = self.relay_route() {
+                    route.next_hop.queue.wake();
+                }
+            }
         }
     }
 

@@ -30,6 +30,10 @@ const LOGIN_BACKOFF_MIN: Duration = Duration::from_secs(10);
 const LOGIN_BACKOFF_MAX: Duration = Duration::from_mins(15);
 /// The time for which a retry excludes other dials. A retry to an unreachable member may hang.
 const LOGIN_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum length of a user name or a password for an HTTP proxy.
+const HTTP_LOGIN_BYTES_MAX: usize = 8_192;
+/// The same for a SOCKS5 proxy, whose length fields have one byte.
+const SOCKS_LOGIN_BYTES_MAX: usize = 255;
 
 /// An HTTP CONNECT or SOCKS5 proxy through which a member dials the members on other islands.
 ///
@@ -113,7 +117,8 @@ impl Proxy {
     /// If the URL or its credentials are invalid.
     pub fn new(url: &str) -> Result<Self, ProxyError> {
         let (protocol, address, credentials) = url::parse(url).map_err(ProxyError::Url)?;
-        Self { protocol, address, credentials: None, exceptions: Vec::new() }.login(credentials)
+        Self { protocol, address, credentials: None, exceptions: Vec::new() }
+            .with_credentials(credentials)
     }
 
     /// Sets the credentials for HTTP Basic or SOCKS5 password authentication, and replaces those of
@@ -123,22 +128,30 @@ impl Proxy {
     /// If the user name is empty or, for HTTP, contains a colon. If either part exceeds 255 bytes
     /// for SOCKS5, or 8,192 bytes for HTTP.
     pub fn credentials(self, user: &str, password: &str) -> Result<Self, ProxyError> {
-        let [user, password] = [user, password].map(|part| Zeroizing::new(part.into()));
-        self.login(Some(Credentials { user, password }))
+        let user = Zeroizing::new(user.into());
+        let password = Zeroizing::new(password.into());
+        self.with_credentials(Some(Credentials { user, password }))
     }
 
-    fn login(self, credentials: Option<Credentials>) -> Result<Self, ProxyError> {
+    /// Sets the credentials, if any are given. Fails if the proxy's protocol cannot carry them.
+    fn with_credentials(self, credentials: Option<Credentials>) -> Result<Self, ProxyError> {
         let Some(Credentials { user, password }) = &credentials else { return Ok(self) };
+
         if password.is_empty() && matches!(self.protocol, Protocol::Socks5) {
             // Some proxies accept it, so it is no error.
             tracing::warn!("the SOCKS5 password is empty, which RFC 1929 forbids; set a password");
         }
+
         let longest = user.len().max(password.len());
         let problem = match self.protocol {
             _ if user.is_empty() => "the user name is empty",
             Protocol::Http if user.contains(&b':') => "HTTP allows no colon in a user name",
-            Protocol::Http if longest > 8_192 => "the user name or password exceeds 8,192 bytes",
-            Protocol::Socks5 if longest > 255 => "the user name or password exceeds 255 bytes",
+            Protocol::Http if longest > HTTP_LOGIN_BYTES_MAX => {
+                "the user name or password exceeds 8,192 bytes"
+            }
+            Protocol::Socks5 if longest > SOCKS_LOGIN_BYTES_MAX => {
+                "the user name or password exceeds 255 bytes"
+            }
             _ => return Ok(Self { credentials, ..self }),
         };
         Err(ProxyError::Credentials(problem))
@@ -184,7 +197,8 @@ impl Proxy {
 
     /// Asks the proxy at the other end of `stream` for a tunnel to `target`.
     async fn open_tunnel(&self, stream: &mut Stream, target: &Target) -> Result<(), TunnelError> {
-        let (Stream { reader, writer, .. }, credentials) = (stream, self.credentials.as_ref());
+        let Stream { reader, writer, .. } = stream;
+        let credentials = self.credentials.as_ref();
         match self.protocol {
             Protocol::Http => http::connect(reader, writer, target, credentials).await,
             Protocol::Socks5 => socks::connect(reader, writer, target, credentials).await,
@@ -226,14 +240,18 @@ struct LoginBackoff {
 }
 
 impl ProxiedNetwork {
+    /// Opens a tunnel to `target`. Starts a backoff if the proxy rejects the credentials, and ends
+    /// the backoff if the proxy accepts them.
     async fn dial_through_proxy(&self, target: &Target, failures: u64) -> io::Result<Stream> {
         let delay = self.begin_login()?;
+
         let tunnel = async {
             let connection = self.inner.dial_again(&self.proxy.address.to_string(), failures);
             let mut stream = connection.await.map_err(TunnelError::Connect)?;
             self.proxy.open_tunnel(&mut stream, target).await.map(|()| stream)
         };
         let result = tunnel.await;
+
         let describe = |error: &TunnelError| format!("the proxy {} {error}", self.proxy);
         let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
         match &result {
@@ -242,7 +260,8 @@ impl ProxiedNetwork {
                 | TunnelError::SocksMethod
                 | TunnelError::SocksLogin(_)),
             ) => {
-                let (error, retry_at) = (describe(error), Instant::now() + delay);
+                let error = describe(error);
+                let retry_at = Instant::now() + delay;
                 *backoff = Some(LoginBackoff { error, delay, retry_at });
             }
             // A proxy tries to reach the target only after the authentication.
@@ -251,6 +270,7 @@ impl ProxiedNetwork {
             }
             Err(_) => {}
         }
+
         result.map_err(|error| io::Error::other(describe(&error)))
     }
 
@@ -262,6 +282,8 @@ impl ProxiedNetwork {
         if Instant::now() < backoff.retry_at {
             return Err(io::Error::other(backoff.error.clone()));
         }
+
+        // This attempt is the retry, so keep other dials from repeating a wrong password meanwhile.
         backoff.retry_at = Instant::now() + LOGIN_RETRY_TIMEOUT;
         Ok((backoff.delay * 2).min(LOGIN_BACKOFF_MAX))
     }
@@ -277,6 +299,7 @@ impl Network for ProxiedNetwork {
         if is_local || !self.proxy.applies_to(address) {
             return self.inner.dial_again(address, failures);
         }
+
         let target = Target::parse(address, None).ok_or_else(|| {
             let problem = "a proxy needs an IP address or an ASCII host name, and a port";
             io::Error::new(io::ErrorKind::InvalidInput, problem)

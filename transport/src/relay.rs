@@ -20,6 +20,7 @@ mod tests;
 use crate::link::queue::{Lane, Payload, Queue};
 use crate::network;
 use crate::path::PathKind;
+use crate::path::keepalive::KeepalivePolicy;
 use crate::peer::{PeerHandle, ProcessId, RelayRoute};
 use crate::relay::handshake::{LocalSide, Reply};
 use crate::relay::table::Update;
@@ -33,10 +34,9 @@ use std::time::Duration;
 use tokio::time::sleep_until;
 
 impl Shared {
-    /// Records in the routing table that the direct link to `member` is up, and publishes the
-    /// change.
-    pub(crate) fn link_up(&self, (member, _): ProcessId) {
-        self.routing().table.link_up(member.node, self.now());
+    /// Records in the routing table that the direct link to `node` is up, and publishes the change.
+    pub(crate) fn link_up(&self, node: NodeId) {
+        self.routing().table.link_up(node, self.now());
         self.publish_change();
     }
 
@@ -48,6 +48,7 @@ impl Shared {
                 self.release_relay_quota(header, body.len());
             }
         }
+
         self.routing().table.link_down(peer.node, self.now());
         self.publish_change();
     }
@@ -97,8 +98,11 @@ impl Shared {
     pub(crate) fn relay_route_to(&self, peer: &PeerHandle) -> Option<RelayRoute> {
         // `None` excludes no member from the route. `process` is the peer's current run, if known.
         let (next_hop, process) = self.routing().table.next_hop(peer.node, None)?;
+
         // A next hop that is the peer itself means a direct link.
-        (next_hop != peer.node).then_some(())?;
+        if next_hop == peer.node {
+            return None;
+        }
         Some(RelayRoute { process: process?, next_hop: self.peer(next_hop)? })
     }
 
@@ -131,6 +135,7 @@ impl Shared {
         let bytes = body.len();
         let (next_hop, onward_header) =
             self.routing().admit(from.node, header, bytes, self.now())?;
+
         let lane =
             if header.flags.contains(Flags::URGENT) { Lane::UrgentRelayed } else { Lane::Relayed };
         let next_hop = self.peer(next_hop).ok_or(DropReason::NoWay);
@@ -152,9 +157,13 @@ impl Shared {
     /// reachable only through relays. Sends the reply back through `link`, the neighbour from which
     /// the message arrived.
     pub(crate) fn receive_relay_handshake(&self, link: &PeerHandle, header: Header, body: &[u8]) {
-        let (Some(credentials), Some(peer)) = (self.credentials(), self.peer(header.source)) else {
+        let Some(credentials) = self.credentials() else {
             return link.record_dropped(DropReason::Misaddressed, 1);
         };
+        let Some(peer) = self.peer(header.source) else {
+            return link.record_dropped(DropReason::Misaddressed, 1);
+        };
+
         let introduction = self.introduction();
         let reply = peer.relay_channel.with_sessions(|sessions| {
             self.with_random(|random| {
@@ -165,6 +174,7 @@ impl Shared {
                 })
             })
         });
+
         match reply {
             Ok(Reply::Nothing) => (),
             Ok(Reply::Handshake(body)) => {
@@ -210,6 +220,7 @@ pub(crate) async fn maintain_routes(shared: Arc<Shared>) {
             () = shared.routes_changed.notified() => (),
             () = sleep_until(shared.started_at + recheck_at) => (),
         }
+
         recheck_at = shared.refresh_routes();
         shared.announce_removed().await;
         for peer in shared.peers() {
@@ -236,27 +247,25 @@ pub(crate) async fn update_route(shared: &Shared, peer: &Arc<PeerHandle>) -> Dur
 fn poll_relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRoute>, Duration) {
     let now = shared.now();
     let Some(route) = shared.relay_route_to(peer) else { return (None, Duration::MAX) };
+
     let policy = shared.keepalive_policy();
     let is_same_route = peer.relay_route().is_some_and(|current| {
-        (current.process, current.next_hop.node) == (route.process, route.next_hop.node)
+        current.process == route.process && current.next_hop.node == route.next_hop.node
     });
     let keep_alive = |route: RelayRoute| {
+        // The measurements of another route do not apply to this one.
         if !is_same_route {
-            let handshake = peer.relay_channel.with_sessions(|all| all.handshakes.round_trip());
-            peer.reset_path(PathKind::Relayed, handshake);
+            let round_trip =
+                peer.relay_channel.with_sessions(|sessions| sessions.handshakes.round_trip());
+            peer.reset_path(PathKind::Relayed, round_trip);
         }
-        let mut path = peer.path(PathKind::Relayed);
-        if now >= path.keepalive.ping_due_at(&policy) {
-            let payload = Payload::Signal(FrameKind::Ping, path.ping(now));
-            // A dropped ping is harmless, because another one follows.
-            let _ = route.next_hop.queue.send_relayed(payload, peer);
-        }
-        // An idle route may come into use at any time, which brings its next ping forward.
-        let ping_at = path.keepalive.ping_due_at(&policy).min(now + policy.active_interval());
+        let ping_at = ping_if_due(peer, &route, &policy, now);
         (Some(route), ping_at)
     };
+
     // Without credentials, links are unencrypted and need no session.
     let Some(credentials) = shared.credentials() else { return keep_alive(route) };
+
     let introduction = shared.introduction();
     let is_silent =
         is_same_route && now >= peer.path(PathKind::Relayed).keepalive.deadline(&policy);
@@ -271,6 +280,7 @@ fn poll_relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRou
         if !needs_handshake {
             return (has_session, Duration::MAX);
         }
+
         let body = shared.with_random(|random| {
             sessions.handshakes.next_attempt(
                 LocalSide { credentials: &credentials, introduction, random, now },
@@ -285,6 +295,26 @@ fn poll_relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRou
     if !has_session {
         return (None, due_at);
     }
+
     let (route, ping_at) = keep_alive(route);
     (route, ping_at.min(due_at))
+}
+
+/// Sends a keepalive ping to `peer` through the relays of `route`, if one is due. Returns the
+/// time at which to check again.
+fn ping_if_due(
+    peer: &Arc<PeerHandle>,
+    route: &RelayRoute,
+    policy: &KeepalivePolicy,
+    now: Duration,
+) -> Duration {
+    let mut path = peer.path(PathKind::Relayed);
+    if now >= path.keepalive.ping_due_at(policy) {
+        let payload = Payload::Signal(FrameKind::Ping, path.ping(now));
+        // A dropped ping is harmless, because another one follows.
+        let _ = route.next_hop.queue.send_relayed(payload, peer);
+    }
+
+    // An idle route may come into use at any time, which brings its next ping forward.
+    path.keepalive.ping_due_at(policy).min(now + policy.active_interval())
 }

@@ -106,7 +106,7 @@ impl Drop for Shared {
     fn drop(&mut self) {
         for peer in self.peers().into_iter().chain(std::mem::take(&mut *lock(&self.removed))) {
             peer.set_relay_route(None);
-            drop(peer.queue.close());
+            peer.queue.close();
         }
     }
 }
@@ -122,6 +122,7 @@ impl Shared {
                 Some(Credentials { cluster: cluster.clone(), features: 0, ring, pair })
             }
         };
+
         Self {
             cluster,
             epoch: AtomicU64::new(epoch.0),
@@ -228,6 +229,7 @@ impl Shared {
     pub(crate) fn retain_peers(&self, nodes: &BTreeSet<NodeId>) -> Vec<Arc<PeerHandle>> {
         self.routing().set_peers(nodes);
         self.peer_count.store(u32::try_from(nodes.len()).unwrap_or(u32::MAX), Ordering::Relaxed);
+
         let mut peers = lock(&self.peers);
         let removed = peers.extract_if(.., |node, _| !nodes.contains(node));
         removed.map(|(_, peer)| peer).collect()
@@ -265,6 +267,7 @@ impl Shared {
         let configured = peer.config().address;
         let fallback = lock(&self.fallback_addresses).get(&peer.node).cloned();
         let fallback = fallback.filter(|fallback| configured.as_ref() != Some(fallback));
+
         let address = if peer.dials_failed().is_multiple_of(2) {
             configured.or(fallback)
         } else {
@@ -309,7 +312,7 @@ impl Shared {
 
     /// Passes an accepted connection to the link task of its peer.
     pub(crate) fn pass_connection(&self, connection: Connection) -> Result<(), HandshakeError> {
-        let node = connection.member.node;
+        let node = connection.process.member.node;
         let peer = self.peer(node).ok_or_else(|| unknown_peer(node))?;
         peer.pass_connection(connection).map_err(|()| {
             let detail = format!(
@@ -343,6 +346,7 @@ impl Shared {
              stop both, move the storage aside, start one, and replace the member \
              (`Change::Replace`, or `holm members replace {node}`)"
         );
+
         if let Some(total) = lock(&self.clone_counts).add(node, 1) {
             tracing::error!(total, "{message}");
         }
@@ -364,6 +368,7 @@ impl Shared {
     /// and of a compatible recovery epoch.
     pub(crate) fn check_hello(&self, hello: &Hello, header: Header) -> Result<(), HandshakeError> {
         self.check_cluster(hello)?;
+
         if header.destination != self.me.node {
             let detail = format!(
                 "member {} dialled member {} but reached member {}; check the addresses",
@@ -371,18 +376,24 @@ impl Shared {
             );
             return Err(HandshakeError::new(RefusalReason::Destination, detail));
         }
+
         let local_epoch = self.epoch();
         // A hello carries only a 16-bit hash of the epoch.
         if !local_epoch.is_compatible_with_folded(hello.epoch) {
             return Err(epoch_mismatch(header.source, "another epoch", local_epoch));
         }
-        self.peer(header.source).map(|_| ()).ok_or_else(|| unknown_peer(header.source))
+
+        if self.peer(header.source).is_none() {
+            return Err(unknown_peer(header.source));
+        }
+        Ok(())
     }
 
     /// Checks that an insecure hello comes from this cluster.
     pub(crate) fn check_cluster(&self, hello: &Hello) -> Result<(), HandshakeError> {
         if hello.cluster != self.cluster {
-            let (theirs, ours) = (&hello.cluster, &self.cluster);
+            let theirs = &hello.cluster;
+            let ours = &self.cluster;
             let detail = format!(
                 "the peer belongs to cluster {theirs:?}, but this member belongs to {ours:?}"
             );
@@ -400,6 +411,7 @@ impl Shared {
         established: &Established,
     ) -> Result<ProcessId, HandshakeError> {
         let peer = self.peer(node).ok_or_else(|| unknown_peer(node))?;
+
         let introduction = &established.introduction;
         if introduction.node != node || peer.config().key != Some(established.key) {
             let detail = format!(
@@ -409,11 +421,14 @@ impl Shared {
             );
             return Err(HandshakeError::new(RefusalReason::Key, detail));
         }
-        let (local_epoch, peer_epoch) = (self.epoch(), introduction.epoch);
+
+        let local_epoch = self.epoch();
+        let peer_epoch = introduction.epoch;
         if !local_epoch.is_compatible_with(peer_epoch) {
             return Err(epoch_mismatch(node, &peer_epoch.to_string(), local_epoch));
         }
-        Ok((MemberId::new(node, introduction.incarnation), introduction.start_id))
+
+        Ok(ProcessId::new(MemberId::new(node, introduction.incarnation), introduction.start_id))
     }
 }
 

@@ -267,9 +267,11 @@ impl<R: Ord + Copy> Counts<R> {
         if amount == 0 {
             return None;
         }
+
         let total = self.0.entry(reason).or_default();
         let before = *total;
         *total += amount;
+
         (before == 0 || before.ilog2() < total.ilog2()).then_some(*total)
     }
 

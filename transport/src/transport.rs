@@ -86,7 +86,7 @@ impl Transport {
     /// If called outside a tokio runtime.
     pub fn start(config: Config) -> Result<(Self, mpsc::Receiver<Inbound>), Error> {
         config.validate()?;
-        let mut random = SecureRng::new(config.seed.into());
+
         let own_key = config.security.own_key();
         if let Security::Insecure = config.security {
             tracing::warn!(
@@ -95,16 +95,22 @@ impl Transport {
                  secret and keys unless the network is trusted"
             );
         }
-        let mut start_id = [0; 8];
+
+        // Peers recognize a restart by a new start id.
+        let mut random = SecureRng::new(config.seed.into());
+        let mut start_id = [0; size_of::<u64>()];
         random.fill(&mut start_id);
-        let (inbound, receiver) = mpsc::channel(config.limits.inbound_frames_max);
-        // Move the listener and the peers out of the configuration, because `Shared::new` ignores
-        // both.
-        let (listener, peers) = (config.listener, config.peers);
-        let config = Config { listener: None, peers: Vec::new(), ..config };
         let start_id = crate::compat::long_lived_start_id(u64::from_le_bytes(start_id));
         probe::emit(|| Probe::TransportStarted { boot: start_id });
+
+        // Move the listener and the peers out of the configuration, because `Shared::new` ignores
+        // both.
+        let listener = config.listener;
+        let peers = config.peers;
+        let config = Config { listener: None, peers: Vec::new(), ..config };
         let shared = Arc::new(Shared::new(config, start_id, random));
+
+        let (inbound, receiver) = mpsc::channel(shared.limits.inbound_frames_max);
         let routes = tokio::task::spawn(relay::maintain_routes(Arc::clone(&shared)));
         let mut transport = Self {
             shared: Arc::clone(&shared),
@@ -113,6 +119,7 @@ impl Transport {
             links: Mutex::default(),
             tasks: vec![routes],
         };
+
         transport.set_peers(peers)?;
         if let Some(listener) = listener {
             transport.tasks.push(tokio::task::spawn(accept::accept_loop(listener, shared)));
@@ -129,6 +136,7 @@ impl Transport {
     /// although links are encrypted. The transport is then unchanged.
     pub fn set_peers(&self, peers: Vec<Peer>) -> Result<(), Error> {
         validate_peers(self.shared.me.node, self.own_key, &peers)?;
+
         let mut links = lock(&self.links);
         let nodes = peers.iter().map(|peer| peer.node).collect();
         for removed in self.shared.retain_peers(&nodes) {
@@ -137,6 +145,7 @@ impl Transport {
             }
             self.shared.remove_peer(removed);
         }
+
         for config in peers {
             if let Some(peer) = self.shared.peer(config.node) {
                 peer.set_config(config);
@@ -146,6 +155,7 @@ impl Transport {
             links.insert(peer.node, link);
             self.shared.add_peer(peer);
         }
+
         self.shared.routes_changed.notify_one();
         Ok(())
     }
@@ -184,12 +194,14 @@ impl Transport {
 
     /// Creates the handle for a new peer, and spawns the peer's link task.
     fn start_link(&self, config: Peer) -> (Arc<PeerHandle>, JoinHandle<()>) {
-        let (shared, inbound) = (&self.shared, self.inbound.clone());
+        let shared = &self.shared;
         let (mut peer, accepted) =
-            PeerHandle::new(config, shared.limits, shared.started_at, inbound);
+            PeerHandle::new(config, shared.limits, shared.started_at, self.inbound.clone());
+
         // Share the record of the last `Up` event with any earlier handle of this node, so that the
         // events stay in order if a peer is removed and added again.
         peer.announced = shared.announced(peer.node);
+
         let peer = Arc::new(peer);
         let link = link::run_link(Arc::clone(shared), Arc::clone(&peer), accepted);
         (peer, tokio::task::spawn(link))
@@ -243,7 +255,8 @@ impl Transport {
     /// node id.
     #[must_use]
     pub fn path_estimates(&self) -> Vec<(NodeId, PathEstimate)> {
-        let (peers, limits) = (self.shared.peers(), &self.shared.limits);
+        let peers = self.shared.peers();
+        let limits = &self.shared.limits;
         peers.iter().filter_map(|peer| Some((peer.node, peer.path_estimate(limits)?))).collect()
     }
 
@@ -284,7 +297,10 @@ impl Transport {
     pub async fn shutdown(mut self) {
         let links = std::mem::take(&mut *lock(&self.links));
         let tasks: Vec<_> = self.tasks.drain(..).chain(links.into_values()).collect();
-        tasks.iter().for_each(JoinHandle::abort);
+        for task in &tasks {
+            task.abort();
+        }
+
         for task in tasks {
             // The task was aborted on purpose, and any panic has already been reported by the panic
             // hook.
@@ -299,7 +315,11 @@ impl Transport {
 
 impl Drop for Transport {
     fn drop(&mut self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
-        lock(&self.links).values().for_each(JoinHandle::abort);
+        for task in &self.tasks {
+            task.abort();
+        }
+        for link in lock(&self.links).values() {
+            link.abort();
+        }
     }
 }

@@ -36,6 +36,13 @@ pub(super) const HONEST: MemberId = MemberId::new(NodeId(3), Incarnation(300));
 /// An honest member that is reachable only through the hostile neighbour.
 pub(super) const REMOTE: MemberId = MemberId::new(NodeId(4), Incarnation(400));
 
+/// The start id of each member except `REMOTE`, the only one that restarts.
+pub(super) const START_ID: u64 = 1;
+/// The number of node ids that the input can choose: those of the members, 0 and 5.
+pub(super) const NODE_IDS: u8 = 6;
+/// The number of valid combinations of frame flags.
+pub(super) const FLAG_CODES: u8 = 4;
+
 /// Returns limits that are small enough for short fuzz inputs to reach them.
 pub(super) fn limits() -> Limits {
     Limits {
@@ -61,6 +68,7 @@ pub(super) fn credentials(node: NodeId) -> Credentials {
             Credentials { cluster: "islands".to_owned(), features: 0, ring: ring.clone(), pair }
         })
     });
+
     CREDENTIALS[usize::try_from(node.0 - 1).expect("one of the four")].clone()
 }
 
@@ -80,8 +88,10 @@ pub(super) fn target_member() -> (Arc<Shared>, mpsc::Receiver<Inbound>) {
         seed: [1; 32],
         security: Security::Sealed { pair, ring },
     };
-    let shared = Shared::new(config, 1, SecureRng::new(Zeroizing::new([1; 32])));
+
+    let shared = Shared::new(config, START_ID, SecureRng::new(Zeroizing::new([1; 32])));
     let (sender, inbound) = mpsc::channel(limits().inbound_frames_max);
+
     let others = [HOSTILE, HONEST, REMOTE].map(|member| member.node);
     shared.retain_peers(&others.into());
     for node in others {
@@ -90,6 +100,7 @@ pub(super) fn target_member() -> (Arc<Shared>, mpsc::Receiver<Inbound>) {
         let (peer, _) = PeerHandle::new(peer, limits(), shared.started_at, sender.clone());
         shared.add_peer(Arc::new(peer));
     }
+
     (Arc::new(shared), inbound)
 }
 
@@ -112,14 +123,20 @@ impl<'a> HostileLink<'a> {
     /// and `out` and `decoder` are the member's end. Each direction has its own key, derived from
     /// `number`.
     pub(super) fn new(shared: &'a Shared, peer: &'a PeerHandle, number: u8) -> Self {
-        let keys: [Key; 2] = [[number; 32], [!number; 32]];
         let bytes_max = limits().frame_bytes_max;
-        let [mut hostile_encoder, mut out] = [(); 2].map(|()| FrameEncoder::default());
-        let [mut decoder, mut hostile_decoder] = [(); 2].map(|()| FrameDecoder::new(bytes_max));
-        hostile_encoder.enable_encryption(Encryptor::new(&keys[0]));
-        decoder.enable_decryption(Decryptor::new(&keys[0]));
-        out.enable_encryption(Encryptor::new(&keys[1]));
-        hostile_decoder.enable_decryption(Decryptor::new(&keys[1]));
+
+        let inbound_key: Key = [number; 32];
+        let mut hostile_encoder = FrameEncoder::default();
+        hostile_encoder.enable_encryption(Encryptor::new(&inbound_key));
+        let mut decoder = FrameDecoder::new(bytes_max);
+        decoder.enable_decryption(Decryptor::new(&inbound_key));
+
+        let outbound_key: Key = [!number; 32];
+        let mut out = FrameEncoder::default();
+        out.enable_encryption(Encryptor::new(&outbound_key));
+        let mut hostile_decoder = FrameDecoder::new(bytes_max);
+        hostile_decoder.enable_decryption(Decryptor::new(&outbound_key));
+
         let reassembler = Reassembler::new(limits().message_bytes_max);
         let scheduler = Scheduler::new(shared, peer);
         Self {
@@ -138,6 +155,7 @@ impl<'a> HostileLink<'a> {
         self.hostile_encoder.encode_frame(header, |sink| sink.fields().put_slice(body));
         self.last.clear();
         self.last.put(self.hostile_encoder.unwritten());
+
         // Discard the encoded bytes. `usize::MAX` keeps the buffer allocated, whatever its size.
         self.hostile_encoder.clear(usize::MAX);
         self.last.clone()
@@ -147,6 +165,8 @@ impl<'a> HostileLink<'a> {
 /// The key of a dummy link. The remote member encodes each frame for this link and decodes it
 /// again, to obtain the `Frame` that a relay would receive.
 const LINK_KEY: Key = [7; 32];
+const LINK_FRAME_BYTES_MAX: usize = 4 << 10;
+/// The hop limit of the remote member's frames.
 const HOPS: u8 = 3;
 
 /// One process of the remote member.
@@ -198,12 +218,15 @@ impl RemoteMember {
     /// `channel.encode` writes only to a link's encoder, so the frame is encoded for a dummy link
     /// (`LINK_KEY`) and decoded again. The result is the `Frame` that a relay would receive.
     fn encrypt_frame(&self, kind: FrameKind, body: &[u8]) -> Option<Frame> {
-        let header = Header { hops: HOPS, ..Header::new(FrameKind::Relayed, REMOTE.node, ME.node) };
-        let (mut out, mut decoder) = (FrameEncoder::default(), FrameDecoder::new(1 << 12));
+        let mut out = FrameEncoder::default();
         out.enable_encryption(Encryptor::new(&LINK_KEY));
+        let mut decoder = FrameDecoder::new(LINK_FRAME_BYTES_MAX);
         decoder.enable_decryption(Decryptor::new(&LINK_KEY));
+
+        let header = Header { hops: HOPS, ..Header::new(FrameKind::Relayed, REMOTE.node, ME.node) };
         let write_body = |sink: &mut dyn Sink| sink.fields().put_slice(body);
-        self.channel.encode(&mut out, header, (kind, Flags::NONE), write_body).ok()?;
+        self.channel.encode(&mut out, header, kind, Flags::NONE, write_body).ok()?;
+
         decoder.buffer().put(out.unwritten());
         decoder.next_frame().expect("the link's keys match")
     }
@@ -226,10 +249,12 @@ impl RemoteMember {
         now: Duration,
     ) -> (Option<Frame>, Option<Bytes>) {
         let Frame { header, body } = frame.clone();
+
         // Ignore misaddressed frames. Only Raft group 0 exists.
-        if (header.source, header.destination, header.group) != (ME.node, REMOTE.node, 0) {
+        if header.source != ME.node || header.destination != REMOTE.node || header.group != 0 {
             return (None, None);
         }
+
         match header.kind {
             FrameKind::RelayHandshake => {
                 let (channel, local) = self.handshake_inputs(now);
@@ -244,13 +269,13 @@ impl RemoteMember {
             }
             FrameKind::Relayed => match self.channel.decrypt(header, body) {
                 Ok((inner, process)) => {
-                    // `process` is the sender's member id and start id. The start id of `ME` is
-                    // always 1.
-                    assert_eq!(process, (ME, 1), "the session's other end");
-                    let message = (inner.kind == FrameKind::Control).then(|| inner.body.freeze());
-                    let pong = (inner.kind == FrameKind::Ping)
-                        .then(|| self.encrypt_frame(FrameKind::Pong, &[0; 8]));
-                    (pong.flatten(), message)
+                    assert_eq!(process, ProcessId::new(ME, START_ID), "the session's other end");
+
+                    match inner.kind {
+                        FrameKind::Control => (None, Some(inner.body.freeze())),
+                        FrameKind::Ping => (self.encrypt_frame(FrameKind::Pong, &[0; 8]), None),
+                        _ => (None, None),
+                    }
                 }
                 Err(_) => (None, None),
             },
@@ -269,7 +294,8 @@ fn verify(established: &Established) -> Result<ProcessId, crate::status::Handsha
         (ME.node, key),
         "only the member under test completes a handshake"
     );
-    Ok((MemberId::new(node, incarnation), start_id))
+
+    Ok(ProcessId::new(MemberId::new(node, incarnation), start_id))
 }
 
 fn handshake_frame(body: &[u8]) -> Frame {
@@ -285,16 +311,18 @@ pub(super) fn tamper(genuine: &Frame, part: u8, value: u8) -> Frame {
     let Frame { header, body } = &mut frame;
     match part {
         0 => header.hops ^= value,
-        1 => header.source = NodeId(u64::from(value % 6)),
-        2 => header.destination = NodeId(u64::from(value % 6)),
-        3 => header.flags = Flags::from_code(value % 4).expect("two flag bits are valid"),
+        1 => header.source = NodeId(u64::from(value % NODE_IDS)),
+        2 => header.destination = NodeId(u64::from(value % NODE_IDS)),
+        3 => header.flags = Flags::from_code(value % FLAG_CODES).expect("two flag bits are valid"),
         4 => header.group ^= u64::from(value),
         5 => header.kind = FrameKind::ALL[usize::from(value) % FrameKind::ALL.len()],
         6 => body.truncate(body.len().saturating_sub(usize::from(value))),
         7 => body.extend_from_slice(&[value; 3]),
         _ => {
             let offset = usize::from(part - 8) % body.len().max(1);
-            body.iter_mut().skip(offset).take(1).for_each(|byte| *byte ^= value);
+            if let Some(byte) = body.get_mut(offset) {
+                *byte ^= value;
+            }
         }
     }
     frame

@@ -6,7 +6,8 @@
 
 use crate::config::{Limits, Relaying};
 use crate::fuzz::members::{
-    HONEST, HOSTILE, HostileLink, ME, REMOTE, RemoteMember, limits, tamper, target_member,
+    FLAG_CODES, HONEST, HOSTILE, HostileLink, ME, NODE_IDS, REMOTE, RemoteMember, START_ID, limits,
+    tamper, target_member,
 };
 use crate::link::queue::Payload;
 use crate::link::receive::handle_frame;
@@ -33,6 +34,42 @@ const STEPS_MAX: usize = 512;
 const CAPTURED_MAX: usize = 64;
 /// The maximum capacity that the read buffer may reach.
 const READ_BYTES_MAX: usize = 2 * (64 << 10);
+/// The number of kinds of step.
+const STEP_KINDS: u8 = 21;
+/// The steps with a code below this number are those in which the hostile neighbour sends its own
+/// data.
+const HOSTILE_STEP_KINDS: u8 = 8;
+/// The unit in which time advances, in milliseconds.
+const TICK_MS: u64 = 8;
+/// The number of rounds of honest relaying that a relay handshake is given.
+const HANDSHAKE_ROUNDS: usize = 4;
+const HANDSHAKE_ROUND_TICKS: u8 = 25;
+
+/// The codes of the steps. The inputs in the corpus depend on these values.
+mod steps {
+    pub(super) const SEND_ANY_BODY: u8 = 0;
+    pub(super) const SEND_ANY_HEADER: u8 = 1;
+    pub(super) const SEND_RAW_BYTES: u8 = 2;
+    pub(super) const SEND_OUT_OF_SEQUENCE: u8 = 3;
+    pub(super) const SEND_MESSAGE: u8 = 4;
+    pub(super) const SEND_ANY_RECORD: u8 = 5;
+    pub(super) const SEND_FRAGMENT: u8 = 6;
+    pub(super) const SEND_TRUE_RECORDS: u8 = 7;
+
+    pub(super) const REMOTE_SENDS: u8 = 8;
+    pub(super) const RELAY_TO_ME: u8 = 9;
+    pub(super) const RELAY_ALTERED_TO_ME: u8 = 10;
+    pub(super) const REMOTE_ATTEMPTS_HANDSHAKE: u8 = 11;
+    pub(super) const ADVANCE_TIME: u8 = 12;
+    pub(super) const SEND_TO_REMOTE: u8 = 13;
+    pub(super) const READ_LINK: u8 = 14;
+    pub(super) const RELAY_TO_REMOTE: u8 = 15;
+    pub(super) const RELAY_ALTERED_TO_REMOTE: u8 = 16;
+    pub(super) const HONEST_SENDS: u8 = 17;
+    pub(super) const REMOTE_RESTARTS: u8 = 18;
+    pub(super) const RELAY_HANDSHAKE: u8 = 19;
+    pub(super) const EXHAUST_KEY: u8 = 20;
+}
 
 /// Counts the interesting events that an input caused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,11 +104,14 @@ pub fn fuzz_session(data: &[u8]) {
 pub(crate) fn run_session(data: &[u8]) -> SessionCoverage {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
+
     runtime.block_on(async {
         let (shared, inbound) = target_member();
         let peer = |member: MemberId| shared.peer(member.node).expect("a member");
         let peers = [peer(HOSTILE), peer(HONEST), peer(REMOTE)];
-        let mut harness = Harness::new(&shared, &peers, inbound).await;
+        let [hostile, honest, remote] = &peers;
+        let mut harness = Harness::new(&shared, hostile, honest, remote, inbound).await;
+
         let mut input = Input::new(data);
         for _ in 0..STEPS_MAX {
             let Some(step) = input.step() else { break };
@@ -79,11 +119,13 @@ pub(crate) fn run_session(data: &[u8]) -> SessionCoverage {
             harness.check();
         }
         let coverage = harness.coverage();
+
         drop(harness);
         drop(shared);
         let weak_peers = peers.map(|peer| Arc::downgrade(&peer));
         let are_all_freed = weak_peers.iter().all(|peer| peer.strong_count() == 0);
         assert!(are_all_freed, "the peer handles form a reference cycle");
+
         coverage
     })
 }
@@ -116,11 +158,12 @@ struct Harness<'a> {
 
 impl<'a> Harness<'a> {
     /// Creates the fuzz harness around the member under test, and brings up its direct links to the
-    /// hostile and the honest neighbour. The remote member has no direct link. `(HOSTILE, 1)` is a
-    /// member id with a start id, which identifies one run of that member's process.
+    /// hostile and the honest neighbour. The remote member has no direct link.
     async fn new(
         shared: &'a Shared,
-        [hostile, honest, remote_peer]: &'a [Arc<PeerHandle>; 3],
+        hostile: &'a Arc<PeerHandle>,
+        honest: &'a Arc<PeerHandle>,
+        remote_peer: &'a Arc<PeerHandle>,
         inbound: mpsc::Receiver<Inbound>,
     ) -> Self {
         let link = HostileLink::new(shared, hostile, 0);
@@ -142,15 +185,16 @@ impl<'a> Harness<'a> {
             needs_new_key: false,
             coverage: SessionCoverage::default(),
         };
-        harness.link_up((HOSTILE, 1), hostile).await;
-        harness.link_up((HONEST, 1), honest).await;
+
+        harness.link_up(HOSTILE, hostile).await;
+        harness.link_up(HONEST, honest).await;
         harness
     }
 
-    async fn link_up(&mut self, process: ProcessId, peer: &Arc<PeerHandle>) {
-        peer.set_link(process, Reachability::Inbound);
+    async fn link_up(&mut self, member: MemberId, peer: &Arc<PeerHandle>) {
+        peer.set_link(ProcessId::new(member, START_ID), Reachability::Inbound);
         peer.announce_reachability().await;
-        self.shared.link_up(process);
+        self.shared.link_up(member.node);
     }
 
     /// Takes the link to the hostile (fuzzer-controlled) neighbour down, and replaces it with a new
@@ -160,15 +204,17 @@ impl<'a> Harness<'a> {
         self.coverage.closed += 1;
         self.shared.link_down(self.hostile, "it ended");
         update_route(self.shared, self.hostile).await;
+
         self.links = self.links.wrapping_add(1);
         self.link = HostileLink::new(self.shared, self.hostile, self.links);
-        self.link_up((HOSTILE, 1), self.hostile).await;
+        self.link_up(HOSTILE, self.hostile).await;
     }
 
     /// Feeds `bytes` to the member under test as received from the hostile neighbour. Reconnects if
     /// the bytes close the connection.
     async fn receive_bytes(&mut self, bytes: &[u8]) {
         self.link.decoder.buffer().put_slice(bytes);
+
         loop {
             let must_close = match self.link.decoder.next_frame() {
                 Ok(None) => return,
@@ -192,114 +238,105 @@ impl<'a> Harness<'a> {
         self.receive_bytes(&bytes).await;
     }
 
-    /// Runs one of the 21 kinds of fuzz step, selected by the byte `step`. The step reads its
-    /// arguments from `input`.
+    /// Runs the kind of fuzz step that the byte `step` selects. The step reads its arguments from
+    /// `input`.
     async fn step(&mut self, step: u8, input: &mut Input<'_>) {
-        match step % 21 {
-            step @ 0..8 => self.hostile_step(step, input).await,
+        match step % STEP_KINDS {
+            step @ 0..HOSTILE_STEP_KINDS => self.hostile_step(step, input).await,
             step => self.other_step(step, input).await,
         }
     }
 
-    /// Runs a fuzz step (0 to 7) in which the hostile neighbour sends data of its own to the member
-    /// under test. Step 0 is an arbitrary frame with correct addresses, step 1 is a frame with an
-    /// arbitrary header, and step 2 is raw bytes.
+    /// Runs a fuzz step in which the hostile neighbour sends data of its own to the member under
+    /// test.
     async fn hostile_step(&mut self, step: u8, input: &mut Input<'_>) {
         let own_header = |kind| Header::new(kind, HOSTILE.node, ME.node);
         match step {
-            0 => {
+            steps::SEND_ANY_BODY => {
                 let header = own_header(input.one_of(&FrameKind::ALL)).with_flags(input.flags());
                 self.send(header, input.bytes()).await;
             }
-            1 => {
-                let (kind, flags) = (input.one_of(&FrameKind::ALL), input.flags());
-                let (source, destination) = (input.node(), input.node());
-                // Only Raft group 0 is valid. One frame in eight gets the invalid group 1.
-                let (hops, group) = (input.byte(), u64::from(input.byte() % 8 == 7));
-                let header = Header { kind, flags, hops, group, source, destination };
+            steps::SEND_ANY_HEADER => {
+                let header = Header {
+                    kind: input.one_of(&FrameKind::ALL),
+                    flags: input.flags(),
+                    source: input.node(),
+                    destination: input.node(),
+                    hops: input.byte(),
+                    // Only Raft group 0 is valid. One frame in eight gets the invalid group 1.
+                    group: u64::from(input.byte() % 8 == 7),
+                };
                 self.send(header, input.bytes()).await;
             }
-            2 => self.receive_bytes(input.bytes()).await,
-            3 => self.send_out_of_sequence(input.byte()).await,
-            4 => self.send_message(input).await,
-            5 => self.send_any_record(input).await,
-            6 => self.send_fragment(input).await,
-            _ => self.send_true_records().await,
+            steps::SEND_RAW_BYTES => self.receive_bytes(input.bytes()).await,
+            steps::SEND_OUT_OF_SEQUENCE => self.send_out_of_sequence(input.byte()).await,
+            steps::SEND_MESSAGE => self.send_message(input).await,
+            steps::SEND_ANY_RECORD => self.send_any_record(input).await,
+            steps::SEND_FRAGMENT => self.send_fragment(input).await,
+            steps::SEND_TRUE_RECORDS => self.send_true_records().await,
+            _ => unreachable!("step {step} is not the hostile neighbour's"),
         }
     }
 
-    /// Runs a fuzz step (8 to 20) in which an honest member acts, time advances, or the hostile
-    /// neighbour relays a frame that it has captured. The hostile neighbour is the only relay
-    /// between the member under test (`ME`) and the remote member. `to_me` and `to_remote` hold the
-    /// captured frames of each direction.
+    /// Runs a fuzz step in which an honest member acts, time advances, or the hostile neighbour
+    /// relays a frame that it has captured. The hostile neighbour is the only relay between the
+    /// member under test (`ME`) and the remote member. `to_me` and `to_remote` hold the captured
+    /// frames of each direction.
     async fn other_step(&mut self, step: u8, input: &mut Input<'_>) {
         match step {
             // The remote member sends a control message.
-            8 => {
+            steps::REMOTE_SENDS => {
                 let message = self.unique_message(REMOTE);
                 if let Some(frame) = self.remote.encrypt(&message) {
                     self.sent_messages.insert((REMOTE, message));
                     capture(&mut self.to_me, frame);
                 }
             }
-            9 | 10 if self.to_me.is_empty() => (),
+
+            steps::RELAY_TO_ME | steps::RELAY_ALTERED_TO_ME if self.to_me.is_empty() => (),
             // Relay a captured frame to the member under test, possibly as a replay.
-            9 => {
+            steps::RELAY_TO_ME => {
                 let Frame { header, body } = self.to_me[input.index(self.to_me.len())].clone();
                 self.send(header, &body).await;
             }
-            10 => self.relay_altered(input).await,
-            // The remote member starts or retries a handshake.
-            11 => {
-                let frames = self.remote.attempt_handshake(self.shared.now());
-                frames.into_iter().for_each(|frame| capture(&mut self.to_me, frame));
+            steps::RELAY_ALTERED_TO_ME => self.relay_altered(input).await,
+
+            steps::REMOTE_ATTEMPTS_HANDSHAKE => {
+                if let Some(frame) = self.remote.attempt_handshake(self.shared.now()) {
+                    capture(&mut self.to_me, frame);
+                }
             }
-            12 => self.advance_time(input.byte()).await,
+            steps::ADVANCE_TIME => self.advance_time(input.byte()).await,
+
             // The member under test sends a control message to the remote member.
-            13 => {
+            steps::SEND_TO_REMOTE => {
                 let message = self.unique_message(ME);
                 if self.remote_peer.send(Payload::Control(message.clone())).is_ok() {
                     self.sent_messages.insert((ME, message));
                 }
             }
+
             // Capture the frames that the member under test has sent.
-            14 => self.read_link(),
-            15 | 16 if self.to_remote.is_empty() => (),
+            steps::READ_LINK => self.read_link(),
+            steps::RELAY_TO_REMOTE | steps::RELAY_ALTERED_TO_REMOTE
+                if self.to_remote.is_empty() => {}
             // Relay a captured frame to the remote member, possibly as a replay.
-            15 => {
+            steps::RELAY_TO_REMOTE => {
                 let frame = self.to_remote[input.index(self.to_remote.len())].clone();
                 self.deliver_to_remote(frame);
             }
-            // Relay a tampered frame. Only a change of the hop count may go undetected.
-            16 => {
-                let genuine = self.to_remote[input.index(self.to_remote.len())].clone();
-                let frame = tamper(&genuine, input.byte(), input.byte());
-                let before = self.coverage.to_remote;
-                self.deliver_to_remote(frame.clone());
-                let normalized = Header { hops: genuine.header.hops, ..frame.header };
-                let is_unaltered = (normalized, &frame.body) == (genuine.header, &genuine.body);
-                assert!(
-                    is_unaltered || self.coverage.to_remote == before,
-                    "{frame:?} was {genuine:?}"
-                );
-            }
-            // The honest neighbour sends a control message on its direct link.
-            17 => {
-                let message = self.unique_message(HONEST);
-                self.sent_messages.insert((HONEST, message.clone()));
-                let header = Header::new(FrameKind::Control, HONEST.node, ME.node);
-                let frame = Frame { header, body: BytesMut::from(&message[..]) };
-                let mut reassembler = Reassembler::new(limits().message_bytes_max);
-                let received =
-                    handle_frame(self.shared, self.honest, HONEST, &mut reassembler, frame);
-                assert!(received.is_continue());
-            }
-            // The remote member restarts.
-            18 => self.remote = RemoteMember::new(self.remote.start_id + 1),
+            steps::RELAY_ALTERED_TO_REMOTE => self.relay_altered_to_remote(input),
+
+            steps::HONEST_SENDS => self.send_from_honest_neighbour(),
+
+            steps::REMOTE_RESTARTS => self.remote = RemoteMember::new(self.remote.start_id + 1),
             // Force the member under test to renew its session key.
-            20 => self.remote_peer.relay_channel.with_sessions(PeerSessions::nearly_exhaust_key),
-            // Step 19: relay honestly until a handshake can complete.
-            _ => self.relay_handshake().await,
+            steps::EXHAUST_KEY => {
+                self.remote_peer.relay_channel.with_sessions(PeerSessions::nearly_exhaust_key)
+            }
+            // Relay honestly until a handshake can complete.
+            steps::RELAY_HANDSHAKE => self.relay_handshake().await,
+            _ => unreachable!("no step has the code {step}"),
         }
     }
 }
@@ -312,6 +349,18 @@ impl Harness<'_> {
         [&sender.node.0.to_le_bytes()[..], &self.message_count.to_le_bytes()].concat().into()
     }
 
+    /// Sends a control message to the member under test on the honest neighbour's direct link.
+    fn send_from_honest_neighbour(&mut self) {
+        let message = self.unique_message(HONEST);
+        self.sent_messages.insert((HONEST, message.clone()));
+
+        let header = Header::new(FrameKind::Control, HONEST.node, ME.node);
+        let frame = Frame { header, body: BytesMut::from(&message[..]) };
+        let mut reassembler = Reassembler::new(limits().message_bytes_max);
+        let received = handle_frame(self.shared, self.honest, HONEST, &mut reassembler, frame);
+        assert!(received.is_continue());
+    }
+
     /// Sends an invalid frame on the encrypted link, and checks that the member under test closes
     /// the connection without delivering the frame. `variant` selects the fault: the preceding
     /// frame is skipped, the frame is sent twice, or one bit is flipped.
@@ -321,11 +370,13 @@ impl Harness<'_> {
             // connection.
             self.reconnect().await;
         }
+
         let header = Header::new(FrameKind::Control, HOSTILE.node, ME.node);
         // `check_delivered` counts the neighbour's delivered messages in `coverage.direct`, and
         // `receive_bytes` counts closed connections in `coverage.closed`.
         let delivered = self.coverage.direct;
         let mut bytes = self.link.encrypt_frame(header, b"out of turn");
+
         match variant % 3 {
             // Encrypt a second frame and send only that one, which skips a sequence number.
             0 => bytes = self.link.encrypt_frame(header, b"out of turn"),
@@ -343,7 +394,9 @@ impl Harness<'_> {
                 bytes.extend_from_slice(&[0; 2048]);
             }
         }
-        let (closed, delivered) = (self.coverage.closed, self.coverage.direct);
+
+        let closed = self.coverage.closed;
+        let delivered = self.coverage.direct;
         self.receive_bytes(&bytes).await;
         self.check_delivered();
         assert!(self.coverage.closed > closed && self.coverage.direct == delivered, "{variant}");
@@ -355,9 +408,11 @@ impl Harness<'_> {
     async fn send_message(&mut self, input: &mut Input<'_>) {
         let from = input.one_of(&[HOSTILE, HOSTILE, HONEST, REMOTE, ME]);
         let to = input.one_of(&[ME, ME, ME, MemberId::new(ME.node, Incarnation(1)), REMOTE]);
+
         let body = Body::HeartbeatAck { round: input.byte().into() };
         let mut out = BytesMut::new();
         message::encode(&Message { from, to, term: Term(1), body }, &mut out);
+
         let source = input.one_of(&[HOSTILE.node, HOSTILE.node, from.node]);
         self.send(Header::new(FrameKind::Message, source, to.node), &out).await;
     }
@@ -368,21 +423,37 @@ impl Harness<'_> {
         self.check_delivered();
         let genuine = self.to_me[input.index(self.to_me.len())].clone();
         let frame = tamper(&genuine, input.byte(), input.byte());
+
         // `check_delivered` counts the remote member's delivered messages in `from_remote`.
         let before = self.coverage.from_remote;
         self.send(frame.header, &frame.body).await;
         self.check_delivered();
-        let normalized = Header { hops: genuine.header.hops, ..frame.header };
-        let is_unaltered = (normalized, &frame.body) == (genuine.header, &genuine.body);
+
+        let is_unaltered = is_equal_except_hops(&frame, &genuine);
         assert!(is_unaltered || self.coverage.from_remote == before, "{frame:?} was {genuine:?}");
     }
 
-    /// Advances time by `steps` times 8 ms, and runs the routing work that is due.
-    async fn advance_time(&mut self, steps: u8) {
-        tokio::time::advance(Duration::from_millis(u64::from(steps) * 8)).await;
+    /// Relays a tampered copy of a captured frame to the remote member, and checks that only a
+    /// change of the hop count goes undetected.
+    fn relay_altered_to_remote(&mut self, input: &mut Input<'_>) {
+        let genuine = self.to_remote[input.index(self.to_remote.len())].clone();
+        let frame = tamper(&genuine, input.byte(), input.byte());
+
+        let before = self.coverage.to_remote;
+        self.deliver_to_remote(frame.clone());
+
+        let is_unaltered = is_equal_except_hops(&frame, &genuine);
+        assert!(is_unaltered || self.coverage.to_remote == before, "{frame:?} was {genuine:?}");
+    }
+
+    /// Advances time, and runs the routing work that is due.
+    async fn advance_time(&mut self, ticks: u8) {
+        tokio::time::advance(Duration::from_millis(u64::from(ticks) * TICK_MS)).await;
+
         if self.shared.now() >= self.shared.routing().table.deadline() {
             self.shared.refresh_routes();
         }
+
         for peer in self.shared.peers() {
             update_route(self.shared, &peer).await;
             self.check_delivered();
@@ -398,11 +469,13 @@ impl Harness<'_> {
             if out.pending_bytes() == 0 {
                 break;
             }
+
             hostile_decoder.buffer().put(out.unwritten());
             // Reset the buffer and the frame count as after a real write. `usize::MAX` keeps the
             // buffer allocated.
             out.clear(usize::MAX);
             scheduler.take_frame_count();
+
             while let Some(frame) =
                 hostile_decoder.next_frame().expect("the member's frames decrypt")
             {
@@ -419,7 +492,10 @@ impl Harness<'_> {
     /// message in the frame was sent and is not a duplicate.
     fn deliver_to_remote(&mut self, frame: Frame) {
         let (response, message) = self.remote.receive(&frame, self.shared.now());
-        response.into_iter().for_each(|frame| capture(&mut self.to_me, frame));
+        if let Some(frame) = response {
+            capture(&mut self.to_me, frame);
+        }
+
         if let Some(message) = message {
             assert!(
                 self.sent_messages.remove(&(ME, message.clone())),
@@ -435,51 +511,48 @@ impl Harness<'_> {
     async fn send_any_record(&mut self, input: &mut Input<'_>) {
         let node = input.node();
         let incarnation = input.one_of(&[HOSTILE, HONEST, REMOTE, ME]).incarnation;
-        let start_id = input.one_of(&[1, self.remote.start_id, 9]);
+        let start_id = input.one_of(&[START_ID, self.remote.start_id, 9]);
         let relaying = input.one_of(&[Relaying::On, Relaying::Off]);
-        let number = input.one_of(&[1, 2, 3, 1 << 32, u64::MAX - 1, u64::MAX]);
+        let sequence = input.one_of(&[1, 2, 3, 1 << 32, u64::MAX - 1, u64::MAX]);
         let age = Age(input.one_of(&[0, 100, 4999, 5000, u32::MAX]));
+
         // Bit `n` of the mask makes node `n` a neighbour.
         let mask = input.byte();
         let neighbours = (0..8).filter(|bit| mask >> bit & 1 == 1).map(NodeId);
         let neighbours = neighbours.filter(|other| *other != node).collect();
-        let mut record = BytesMut::new();
-        LinkStateRecord {
-            node,
-            incarnation,
-            start_id,
-            sequence: number,
-            relaying,
-            neighbours,
-            age,
-        }
-        .encode(&mut record);
-        self.send(Header::new(FrameKind::LinkState, HOSTILE.node, ME.node), &record).await;
+
+        let record =
+            LinkStateRecord { node, incarnation, start_id, sequence, relaying, neighbours, age };
+        self.send_record(&record).await;
+    }
+
+    /// Sends a link-state record from the hostile neighbour to the member under test.
+    async fn send_record(&mut self, record: &LinkStateRecord) {
+        let mut body = BytesMut::new();
+        record.encode(&mut body);
+        self.send(Header::new(FrameKind::LinkState, HOSTILE.node, ME.node), &body).await;
     }
 
     /// Sends truthful link-state records, so that a route to the remote member exists.
     async fn send_true_records(&mut self) {
         self.record += 1;
+
         // Each row is a record's publisher, the publisher's start id, and its neighbours.
         let rows = [
-            (HOSTILE, 1, vec![ME.node, REMOTE.node]),
+            (HOSTILE, START_ID, vec![ME.node, REMOTE.node]),
             (REMOTE, self.remote.start_id, vec![HOSTILE.node]),
         ];
         for (MemberId { node, incarnation }, start_id, neighbours) in rows {
-            let (number, relaying, age) = (self.record, Relaying::On, Age(0));
-            let neighbours = neighbours.into_iter().collect();
-            let mut record = BytesMut::new();
-            LinkStateRecord {
+            let record = LinkStateRecord {
                 node,
                 incarnation,
                 start_id,
-                sequence: number,
-                relaying,
-                neighbours,
-                age,
-            }
-            .encode(&mut record);
-            self.send(Header::new(FrameKind::LinkState, HOSTILE.node, ME.node), &record).await;
+                sequence: self.record,
+                relaying: Relaying::On,
+                neighbours: neighbours.into_iter().collect(),
+                age: Age(0),
+            };
+            self.send_record(&record).await;
         }
     }
 
@@ -489,9 +562,11 @@ impl Harness<'_> {
         let bytes = input.bytes();
         let offset = input.one_of(&[0, 4, 8, 255, 4096, u32::MAX]);
         let total = input.one_of(&[8, 12, 255, 300, 4096, 4097, u32::MAX]);
+
         let mut body = BytesMut::new();
         FragmentHeader { number: input.byte().into(), offset, total }.encode(&mut body);
         body.put_slice(bytes);
+
         let kind = input.one_of(&[FrameKind::Control, FrameKind::Message, FrameKind::Ping]);
         self.send(Header::new(kind, HOSTILE.node, ME.node).with_flags(Flags::FRAGMENT), &body)
             .await;
@@ -500,9 +575,9 @@ impl Harness<'_> {
     /// Relays all frames honestly for a few rounds, so that a relay handshake can complete.
     async fn relay_handshake(&mut self) {
         self.send_true_records().await;
-        for _ in 0..4 {
-            // 25 steps of 8 ms each.
-            self.advance_time(25).await;
+
+        for _ in 0..HANDSHAKE_ROUNDS {
+            self.advance_time(HANDSHAKE_ROUND_TICKS).await;
             self.read_link();
             for frame in std::mem::take(&mut self.to_remote) {
                 self.deliver_to_remote(frame);
@@ -545,6 +620,7 @@ impl Harness<'_> {
             self.coverage.direct += 1;
             return;
         }
+
         assert!(
             self.sent_messages.remove(&(from, message.clone())),
             "{from} never sent it, or it arrives again: {message:?}"
@@ -556,17 +632,20 @@ impl Harness<'_> {
     /// memory.
     fn check(&mut self) {
         self.check_delivered();
+
         let Limits { queue_frames_max, queue_bytes_max, .. } = limits();
         for peer in [self.hostile, self.honest, self.remote_peer] {
             for (frames, bytes) in peer.queue.lane_sizes() {
                 assert!(frames <= queue_frames_max && bytes <= queue_bytes_max, "{bytes} bytes");
             }
         }
+
         assert!(self.link.reassembler.buffered_bytes() <= limits().message_bytes_max);
         let buffer = self.link.decoder.buffer();
         assert!(buffer.capacity() <= READ_BYTES_MAX, "{} bytes", buffer.capacity());
         // The routing table has one row per member, and the cluster has four members.
         assert!(self.shared.link_matrix().len() <= 4, "a record of a non-member was stored");
+
         // Count a key renewal if the session with the remote member needed a new key at the
         // previous check and no longer does. `needs_new_key` is `None` without a session.
         let session =
@@ -583,6 +662,12 @@ impl Harness<'_> {
     }
 }
 
+fn is_equal_except_hops(frame: &Frame, other: &Frame) -> bool {
+    let normalized = Header { hops: other.header.hops, ..frame.header };
+    normalized == other.header && frame.body == other.body
+}
+
+/// Keeps `frame` for the hostile neighbour to relay later, unless too many are kept already.
 fn capture(captured: &mut Vec<Frame>, frame: Frame) {
     if captured.len() < CAPTURED_MAX {
         captured.push(frame);
@@ -626,10 +711,10 @@ impl<'a> Input<'a> {
     }
 
     pub(super) fn node(&mut self) -> NodeId {
-        NodeId(u64::from(self.byte() % 6))
+        NodeId(u64::from(self.byte() % NODE_IDS))
     }
 
     pub(super) fn flags(&mut self) -> Flags {
-        Flags::from_code(self.byte() % 4).expect("two flag bits are valid")
+        Flags::from_code(self.byte() % FLAG_CODES).expect("two flag bits are valid")
     }
 }

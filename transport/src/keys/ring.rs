@@ -53,14 +53,16 @@ impl FromStr for KeyRing {
     /// Parses the contents of a secrets file: one secret per line. Blank lines and comments after
     /// `#` are ignored.
     fn from_str(text: &str) -> Result<Self, RingError> {
-        let mut secrets: Vec<(usize, Secret)> = Vec::new();
         // Strip the byte-order mark that some editors write.
         let text = text.trim_start_matches('\u{feff}');
+
+        let mut secrets: Vec<(usize, Secret)> = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
             let text = text.split('#').next().unwrap_or_default().trim();
             if text.is_empty() {
                 continue;
             }
+
             let secret: Secret = text.parse().map_err(|error| RingError::Secret { line, error })?;
             if let Some((first, _)) = secrets.iter().find(|(_, other)| other.id() == secret.id()) {
                 return Err(RingError::Twice { line, first: *first });
@@ -70,6 +72,7 @@ impl FromStr for KeyRing {
             }
             secrets.push((line, secret));
         }
+
         if secrets.is_empty() {
             return Err(RingError::Empty);
         }
@@ -188,7 +191,10 @@ pub struct SecretId(pub [u8; 8]);
 
 impl fmt::Display for SecretId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        for byte in self.0 {
+            write!(f, "{byte:02x}")?;
+        }
+        Ok(())
     }
 }
 

@@ -90,9 +90,11 @@ pub(super) fn encode(kind: KeyKind, bytes: &[u8; KEY_BYTES]) -> Zeroizing<String
     let mut payload = Zeroizing::new([0; PAYLOAD_BYTES]);
     payload[..KEY_BYTES].copy_from_slice(bytes);
     payload[KEY_BYTES..].copy_from_slice(&checksum(kind, bytes));
+
     let mut buffer = Zeroizing::new([0; TEXT_BYTES]);
     let text =
         Base64UrlUnpadded::encode(&payload[..], &mut buffer[..]).expect("the buffer fits the text");
+
     // Allocate the full length at once: a growing string would leave copies of the key in freed
     // memory.
     let mut output = Zeroizing::new(String::with_capacity(kind.prefix().len() + TEXT_BYTES));
@@ -110,6 +112,7 @@ pub(super) fn decode(
     let lines = text.trim_start_matches('\u{feff}').lines();
     let lines = lines.map(|line| line.split('#').next().unwrap_or_default().trim());
     let keys: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+
     let text = keys.first().copied().unwrap_or_default();
     let Some(text) = text.strip_prefix(expected.prefix()) else {
         let found = KeyKind::ALL.into_iter().find(|kind| text.starts_with(kind.prefix()));
@@ -118,14 +121,17 @@ pub(super) fn decode(
             None => KeyError::Prefix { wanted: expected },
         });
     };
+
     // Count any further lines too, so that a text with several keys fails the length check.
     let length = text.len() + keys.iter().skip(1).map(|extra| extra.len()).sum::<usize>();
     if length != TEXT_BYTES {
         return Err(KeyError::Length { kind: expected, length });
     }
+
     let mismatch = KeyError::Checksum { kind: expected };
     let mut payload = Zeroizing::new([0; PAYLOAD_BYTES]);
     Base64UrlUnpadded::decode(text, &mut payload[..]).map_err(|_| mismatch)?;
+
     let mut bytes = Zeroizing::new([0; KEY_BYTES]);
     bytes.copy_from_slice(&payload[..KEY_BYTES]);
     if payload[KEY_BYTES..] != checksum(expected, &bytes) {

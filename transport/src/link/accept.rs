@@ -26,17 +26,12 @@ const ADDRESSES_MAX: usize = 1024;
 pub(crate) async fn accept_loop(mut listener: Listener, shared: Arc<Shared>) {
     let mut pending = PendingHandshakes::default();
     let mut paused_until = None;
-    let (mut failures, mut has_warned) = (0_u64, false);
+    let mut failures = 0_u64;
+    let mut has_warned = false;
+
     loop {
         tokio::select! { biased;
-            (address, handshake) = pending.next() => {
-                // A `connection` of `None` was a non-member's request, which has been served.
-                let pass = |connection| shared.pass_connection(connection);
-                let result = handshake.and_then(|connection| connection.map_or(Ok(()), pass));
-                if let Err(HandshakeError { reason, detail }) = result {
-                    shared.record_refusal(&address, reason, &detail);
-                }
-            }
+            (address, result) = pending.next() => finish_handshake(&shared, &address, result),
             () = sleep_until_optional(paused_until), if paused_until.is_some() => {
                 paused_until = None;
             }
@@ -59,6 +54,7 @@ pub(crate) async fn accept_loop(mut listener: Listener, shared: Arc<Shared>) {
                              open files"
                         );
                     }
+
                     paused_until = Some(Instant::now() + shared.timing.backoff_max);
                 }
             }
@@ -66,17 +62,36 @@ pub(crate) async fn accept_loop(mut listener: Listener, shared: Arc<Shared>) {
     }
 }
 
-/// The accepted connections whose handshake is in progress, oldest first, each with its remote
-/// address.
+/// Passes the connection of a successful handshake with `address` to its peer's link task. Counts
+/// a refusal if the handshake has failed, or if no task takes the connection.
+fn finish_handshake(shared: &Shared, address: &str, result: HandshakeResult) {
+    let result = match result {
+        Ok(Some(connection)) => shared.pass_connection(connection),
+        // The connection carried a non-member's request, which has been served.
+        Ok(None) => Ok(()),
+        Err(error) => Err(error),
+    };
+
+    if let Err(HandshakeError { reason, detail }) = result {
+        shared.record_refusal(address, reason, &detail);
+    }
+}
+
+/// The accepted connections whose handshake is in progress, oldest first.
 #[derive(Default)]
 struct PendingHandshakes {
-    handshakes: VecDeque<(String, Pin<Box<PendingHandshake>>)>,
+    handshakes: VecDeque<PendingHandshake>,
     rate_limiters: BTreeMap<String, TokenBucket>,
 }
 
-/// A handshake in progress. Resolves to the connection of a member, or to `None` if the connection
-/// carried a non-member request, which has then been served.
-type PendingHandshake = dyn Future<Output = HandshakeResult> + Send;
+/// A handshake in progress with the remote `address`.
+struct PendingHandshake {
+    address: String,
+    future: Pin<Box<dyn Future<Output = HandshakeResult> + Send>>,
+}
+
+/// The connection of a member, or `None` if the connection carried a non-member request, which has
+/// then been served.
 type HandshakeResult = Result<Option<Connection>, HandshakeError>;
 
 impl PendingHandshakes {
@@ -88,24 +103,29 @@ impl PendingHandshakes {
     fn admit(&mut self, stream: Stream, shared: &Arc<Shared>) {
         let remote = stream.from.clone();
         let limits = &shared.limits;
+
         if !self.check_rate_limit(&remote, shared) {
             let detail = "the address exceeded its connection rate limit";
             return shared.record_refusal(&remote, RefusalReason::Crowded, detail);
         }
-        let is_same_address = |address: &String| *address == remote;
+
+        let is_same_address = |pending: &PendingHandshake| pending.address == remote;
         let address_count =
-            self.handshakes.iter().filter(|(address, _)| is_same_address(address)).count();
+            self.handshakes.iter().filter(|pending| is_same_address(pending)).count();
         let evict_index = if address_count >= limits.handshakes_per_address_max {
-            self.handshakes.iter().position(|(address, _)| is_same_address(address))
+            self.handshakes.iter().position(is_same_address)
+        } else if self.handshakes.len() >= limits.handshakes_max {
+            Some(0)
         } else {
-            (self.handshakes.len() >= limits.handshakes_max).then_some(0)
+            None
         };
-        if let Some((address, _)) = evict_index.and_then(|index| self.handshakes.remove(index)) {
+        if let Some(evicted) = evict_index.and_then(|index| self.handshakes.remove(index)) {
             let detail = "too many pending handshakes";
-            shared.record_refusal(&address, RefusalReason::Crowded, detail);
+            shared.record_refusal(&evicted.address, RefusalReason::Crowded, detail);
         }
-        let handshake = Box::pin(handshake_with_timeout(stream, Arc::clone(shared)));
-        self.handshakes.push_back((remote, handshake));
+
+        let future = Box::pin(handshake_with_timeout(stream, Arc::clone(shared)));
+        self.handshakes.push_back(PendingHandshake { address: remote, future });
     }
 
     /// Counts a connection attempt from the address `remote`. Returns whether the attempt is within
@@ -117,10 +137,12 @@ impl PendingHandshakes {
             // Drop the token buckets that are full: a full bucket is equivalent to a new one.
             self.rate_limiters.retain(|_, bucket| bucket.ready_at(rate, now) > now);
         }
+
         if self.rate_limiters.len() >= ADDRESSES_MAX && !self.rate_limiters.contains_key(remote) {
             // Attempts from this many addresses at once indicate an attack. Refuse new addresses.
             return false;
         }
+
         // Each attempt costs one token, and the burst size equals the rate per second.
         let rate = NonZeroU64::from(shared.limits.handshakes_per_second);
         let bucket = self.rate_limiters.entry(remote.to_owned());
@@ -132,12 +154,9 @@ impl PendingHandshakes {
     async fn next(&mut self) -> (String, HandshakeResult) {
         poll_fn(|context| {
             for index in 0..self.handshakes.len() {
-                if let Poll::Ready(outcome) = self.handshakes[index].1.as_mut().poll(context) {
-                    let address = self
-                        .handshakes
-                        .remove(index)
-                        .map(|(address, _)| address)
-                        .unwrap_or_default();
+                if let Poll::Ready(outcome) = self.handshakes[index].future.as_mut().poll(context) {
+                    let finished = self.handshakes.remove(index);
+                    let address = finished.map(|finished| finished.address).unwrap_or_default();
                     return Poll::Ready((address, outcome));
                 }
             }

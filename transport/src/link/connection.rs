@@ -5,7 +5,7 @@
 use crate::link::receive::handle_frame;
 use crate::link::scheduler::Scheduler;
 use crate::path::{Path, PathKind};
-use crate::peer::PeerHandle;
+use crate::peer::{PeerHandle, ProcessId};
 use crate::shared::Shared;
 use crate::status::DropReason;
 use crate::wire::decoder::FrameDecoder;
@@ -45,10 +45,8 @@ pub(crate) struct Connection {
     /// The frame decoder. It may already hold bytes that were read past the end of the handshake.
     pub(crate) decoder: FrameDecoder,
     pub(crate) encoder: FrameEncoder,
-    /// The member at the other end.
-    pub(crate) member: MemberId,
-    /// The peer's start id: a random number that changes whenever the peer restarts.
-    pub(crate) start_id: u64,
+    /// The process at the other end.
+    pub(crate) process: ProcessId,
     /// The side that dialled. If the peer dialled, it is still waiting for the welcome frame.
     pub(crate) dialler: Dialler,
     /// The time at which the handshake began. The peer is known to have been alive after this time.
@@ -105,10 +103,11 @@ pub(crate) async fn run(
     peer: Arc<PeerHandle>,
     mode: Mode,
 ) -> CloseReason {
-    let Connection { mut reader, mut writer, mut decoder, mut encoder, member, dialler, .. } =
+    let Connection { mut reader, mut writer, mut decoder, mut encoder, process, dialler, .. } =
         connection;
     decoder.set_frame_limit(shared.limits.frame_bytes_max);
-    let io = ConnectionIo { shared: &shared, peer: &peer, member };
+
+    let io = ConnectionIo { shared: &shared, peer: &peer, member: process.member };
     tokio::select! { biased;
         reason = io.read(&mut reader, &mut decoder) => reason,
         reason = io.write(&mut writer, &mut encoder, dialler, mode) => reason,
@@ -143,17 +142,20 @@ impl<'a> ConnectionIo<'a> {
         // drain it.
         let mut budget =
             YieldBudget { frames: 0, frames_max: limits.inbound_frames_max / 2, bytes: 0 };
+
         loop {
             match decoder.next_frame() {
                 Ok(Some(frame)) => {
                     frame_deadline = FrameDeadline::default();
                     let bytes = LENGTH_BYTES + Header::BYTES + frame.body.len();
                     self.peer.record_received(1, bytes);
+
                     let received =
                         handle_frame(self.shared, self.peer, self.member, &mut reassembler, frame);
                     if let ControlFlow::Break(reason) = received {
                         return reason;
                     }
+
                     budget.spend(bytes).await;
                     continue;
                 }
@@ -163,13 +165,19 @@ impl<'a> ConnectionIo<'a> {
                     return CloseReason::Failed(format!("the peer sent {error}"));
                 }
             }
-            let (length, now) = (decoder.partial_frame_length(), self.shared.now());
+
+            // More bytes are needed. Two deadlines limit the wait: one for any byte, and one for
+            // the rest of a partly received frame.
+            let length = decoder.partial_frame_length();
+            let now = self.shared.now();
             let (idle_timeout, silent_at) = {
-                let (mut path, policy) = (self.path(), self.shared.keepalive_policy());
+                let mut path = self.path();
+                let policy = self.shared.keepalive_policy();
                 path.is_receiving = length > 0 || reassembler.is_incomplete();
                 (path.keepalive.timeout(&policy), path.keepalive.deadline(&policy))
             };
             let incomplete_at = frame_deadline.get(length, idle_timeout, now);
+
             // `silent_at` comes closer if the writer sends something, but then stays at least
             // `idle_timeout` away. Both deadlines are checked again after each wait.
             let wait = silent_at.min(incomplete_at).saturating_sub(now).min(idle_timeout);
@@ -199,18 +207,21 @@ impl<'a> ConnectionIo<'a> {
     ) -> CloseReason {
         // Any other mode marks a duplicate connection, which only sends a close frame.
         let Mode::Live(mut superseded) = mode else { return self.close(writer, out).await };
+
         let Shared { limits, started_at, .. } = self.shared;
         let mut scheduler = Scheduler::new(self.shared, self.peer);
         if dialler == Dialler::Peer {
             // A peer that dialled is still waiting for the confirmation of its connection.
             self.encode_welcome(out);
         }
+
         let mut ping_timer = pin!(sleep_until(*started_at));
         loop {
             let ping_at = self.path().keepalive.ping_due_at(&self.shared.keepalive_policy());
             if ping_timer.deadline() != *started_at + ping_at {
                 ping_timer.as_mut().reset(*started_at + ping_at);
             }
+
             tokio::select! { biased;
                 _ = &mut superseded => {
                     if let Err(error) = self.finish_fragmented(writer, out, &mut scheduler).await {
@@ -221,20 +232,24 @@ impl<'a> ConnectionIo<'a> {
                 () = scheduler.wait_for_work() => (),
                 () = &mut ping_timer => (),
             }
+
             let now = self.shared.now();
             if now >= ping_at {
                 let timestamp = self.path().ping(now);
                 // `None` addresses the ping to the direct peer, not to a member behind a relay.
                 scheduler.encode_signal(out, None, FrameKind::Ping, timestamp);
             }
+
             scheduler.fill_batch(out);
             if out.pending_bytes() == 0 {
                 continue;
             }
+
             if let Err(error) = write_and_flush(writer, out).await {
                 return CloseReason::Failed(format!("writing failed: {error}"));
             }
             self.peer.record_sent(scheduler.take_frame_count(), out.pending_bytes());
+
             // Empty the buffer, and free it if it has grown beyond this many bytes.
             out.clear(limits.write_batch_bytes.saturating_mul(BUFFER_BATCHES_MAX));
             if out.needs_new_key() {
@@ -267,6 +282,7 @@ impl<'a> ConnectionIo<'a> {
         if out.is_encrypted() {
             return out.encode_frame(header, |_| ());
         }
+
         let hello = Hello::local(self.shared);
         out.encode_frame(header, |sink| hello.encode(sink.fields()));
     }
@@ -284,6 +300,7 @@ impl<'a> ConnectionIo<'a> {
         out.encode_frame(header.with_flags(Flags::NONE), |sink| {
             sink.fields().put_u8(CLOSE_DUPLICATE)
         });
+
         if write_and_flush(writer, out).await.is_ok() {
             self.peer.record_sent(1, out.pending_bytes());
             sleep(self.shared.drain_timeout(self.peer)).await;
@@ -307,6 +324,7 @@ impl FrameDeadline {
         if length == 0 {
             return Duration::MAX;
         }
+
         let bytes = u32::try_from(length).unwrap_or(u32::MAX);
         let transfer_time = Duration::from_secs(bytes.into()) / FRAME_BYTES_PER_SECOND_MIN;
         (*self.started_at.get_or_insert(now) + transfer_time).saturating_add(idle_timeout)
@@ -334,9 +352,12 @@ impl YieldBudget {
     /// Counts one delivered frame of `bytes` bytes, and yields to the runtime if the budget is
     /// exhausted.
     async fn spend(&mut self, bytes: usize) {
-        (self.frames, self.bytes) = (self.frames + 1, self.bytes + bytes);
+        self.frames += 1;
+        self.bytes += bytes;
+
         if self.frames >= self.frames_max || self.bytes >= YIELD_BYTES {
-            (self.frames, self.bytes) = (0, 0);
+            self.frames = 0;
+            self.bytes = 0;
             yield_now().await;
         }
     }

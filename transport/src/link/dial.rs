@@ -58,9 +58,14 @@ pub(crate) enum DialError {
 
 impl Dials {
     pub(crate) fn new(shared: Arc<Shared>, peer: Arc<PeerHandle>) -> Self {
-        let (handshake_timeout, refused_after) = (shared.timing.hello_timeout, Duration::ZERO);
-        let attempts = Vec::new();
-        Self { shared, peer, attempts, handshake: None, handshake_timeout, refused_after }
+        Self {
+            handshake_timeout: shared.timing.hello_timeout,
+            shared,
+            peer,
+            attempts: Vec::new(),
+            handshake: None,
+            refused_after: Duration::ZERO,
+        }
     }
 
     /// Returns whether a handshake, or an attempt that is not overdue, is in progress.
@@ -70,13 +75,16 @@ impl Dials {
 
     /// Starts an attempt, which resolves the peer's address again.
     pub(crate) fn start(&mut self) {
-        let (shared, address) = (&self.shared, self.shared.next_dial_address(&self.peer));
-        let limit = shared.timeout_max(shared.timing.connect_timeout);
-        let (network, target) = (Arc::clone(&shared.network), address.clone());
+        let address = self.shared.next_dial_address(&self.peer);
+        let limit = self.shared.timeout_max(self.shared.timing.connect_timeout);
+
         // `dial_again` takes the number of failed attempts for this address. Attempts alternate
         // between the peer's configured address and its fallback address, so that number is half of
         // the peer's failures.
         let failures = self.peer.dials_failed() / 2;
+
+        let network = Arc::clone(&self.shared.network);
+        let target = address.clone();
         let future = Box::pin(async move {
             let result = timeout(limit, network.dial_again(&target, failures)).await;
             let address = target;
@@ -85,6 +93,7 @@ impl Dials {
                 Err(_) => Err(DialError::ConnectTimeout { address, limit }),
             }
         });
+
         self.refused_after = Duration::ZERO;
         self.attempts.push(Attempt {
             address,
@@ -117,6 +126,7 @@ impl Dials {
                 self.end_handshake(&result, duration);
                 return result;
             }
+
             let limit = self.shared.timing.connect_timeout;
             let current = self.attempts.iter().find(|attempt| !attempt.is_overdue);
             let overdue_at = current.map(|attempt| attempt.started_at + limit);
@@ -150,11 +160,14 @@ impl Dials {
     fn start_handshake(&mut self, attempt: Attempt, stream: Stream) {
         self.attempts.clear();
         let Attempt { address, started_at, .. } = attempt;
-        let (shared, node) = (Arc::clone(&self.shared), self.peer.node);
+        let shared = Arc::clone(&self.shared);
+        let node = self.peer.node;
+
         // Connecting took at least one round trip.
         let policy = shared.keepalive_policy();
         let limit = policy.scale(shared.timing.hello_timeout, Some(started_at.elapsed()));
         let limit = limit.max(self.handshake_timeout);
+
         let handshake = Box::pin(async move {
             let result = timeout(limit, dial_handshake(&shared, stream, node)).await;
             result.map_err(|_| DialError::Timeout { address, limit })?
@@ -165,11 +178,16 @@ impl Dials {
     /// Adapts the timeouts to a handshake that has ended after `duration`.
     fn end_handshake(&mut self, result: &Result<Connection, DialError>, duration: Duration) {
         self.handshake = None;
+
         let duration = match result {
             Err(DialError::Timeout { limit, .. }) => *limit,
-            Err(DialError::Refused(_)) => return self.refused_after = duration,
+            Err(DialError::Refused(_)) => {
+                self.refused_after = duration;
+                return;
+            }
             _ => duration,
         };
+
         let configured = self.shared.timing.hello_timeout;
         self.handshake_timeout =
             duration.saturating_mul(2).clamp(configured, self.shared.timeout_max(configured));

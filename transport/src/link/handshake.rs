@@ -37,7 +37,7 @@ use crate::wire::decoder::FrameDecoder;
 use crate::wire::encoder::FrameEncoder;
 use crate::wire::frame::{Frame, FrameKind, Header, OVERHEAD_BYTES_MAX};
 use crate::wire::hello::{BODY_BYTES_MAX, Hello, LinkSecurity, Opening};
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use holm_raft_core::{MemberId, NodeId};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -63,6 +63,7 @@ pub(crate) async fn accept_handshake(
     let opening = Opening { security, challenge: shared.with_random(Challenge::generate) };
     // The dialler's id is not known yet.
     handshake.frames.send(ANY_MEMBER, FrameKind::Hello, |out| opening.encode(out)).await?;
+
     let Frame { header, body } = handshake.frames.receive().await?;
     if header.kind != FrameKind::Hello {
         return Err(HandshakeError::new(
@@ -70,6 +71,7 @@ pub(crate) async fn accept_handshake(
             "the peer's first frame is not a hello",
         ));
     }
+
     // Without credentials, links are unencrypted, and the dialler identifies itself in plaintext.
     match shared.credentials() {
         None => {
@@ -79,8 +81,10 @@ pub(crate) async fn accept_handshake(
                 shared.check_cluster(&hello)?;
                 return handshake.serve_non_member(member, None).await.map(|()| None);
             }
+
             shared.check_hello(&hello, header)?;
-            Ok(Some(handshake.into_connection((member, hello.start_id), Dialler::Peer)))
+            let process = ProcessId::new(member, hello.start_id);
+            Ok(Some(handshake.into_connection(process, Dialler::Peer)))
         }
         Some(credentials) => {
             handshake.accept_encrypted(&credentials, opening.challenge, header, &body).await
@@ -96,10 +100,12 @@ pub(crate) async fn dial_handshake(
     peer: NodeId,
 ) -> Result<Connection, DialError> {
     let mut handshake = Handshake::new(shared, stream);
+
     // The acceptor's first frame, the opening, states whether its links are encrypted. This member
     // has credentials only if its own links are encrypted.
     let Frame { body, .. } = handshake.frames.receive().await?;
     let opening = Opening::decode(&body)?;
+
     match (shared.credentials(), opening.security) {
         (None, LinkSecurity::Insecure) => handshake.dial_insecure(peer).await,
         (Some(credentials), LinkSecurity::Encrypted) => {
@@ -136,22 +142,27 @@ impl<'a> Handshake<'a> {
     ) -> Result<Option<Connection>, HandshakeError> {
         // The random challenge binds the handshake to this connection, and the introduction is this
         // member's identity.
-        let (channel, introduction) = (Channel::Direct(challenge), self.shared.introduction());
+        let channel = Channel::Direct(challenge);
+        let introduction = self.shared.introduction();
         let (responder, second) = self.shared.with_random(|random| {
             Responder::accept(credentials, channel, introduction, first, random)
         })?;
         self.frames
             .send(header.source, FrameKind::Hello, |out| out.extend_from_slice(&second))
             .await?;
+
         let Frame { body: third, .. } = self.frames.receive().await?;
         let destination = responder.destination();
         let established = responder.finish(&third)?;
+
         if destination == ANY_MEMBER {
             let Introduction { node, incarnation, .. } = established.introduction;
-            let (from, key) = (MemberId::new(node, incarnation), Some(established.key));
+            let from = MemberId::new(node, incarnation);
+            let key = Some(established.key);
             self.frames.enable_encryption(established);
             return self.serve_non_member(from, key).await.map(|()| None);
         }
+
         let process = self.shared.verify_peer(header.source, &established)?;
         self.frames.enable_encryption(established);
         Ok(Some(self.into_connection(process, Dialler::Peer)))
@@ -174,6 +185,7 @@ impl<'a> Handshake<'a> {
             );
             return Err(HandshakeError::new(RefusalReason::Stranger, detail));
         };
+
         self.frames.set_body_limit(NON_MEMBER_REQUEST_BYTES_MAX);
         let Frame { header, body } = self.frames.receive().await?;
         if header.kind != FrameKind::Control || header.source != from.node {
@@ -182,6 +194,7 @@ impl<'a> Handshake<'a> {
                 "expected a request from the non-member",
             ));
         }
+
         let (reply, response_receiver) = oneshot::channel();
         let request = NonMemberRequest { from, key, question: body.freeze(), reply };
         let busy = || {
@@ -191,6 +204,7 @@ impl<'a> Handshake<'a> {
             )
         };
         requests.try_send(request).map_err(|_| busy())?;
+
         let response = response_receiver.await.map_err(|_| busy())?;
         assert!(
             response.len() <= NON_MEMBER_RESPONSE_BYTES_MAX,
@@ -209,14 +223,16 @@ impl<'a> Handshake<'a> {
         opening: Opening,
         peer: NodeId,
     ) -> Result<Connection, DialError> {
-        let (channel, introduction) =
-            (Channel::Direct(opening.challenge), self.shared.introduction());
-        let initiation = self.shared.with_random(|random| {
+        let channel = Channel::Direct(opening.challenge);
+        let introduction = self.shared.introduction();
+        let (initiator, first) = self.shared.with_random(|random| {
             Initiator::begin(credentials, channel, introduction, peer, random)
         });
-        let established = self.frames.exchange_keys(peer, initiation).await?;
+        let established = self.frames.exchange_keys(peer, initiator, &first).await?;
+
         let process = self.shared.verify_peer(peer, &established)?;
         self.frames.enable_encryption(established);
+
         self.receive_welcome(peer).await?;
         Ok(self.into_connection(process, Dialler::Local))
     }
@@ -227,13 +243,13 @@ impl<'a> Handshake<'a> {
     async fn dial_insecure(mut self, peer: NodeId) -> Result<Connection, DialError> {
         let hello = Hello::local(self.shared);
         self.frames.send(peer, FrameKind::Hello, |out| hello.encode(out)).await?;
+
         let Frame { header, body } = self.receive_welcome(peer).await?;
         let hello = Hello::decode(&body)?;
         self.shared.check_hello(&hello, header)?;
-        Ok(self.into_connection(
-            (MemberId::new(peer, hello.incarnation), hello.start_id),
-            Dialler::Local,
-        ))
+
+        let process = ProcessId::new(MemberId::new(peer, hello.incarnation), hello.start_id);
+        Ok(self.into_connection(process, Dialler::Local))
     }
 
     /// Waits for the welcome frame with which `peer` accepts the connection. Fails if the peer
@@ -258,18 +274,17 @@ impl<'a> Handshake<'a> {
         Err(error.into())
     }
 
-    fn into_connection(self, (member, start_id): ProcessId, dialler: Dialler) -> Connection {
+    fn into_connection(self, process: ProcessId, dialler: Dialler) -> Connection {
         let FrameStream { stream, decoder, encoder, round_trip, .. } = self.frames;
-        let (Stream { reader, writer, .. }, started_at) = (stream, self.started_at);
+        let Stream { reader, writer, .. } = stream;
         Connection {
             reader,
             writer,
             decoder,
             encoder,
-            member,
-            start_id,
+            process,
             dialler,
-            handshake_started_at: started_at,
+            handshake_started_at: self.started_at,
             round_trip,
         }
     }
@@ -305,15 +320,18 @@ impl FrameStream {
         self.decoder.set_frame_limit(body_bytes_max + OVERHEAD_BYTES_MAX);
     }
 
-    /// Exchanges the three Noise messages with `peer`, as the initiator.
+    /// Exchanges the three Noise messages with `peer`, starting with the initiator's `first` one.
     pub(crate) async fn exchange_keys(
         &mut self,
         peer: NodeId,
-        (initiator, first): (Initiator, Bytes),
+        initiator: Initiator,
+        first: &[u8],
     ) -> Result<Established, DialError> {
-        self.send(peer, FrameKind::Hello, |out| out.extend_from_slice(&first)).await?;
+        self.send(peer, FrameKind::Hello, |out| out.extend_from_slice(first)).await?;
+
         let Frame { body: second, .. } = self.receive().await?;
         let (third, established) = initiator.finish(&second)?;
+
         self.send(peer, FrameKind::Hello, |out| out.extend_from_slice(&third)).await?;
         Ok(established)
     }
@@ -333,8 +351,10 @@ impl FrameStream {
     ) -> Result<(), HandshakeError> {
         self.encoder
             .encode_frame(Header::new(kind, self.me, to), |sink| encode_body(sink.fields()));
+
         self.sent_at = Some(Instant::now());
         let result = write_and_flush(&mut self.stream.writer, &self.encoder).await;
+
         // Discard the written frame. `usize::MAX` keeps the buffer allocated, whatever its size.
         self.encoder.clear(usize::MAX);
         result.map_err(|error| io_error(&error))
@@ -344,10 +364,13 @@ impl FrameStream {
     pub(crate) async fn receive(&mut self) -> Result<Frame, HandshakeError> {
         loop {
             if let Some(frame) = self.decoder.next_frame()? {
-                let elapsed = self.sent_at.take().map(|sent_at| sent_at.elapsed());
-                self.round_trip = self.round_trip.into_iter().chain(elapsed).min();
+                if let Some(sent_at) = self.sent_at.take() {
+                    let elapsed = sent_at.elapsed();
+                    self.round_trip = Some(self.round_trip.unwrap_or(elapsed).min(elapsed));
+                }
                 return Ok(frame);
             }
+
             match self.stream.reader.read_buf(self.decoder.buffer()).await {
                 Ok(0) => {
                     let detail = "the peer closed the connection during the handshake";

@@ -74,7 +74,7 @@ struct QueueState {
     /// The timestamp of the latest unanswered ping. Only the latest ping gets a pong, so a flood of
     /// pings uses no memory.
     pending_pong: Option<u64>,
-    lanes: [LaneItems; 5],
+    lanes: [LaneItems; Lane::COUNT],
 }
 
 /// The contents of one lane: the items with their sizes, and the total size in bytes.
@@ -92,6 +92,7 @@ impl Payload {
     fn classify(&self, limits: &Limits) -> Result<(Lane, usize), DropReason> {
         let urgent_bytes_max =
             URGENT_CONTROL_BYTES_MAX.min(limits.frame_bytes_max - FRAMING_BYTES_MAX);
+
         let (lane, bytes, bytes_max) = match self {
             Self::Message(message) => {
                 let lane = match message::priority(&message.body) {
@@ -111,6 +112,7 @@ impl Payload {
             Self::Signal(..) => (Lane::Urgent, size_of::<u64>(), usize::MAX),
             Self::Frame(_, body) => (Lane::Urgent, body.len(), limits.frame_bytes_max),
         };
+
         if bytes > bytes_max {
             Err(DropReason::TooLong)
         } else {
@@ -130,6 +132,7 @@ impl Queue {
     /// any incarnation.
     pub(crate) fn send(&self, payload: Payload) -> Result<(), DropReason> {
         let (lane, bytes) = payload.classify(&self.limits)?;
+
         let mut state = self.lock();
         let member = state.member.ok_or(DropReason::NoLink)?;
         match &payload {
@@ -185,9 +188,14 @@ impl Queue {
         if items.count >= self.limits.queue_frames_max || !fits {
             return Err(DropReason::QueueFull);
         }
-        (items.count, items.bytes) = (items.count + 1, items.bytes + bytes);
+
+        items.count += 1;
+        items.bytes += bytes;
+
+        // Urgent items share one queue, whatever their destination.
         let destination = item.destination.as_ref().filter(|_| lane != Lane::Urgent);
         items.items.entry(destination.map(|peer| peer.node)).or_default().push_back((item, bytes));
+
         self.wake.notify_one();
         Ok(())
     }
@@ -251,15 +259,16 @@ impl Queue {
         let mut state = self.lock();
         for lane in Lane::DATA {
             let oldest = state.lane(lane).items.values().filter_map(VecDeque::front);
-            oldest.for_each(|(item, _)| visit(item.destination.as_ref()));
+            for (item, _) in oldest {
+                visit(item.destination.as_ref());
+            }
         }
     }
 
     /// Returns the number of items and bytes in each lane. Used by tests.
     #[cfg(any(test, feature = "fuzzing"))]
-    pub(crate) fn lane_sizes(&self) -> [(usize, usize); 5] {
-        let state = self.lock();
-        [0, 1, 2, 3, 4].map(|index| (state.lanes[index].count, state.lanes[index].bytes))
+    pub(crate) fn lane_sizes(&self) -> [(usize, usize); Lane::COUNT] {
+        self.lock().lanes.each_ref().map(|lane| (lane.count, lane.bytes))
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState> {
@@ -268,6 +277,7 @@ impl Queue {
 }
 
 impl Lane {
+    const COUNT: usize = 5;
     /// The lanes of this member's own data.
     const DATA: [Self; 2] = [Self::Bulk, Self::Snapshots];
 
@@ -291,7 +301,8 @@ impl QueueState {
 impl LaneItems {
     fn pop(&mut self, destination: Option<NodeId>) -> Option<Item> {
         let (item, bytes) = self.items.get_mut(&destination)?.pop_front()?;
-        (self.count, self.bytes) = (self.count - 1, self.bytes - bytes);
+        self.count -= 1;
+        self.bytes -= bytes;
         Some(item)
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::link::connection::{CLOSE_DUPLICATE, CloseReason};
 use crate::path::PathKind;
-use crate::peer::{PeerHandle, ProcessId};
+use crate::peer::PeerHandle;
 use crate::relay::session::{InnerFrame, RelayChannel};
 use crate::shared::Shared;
 use crate::status::DropReason;
@@ -30,14 +30,17 @@ pub(crate) fn handle_frame(
 ) -> ControlFlow<CloseReason> {
     let Frame { header, body } = frame;
     let me = shared.me.node;
+
     match header.kind {
         // Only Raft group 0 exists.
         _ if header.group != 0 => peer.record_dropped(DropReason::Misaddressed, 1),
+
         FrameKind::Relayed | FrameKind::RelayHandshake if header.destination != me => {
             shared.forward(peer, header, body.freeze());
         }
         FrameKind::Relayed => handle_relayed(shared, peer, header, body),
         FrameKind::RelayHandshake => shared.receive_relay_handshake(peer, header, &body),
+
         // All remaining kinds must travel directly from the peer to this member.
         _ if header.source != member.node || header.destination != me => {
             peer.record_dropped(DropReason::Misaddressed, 1);
@@ -60,6 +63,7 @@ pub(crate) fn handle_frame(
             }
         }
     }
+
     Continue(())
 }
 
@@ -70,6 +74,7 @@ fn handle_relayed(shared: &Shared, link: &PeerHandle, header: Header, body: Byte
     let Some(source) = shared.peer(header.source) else {
         return link.record_dropped(DropReason::Misaddressed, 1);
     };
+
     let decoded = if shared.is_encrypted() {
         source.relay_channel.decrypt(header, body)
     } else {
@@ -78,13 +83,15 @@ fn handle_relayed(shared: &Shared, link: &PeerHandle, header: Header, body: Byte
         RelayChannel::decode_insecure(body)
             .and_then(|inner| Ok((inner, shared.process_of(header.source)?)))
     };
-    let (InnerFrame { kind, flags, body }, (member, _)): (InnerFrame, ProcessId) = match decoded {
+    let (InnerFrame { kind, flags, body }, sender) = match decoded {
         Ok(decoded) => decoded,
         Err(reason) => return source.record_dropped(reason, 1),
     };
     source.record_received(1, Header::BYTES + body.len());
+
     let push_fragment = |fragment| source.relay_channel.push_fragment(fragment);
     let body = reassemble(&source, flags, body, push_fragment);
+
     {
         let mut path = source.path(PathKind::Relayed);
         path.keepalive.on_received(shared.now());
@@ -93,8 +100,9 @@ fn handle_relayed(shared: &Shared, link: &PeerHandle, header: Header, body: Byte
             path.is_receiving = body.is_none();
         }
     }
+
     if let Some(body) = body {
-        deliver(shared, &source, member, PathKind::Relayed, kind, body);
+        deliver(shared, &source, sender.member, PathKind::Relayed, kind, body);
     }
 }
 
@@ -109,6 +117,7 @@ fn reassemble(
     if !flags.contains(Flags::FRAGMENT) {
         return Some(body);
     }
+
     match push_fragment(body) {
         Reassembly::Complete(body) => return Some(body),
         Reassembly::Incomplete => (),
@@ -139,12 +148,14 @@ fn deliver(
                 peer.record_dropped(DropReason::Malformed, 1);
             }
         },
+
         // `note_bytes_max` and `Inbound::Note` refer to control messages: opaque bytes for the
         // application.
         FrameKind::Control if body.len() > shared.limits.note_bytes_max => {
             peer.record_dropped(DropReason::TooLong, 1)
         }
         FrameKind::Control => peer.try_deliver(Inbound::Note { from: member, note: body.freeze() }),
+
         FrameKind::Ping | FrameKind::Pong => {
             let Ok(timestamp) = body[..].try_into().map(u64::from_le_bytes) else {
                 return peer.record_dropped(DropReason::Malformed, 1);
@@ -156,6 +167,7 @@ fn deliver(
                 (_, PathKind::Relayed) => _ = peer.send_relayed_pong(timestamp),
             }
         }
+
         // A welcome frame confirms a new relay session. Decrypting the frame has already activated
         // that session, so nothing remains to be done.
         FrameKind::Welcome => (),

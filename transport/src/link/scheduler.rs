@@ -25,6 +25,7 @@ use std::time::Duration;
 
 /// The maximum number of bytes that framing and the relay envelope add to a message.
 pub(super) const FRAMING_BYTES_MAX: usize = OVERHEAD_BYTES_MAX + ENVELOPE_BYTES_MAX;
+const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// Selects and encodes the frames that one connection writes. Times are measured from the start of
 /// the transport.
@@ -97,6 +98,7 @@ impl<'a> Scheduler<'a> {
         if self.wake_at.is_some_and(|wake_at| wake_at <= self.now) {
             return;
         }
+
         let wake_at = self.wake_at.map(|wake_at| self.shared.started_at + wake_at);
         tokio::select! { biased;
             () = self.peer.queue.changed() => (),
@@ -107,11 +109,14 @@ impl<'a> Scheduler<'a> {
     /// Encodes queued items into `out` until it holds one write batch or nothing more may be sent.
     /// Urgent items come first. After them, this member's own items alternate with relayed ones.
     pub(crate) fn fill_batch(&mut self, out: &mut FrameEncoder) {
-        (self.now, self.wake_at) = (self.shared.now(), None);
+        self.now = self.shared.now();
+        self.wake_at = None;
         let batch_bytes = self.shared.limits.write_batch_bytes;
+
         if let Some(ping_timestamp) = self.peer.queue.take_pong() {
             self.encode_signal(out, None, FrameKind::Pong, ping_timestamp);
         }
+
         let bytes_before = out.pending_bytes();
         while out.pending_bytes() < batch_bytes
             && let Some(item) = self.pop_urgent()
@@ -119,14 +124,18 @@ impl<'a> Scheduler<'a> {
             self.encode_item(out, item, Flags::URGENT, usize::MAX);
         }
         let mut has_sent = out.pending_bytes() > bytes_before;
+
         self.add_flows();
         while out.pending_bytes() < batch_bytes && self.encode_data(out) {
             has_sent = true;
         }
+
+        // More items may be waiting behind a full batch, so the writer must not sleep.
         limit::is_hit("write_batch_bytes_max", out.pending_bytes() >= batch_bytes);
         if out.pending_bytes() >= batch_bytes {
             self.wake_by(self.now);
         }
+
         if has_sent {
             self.peer.path(PathKind::Direct).keepalive.on_sent(self.now);
         }
@@ -149,7 +158,7 @@ impl<'a> Scheduler<'a> {
     ) {
         let write_body = |sink: &mut dyn Sink| sink.fields().put_u64_le(number);
         // The frame has no flags of its own. `URGENT` goes into the outer header if it is relayed.
-        self.encode_frame(out, destination, (kind, Flags::NONE), Flags::URGENT, write_body);
+        self.encode_frame(out, destination, kind, Flags::NONE, Flags::URGENT, write_body);
     }
 
     /// Encodes the next fragment of a partly sent message, regardless of the send windows. Returns
@@ -162,6 +171,7 @@ impl<'a> Scheduler<'a> {
         true
     }
 
+    /// Ensures that the writer wakes no later than `time`.
     fn wake_by(&mut self, time: Duration) {
         self.wake_at = Some(self.wake_at.map_or(time, |wake_at| wake_at.min(time)));
     }
@@ -185,24 +195,33 @@ impl<'a> Scheduler<'a> {
     fn encode_data(&mut self, out: &mut FrameEncoder) -> bool {
         let Some(bytes_max) = self.permit(out, None) else { return false };
         let bytes_before = out.pending_bytes();
-        let is_encoded = (0..2).any(|_| {
-            self.is_relayed_turn = !self.is_relayed_turn;
-            if self.is_relayed_turn {
-                self.encode_next_relayed(out)
-            } else {
-                self.encode_next_local(out, bytes_max)
-            }
-        });
+
+        // Relayed and local data take turns. If one has nothing to send, the other gets its turn.
+        let is_encoded =
+            self.encode_next_turn(out, bytes_max) || self.encode_next_turn(out, bytes_max);
+
         if is_encoded {
             self.record_data(out, None, bytes_before);
         }
         is_encoded
     }
 
+    /// Passes the turn from relayed to local data or back, and encodes one frame of that data.
+    /// Returns false if none is queued or may be sent.
+    fn encode_next_turn(&mut self, out: &mut FrameEncoder, bytes_max: usize) -> bool {
+        self.is_relayed_turn = !self.is_relayed_turn;
+        if self.is_relayed_turn {
+            self.encode_next_relayed(out)
+        } else {
+            self.encode_next_local(out, bytes_max)
+        }
+    }
+
     /// Encodes the next non-urgent frame that this member relays. Returns false if none is queued.
     fn encode_next_relayed(&mut self, out: &mut FrameEncoder) -> bool {
-        let item = self.peer.queue.pop(Lane::Relayed, None);
-        item.map(|item| self.encode_item(out, item, Flags::NONE, usize::MAX)).is_some()
+        let Some(item) = self.peer.queue.pop(Lane::Relayed, None) else { return false };
+        self.encode_item(out, item, Flags::NONE, usize::MAX);
+        true
     }
 
     /// Encodes at most `bytes_max` bytes of this member's own data, for the next destination that
@@ -211,6 +230,8 @@ impl<'a> Scheduler<'a> {
         for _ in 0..self.flows.len() {
             let Some(mut flow) = self.flows.pop_front() else { break };
             let is_encoded = self.encode_flow(out, &mut flow, bytes_max);
+
+            // Round robin: a destination with more data goes to the back.
             if flow.partial.is_some() || self.peer.queue.has_data_for(flow.node()) {
                 self.flows.push_back(flow);
             }
@@ -225,8 +246,12 @@ impl<'a> Scheduler<'a> {
     fn encode_flow(&mut self, out: &mut FrameEncoder, flow: &mut Flow, bytes_max: usize) -> bool {
         // Data whose route has disappeared gets no pongs, and must not stay queued.
         let routed = flow.destination.clone().filter(|peer| peer.has_relay_route());
-        let permit = routed.as_ref().map_or(Some(bytes_max), |peer| self.permit(out, Some(peer)));
+        let permit = match &routed {
+            Some(peer) => self.permit(out, Some(peer)),
+            None => Some(bytes_max),
+        };
         let Some(bytes_max) = permit.map(|bytes| bytes.min(bytes_max)) else { return false };
+
         let bytes_before = out.pending_bytes();
         if flow.partial.is_none() {
             let item = self.peer.queue.pop(Lane::Bulk, flow.node());
@@ -236,6 +261,7 @@ impl<'a> Scheduler<'a> {
             flow.partial = self.encode_item(out, item, Flags::NONE, bytes_max);
         }
         self.encode_fragment(out, flow, bytes_max);
+
         if routed.is_some() {
             self.record_data(out, routed.as_ref(), bytes_before);
         }
@@ -256,6 +282,7 @@ impl<'a> Scheduler<'a> {
         if self.shared.adaptation() == Adaptation::Off {
             return Some(usize::MAX);
         }
+
         let (peer, kind) = self.path_to(destination);
         let limits = &self.shared.limits;
         let window_bytes_max = match kind {
@@ -263,6 +290,7 @@ impl<'a> Scheduler<'a> {
             // The last frame may exceed the window, and must still fit into a relay's queue.
             PathKind::Relayed => (limits.relay_queue_bytes_max - limits.frame_bytes_max).max(1),
         };
+
         loop {
             let permit = peer.path(kind).window.permit(window_bytes_max, self.now);
             match permit {
@@ -292,13 +320,7 @@ impl<'a> Scheduler<'a> {
         let (peer, kind) = self.path_to(destination);
         let timestamp = peer.path(kind).probe(self.now);
         let write_body = |sink: &mut dyn Sink| sink.fields().put_u64_le(timestamp);
-        self.encode_frame(
-            out,
-            destination,
-            (FrameKind::Ping, Flags::NONE),
-            Flags::NONE,
-            write_body,
-        );
+        self.encode_frame(out, destination, FrameKind::Ping, Flags::NONE, Flags::NONE, write_body);
     }
 
     /// Dequeues the next snapshot chunk, unless the snapshot rate limit forbids sending one now.
@@ -307,13 +329,14 @@ impl<'a> Scheduler<'a> {
             self.wake_by(self.next_snapshot_at);
             return None;
         }
+
         let item = self.peer.queue.pop(Lane::Snapshots, destination)?;
-        if let (Some(rate), Payload::Message(message)) =
-            (self.shared.limits.snapshot_bytes_per_second, &item.payload)
+        if let Some(rate) = self.shared.limits.snapshot_bytes_per_second
+            && let Payload::Message(message) = &item.payload
         {
             // Delay the next chunk by the time that this chunk takes at the configured rate.
             let bytes = u64::try_from(message::encoded_len(message)).unwrap_or(u64::MAX);
-            let micros = bytes.saturating_mul(1_000_000) / rate;
+            let micros = bytes.saturating_mul(MICROS_PER_SECOND) / rate;
             self.next_snapshot_at = self.now + Duration::from_micros(micros);
         }
         Some(item)
@@ -325,12 +348,12 @@ impl<'a> Scheduler<'a> {
     fn encode_item(
         &mut self,
         out: &mut FrameEncoder,
-        Item { payload, destination }: Item,
+        item: Item,
         flags: Flags,
         bytes_max: usize,
     ) -> Option<PartlySent> {
-        let destination = destination.as_ref();
-        let (kind, bytes, write_body): (_, _, BodyWriter<'_>) = match &payload {
+        let destination = item.destination.as_ref();
+        let (kind, bytes, write_body): (_, _, BodyWriter<'_>) = match &item.payload {
             // An already encoded frame. If this member is relaying it, the frame no longer counts
             // as queued against the relay quota.
             Payload::Frame(header, body) => {
@@ -352,20 +375,24 @@ impl<'a> Scheduler<'a> {
                 (FrameKind::Control, control.len(), &|sink| sink.data(control))
             }
         };
+
         if let Some(peer) = destination {
             peer.path(PathKind::Relayed).keepalive.on_sent(self.now);
         }
+
         if bytes <= bytes_max.min(self.shared.limits.frame_bytes_max - FRAMING_BYTES_MAX) {
-            self.encode_frame(out, destination, (kind, Flags::NONE), flags, write_body);
+            self.encode_frame(out, destination, kind, Flags::NONE, flags, write_body);
             return None;
         }
+
         self.fragmented_number = self.fragmented_number.wrapping_add(1);
         let total = u32::try_from(bytes).expect("the size was checked when the item was queued");
+        let (receiver, _) = self.path_to(destination);
         Some(PartlySent {
             kind,
             rope: Rope::from_writer(write_body),
             header: FragmentHeader { number: self.fragmented_number, offset: 0, total },
-            _marker: Arc::clone(&self.path_to(destination).0.partly_sent),
+            _marker: Arc::clone(&receiver.partly_sent),
         })
     }
 
@@ -373,10 +400,12 @@ impl<'a> Scheduler<'a> {
     /// most `bytes_max` bytes of data.
     fn encode_fragment(&mut self, out: &mut FrameEncoder, flow: &mut Flow, bytes_max: usize) {
         let Some(PartlySent { kind, rope, header, .. }) = &mut flow.partial else { return };
+
         let capacity =
             self.shared.limits.frame_bytes_max - FRAMING_BYTES_MAX - FRAGMENT_HEADER_BYTES;
         let bytes = capacity.min(bytes_max).min(rope.remaining());
         limit::is_hit("frame_bytes_max", bytes == capacity);
+
         // The bytes are removed first, because `write_body` is not called if the frame is dropped.
         let mut fragment = Rope::default();
         rope.move_to(bytes, &mut fragment);
@@ -385,7 +414,8 @@ impl<'a> Scheduler<'a> {
             fragment.move_to(bytes, sink);
         };
         let destination = flow.destination.as_ref();
-        self.encode_frame(out, destination, (*kind, Flags::FRAGMENT), Flags::NONE, write_body);
+        self.encode_frame(out, destination, *kind, Flags::FRAGMENT, Flags::NONE, write_body);
+
         header.offset += u32::try_from(bytes).expect("a fragment is smaller than its message");
         if rope.remaining() == 0 {
             flow.partial = None;
@@ -399,7 +429,8 @@ impl<'a> Scheduler<'a> {
         &mut self,
         out: &mut FrameEncoder,
         destination: Destination<'_>,
-        (kind, flags): (FrameKind, Flags),
+        kind: FrameKind,
+        flags: Flags,
         outer_flags: Flags,
         body: impl FnOnce(&mut dyn Sink),
     ) {
@@ -412,13 +443,15 @@ impl<'a> Scheduler<'a> {
                     hops,
                     ..Header::new(FrameKind::Relayed, me, peer.node).with_flags(outer_flags)
                 };
+
                 let bytes_before = out.pending_bytes();
-                if let Err(reason) = peer.relay_channel.encode(out, header, (kind, flags), body) {
+                if let Err(reason) = peer.relay_channel.encode(out, header, kind, flags, body) {
                     return peer.record_dropped(reason, 1);
                 }
                 peer.record_sent(1, out.pending_bytes() - bytes_before);
             }
         }
+
         self.unwritten_frames += 1;
     }
 }

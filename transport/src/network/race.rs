@@ -24,13 +24,17 @@ where
     let mut attempts = attempts.fuse();
     let mut in_flight: Vec<Pin<Box<F>>> = Vec::new();
     let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+
     loop {
         let next = attempts.next().map(Box::pin);
         let started_attempt = next.is_some();
-        in_flight.extend(next);
+        if let Some(attempt) = next {
+            in_flight.push(attempt);
+        }
         if in_flight.is_empty() {
             return Err(last_error);
         }
+
         tokio::select! { biased;
             result = next_completed(&mut in_flight) => match result {
                 Ok(value) => return Ok(value),
@@ -46,7 +50,7 @@ async fn next_completed<F: Future>(in_flight: &mut Vec<Pin<Box<F>>>) -> F::Outpu
     poll_fn(|context| {
         for index in 0..in_flight.len() {
             if let Poll::Ready(result) = in_flight[index].as_mut().poll(context) {
-                drop(in_flight.remove(index));
+                in_flight.remove(index);
                 return Poll::Ready(result);
             }
         }

@@ -24,6 +24,12 @@ const OUTLIER_MARGIN: Duration = Duration::from_millis(10);
 const CONNECTION_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The number of round trips after which a response is overdue.
 const ROUND_TRIPS_MAX: u32 = 4;
+/// The amount by which a ping's timestamp may precede the previous sample.
+const TIMESTAMP_TOLERANCE: Duration = Duration::from_millis(1);
+/// Up to this number of peers, idle paths are pinged at the configured interval.
+const UNSCALED_PEERS_MAX: u32 = 2;
+/// The number of configured intervals between the pings on an idle path, per further peer.
+const INTERVALS_PER_PEER: u32 = 2;
 
 /// The settings from which ping intervals and timeouts are derived.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +63,10 @@ impl KeepalivePolicy {
     /// peers, so that a member's idle traffic does not.
     fn idle_interval(&self, kind: PathKind) -> Duration {
         let interval = self.timing.keepalive_interval;
-        let scaled = interval.saturating_mul(self.peers.saturating_sub(2).saturating_mul(2).max(1));
+        let further_peers = self.peers.saturating_sub(UNSCALED_PEERS_MAX);
+        let scaled =
+            interval.saturating_mul(further_peers.saturating_mul(INTERVALS_PER_PEER).max(1));
+
         match (self.adaptation, kind) {
             (Adaptation::Off, _) => interval,
             (Adaptation::On, PathKind::Direct) => scaled.min(CONNECTION_INTERVAL_MAX).max(interval),
@@ -109,7 +118,8 @@ impl Keepalive {
 
     /// Records that bytes have arrived, which proves that the peer is alive.
     pub(crate) fn on_received(&mut self, now: Duration) {
-        (self.received_at, self.unanswered_since) = (now, None);
+        self.received_at = now;
+        self.unanswered_since = None;
     }
 
     /// Records that a frame other than a ping or pong was sent.
@@ -119,25 +129,32 @@ impl Keepalive {
     }
 
     pub(super) fn on_ping(&mut self, now: Duration) {
-        (self.pinged_at, self.is_active) = (Some(now), false);
+        self.pinged_at = Some(now);
+        self.is_active = false;
     }
 
     /// Samples the round-trip time of the ping that was sent at `sent_at`.
     pub(super) fn on_pong(&mut self, sent_at: Duration, now: Duration) {
         // Timestamps are rounded down, so the first ping may seem older than the path.
-        let Some(gap) = (sent_at + Duration::from_millis(1)).checked_sub(self.sampled_at) else {
+        let Some(gap) = (sent_at + TIMESTAMP_TOLERANCE).checked_sub(self.sampled_at) else {
             return;
         };
+
         let round_trip = now.saturating_sub(sent_at);
         match self.samples.back() {
             Some(_) if gap < SAMPLE_INTERVAL_MIN => return,
             // After a stall, the delayed pongs arrive together. They count as one sample.
-            Some(previous) if round_trip + gap / 2 < *previous => _ = self.samples.pop_back(),
-            _ if self.samples.len() == SAMPLES_MAX => _ = self.samples.pop_front(),
+            Some(previous) if round_trip + gap / 2 < *previous => {
+                self.samples.pop_back();
+            }
+            _ if self.samples.len() == SAMPLES_MAX => {
+                self.samples.pop_front();
+            }
             _ => (),
         }
         self.samples.push_back(round_trip);
         self.sampled_at = sent_at;
+
         let mut sorted = Vec::from(self.samples.clone());
         sorted.sort_unstable();
         self.round_trip = Some(sorted[sorted.len().saturating_sub(OUTLIERS_MAX + 1)]);
@@ -146,17 +163,21 @@ impl Keepalive {
     /// Returns the time at which the next ping is due.
     pub(crate) fn ping_due_at(&self, policy: &KeepalivePolicy) -> Duration {
         let Some(pinged_at) = self.pinged_at else { return Duration::ZERO };
+
+        // The estimate needs more samples if it has none, or if the latest one is an outlier.
         let is_unconfirmed = match (self.samples.back(), self.round_trip()) {
             (Some(latest), Some(estimate)) => *latest > estimate + estimate / 2 + OUTLIER_MARGIN,
             _ => true,
         };
         // A relay may have dropped the ping or its pong.
         let is_unanswered = self.kind == PathKind::Relayed && self.received_at < pinged_at;
-        pinged_at.saturating_add(if self.is_active || is_unconfirmed || is_unanswered {
+
+        let interval = if self.is_active || is_unconfirmed || is_unanswered {
             policy.active_interval()
         } else {
             policy.idle_interval(self.kind)
-        })
+        };
+        pinged_at.saturating_add(interval)
     }
 
     /// Returns the time at which the peer counts as unreachable unless more bytes arrive: the time

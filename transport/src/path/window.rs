@@ -53,6 +53,14 @@ const RATE_PERIOD_MIN: Duration = Duration::from_millis(250);
 /// `DRAIN_INTERVAL_MIN`.
 const DRAIN_ROUND_TRIPS: u32 = 16;
 const DRAIN_INTERVAL_MIN: Duration = Duration::from_secs(5);
+/// A probe counts as lost after this many round trips.
+const PROBE_TIMEOUT_ROUND_TRIPS: u32 = 4;
+/// The share of a round trip over which one window is sent, so that the pacing rate is a quarter
+/// above one window per round trip.
+const PACING_SHARE: f64 = 0.8;
+/// A path with a smaller window counts as a low-bandwidth path.
+const SMALL_WINDOW_BYTES: usize = 4 * PROBE_SPACING_BYTES;
+const MICROS_PER_SECOND: u128 = 1_000_000;
 
 /// The limit on the data in flight on one path. Urgent frames are neither counted nor limited.
 #[derive(Debug)]
@@ -129,7 +137,10 @@ impl SendWindow {
             record_rate: INITIAL_BYTES_PER_SECOND,
             rising_until: now,
         };
-        round_trip.into_iter().for_each(|round_trip| window.sample_unloaded(round_trip));
+
+        if let Some(round_trip) = round_trip {
+            window.sample_unloaded(round_trip);
+        }
         window
     }
 
@@ -140,7 +151,8 @@ impl SendWindow {
 
     /// Returns the highest recent delivery rate, in bytes per second.
     pub(crate) fn rate(&self) -> Option<u64> {
-        Some(self.rates[0].max(self.rates[1])).filter(|rate| *rate > 0)
+        let [previous, current] = self.rates;
+        Some(previous.max(current)).filter(|rate| *rate > 0)
     }
 
     /// Returns whether so little data is in flight that a ping meets no queue.
@@ -153,21 +165,27 @@ impl SendWindow {
         self.acknowledged < self.probed && now < self.probed_at + self.probe_timeout()
     }
 
-    /// Returns the sender's next step. The window is capped at `bytes_max`.
+    /// Returns the sender's next step: to send data, to wait, or to send a probe (a ping whose pong
+    /// acknowledges all earlier data). The window is capped at `bytes_max`.
     pub(crate) fn permit(&mut self, bytes_max: usize, now: Duration) -> Permit {
         self.window_bytes = self.window_bytes.min(bytes_max);
+
+        // A lasting delay may stem from a longer route or from other traffic. Let the data in
+        // flight drain, so that the next probe measures the unloaded path again.
         let drain_interval = || (self.cycle() * DRAIN_ROUND_TRIPS).max(DRAIN_INTERVAL_MIN);
         let is_draining = self.delayed_since.is_some_and(|since| now >= since + drain_interval());
         if is_draining && self.in_flight() == 0 {
             self.delayed_since = None;
             return Permit::Probe;
         }
+
         if is_draining || self.in_flight() >= self.window_bytes {
             // A relay may have dropped the last probe or its pong.
             let retry_at = self.probed_at + self.probe_timeout();
             let needs_probe = self.acknowledged >= self.probed || now >= retry_at;
             return if needs_probe { Permit::Probe } else { Permit::Wait(retry_at) };
         }
+
         if self.paced_until > now + BURST_TIME {
             return Permit::Wait(self.paced_until - BURST_TIME);
         }
@@ -177,20 +195,29 @@ impl SendWindow {
     /// Records that `bytes` of data were sent. Returns whether a probe must follow.
     pub(crate) fn on_sent(&mut self, bytes: usize, now: Duration) -> bool {
         self.sent += bytes as u64;
-        // The pacing rate is a quarter above one window per round trip.
+
         let share = bytes as f64 / self.window_bytes as f64;
-        self.paced_until = self.paced_until.max(now) + self.base.mul_f64(share.min(1.0) * 0.8);
+        self.paced_until =
+            self.paced_until.max(now) + self.base.mul_f64(share.min(1.0) * PACING_SHARE);
         self.is_limited |=
             self.paced_until > now + BURST_TIME || self.in_flight() >= self.window_bytes;
+
         let unprobed = to_usize(self.sent - self.probed);
-        // On a thin link, a probe behind several fragments would measure their transmission time
-        // as queueing delay, and keep the window small while the link is idle.
-        if self.window_bytes < 4 * PROBE_SPACING_BYTES && self.base > PROBE_INTERVAL_MIN {
-            return unprobed >= (self.window_bytes / 4).max(FRAGMENT_BYTES_MIN);
+        unprobed >= self.bytes_between_probes(now)
+    }
+
+    /// Returns the amount of data after which the next probe (a ping whose pong acknowledges that
+    /// data) is due.
+    fn bytes_between_probes(&self, now: Duration) -> usize {
+        // With little bandwidth, a probe behind several fragments would measure their transmission
+        // time as queueing delay, and keep the window small while the link is idle.
+        if self.window_bytes < SMALL_WINDOW_BYTES && self.base > PROBE_INTERVAL_MIN {
+            return (self.window_bytes / 4).max(FRAGMENT_BYTES_MIN);
         }
-        let divisor = if now >= self.probed_at + PROBE_INTERVAL_MIN { 8 } else { 2 };
-        let spacing = (self.window_bytes / 3).clamp(WINDOW_BYTES_MIN, PROBE_SPACING_BYTES);
-        unprobed >= (self.window_bytes / divisor).max(spacing)
+
+        let probes_per_window = if now >= self.probed_at + PROBE_INTERVAL_MIN { 8 } else { 2 };
+        let bytes_min = (self.window_bytes / 3).clamp(WINDOW_BYTES_MIN, PROBE_SPACING_BYTES);
+        (self.window_bytes / probes_per_window).max(bytes_min)
     }
 
     /// Records a keepalive ping that cannot overtake the data in flight.
@@ -198,12 +225,22 @@ impl SendWindow {
         self.remember(timestamp, None, now);
     }
 
+    /// Records a probe (a ping whose pong acknowledges all earlier data), with the size to which
+    /// the window may grow if that pong is not delayed.
     pub(super) fn on_probe(&mut self, timestamp: u64, now: Duration) {
-        let proven = if self.is_limited { self.window_bytes } else { 0 }.max(self.in_flight());
+        // Only the part of the window that the sender has used justifies growth.
+        let used_bytes = if self.is_limited {
+            self.window_bytes.max(self.in_flight())
+        } else {
+            self.in_flight()
+        };
+        let growth = if now < self.slow_growth_until { used_bytes / 4 } else { used_bytes };
         let follows_data = self.sent > self.probed.max(self.acknowledged);
-        let growth = if now < self.slow_growth_until { proven / 4 } else { proven };
-        self.remember(timestamp, follows_data.then_some(proven + growth), now);
-        (self.probed, self.probed_at, self.is_limited) = (self.sent, now, false);
+        self.remember(timestamp, follows_data.then_some(used_bytes + growth), now);
+
+        self.probed = self.sent;
+        self.probed_at = now;
+        self.is_limited = false;
     }
 
     /// Acknowledges the data before the ping with this `timestamp`, and adjusts the window.
@@ -212,9 +249,12 @@ impl SendWindow {
             return;
         };
         let ping = self.pings[index];
+
         // A peer answers only the latest of the pings that it reads together.
         let next_window = self.pings.drain(..=index).filter_map(|ping| ping.next_window).max();
         self.acknowledged = ping.sent;
+
+        // A ping that met no queue gives the baseline against which delays are measured.
         let round_trip = now.saturating_sub(ping.sent_at);
         let is_unloaded = ping.in_flight <= WINDOW_BYTES_MIN
             || self.window_bytes <= WINDOW_BYTES_MIN
@@ -223,53 +263,78 @@ impl SendWindow {
             self.sample_unloaded(round_trip);
             self.delayed_since = None;
         }
+
         let Some(next_window) = next_window else { return };
         let rate = self.sample_rate(ping.in_flight, round_trip, now);
-        let window_bytes = if round_trip < self.base + self.target() / 2 {
+        self.resize(next_window, rate, round_trip, now);
+    }
+
+    /// Adjusts the window to a measured `round_trip` time and delivery `rate`, in bytes per second.
+    /// The window grows to `next_window` if the data met little queueing delay, and otherwise
+    /// follows the rate.
+    fn resize(&mut self, next_window: usize, rate: u64, round_trip: Duration, now: Duration) {
+        let is_undelayed = round_trip < self.base + self.target() / 2;
+        let is_long_path = self.base > self.target() * 2;
+
+        let window_bytes = if is_undelayed {
             self.delayed_since = None;
             self.window_bytes.max(next_window)
-        } else if now < self.rising_until && self.base > self.target() * 2 {
-            let bytes = u128::from(rate) * 2 * self.base.as_micros() / 1_000_000;
+        } else if now < self.rising_until && is_long_path {
+            // While the rate keeps rising, the delay stems from TCP's slow start, so keep doubling.
+            let bytes = u128::from(rate) * 2 * self.base.as_micros() / MICROS_PER_SECOND;
             self.window_bytes.max(to_usize(bytes))
         } else {
             self.delayed_since.get_or_insert(now);
             self.slow_growth_until = now + self.cycle() * SLOW_GROWTH_ROUND_TRIPS;
+
             // One delayed probe does not shrink the window, and an old rate does not enlarge it.
-            let [low, high] = [rate, self.rate().unwrap_or(0)].map(|rate| self.per_cycle(rate));
+            let low = self.per_cycle(rate);
+            let high = self.per_cycle(self.rate().unwrap_or(0));
             self.window_bytes.max(low).min(high)
         };
+
         self.window_bytes = window_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }
 
+    /// Stores a ping until its pong arrives, and forgets the oldest ping if there are too many.
     fn remember(&mut self, timestamp: u64, next_window: Option<usize>, sent_at: Duration) {
         if self.pings.len() == PINGS_MAX {
             self.pings.pop_front();
         }
-        let (sent, in_flight) = (self.sent, self.in_flight());
-        self.pings.push_back(Ping { timestamp, sent_at, sent, in_flight, next_window });
+
+        let in_flight = self.in_flight();
+        self.pings.push_back(Ping { timestamp, sent_at, sent: self.sent, in_flight, next_window });
     }
 
     /// Records a round-trip time of the unloaded path. The first one sets the initial window.
     fn sample_unloaded(&mut self, round_trip: Duration) {
         if let Some([_, older, newer]) = self.unloaded {
             self.unloaded = Some([older, newer, round_trip]);
+            // The median of the three samples.
             self.base = round_trip.clamp(older.min(newer), older.max(newer));
         } else {
-            (self.unloaded, self.base) = (Some([round_trip; 3]), round_trip);
+            self.unloaded = Some([round_trip; 3]);
+            self.base = round_trip;
             self.window_bytes = self.per_cycle(INITIAL_BYTES_PER_SECOND).max(2 * WINDOW_BYTES_MIN);
         }
     }
 
     /// Records that `bytes` were delivered in `time`, and returns that rate.
     fn sample_rate(&mut self, bytes: usize, time: Duration, now: Duration) -> u64 {
-        let rate = bytes as u128 * 1_000_000 / time.as_micros().max(1);
+        let rate = bytes as u128 * MICROS_PER_SECOND / time.as_micros().max(1);
         let rate = u64::try_from(rate).unwrap_or(u64::MAX);
-        if now >= self.rate_period_start + self.cycle().max(RATE_PERIOD_MIN) {
-            (self.rates, self.rate_period_start) = ([self.rates[1], 0], now);
+
+        let period = self.cycle().max(RATE_PERIOD_MIN);
+        let [previous_max, current_max] = &mut self.rates;
+        if now >= self.rate_period_start + period {
+            *previous_max = std::mem::take(current_max);
+            self.rate_period_start = now;
         }
-        self.rates[1] = self.rates[1].max(rate);
+        *current_max = rate.max(*current_max);
+
         if rate > self.record_rate.saturating_add(self.record_rate / 4) {
-            (self.record_rate, self.rising_until) = (rate, now + self.cycle() * RISING_ROUND_TRIPS);
+            self.record_rate = rate;
+            self.rising_until = now + self.cycle() * RISING_ROUND_TRIPS;
         }
         rate
     }
@@ -284,6 +349,7 @@ impl SendWindow {
             PathKind::Direct => TARGET_DELAY,
             PathKind::Relayed => TARGET_DELAY * RELAYED_TARGET_FACTOR,
         };
+        // A long path has more jitter, and so needs a higher target.
         target.max(self.base / 8)
     }
 
@@ -294,13 +360,14 @@ impl SendWindow {
 
     /// Returns the bytes that a path with this `rate` delivers in one `cycle`.
     fn per_cycle(&self, rate: u64) -> usize {
-        to_usize(u128::from(rate) * self.cycle().as_micros() / 1_000_000)
+        to_usize(u128::from(rate) * self.cycle().as_micros() / MICROS_PER_SECOND)
     }
 
     fn probe_timeout(&self) -> Duration {
-        self.cycle() * 4
+        self.cycle() * PROBE_TIMEOUT_ROUND_TRIPS
     }
 
+    /// Returns the size of a fragment: the data that the path transmits in a fixed, short time.
     fn fragment_bytes(&self) -> usize {
         let time = match self.kind {
             PathKind::Direct => FRAGMENT_TIME,

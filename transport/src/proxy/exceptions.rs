@@ -1,7 +1,10 @@
 //! The hosts that are dialled without the proxy, in the usual syntax of `NO_PROXY`.
 
 use super::{Host, Target};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// The port of an entry that matches every port.
+const ANY_PORT: u16 = 0;
 
 /// One entry of the list of exceptions.
 #[derive(Clone, Debug)]
@@ -9,7 +12,7 @@ pub(super) enum Exception {
     All,
     /// A network address and the length of its prefix, in bits.
     Range(IpAddr, u32),
-    /// An IP address, or a domain with its subdomains. Port 0 matches every port.
+    /// An IP address, or a domain with its subdomains. The port may be `ANY_PORT`.
     Host(Target),
 }
 
@@ -18,27 +21,32 @@ impl Exception {
         if entry == "*" {
             return Some(Self::All);
         }
+
         if let Some((network, prefix)) = entry.split_once('/') {
-            let (network, prefix) = (network.parse().ok()?, prefix.parse().ok()?);
-            return (prefix <= bits(network).1).then_some(Self::Range(network, prefix));
+            let network = network.parse().ok()?;
+            let prefix = prefix.parse().ok()?;
+            return (prefix <= width_in_bits(network)).then_some(Self::Range(network, prefix));
         }
+
         // Without a port, an IPv6 address needs no brackets.
         if let Ok(ip) = entry.parse() {
-            return Some(Self::Range(ip, bits(ip).1));
+            return Some(Self::Range(ip, width_in_bits(ip)));
         }
+
         let host = entry.strip_prefix("*.").or_else(|| entry.strip_prefix('.'));
-        Target::parse(host.unwrap_or(entry), Some(0)).map(Self::Host)
+        Target::parse(host.unwrap_or(entry), Some(ANY_PORT)).map(Self::Host)
     }
 
     pub(super) fn matches(&self, target: &Target) -> bool {
         match (self, &target.host) {
             (Self::All, _) => true,
             (Self::Range(network, prefix), Host::Ip(ip)) => {
-                let ((network, width), (ip, ip_width)) = (bits(*network), bits(*ip));
-                width == ip_width && (network ^ ip).unbounded_shr(width - prefix) == 0
+                let width = width_in_bits(*network);
+                let differing_bits = to_bits(*network) ^ to_bits(*ip);
+                width == width_in_bits(*ip) && differing_bits.unbounded_shr(width - prefix) == 0
             }
             (Self::Range(..), Host::Name(_)) => false,
-            (Self::Host(entry), _) if entry.port != 0 && entry.port != target.port => false,
+            (Self::Host(entry), _) if entry.port != ANY_PORT && entry.port != target.port => false,
             (Self::Host(Target { host: Host::Name(domain), .. }), Host::Name(name)) => {
                 let labels = name.trim_end_matches('.').strip_suffix(domain.trim_end_matches('.'));
                 labels.is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))
@@ -48,10 +56,16 @@ impl Exception {
     }
 }
 
-/// Returns an IP address as an integer, and its width in bits.
-fn bits(ip: IpAddr) -> (u128, u32) {
+fn to_bits(ip: IpAddr) -> u128 {
     match ip {
-        IpAddr::V4(ip) => (ip.to_bits().into(), 32),
-        IpAddr::V6(ip) => (ip.to_bits(), 128),
+        IpAddr::V4(ip) => ip.to_bits().into(),
+        IpAddr::V6(ip) => ip.to_bits(),
+    }
+}
+
+fn width_in_bits(ip: IpAddr) -> u32 {
+    match ip {
+        IpAddr::V4(_) => Ipv4Addr::BITS,
+        IpAddr::V6(_) => Ipv6Addr::BITS,
     }
 }

@@ -38,6 +38,7 @@ pub(crate) fn check_response(scheme: &str, data: &[u8]) -> bool {
         let proxy = Proxy::new(&format!("{scheme}://{login}proxy.test")).expect("a valid URL");
         let outcome = run(&proxy, data, usize::MAX);
         assert_eq!(run(&proxy, data, 1), outcome, "segments of one byte");
+
         match outcome {
             Ok(tunnel) => {
                 let response = data.strip_suffix(&tunnel[..]).expect("the tunnel is intact");
@@ -57,12 +58,15 @@ pub(super) fn run(proxy: &Proxy, data: &[u8], segment_bytes: usize) -> Result<Ve
     let reader = Box::new(Segments { data: data.to_vec(), position: 0, segment_bytes });
     let mut stream = Stream { reader, writer: Box::new(tokio::io::sink()), from: String::new() };
     let target = Target::parse("member.test:7600", None).expect("a valid address");
+
     let mut exchange = pin!(async {
         proxy.open_tunnel(&mut stream, &target).await.map_err(|error| error.to_string())?;
         let mut tunnel = Vec::new();
         stream.reader.read_to_end(&mut tunnel).await.expect("reading from memory succeeds");
         Ok(tunnel)
     });
+
+    // All I/O is in memory, so no runtime is needed.
     loop {
         if let Poll::Ready(outcome) =
             exchange.as_mut().poll(&mut Context::from_waker(Waker::noop()))

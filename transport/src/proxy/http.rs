@@ -17,15 +17,18 @@ pub(super) async fn connect(
 ) -> Result<(), TunnelError> {
     writer.write_all(&request(target, credentials)).await?;
     writer.flush().await?;
+
     let mut head = Head { reader, remaining: HEAD_BYTES_MAX };
     loop {
         let status = head.read_status().await?;
         if !(100..300).contains(&status) {
             return Err(TunnelError::HttpStatus(status));
         }
+
         // Skip the reason phrase and the headers. Whatever the headers say, there is no body.
         head.skip_line().await?;
         while head.skip_line().await? > 0 {}
+
         // A 1xx response precedes the final one.
         if status >= 200 {
             return Ok(());
@@ -38,9 +41,11 @@ fn request(target: &Target, credentials: Option<&Credentials>) -> Zeroizing<Vec<
     let Some(Credentials { user, password }) = credentials else {
         return [start.as_bytes(), b"\r\n"].concat().into();
     };
+
     let login = Zeroizing::new([&user[..], b":", password].concat());
     let mut buffer = Zeroizing::new(vec![0; Base64::encoded_len(&login)]);
     let encoded = Base64::encode(&login, &mut buffer).expect("the buffer has the encoded length");
+
     let header = b"Proxy-Authorization: Basic ";
     [start.as_bytes(), header, encoded.as_bytes(), b"\r\n\r\n"].concat().into()
 }
@@ -61,6 +66,7 @@ impl<R: AsyncRead + Unpin> Head<'_, R> {
     /// Reads a status line up to the end of its code. Fails at the first unexpected byte, because a
     /// server with another protocol may send no more.
     async fn read_status(&mut self) -> Result<u16, TunnelError> {
+        // In the pattern, `#` stands for a digit.
         let mut digits = 0;
         for expected in *b"HTTP/1.# ###" {
             match (expected, self.read_byte().await?) {
@@ -69,6 +75,7 @@ impl<R: AsyncRead + Unpin> Head<'_, R> {
                 _ => return Err(TunnelError::Malformed),
             }
         }
+
         // The first digit is the minor version.
         Ok(digits % 1_000)
     }

@@ -24,6 +24,7 @@ const ADDRESS_IPV4: u8 = 1;
 const ADDRESS_NAME: u8 = 3;
 const ADDRESS_IPV6: u8 = 4;
 const SUCCESS: u8 = 0;
+const RESERVED: u8 = 0;
 
 /// Requests a tunnel to `target`, and reads the responses up to the tunnel's first byte.
 pub(super) async fn connect(
@@ -32,27 +33,34 @@ pub(super) async fn connect(
     target: &Target,
     credentials: Option<&Credentials>,
 ) -> Result<(), TunnelError> {
+    authenticate(reader, writer, credentials).await?;
+
+    match exchange(reader, writer, &request(target)).await? {
+        [VERSION, SUCCESS] => skip_bound_address(reader).await,
+        [VERSION, reply] => Err(TunnelError::SocksReply(reply)),
+        _ => Err(TunnelError::Malformed),
+    }
+}
+
+/// Negotiates the authentication method, and sends the credentials if the proxy asks for them.
+async fn authenticate(
+    reader: &mut (impl AsyncRead + Unpin),
+    writer: &mut (impl AsyncWrite + Unpin),
+    credentials: Option<&Credentials>,
+) -> Result<(), TunnelError> {
     let methods: &[u8] =
         if credentials.is_some() { &[METHOD_NONE, METHOD_PASSWORD] } else { &[METHOD_NONE] };
     let greeting = [&[VERSION, length(methods)], methods].concat();
+
     match (exchange(reader, writer, &greeting).await?, credentials) {
-        ([VERSION, METHOD_NONE], _) => {}
+        ([VERSION, METHOD_NONE], _) => Ok(()),
         ([VERSION, METHOD_PASSWORD], Some(Credentials { user, password })) => {
             let login = [&[LOGIN_VERSION, length(user)], &user[..], &[length(password)], password];
             // Only the status matters, so accept any version.
             let [_, status] = exchange(reader, writer, &Zeroizing::new(login.concat())).await?;
-            if status != SUCCESS {
-                return Err(TunnelError::SocksLogin(status));
-            }
+            if status == SUCCESS { Ok(()) } else { Err(TunnelError::SocksLogin(status)) }
         }
-        ([VERSION, NO_ACCEPTABLE_METHOD | METHOD_PASSWORD], _) => {
-            return Err(TunnelError::SocksMethod);
-        }
-        _ => return Err(TunnelError::Malformed),
-    }
-    match exchange(reader, writer, &request(target)).await? {
-        [VERSION, SUCCESS] => skip_bound_address(reader).await,
-        [VERSION, reply] => Err(TunnelError::SocksReply(reply)),
+        ([VERSION, NO_ACCEPTABLE_METHOD | METHOD_PASSWORD], _) => Err(TunnelError::SocksMethod),
         _ => Err(TunnelError::Malformed),
     }
 }
@@ -74,7 +82,7 @@ fn request(target: &Target) -> Vec<u8> {
         Host::Ip(IpAddr::V6(ip)) => [&[ADDRESS_IPV6][..], &ip.octets()].concat(),
         Host::Name(name) => [&[ADDRESS_NAME, length(name.as_bytes())], name.as_bytes()].concat(),
     };
-    [&[VERSION, COMMAND_CONNECT, 0][..], &address, &target.port.to_be_bytes()].concat()
+    [&[VERSION, COMMAND_CONNECT, RESERVED][..], &address, &target.port.to_be_bytes()].concat()
 }
 
 /// Skips the rest of a successful reply: a reserved byte, and the proxy's own address and port.
@@ -85,6 +93,7 @@ async fn skip_bound_address(reader: &mut (impl AsyncRead + Unpin)) -> Result<(),
         [_, ADDRESS_NAME] => usize::from(reader.read_u8().await?),
         _ => return Err(TunnelError::Malformed),
     };
+
     reader.read_exact(&mut vec![0; address_bytes + size_of::<u16>()]).await?;
     Ok(())
 }

@@ -5,6 +5,10 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use zeroize::Zeroizing;
 
+const HTTP_DEFAULT_PORT: u16 = 80;
+const SOCKS_DEFAULT_PORT: u16 = 1080;
+const NAME_BYTES_MAX: usize = 255;
+
 /// A host and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
@@ -28,16 +32,18 @@ impl Target {
             Some((host, port)) if !text.ends_with(']') => (host, port.parse().ok()?),
             _ => (text, default_port?),
         };
+
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
         let host = if let Some(bracketed) = host.strip_prefix('[') {
             Host::Ip(IpAddr::V6(bracketed.strip_suffix(']')?.parse().ok()?))
         } else if let Ok(ip) = host.parse() {
             Host::Ip(IpAddr::V4(ip))
-        } else if (1..=255).contains(&host.len()) && host.bytes().all(is_name) {
+        } else if (1..=NAME_BYTES_MAX).contains(&host.len()) && host.bytes().all(is_name) {
             Host::Name(host.to_ascii_lowercase())
         } else {
             return None;
         };
+
         Some(Self { host, port })
     }
 }
@@ -57,15 +63,17 @@ pub(super) fn parse(url: &str) -> Result<(Protocol, Target, Option<Credentials>)
     let url = url.trim();
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let (protocol, default_port) = match scheme.to_ascii_lowercase().as_str() {
-        "http" => (Protocol::Http, 80),
-        "socks5" | "socks5h" => (Protocol::Socks5, 1080),
+        "http" => (Protocol::Http, HTTP_DEFAULT_PORT),
+        "socks5" | "socks5h" => (Protocol::Socks5, SOCKS_DEFAULT_PORT),
         "https" => return Err("TLS to the proxy is not supported"),
         _ => return Err("the scheme is not supported"),
     };
+
     // Splitting at the last `@` accepts a password whose special characters are not encoded.
     let (login, address) = rest.rsplit_once('@').unzip();
     let address = address.unwrap_or(rest).trim_end_matches('/');
     let address = Target::parse(address, Some(default_port)).filter(|address| address.port != 0);
+
     let credentials = login.map(|login| {
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         Credentials { user: percent_decode(user), password: percent_decode(password) }

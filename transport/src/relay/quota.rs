@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+const NANOS_PER_SECOND: u128 = 1_000_000_000;
+
 /// The relay quotas of all pairs of members. With `m` members, it holds at most `m²` quotas.
 #[derive(Debug)]
 pub(crate) struct RelayQuotas {
@@ -52,20 +54,21 @@ impl RelayQuotas {
             return Err(DropReason::Misaddressed);
         }
         let next = next_hop(table, from, header).ok_or(DropReason::NoWay)?;
-        let Limits {
-            relay_bytes_per_second: rate, relay_queue_bytes_max: queued_bytes_max, ..
-        } = self.limits;
+
+        let rate = self.limits.relay_bytes_per_second;
         let quota = self.pairs.entry((source, destination)).or_insert_with(|| Quota {
             bucket: TokenBucket::new(rate, rate.get()),
             queued_bytes: 0,
         });
-        if quota.queued_bytes.saturating_add(bytes) > queued_bytes_max {
+        if quota.queued_bytes.saturating_add(bytes) > self.limits.relay_queue_bytes_max {
             return Err(DropReason::QueueFull);
         }
+
         let cost = u64::try_from(bytes).unwrap_or(u64::MAX);
         if !quota.bucket.try_consume(cost, now) {
             return Err(DropReason::OverRate);
         }
+
         quota.queued_bytes += bytes;
         Ok((next, Header { hops, ..header }))
     }
@@ -122,6 +125,7 @@ impl TokenBucket {
         if self.ready_at(bytes, now) > now {
             return false;
         }
+
         let cost = transfer_time(bytes, self.bytes_per_second);
         self.full_at = self.full_at.max(now).saturating_add(cost);
         true
@@ -137,7 +141,7 @@ impl TokenBucket {
 
 /// Returns the time needed to transfer `bytes` at the given rate, rounded up.
 fn transfer_time(bytes: u64, bytes_per_second: NonZeroU64) -> Duration {
-    let nanos = (u128::from(bytes) * 1_000_000_000).div_ceil(bytes_per_second.get().into());
+    let nanos = (u128::from(bytes) * NANOS_PER_SECOND).div_ceil(bytes_per_second.get().into());
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 

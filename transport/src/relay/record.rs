@@ -125,11 +125,13 @@ impl LinkStateRecord {
             u8::try_from(self.neighbours.len()).expect("the publisher limits the neighbours"),
         );
         out.put_u8(0);
+
         out.put_u32_le(self.age.0);
         out.put_u64_le(self.node.0);
         out.put_u64_le(self.incarnation.0);
         out.put_u64_le(self.start_id);
         out.put_u64_le(self.sequence);
+
         for neighbour in &self.neighbours {
             out.put_u64_le(neighbour.0);
         }
@@ -143,6 +145,7 @@ impl LinkStateRecord {
         if bytes.len() < HEADER_BYTES {
             return Err(RecordError::TooShort { length: bytes.len() });
         }
+
         // Skip the version byte, which was checked above.
         bytes.advance(1);
         let relaying = match bytes.get_u8() {
@@ -155,15 +158,18 @@ impl LinkStateRecord {
         if reserved != 0 {
             return Err(RecordError::Reserved(reserved));
         }
+
         let age = Age(bytes.get_u32_le());
         let node = NodeId(bytes.get_u64_le());
         let incarnation = Incarnation(bytes.get_u64_le());
         let start_id = bytes.get_u64_le();
         let sequence = bytes.get_u64_le();
+
         if bytes.len() != count * NODE_BYTES {
             return Err(RecordError::Length { count, remaining: bytes.len() });
         }
         let neighbours = decode_neighbours(bytes, node)?;
+
         Ok(Self { node, incarnation, start_id, sequence, relaying, neighbours, age })
     }
 }

@@ -34,8 +34,10 @@ use std::fmt;
 use std::sync::Mutex;
 
 /// The maximum number of bytes that the relay envelope adds to a body.
-pub(crate) const ENVELOPE_BYTES_MAX: usize = 8 + 8 + 2 + TAG_BYTES;
+pub(crate) const ENVELOPE_BYTES_MAX: usize = SESSION_PREFIX_BYTES + INNER_HEADER_BYTES + TAG_BYTES;
+/// The size of the fields `exchange` and `number`.
 const SESSION_PREFIX_BYTES: usize = 16;
+/// The size of the fields `kind` and `flags`.
 const INNER_HEADER_BYTES: usize = 2;
 
 /// The state of the relayed traffic with one peer: the encryption sessions, and the partly
@@ -91,7 +93,8 @@ impl RelayChannel {
         &self,
         out: &mut FrameEncoder,
         header: Header,
-        (kind, flags): (FrameKind, Flags),
+        kind: FrameKind,
+        flags: Flags,
         body: impl FnOnce(&mut dyn Sink),
     ) -> Result<(), DropReason> {
         let write_inner = |sink: &mut dyn Sink| {
@@ -103,6 +106,7 @@ impl RelayChannel {
             out.encode_frame(header, write_inner);
             return Ok(());
         }
+
         let mut state = lock(&self.0);
         let session = state.sessions.current.as_mut().ok_or(DropReason::NoLink)?;
         // The frame's sequence number is also its nonce.
@@ -111,17 +115,21 @@ impl RelayChannel {
             return Err(DropReason::NoSession);
         }
         session.next_number += 1;
-        // The last frame of a handshake may be so late that it addresses an earlier boot.
+
+        // Other frames are not reported to the simulator: the last frame of a handshake may be so
+        // late that it addresses an earlier run of the peer.
         if matches!(kind, FrameKind::Message | FrameKind::Control) {
-            let (peer, boot) = session.process;
+            let ProcessId { member: peer, start_id: boot } = session.process;
             probe::emit(|| Probe::PayloadEncrypted { peer: peer.node, boot });
         }
+
         out.encode_frame(header, |sink| {
             // An encrypted link copies the whole frame into one buffer, so the body can be
             // encrypted in place there.
             let buffer = sink.fields();
             buffer.put_u64_le(session.exchange);
             buffer.put_u64_le(number);
+
             let plaintext_start = buffer.len();
             write_inner(buffer);
             let aad = associated_data(header);
@@ -197,11 +205,12 @@ impl PeerSessions {
 
     /// Makes `session` the current session, and keeps the replaced one for frames in flight.
     pub(crate) fn activate(&mut self, session: Session) {
-        let (peer, start) = session.process;
+        let ProcessId { member: peer, start_id: start } = session.process;
         let renewed = self.process() == Some(session.process);
         let exchange = session.exchange;
         tracing::debug!(%peer, start, exchange, renewed, "relay session established");
         probe::emit(|| Probe::RelaySessionEstablished { is_renewal: renewed });
+
         let mut previous = self.current.replace(session);
         bug!(OldSessionAccepted => previous = previous.or(self.previous.take()));
         self.previous = previous;
@@ -214,6 +223,7 @@ impl PeerSessions {
             bug!(OldSessionAccepted => self.previous = self.current.take(); return);
             self.current = None;
         }
+
         self.previous.take_if(|session| session.is_stale(process));
         self.handshakes.drop_stale(process);
     }
@@ -235,14 +245,20 @@ impl PeerSessions {
         if body.len() < ENVELOPE_BYTES_MAX {
             return Err(DropReason::Malformed);
         }
-        let (exchange, number) = (body.get_u64_le(), body.get_u64_le());
+
+        let exchange = body.get_u64_le();
+        let number = body.get_u64_le();
+
         if let Some(session) = self.handshakes.unconfirmed_session(exchange) {
             let decrypted = (session.decrypt(header, number, body)?, session.process);
             // The peer has used the unconfirmed session, so the handshake is complete on both
             // sides.
-            self.handshakes.take_confirmed().into_iter().for_each(|session| self.activate(session));
+            if let Some(confirmed) = self.handshakes.take_confirmed() {
+                self.activate(confirmed);
+            }
             return Ok(decrypted);
         }
+
         let candidates = [&mut self.current, &mut self.previous];
         let mut sessions = candidates.into_iter().flatten();
         let session =
@@ -253,13 +269,13 @@ impl PeerSessions {
 
 impl Session {
     pub(crate) fn new(exchange: u64, process: ProcessId, established: Established) -> Self {
-        let Established { encryptor, decryptor: open, .. } = established;
+        let Established { encryptor, decryptor, .. } = established;
         Self {
             exchange,
             process,
             encryptor,
             next_number: 0,
-            decryptor: open,
+            decryptor,
             window: ReplayWindow::default(),
         }
     }
@@ -283,13 +299,16 @@ impl Session {
         mut body: BytesMut,
     ) -> Result<BytesMut, DropReason> {
         self.check_replay(number)?;
+
         let tag = body.split_off(body.len() - TAG_BYTES);
         let tag = tag[..].try_into().map_err(|_| DropReason::Malformed)?;
         let result =
             self.decryptor.decrypt_in_place(number, &associated_data(header), &mut body, tag);
         result.map_err(|_| DropReason::Tampered)?;
+
         self.window.accept(number);
-        let Self { exchange, process: (_, boot), .. } = *self;
+        let exchange = self.exchange;
+        let boot = self.process.start_id;
         probe::emit(|| Probe::FrameAccepted { source: header.source, boot, exchange, number });
         Ok(body)
     }
@@ -308,6 +327,7 @@ fn decode_inner(mut body: BytesMut) -> Result<InnerFrame, DropReason> {
     if body.len() < INNER_HEADER_BYTES {
         return Err(DropReason::Malformed);
     }
+
     let kind = FrameKind::from_code(body.get_u8()).ok_or(DropReason::Malformed)?;
     let flags = Flags::from_code(body.get_u8()).map_err(|_| DropReason::Malformed)?;
     Ok(InnerFrame { kind, flags, body })

@@ -20,6 +20,7 @@
 //! member are forwarded at most every 20 ms.
 
 use crate::config::Relaying;
+use crate::peer::ProcessId;
 use crate::relay::record::{Age, Lifetime, LinkStateRecord, NEIGHBOURS_MAX, RecordError};
 use crate::status::Neighbours;
 use bytes::{Bytes, BytesMut};
@@ -141,7 +142,10 @@ impl RoutingTable {
     pub(crate) fn set_peers(&mut self, peers: BTreeSet<NodeId>) {
         let removed: Vec<_> =
             self.records.extract_if(.., |node, _| !peers.contains(node)).collect();
-        removed.into_iter().for_each(|(_, stored)| self.set_aside(stored));
+        for (_, stored) in removed {
+            self.set_aside(stored);
+        }
+
         self.forwarding.retain(|node, _| peers.contains(node));
         self.peers = peers;
         self.invalidate_routes();
@@ -163,8 +167,14 @@ impl RoutingTable {
         let lifetime = Lifetime::supported_by([self.start_id, record.start_id]);
         let age_max = if lifetime == Lifetime::Long { LONG_LIVED_AGE_MAX } else { AGE_MAX };
         let expires_at = now + age_max.saturating_sub(record.age.duration());
-        let (disconnected_at, has_replaced_process) = (None, false);
-        StoredRecord { record, received_at: now, expires_at, disconnected_at, has_replaced_process }
+
+        StoredRecord {
+            record,
+            received_at: now,
+            expires_at,
+            disconnected_at: None,
+            has_replaced_process: false,
+        }
     }
 
     /// Returns whether `node` is one of the other members.
@@ -177,8 +187,10 @@ impl RoutingTable {
     pub(crate) fn link_up(&mut self, node: NodeId, now: Duration) {
         self.links.insert(node);
         self.on_links_changed(now);
+
         let records: Vec<_> = self.records.values().map(|stored| stored.encode(now)).collect();
         self.outbox.extend(records.into_iter().map(|bytes| OutgoingRecord { to: node, bytes }));
+
         if self.is_unpublished && self.sequence > 0 {
             // The rate limit has delayed this member's new link-state record, but the new neighbour
             // needs one now. Send the current links under the last published sequence number.
@@ -204,11 +216,13 @@ impl RoutingTable {
         now: Duration,
     ) -> Result<Update, RecordError> {
         let record = LinkStateRecord::decode(bytes)?;
+
         // This member's own record has come back, possibly from before a restart.
         if record.node == self.me.node {
             self.handle_own_record(&record, now);
             return Ok(Update::Unchanged);
         }
+
         let new = self.to_stored(record, now);
         if !self.peers.contains(&new.record.node) {
             self.set_aside(new);
@@ -217,6 +231,7 @@ impl RoutingTable {
         if new.expires_at <= now {
             return Ok(Update::Unchanged);
         }
+
         let stored = self.records.get(&new.record.node);
         match stored.map(|stored| stored.record.rank().cmp(&new.record.rank())) {
             Some(std::cmp::Ordering::Equal) => Ok(Update::Unchanged),
@@ -243,27 +258,23 @@ impl RoutingTable {
         let is_unchanged = previous.map(content) == Some(content(&stored));
         stored.has_replaced_process =
             previous.is_some_and(|previous| previous.record.start_id != stored.record.start_id);
+
         self.records.insert(node, stored);
         self.is_connectivity_stale = true;
         if !is_unchanged {
             self.on_topology_changed();
         }
-        match self
-            .forwarding
-            .get_mut(&node)
-            .filter(|forwarding| now < forwarding.forwarded_at + PUBLISH_INTERVAL_MIN)
+
+        // If the publisher's previous record was forwarded too recently, `tick` forwards this one.
+        if let Some(forwarding) = self.forwarding.get_mut(&node)
+            && now < forwarding.forwarded_at + PUBLISH_INTERVAL_MIN
         {
-            // The publisher's previous record was forwarded too recently, so `tick` forwards this
-            // one.
-            Some(forwarding) => {
-                forwarding.pending_from = Some(from);
-                Update::Changed
-            }
-            None => {
-                self.forward(node, from, now);
-                if is_unchanged { Update::Unchanged } else { Update::Changed }
-            }
+            forwarding.pending_from = Some(from);
+            return Update::Changed;
         }
+
+        self.forward(node, from, now);
+        if is_unchanged { Update::Unchanged } else { Update::Changed }
     }
 
     /// Forwards the record of `node` to this member's neighbours, except for those that already
@@ -271,6 +282,7 @@ impl RoutingTable {
     fn forward(&mut self, node: NodeId, from: NodeId, now: Duration) {
         self.forwarding.insert(node, ForwardState { forwarded_at: now, pending_from: None });
         let Some(stored) = self.records.get(&node) else { return };
+
         let has_record = |to: &NodeId| {
             !stored.has_replaced_process && (*to == node || stored.record.neighbours.contains(to))
         };
@@ -296,29 +308,10 @@ impl RoutingTable {
     /// record if that is due.
     pub(crate) fn tick(&mut self, now: Duration) {
         self.non_members.retain(|_, stored| stored.expires_at > now);
-        let added = self.non_members.extract_if(.., |node, _| self.peers.contains(node));
-        for (node, stored) in added.collect::<Vec<_>>() {
-            if !self.records.contains_key(&node) {
-                self.store(self.me.node, StoredRecord { disconnected_at: None, ..stored }, now);
-            }
-        }
-        if std::mem::take(&mut self.is_connectivity_stale) {
-            self.mark_disconnected(now);
-        }
-        let count_before = self.records.len();
-        self.records.retain(|_, stored| stored.expiry() > now);
-        if self.records.len() < count_before {
-            self.invalidate_routes();
-        }
-        let due = |(node, forwarding): (&NodeId, &ForwardState)| {
-            forwarding
-                .pending_from
-                .filter(|_| now >= forwarding.forwarded_at + PUBLISH_INTERVAL_MIN)
-                .map(|from| (*node, from))
-        };
-        for (node, from) in self.forwarding.iter().filter_map(due).collect::<Vec<_>>() {
-            self.forward(node, from, now);
-        }
+        self.adopt_records_of_new_peers(now);
+        self.expire_records(now);
+        self.forward_delayed_records(now);
+
         let interval = self.refresh_interval();
         if self.published_at.is_none_or(|published| now >= published + interval) {
             self.is_unpublished = true;
@@ -327,11 +320,53 @@ impl RoutingTable {
         self.publish_if_due(now);
     }
 
+    /// Starts to use the link-state records that arrived before their publishers became peers.
+    fn adopt_records_of_new_peers(&mut self, now: Duration) {
+        let added = self.non_members.extract_if(.., |node, _| self.peers.contains(node));
+        for (node, stored) in added.collect::<Vec<_>>() {
+            if !self.records.contains_key(&node) {
+                self.store(self.me.node, StoredRecord { disconnected_at: None, ..stored }, now);
+            }
+        }
+    }
+
+    /// Removes the link-state records that are too old, or whose publishers have been disconnected
+    /// for too long.
+    fn expire_records(&mut self, now: Duration) {
+        if std::mem::take(&mut self.is_connectivity_stale) {
+            self.mark_disconnected(now);
+        }
+
+        let count_before = self.records.len();
+        self.records.retain(|_, stored| stored.expiry() > now);
+        if self.records.len() < count_before {
+            self.invalidate_routes();
+        }
+    }
+
+    /// Forwards the link-state records that the rate limit has held back and now allows.
+    fn forward_delayed_records(&mut self, now: Duration) {
+        let mut due = Vec::new();
+        for (node, forwarding) in &self.forwarding {
+            if let Some(from) = forwarding.pending_from
+                && now >= forwarding.forwarded_at + PUBLISH_INTERVAL_MIN
+            {
+                due.push((*node, from));
+            }
+        }
+
+        for (node, from) in due {
+            self.forward(node, from, now);
+        }
+    }
+
     /// Returns the time from this member's latest record to its refresh.
     fn refresh_interval(&self) -> Duration {
         let start_ids = self.records.values().map(|stored| stored.record.start_id);
-        let are_long_lived = Lifetime::supported_by(start_ids.chain([self.start_id]))
-            == Lifetime::Long
+        let lifetime = Lifetime::supported_by(start_ids.chain([self.start_id]));
+
+        // A neighbour whose record is missing may support only short-lived records.
+        let are_long_lived = lifetime == Lifetime::Long
             && self.links.iter().all(|node| self.records.contains_key(node));
         if are_long_lived { self.refresh_interval } else { REFRESH_INTERVAL }
     }
@@ -340,7 +375,10 @@ impl RoutingTable {
     /// that do not relay.
     fn mark_disconnected(&mut self, now: Duration) {
         let neighbours = |node| self.records.get(&node).map(|stored| &stored.record.neighbours);
-        let (mut connected, mut queue) = (self.links.clone(), Vec::from_iter(self.links.clone()));
+
+        // Search outwards from this member, along the links that both of their ends list.
+        let mut connected = self.links.clone();
+        let mut queue = Vec::from_iter(self.links.clone());
         while let Some(node) = queue.pop() {
             for other in neighbours(node).into_iter().flatten().copied() {
                 let is_mutual = || neighbours(other).is_some_and(|links| links.contains(&node));
@@ -350,6 +388,7 @@ impl RoutingTable {
                 }
             }
         }
+
         for (node, stored) in &mut self.records {
             let since = stored.disconnected_at.unwrap_or(now);
             stored.disconnected_at = (!connected.contains(node)).then_some(since);
@@ -362,11 +401,13 @@ impl RoutingTable {
         // the expiry of a stored record, and a delayed forwarding.
         let wait = if self.is_unpublished { PUBLISH_INTERVAL_MIN } else { self.refresh_interval() };
         let publish_at = self.published_at.map_or(Duration::ZERO, |published| published + wait);
+
         let expiries = self.records.values().map(StoredRecord::expiry);
         let waiting =
             self.forwarding.values().filter(|forwarding| forwarding.pending_from.is_some());
         let forward_times =
             waiting.map(|forwarding| forwarding.forwarded_at + PUBLISH_INTERVAL_MIN);
+
         expiries.chain(forward_times).fold(publish_at, Duration::min)
     }
 
@@ -381,20 +422,21 @@ impl RoutingTable {
         &mut self,
         node: NodeId,
         avoided: Option<NodeId>,
-    ) -> Option<(NodeId, Option<(MemberId, u64)>)> {
+    ) -> Option<(NodeId, Option<ProcessId>)> {
         let Self { me, links, records, routes, .. } = self;
         let routes = routes.entry(avoided).or_insert_with(|| {
             let record = |node| records.get(&node).map(|stored| &stored.record);
             shortest_routes(me.node, links.iter().copied(), record, avoided)
         });
+
         let next_hop = routes.get(&node)?.next_hop;
         Some((next_hop, self.process_of(node)))
     }
 
     /// Returns the current process of `node`, according to its record.
-    pub(crate) fn process_of(&self, node: NodeId) -> Option<(MemberId, u64)> {
+    pub(crate) fn process_of(&self, node: NodeId) -> Option<ProcessId> {
         let stored = self.records.get(&node)?;
-        Some((stored.record.member(), stored.record.start_id))
+        Some(ProcessId::new(stored.record.member(), stored.record.start_id))
     }
 
     /// Returns the direct links of every member, including this one, ordered by node id.
@@ -405,6 +447,7 @@ impl RoutingTable {
             links: stored.record.neighbours.clone(),
             age: Some(stored.age(now)),
         });
+
         let mut rows: Vec<_> = others.chain([own]).collect();
         rows.sort_by_key(|row| row.node);
         rows
@@ -437,10 +480,13 @@ impl RoutingTable {
         if !self.is_unpublished || is_too_early {
             return;
         }
-        (self.is_unpublished, self.published_at) = (false, Some(now));
+
+        self.is_unpublished = false;
+        self.published_at = Some(now);
         // Only a forged record can raise the sequence number to its maximum. Numbering then
         // restarts at 1, and peers ignore the new records until the forged one expires.
         self.sequence = self.sequence.checked_add(1).unwrap_or(1);
+
         let bytes = encode_record(&self.own_record());
         let outgoing = self.links.iter().map(|to| OutgoingRecord { to: *to, bytes: bytes.clone() });
         self.outbox.extend(outgoing);
@@ -511,19 +557,23 @@ pub(crate) fn shortest_routes<'a>(
 ) -> BTreeMap<NodeId, Route> {
     let lists_link =
         |node, other| record(node).is_some_and(|link_state| link_state.neighbours.contains(&other));
+
     let direct = links.filter(|link| Some(*link) != avoided);
     let direct = direct.map(|next_hop| (next_hop, Route { next_hop, hops: 1 }));
     let bidirectional = direct.clone().filter(|(link, _)| lists_link(*link, me));
+
     // At each distance, the queue is ordered by next hop, so the first route to reach a member has
     // the lowest next hop.
     let mut queue: VecDeque<(NodeId, Route)> = bidirectional.collect();
     let mut routes: BTreeMap<NodeId, Route> = queue.iter().copied().collect();
+
     while let Some((node, Route { next_hop, hops })) = queue.pop_front() {
         let Some(link_state) =
             record(node).filter(|link_state| link_state.relaying == Relaying::On)
         else {
             continue;
         };
+
         for neighbour in link_state.neighbours.iter().copied() {
             let should_skip =
                 neighbour == me || Some(neighbour) == avoided || routes.contains_key(&neighbour);
@@ -534,6 +584,8 @@ pub(crate) fn shortest_routes<'a>(
             }
         }
     }
+
+    // A direct link overrides the search, even if the neighbour's record does not list it yet.
     routes.extend(direct);
     routes
 }

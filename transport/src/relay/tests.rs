@@ -275,7 +275,7 @@ fn restarted_member_outranks_old_records() {
     let (_, process) = net.table(0).next_hop(node(2), None).expect("a route");
     let rows = net.tables[2].as_ref().expect("started").link_matrix(net.now).len();
     assert_eq!(rows, 3);
-    assert_eq!(process.expect("known").1, net.last_start_id, "the current start id");
+    assert_eq!(process.expect("known").start_id, net.last_start_id, "the current start id");
 }
 
 #[test]

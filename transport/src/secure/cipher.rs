@@ -60,6 +60,7 @@ impl Encryptor {
             KeyUsage::Exhausted,
             "an exhausted key cannot encrypt message {number}"
         );
+
         let length = text.len().saturating_add(associated_data.len());
         self.bytes = self.bytes.saturating_add(u64::try_from(length).unwrap_or(u64::MAX));
         self.cipher.encrypt(number, associated_data, text)
@@ -76,6 +77,7 @@ impl Encryptor {
         const fn rekey_threshold(max: u64) -> u64 {
             max - max / 8
         }
+
         if number >= Self::MESSAGES_MAX || self.bytes >= Self::BYTES_MAX {
             KeyUsage::Exhausted
         } else if number >= rekey_threshold(Self::MESSAGES_MAX)
@@ -123,8 +125,11 @@ impl Decryptor {
         if number >= Encryptor::MESSAGES_MAX || self.failures >= Self::FAILURES_MAX {
             return Err(Tampered);
         }
+
         let result = self.cipher.decrypt(number, associated_data, text, tag);
-        self.failures += u64::from(result.is_err());
+        if result.is_err() {
+            self.failures += 1;
+        }
         result
     }
 }

@@ -102,11 +102,13 @@ impl Initiator {
             to,
         };
         let header_bytes = header.encode();
+
         // The Noise prologue authenticates the plaintext header and binds the handshake to
         // `channel`.
         let prologue = wire::prologue(&header_bytes, channel, &credentials.cluster);
         let mut noise = new_noise(credentials, secret, &prologue, random);
         let first = [&header_bytes[..], &noise.write_first()].concat();
+
         (Self { noise, local, features: credentials.features, to }, first.into())
     }
 
@@ -123,12 +125,14 @@ impl Initiator {
             );
             return Err(HandshakeError::new(RefusalReason::Destination, detail));
         }
+
         let third = self.noise.write_third(&self.local.encode(self.features));
         let third = third.expect("the second message proved that the peer's key is valid");
+
         let features = self.features & features;
         let (key, [initiator_key, responder_key]) = self.noise.finish();
-        let (encryptor, decryptor) =
-            (Encryptor::new(&initiator_key), Decryptor::new(&responder_key));
+        let encryptor = Encryptor::new(&initiator_key);
+        let decryptor = Decryptor::new(&responder_key);
         Ok((third.into(), Established { introduction, key, features, encryptor, decryptor }))
     }
 }
@@ -153,6 +157,7 @@ impl Responder {
     ) -> Result<(Self, Bytes), HandshakeError> {
         let (header, header_bytes, noise_message) = HandshakeHeader::decode(first)?;
         let secret = header.validate(credentials, channel, local.node)?;
+
         let prologue = wire::prologue(header_bytes, channel, &credentials.cluster);
         let mut noise = new_noise(credentials, secret, &prologue, random);
         noise.read_first(noise_message).map_err(|_| {
@@ -164,11 +169,14 @@ impl Responder {
             );
             HandshakeError::new(RefusalReason::Secret, detail)
         })?;
+
         // The second message carries this member's identity, `local`, in encrypted form.
         let second = noise.write_second(&local.encode(credentials.features));
         let second = second.map_err(|_| invalid_key("first"))?;
-        let (features, from, to) = (credentials.features, header.from, header.to);
-        Ok((Self { noise, features, from, to }, second.into()))
+
+        let responder =
+            Self { noise, features: credentials.features, from: header.from, to: header.to };
+        Ok((responder, second.into()))
     }
 
     /// Returns the member that the initiator addressed, which is `ANY_MEMBER` for a non-member
@@ -180,6 +188,7 @@ impl Responder {
     /// Processes the third message, and returns the established session.
     pub(crate) fn finish(mut self, third: &[u8]) -> Result<Established, HandshakeError> {
         let payload = read_message(&mut self.noise, Noise::read_third, third, "third")?;
+
         // The introduction is the peer's encrypted identity. `self.from` is the id that the
         // peer claimed in the plaintext header of the first message.
         let (introduction, features) = Introduction::decode(&payload)?;
@@ -191,10 +200,11 @@ impl Responder {
             );
             return Err(HandshakeError::new(RefusalReason::Destination, detail));
         }
+
         let features = self.features & features;
         let (key, [initiator_key, responder_key]) = self.noise.finish();
-        let (encryptor, decryptor) =
-            (Encryptor::new(&responder_key), Decryptor::new(&initiator_key));
+        let encryptor = Encryptor::new(&responder_key);
+        let decryptor = Decryptor::new(&initiator_key);
         Ok(Established { introduction, key, features, encryptor, decryptor })
     }
 }
@@ -225,6 +235,7 @@ fn read_message(
              {MESSAGE_BYTES_MAX}"
         )));
     }
+
     read(noise, message).map_err(|invalid| match invalid {
         NoiseError::Key => invalid_key(ordinal),
         NoiseError::Altered => malformed(format!(

@@ -10,8 +10,8 @@
 //! `e` is a side's ephemeral key and `s` its static key. A pair of letters is a Diffie-Hellman
 //! operation between the initiator's key (first letter) and the responder's key.
 
-use crate::keys::{KeyPair, PublicKey};
-use crate::secure::cipher::{Cipher, Key, Tampered};
+use crate::keys::{KEY_BYTES, KeyPair, PublicKey};
+use crate::secure::cipher::{Cipher, Key, TAG_BYTES, Tampered};
 use crate::secure::primitives::{self, HASH_BYTES, SecureRng};
 use zeroize::Zeroizing;
 
@@ -53,15 +53,15 @@ impl Noise {
         prologue: &[u8],
         random: &mut SecureRng,
     ) -> Self {
-        let mut ephemeral = Zeroizing::new([0; 32]);
+        let mut ephemeral = Zeroizing::new([0; KEY_BYTES]);
         random.fork().fill(&mut ephemeral[..]);
-        let (symmetric, static_keys) = (SymmetricState::new(psk, prologue), static_keys.clone());
+
         Self {
-            symmetric,
-            static_keys,
+            symmetric: SymmetricState::new(psk, prologue),
+            static_keys: static_keys.clone(),
             ephemeral,
-            remote_ephemeral: [0; 32],
-            remote_static: [0; 32],
+            remote_ephemeral: [0; KEY_BYTES],
+            remote_static: [0; KEY_BYTES],
         }
     }
 
@@ -77,15 +77,18 @@ impl Noise {
     /// no Diffie-Hellman operation.
     pub(super) fn read_first(&mut self, message: &[u8]) -> Result<(), NoiseError> {
         let rest = self.read_ephemeral(message)?;
-        self.symmetric.decrypt_and_hash(rest).map(drop)
+        self.symmetric.decrypt_and_hash(rest)?;
+        Ok(())
     }
 
     /// Writes the second message (`e, ee, s, es`) with the encrypted `payload`.
     pub(super) fn write_second(&mut self, payload: &[u8]) -> Result<Vec<u8>, NoiseError> {
         let mut message = self.write_ephemeral();
         self.symmetric.mix_dh(&self.ephemeral, &self.remote_ephemeral)?;
+
         self.symmetric.encrypt_and_hash(self.static_keys.public_bytes(), &mut message);
         self.symmetric.mix_dh(self.static_keys.private().bytes(), &self.remote_ephemeral)?;
+
         self.symmetric.encrypt_and_hash(payload, &mut message);
         Ok(message)
     }
@@ -102,6 +105,7 @@ impl Noise {
         let mut message = Vec::new();
         self.symmetric.encrypt_and_hash(self.static_keys.public_bytes(), &mut message);
         self.symmetric.mix_dh(self.static_keys.private().bytes(), &self.remote_ephemeral)?;
+
         self.symmetric.encrypt_and_hash(payload, &mut message);
         Ok(message)
     }
@@ -139,10 +143,11 @@ impl Noise {
     /// Decrypts the peer's static key, then decrypts and returns the payload, which proves that the
     /// peer holds the matching private key.
     fn read_static(&mut self, message: &[u8]) -> Result<Vec<u8>, NoiseError> {
-        // The encrypted key has 32 bytes, followed by a 16-byte authentication tag.
-        let (key, payload) = message.split_at_checked(32 + 16).ok_or(NoiseError::Altered)?;
+        let (key, payload) =
+            message.split_at_checked(KEY_BYTES + TAG_BYTES).ok_or(NoiseError::Altered)?;
         let key = self.symmetric.decrypt_and_hash(key)?;
         self.remote_static = key.try_into().expect("32 bytes and a tag were decrypted");
+
         // This operation is `es` on the initiator and `se` on the responder.
         self.symmetric.mix_dh(&self.ephemeral, &self.remote_static)?;
         self.symmetric.decrypt_and_hash(payload)
@@ -164,6 +169,7 @@ impl SymmetricState {
     fn new(psk: &Key, prologue: &[u8]) -> Self {
         let mut name = [0; HASH_BYTES];
         name[..NAME.len()].copy_from_slice(NAME);
+
         let [chaining_key, mixed, key] = hkdf(&name, psk);
         let hash =
             primitives::hash_concat(&[&primitives::hash_concat(&[&name, prologue]), &mixed[..]]);
@@ -176,8 +182,9 @@ impl SymmetricState {
 
     fn mix_key(&mut self, key: &Key) {
         let [chaining_key, key, _] = hkdf(&self.chaining_key, key);
-        (self.chaining_key, self.cipher, self.nonce) =
-            (chaining_key, Cipher::new(&truncate_to_key(&key)), 0);
+        self.chaining_key = chaining_key;
+        self.cipher = Cipher::new(&truncate_to_key(&key));
+        self.nonce = 0;
     }
 
     /// Mixes an ephemeral public key into the hash and, because the pattern has a psk, also into
@@ -201,6 +208,7 @@ impl SymmetricState {
         message.extend_from_slice(text);
         let tag = self.cipher.encrypt(self.nonce, &self.hash, &mut message[start..]);
         message.extend_from_slice(&tag);
+
         self.nonce += 1;
         self.mix_hash(&message[start..]);
     }
@@ -211,6 +219,7 @@ impl SymmetricState {
         let (text, tag) = ciphertext.split_last_chunk().ok_or(NoiseError::Altered)?;
         let mut text = text.to_vec();
         self.cipher.decrypt(self.nonce, &self.hash, &mut text, tag)?;
+
         self.nonce += 1;
         self.mix_hash(ciphertext);
         Ok(text)
@@ -219,17 +228,17 @@ impl SymmetricState {
 
 /// HKDF as in §4.3, always with three outputs.
 fn hkdf(chaining_key: &[u8; HASH_BYTES], input: &[u8]) -> [Zeroizing<[u8; HASH_BYTES]>; 3] {
-    let key = primitives::hmac(chaining_key, [input, &[]]);
-    let first = primitives::hmac(&key, [&[], &[1]]);
-    let second = primitives::hmac(&key, [&first[..], &[2]]);
-    let third = primitives::hmac(&key, [&second[..], &[3]]);
+    let key = primitives::hmac(chaining_key, input, &[]);
+    let first = primitives::hmac(&key, &[], &[1]);
+    let second = primitives::hmac(&key, &first[..], &[2]);
+    let third = primitives::hmac(&key, &second[..], &[3]);
     [first, second, third]
 }
 
 /// Truncates a 64-byte hash to a 32-byte cipher key.
 fn truncate_to_key(hash: &[u8; HASH_BYTES]) -> Zeroizing<Key> {
-    let mut key = Zeroizing::new([0; 32]);
-    key.copy_from_slice(&hash[..32]);
+    let mut key = Zeroizing::new([0; KEY_BYTES]);
+    key.copy_from_slice(&hash[..KEY_BYTES]);
     key
 }
 

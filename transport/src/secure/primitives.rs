@@ -23,6 +23,7 @@ pub(crate) fn diffie_hellman(private: &[u8; 32], public: &[u8; 32]) -> Option<Ze
     count_operation();
     let private = PrivateKey::try_from(private).expect("32 bytes");
     let shared = key_agreement(&private, &PublicKey::from(*public)).ok()?;
+
     let mut secret = Zeroizing::new([0; 32]);
     secret.copy_from_slice(shared.unprotected_as_ref());
     Some(secret)
@@ -40,6 +41,9 @@ fn count_operation() {
 pub(crate) const HASH_BYTES: usize = 64;
 /// The block size of BLAKE2b, in bytes.
 const BLOCK_BYTES: usize = 128;
+/// The bytes `ipad` and `opad` of RFC 2104.
+const HMAC_INNER_PAD: u8 = 0x36;
+const HMAC_OUTER_PAD: u8 = 0x5c;
 
 /// Hashes `parts`, each prefixed with its length, so that splitting the same bytes differently
 /// changes the hash.
@@ -71,16 +75,19 @@ fn finalize(mut state: Blake2b) -> [u8; HASH_BYTES] {
 /// BLAKE2b has a keyed mode.
 pub(super) fn hmac(
     key: &[u8; HASH_BYTES],
-    [first, second]: [&[u8]; 2],
+    first: &[u8],
+    second: &[u8],
 ) -> Zeroizing<[u8; HASH_BYTES]> {
     let padded = |pad: u8| {
         let mut block = Zeroizing::new([pad; BLOCK_BYTES]);
-        block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
+        for (byte, key_byte) in block.iter_mut().zip(key) {
+            *byte ^= key_byte;
+        }
         block
     };
-    // 0x36 and 0x5c are the inner and outer pad bytes of RFC 2104.
-    let inner = Zeroizing::new(hash_concat(&[&padded(0x36)[..], first, second]));
-    Zeroizing::new(hash_concat(&[&padded(0x5c)[..], &inner[..]]))
+
+    let inner = Zeroizing::new(hash_concat(&[&padded(HMAC_INNER_PAD)[..], first, second]));
+    Zeroizing::new(hash_concat(&[&padded(HMAC_OUTER_PAD)[..], &inner[..]]))
 }
 
 /// Derives an independent key for `purpose` from `key`, with keyed BLAKE2b.
@@ -90,6 +97,7 @@ pub(crate) fn derive(key: &[u8; 32], purpose: &str) -> Zeroizing<[u8; 32]> {
     state.update(b"holm derive ").expect("the hash is not finalized");
     state.update(purpose.as_bytes()).expect("the hash is not finalized");
     let tag = state.finalize().expect("the hash is not finalized");
+
     let mut derived = Zeroizing::new([0; 32]);
     derived.copy_from_slice(tag.unprotected_as_ref());
     derived

@@ -28,6 +28,7 @@ impl ReplayWindow {
     /// The number of sequence numbers that the window covers.
     pub(crate) const WIDTH: u64 = 1024;
     const WORDS: usize = 16;
+    const WORD_BITS: u64 = 64;
 
     /// Returns an error if `number` was already accepted or is older than the window.
     pub(crate) fn check(&self, number: u64) -> Result<(), ReplayError> {
@@ -37,6 +38,7 @@ impl ReplayWindow {
         if self.next - number > Self::WIDTH {
             return Err(ReplayError::TooOld);
         }
+
         let (word, bit) = Self::bit_position(number);
         if self.accepted[word] & bit == 0 { Ok(()) } else { Err(ReplayError::Duplicate) }
     }
@@ -48,6 +50,7 @@ impl ReplayWindow {
     /// If `check` would reject the number.
     pub(crate) fn accept(&mut self, number: u64) {
         assert_eq!(self.check(number), Ok(()), "number {number} was accepted without a check");
+
         if number >= self.next {
             let distance = number - self.next;
             // Clear the bits that the window slides over: they still describe older numbers.
@@ -58,6 +61,7 @@ impl ReplayWindow {
             self.next =
                 number.checked_add(1).expect("keys are replaced long before the numbers overflow");
         }
+
         let (word, bit) = Self::bit_position(number);
         self.accepted[word] |= bit;
     }
@@ -65,8 +69,8 @@ impl ReplayWindow {
     /// Returns the index of the bitmap word for `number`, and the mask of its bit in that word.
     fn bit_position(number: u64) -> (usize, u64) {
         let offset = number % Self::WIDTH;
-        let word = usize::try_from(offset / 64).expect("below 16");
-        (word, 1 << (offset % 64))
+        let word = usize::try_from(offset / Self::WORD_BITS).expect("below 16");
+        (word, 1 << (offset % Self::WORD_BITS))
     }
 }
 

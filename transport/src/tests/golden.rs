@@ -6,6 +6,7 @@ use super::{CLUSTER, RawPeer, key_pair, secret};
 use crate::epoch::Epoch;
 use crate::keys::KeyRing;
 use crate::link::connection::CLOSE_DUPLICATE;
+use crate::peer::ProcessId;
 use crate::relay::session::Session;
 use crate::secure::handshake::{
     Challenge, Channel, Credentials, Established, Initiator, Introduction, Responder,
@@ -232,7 +233,7 @@ fn first_frame(side: Established, header: Header, body: &[u8]) -> Vec<u8> {
 fn first_relayed(side: Established, from: NodeId, to: NodeId, body: &[u8]) -> Frame {
     use crate::secure::cipher::{Decryptor, Encryptor};
     let relayed = crate::relay::session::RelayChannel::new(crate::Limits::default());
-    let process = (MemberId::new(to, Incarnation(to.0 * 100)), 0x57a7 + to.0);
+    let process = ProcessId::new(MemberId::new(to, Incarnation(to.0 * 100)), 0x57a7 + to.0);
     relayed.with_sessions(|sessions| sessions.activate(Session::new(EXCHANGE, process, side)));
     let (mut out, mut decoder) = (FrameEncoder::default(), FrameDecoder::new(1024));
     out.enable_encryption(Encryptor::new(&[7; 32]));
@@ -240,7 +241,7 @@ fn first_relayed(side: Established, from: NodeId, to: NodeId, body: &[u8]) -> Fr
     let header = Header { hops: 2, ..Header::new(FrameKind::Relayed, from, to) };
     let write_body = |sink: &mut dyn crate::wire::encoder::Sink| sink.fields().put_slice(body);
     relayed
-        .encode(&mut out, header, (FrameKind::Control, Flags::NONE), write_body)
+        .encode(&mut out, header, FrameKind::Control, Flags::NONE, write_body)
         .expect("a session");
     decoder.buffer().put(out.unwritten());
     decoder.next_frame().expect("sealed").expect("whole")
@@ -330,7 +331,7 @@ fn responder_accepts_golden_handshake() {
             (introduction(ONE), key_pair(1).public())
         );
         if channel == Channel::Relayed {
-            let process = (MemberId::new(ONE, Incarnation(100)), 0x57a8);
+            let process = ProcessId::new(MemberId::new(ONE, Incarnation(100)), 0x57a8);
             let relayed = crate::relay::session::RelayChannel::new(crate::Limits::default());
             relayed.with_sessions(|sessions| {
                 sessions.activate(Session::new(EXCHANGE, process, established))

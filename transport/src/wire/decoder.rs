@@ -82,6 +82,7 @@ impl FrameDecoder {
             self.reserve(0);
             return Ok(None);
         };
+
         if length > self.frame_bytes_max {
             return Err(FrameError::TooLong { length, max: self.frame_bytes_max });
         }
@@ -89,6 +90,7 @@ impl FrameDecoder {
         if length < min_length {
             return Err(FrameError::TooShort { length, min: min_length });
         }
+
         let missing = length.saturating_sub(self.buffer.len());
         if missing > 0 {
             // Grow the buffer in proportion to the bytes received so far. The declared length is
@@ -96,6 +98,7 @@ impl FrameDecoder {
             self.reserve(missing.min(self.buffer.len()));
             return Ok(None);
         }
+
         self.last_frame_length = length;
         let frame = self.buffer.split_to(length);
         self.verifier.decode(frame).map(Some)
@@ -126,15 +129,17 @@ impl FrameDecoder {
         if self.buffer.try_reclaim(bytes) {
             return;
         }
+
         let default_size =
             if self.last_frame_length < LARGE_FRAME_BYTES { READ_BYTES } else { LARGE_READ_BYTES };
         let size = default_size.max(self.buffer.len() + bytes);
         let mut new_buffer =
             self.pool.acquire(size).unwrap_or_else(|| BytesMut::with_capacity(size));
         new_buffer.extend_from_slice(&self.buffer);
+
         let old_buffer = std::mem::replace(&mut self.buffer, new_buffer);
-        // Record the new buffer's size, and keep the old buffer for reuse if it was a large one.
-        if std::mem::replace(&mut self.buffer_bytes, size) == LARGE_READ_BYTES {
+        let old_size = std::mem::replace(&mut self.buffer_bytes, size);
+        if old_size == LARGE_READ_BYTES {
             self.pool.release(old_buffer);
         }
     }
@@ -149,6 +154,7 @@ impl BufferPool {
             self.0.clear();
             return None;
         }
+
         // Prefer the most recently used buffer, which is the most likely to be in the CPU cache.
         let free = self.0.iter_mut().rposition(|buffer| buffer.try_reclaim(size));
         free.and_then(|index| self.0.remove(index))
@@ -190,12 +196,14 @@ impl Verifier {
                 let length = bytes.split_to(LENGTH_BYTES);
                 let tag = bytes.split_off(bytes.len() - TAG_BYTES);
                 let tag = tag[..].try_into().expect("the tag has TAG_BYTES bytes");
+
                 decryptor
                     .decrypt_in_place(*sequence, &length, &mut bytes, tag)
                     .map_err(|_| FrameError::Tampered)?;
                 *sequence += 1;
             }
         }
+
         let header = Header::decode(&bytes)?;
         bytes.advance(Header::BYTES);
         Ok(Frame { header, body: bytes })

@@ -121,12 +121,16 @@ impl FrameEncoder {
     /// copied into `buffer`, while large data is only referenced from `self.shared`, so the
     /// checksum is computed over both in wire order.
     fn encode_checksummed(&mut self, header: Header, body: impl FnOnce(&mut dyn Sink)) {
-        let (start, first_shared_index, bytes_before) =
-            (self.buffer.len(), self.shared.len(), self.pending_bytes());
+        let start = self.buffer.len();
+        let first_shared_index = self.shared.len();
+        let bytes_before = self.pending_bytes();
+
+        // The length and the checksum are known only after the body, so leave room for them.
         self.buffer.put_bytes(0, LENGTH_BYTES + CHECKSUM_BYTES);
         header.encode(&mut self.buffer);
         body(&mut ChecksumSink(self));
         let length = length_field(self.pending_bytes() - bytes_before);
+
         let mut crc = crc32fast::Hasher::new();
         let mut cursor = start + LENGTH_BYTES + CHECKSUM_BYTES;
         for (offset, data) in &self.shared[first_shared_index..] {
@@ -135,6 +139,7 @@ impl FrameEncoder {
             cursor = *offset;
         }
         crc.update(&self.buffer[cursor..]);
+
         let prefix = &mut self.buffer[start..start + LENGTH_BYTES + CHECKSUM_BYTES];
         prefix[..LENGTH_BYTES].copy_from_slice(&length);
         prefix[LENGTH_BYTES..].copy_from_slice(&crc.finalize().to_le_bytes());
@@ -144,13 +149,17 @@ impl FrameEncoder {
     /// authenticated as associated data.
     fn encode_encrypted(&mut self, header: Header, body: impl FnOnce(&mut dyn Sink)) {
         let Protection::Encrypted(encryptor, number) = &mut self.protection else { return };
+
+        // The length is known only after the body, so leave room for it.
         let start = self.buffer.len();
         self.buffer.put_bytes(0, LENGTH_BYTES);
         header.encode(&mut self.buffer);
         body(&mut self.buffer);
+
         let length = self.buffer.len() - start + crate::wire::frame::TAG_BYTES;
         let length = length_field(length);
         self.buffer[start..start + LENGTH_BYTES].copy_from_slice(&length);
+
         let plaintext = &mut self.buffer[start + LENGTH_BYTES..];
         let tag = encryptor.encrypt_in_place(*number, &length, plaintext);
         *number += 1;
@@ -206,7 +215,8 @@ impl<'a> Unwritten<'a> {
     /// are written.
     fn skip_empty_segments(&mut self) {
         while self.remaining > 0 && self.current_segment().is_empty() {
-            (self.segment, self.offset) = (self.segment + 1, 0);
+            self.segment += 1;
+            self.offset = 0;
         }
     }
 }
@@ -223,12 +233,16 @@ impl Buf for Unwritten<'_> {
     /// Fills `slices` with the unwritten, non-empty segments of the encoder's output, for a
     /// vectored write. Returns the number of slices filled.
     fn chunks_vectored<'b>(&'b self, slices: &mut [IoSlice<'b>]) -> usize {
-        let (mut filled, mut segment, mut remaining) = (0, self.segment, self.remaining);
+        let mut filled = 0;
+        let mut segment = self.segment;
+        let mut remaining = self.remaining;
         let mut next = self.chunk();
+
         while remaining > 0 && filled < slices.len() {
             if !next.is_empty() {
                 slices[filled] = IoSlice::new(next);
-                (filled, remaining) = (filled + 1, remaining - next.len());
+                filled += 1;
+                remaining -= next.len();
             }
             segment += 1;
             next = if remaining > 0 { self.encoder.segment(segment) } else { &[] };
@@ -241,13 +255,17 @@ impl Buf for Unwritten<'_> {
     fn advance(&mut self, mut count: usize) {
         assert!(count <= self.remaining, "cannot advance past the end");
         self.remaining -= count;
+
         while count > 0 {
             let step = count.min(self.current_segment().len());
-            (self.offset, count) = (self.offset + step, count - step);
+            self.offset += step;
+            count -= step;
             if self.current_segment().is_empty() && count > 0 {
-                (self.segment, self.offset) = (self.segment + 1, 0);
+                self.segment += 1;
+                self.offset = 0;
             }
         }
+
         self.skip_empty_segments();
     }
 }

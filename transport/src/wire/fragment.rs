@@ -77,8 +77,10 @@ impl Rope {
                 self.parts.pop_front();
             }
         }
-        self.remaining -= bytes_max - budget;
-        bytes_max - budget
+
+        let moved = bytes_max - budget;
+        self.remaining -= moved;
+        moved
     }
 }
 
@@ -154,20 +156,26 @@ impl Reassembler {
         else {
             return Reassembly::Malformed;
         };
-        let (offset, total) = (to_usize(offset), to_usize(total));
+        let offset = to_usize(offset);
+        let total = to_usize(total);
         if total > self.bytes_max || fragment.len() > total.saturating_sub(offset) {
             return Reassembly::Malformed;
         }
+
         if offset == 0 {
             // A new message starts. Drop any incomplete message, whose remaining fragments were
             // lost.
-            (self.number, self.total, self.buffer) = (number, total, BytesMut::new());
+            self.number = number;
+            self.total = total;
+            self.buffer = BytesMut::new();
         }
+
         // The fragment must belong to the current message, and start where the buffered bytes end.
-        if (self.number, self.total, self.buffer.len()) != (number, total, offset) {
+        if number != self.number || total != self.total || offset != self.buffer.len() {
             self.buffer = BytesMut::new();
             return Reassembly::Gap;
         }
+
         self.buffer.put_slice(&fragment);
         if self.buffer.len() < total {
             return Reassembly::Incomplete;

@@ -164,6 +164,7 @@ impl Header {
         if version != VERSION {
             return Err(FrameError::Version(version));
         }
+
         let code = bytes.get_u8();
         Ok(Self {
             kind: FrameKind::from_code(code).ok_or(FrameError::Kind(code))?,

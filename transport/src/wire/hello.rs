@@ -81,11 +81,13 @@ impl Opening {
     /// random challenge.
     pub(crate) fn decode(mut body: &[u8]) -> Result<Self, HandshakeError> {
         decode_preamble(&mut body)?;
+
         let malformed =
             || HandshakeError::new(RefusalReason::Garbage, "the peer's opening is malformed");
         if body.len() != 2 + Challenge::BYTES {
             return Err(malformed());
         }
+
         let security = match (body.get_u8(), body.get_u8()) {
             (0, 0) => LinkSecurity::Insecure,
             (1, 0) => LinkSecurity::Encrypted,
@@ -112,6 +114,7 @@ impl Hello {
         out.put_u16_le(self.epoch);
         out.put_u64_le(self.incarnation.0);
         out.put_u64_le(self.start_id);
+
         out.put_u8(
             u8::try_from(self.cluster.len()).expect("the name's length was validated at start"),
         );
@@ -129,15 +132,18 @@ impl Hello {
         if total_length < HELLO_FIXED_BYTES {
             return Err(malformed("the peer's hello is truncated"));
         }
+
         let epoch = body.get_u16_le();
         let incarnation = Incarnation(body.get_u64_le());
         let start_id = body.get_u64_le();
+
         let length = usize::from(body.get_u8());
         if length != body.len() || length > Config::CLUSTER_BYTES_MAX {
             return Err(malformed("the peer's hello is malformed"));
         }
         let cluster = std::str::from_utf8(body)
             .map_err(|_| malformed("the peer's cluster name is not UTF-8"))?;
+
         Ok(Self { incarnation, start_id, cluster: cluster.to_owned(), epoch })
     }
 }
@@ -145,13 +151,15 @@ impl Hello {
 /// Consumes the magic bytes and the protocol version at the start of `body`. Fails if either is not
 /// the expected one.
 fn decode_preamble(body: &mut &[u8]) -> Result<(), HandshakeError> {
-    let after_magic = body.strip_prefix(&MAGIC[..]).filter(|rest| rest.len() >= 2);
+    let after_magic =
+        body.strip_prefix(&MAGIC[..]).filter(|rest| rest.len() >= size_of_val(&PROTOCOL));
     let Some(mut rest) = after_magic else {
         return Err(HandshakeError::new(
             RefusalReason::Garbage,
             "the peer does not use Holm's protocol",
         ));
     };
+
     let protocol = rest.get_u16_le();
     if protocol != PROTOCOL {
         let detail = format!(
@@ -159,6 +167,7 @@ fn decode_preamble(body: &mut &[u8]) -> Result<(), HandshakeError> {
         );
         return Err(HandshakeError::new(RefusalReason::Version, detail));
     }
+
     *body = rest;
     Ok(())
 }

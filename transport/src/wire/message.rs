@@ -22,6 +22,38 @@ const HEADER_BYTES: usize = 25;
 /// The encoded size of a log entry without its data.
 const ENTRY_HEADER_BYTES: usize = 29;
 
+// The encoded sizes of the fixed-width fields.
+/// An index, a time, a byte offset or a heartbeat round.
+const INTEGER_BYTES: usize = 8;
+/// A ballot, an election cause, or the presence of an optional value.
+const FLAG_BYTES: usize = 1;
+/// The length before a byte string or a list.
+const LENGTH_BYTES: usize = 4;
+const ENTRY_ID_BYTES: usize = 16;
+const REQUEST_ID_BYTES: usize = 16;
+const SNAPSHOT_ID_BYTES: usize = 28;
+
+/// The bytes that identify the message types on the wire.
+mod tags {
+    pub(super) const PRE_VOTE: u8 = 1;
+    pub(super) const PRE_VOTED: u8 = 2;
+    pub(super) const VOTE: u8 = 3;
+    pub(super) const VOTED: u8 = 4;
+    pub(super) const APPEND: u8 = 5;
+    pub(super) const APPENDED: u8 = 6;
+    pub(super) const REJECTED: u8 = 7;
+    pub(super) const HEARTBEAT: u8 = 8;
+    pub(super) const HEARTBEAT_ACK: u8 = 9;
+    pub(super) const SNAPSHOT: u8 = 10;
+    pub(super) const PROPOSE: u8 = 11;
+    pub(super) const PROPOSED: u8 = 12;
+    pub(super) const READ: u8 = 13;
+    pub(super) const READ_AT: u8 = 14;
+    pub(super) const TIMEOUT_NOW: u8 = 15;
+    pub(super) const RECEIVED: u8 = 16;
+    pub(super) const COMMITTED: u8 = 17;
+}
+
 /// The priority of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Priority {
@@ -68,25 +100,37 @@ pub(crate) fn priority(body: &Body) -> Priority {
     }
 }
 
-/// Returns the number of bytes that [`encode`] appends for `message`. Each constant below is the
-/// total size of the fixed-width fields of its message type, in bytes.
+/// Returns the number of bytes that [`encode`] appends for `message`.
 pub(crate) fn encoded_len(message: &Message) -> usize {
     let fields = match &message.body {
         Body::TimeoutNow => 0,
-        Body::PreVoted(_) | Body::Voted(_) => 1,
-        Body::PreVote { .. } | Body::Heartbeat { .. } | Body::Read { .. } => 16,
-        Body::Vote { .. } => 17,
+        Body::PreVoted(_) | Body::Voted(_) => FLAG_BYTES,
+        Body::PreVote { .. } => ENTRY_ID_BYTES,
+        Body::Vote { .. } => ENTRY_ID_BYTES + FLAG_BYTES,
+
         Body::Append { entries, .. } => {
-            28 + entries.iter().map(|entry| ENTRY_HEADER_BYTES + entry.data.len()).sum::<usize>()
+            let sizes = entries.iter().map(|entry| ENTRY_HEADER_BYTES + entry.data.len());
+            ENTRY_ID_BYTES + INTEGER_BYTES + LENGTH_BYTES + sizes.sum::<usize>()
         }
-        Body::Appended { .. } | Body::Committed { .. } | Body::HeartbeatAck { .. } => 8,
-        Body::Rejected { .. } => 24,
-        Body::Snapshot(chunk) => 60 + chunk.meta.configuration.encode().len() + chunk.data.len(),
-        Body::Received { .. } => 36,
-        Body::Propose { data, .. } => 20 + data.len(),
-        // A request id (16 bytes), a presence byte, and an optional entry id or index.
-        Body::Proposed { appended, .. } => 17 + appended.map_or(0, |_| 16),
-        Body::ReadAt { index, .. } => 17 + index.map_or(0, |_| 8),
+        Body::Appended { .. } | Body::Committed { .. } | Body::HeartbeatAck { .. } => INTEGER_BYTES,
+        Body::Rejected { .. } => INTEGER_BYTES + ENTRY_ID_BYTES,
+        Body::Heartbeat { .. } => 2 * INTEGER_BYTES,
+
+        Body::Snapshot(chunk) => {
+            let configuration_bytes = LENGTH_BYTES + chunk.meta.configuration.encode().len();
+            let data_bytes = LENGTH_BYTES + chunk.data.len();
+            SNAPSHOT_ID_BYTES + 3 * INTEGER_BYTES + configuration_bytes + data_bytes
+        }
+        Body::Received { .. } => SNAPSHOT_ID_BYTES + INTEGER_BYTES,
+
+        Body::Propose { data, .. } => REQUEST_ID_BYTES + LENGTH_BYTES + data.len(),
+        Body::Proposed { appended, .. } => {
+            REQUEST_ID_BYTES + FLAG_BYTES + appended.map_or(0, |_| ENTRY_ID_BYTES)
+        }
+        Body::Read { .. } => REQUEST_ID_BYTES,
+        Body::ReadAt { index, .. } => {
+            REQUEST_ID_BYTES + FLAG_BYTES + index.map_or(0, |_| INTEGER_BYTES)
+        }
     };
     HEADER_BYTES + fields
 }
@@ -99,6 +143,7 @@ pub(crate) fn encode(message: &Message, sink: &mut dyn Sink) {
     out.put_u64_le(message.from.incarnation.0);
     out.put_u64_le(message.to.incarnation.0);
     out.put_u64_le(message.term.0);
+
     match &message.body {
         Body::PreVote { last } => encode_entry_id(*last, out),
         Body::Vote { last, cause } => {
@@ -117,7 +162,9 @@ pub(crate) fn encode(message: &Message, sink: &mut dyn Sink) {
             encode_entry_id(*prev, out);
             out.put_u64_le(commit.0);
             encode_length(entries.len(), out);
-            entries.iter().for_each(|entry| encode_entry(entry, sink));
+            for entry in entries {
+                encode_entry(entry, sink);
+            }
         }
         Body::Appended { matched: index } | Body::Committed { commit: index } => {
             out.put_u64_le(index.0);
@@ -171,6 +218,7 @@ pub(crate) fn decode(
     let from = MemberId::new(source, Incarnation(bytes.try_get_u64_le()?));
     let to = MemberId::new(destination, Incarnation(bytes.try_get_u64_le()?));
     let term = Term(bytes.try_get_u64_le()?);
+
     let body = decode_body(tag, bytes)?;
     if bytes.has_remaining() {
         return Err(Malformed("trailing bytes"));
@@ -181,64 +229,66 @@ pub(crate) fn decode(
 /// Returns the byte that identifies the message type on the wire.
 const fn tag(body: &Body) -> u8 {
     match body {
-        Body::PreVote { .. } => 1,
-        Body::PreVoted(_) => 2,
-        Body::Vote { .. } => 3,
-        Body::Voted(_) => 4,
-        Body::Append { .. } => 5,
-        Body::Appended { .. } => 6,
-        Body::Rejected { .. } => 7,
-        Body::Heartbeat { .. } => 8,
-        Body::HeartbeatAck { .. } => 9,
-        Body::Snapshot(_) => 10,
-        Body::Propose { .. } => 11,
-        Body::Proposed { .. } => 12,
-        Body::Read { .. } => 13,
-        Body::ReadAt { .. } => 14,
-        Body::TimeoutNow => 15,
-        Body::Received { .. } => 16,
-        Body::Committed { .. } => 17,
+        Body::PreVote { .. } => tags::PRE_VOTE,
+        Body::PreVoted(_) => tags::PRE_VOTED,
+        Body::Vote { .. } => tags::VOTE,
+        Body::Voted(_) => tags::VOTED,
+        Body::Append { .. } => tags::APPEND,
+        Body::Appended { .. } => tags::APPENDED,
+        Body::Rejected { .. } => tags::REJECTED,
+        Body::Heartbeat { .. } => tags::HEARTBEAT,
+        Body::HeartbeatAck { .. } => tags::HEARTBEAT_ACK,
+        Body::Snapshot(_) => tags::SNAPSHOT,
+        Body::Propose { .. } => tags::PROPOSE,
+        Body::Proposed { .. } => tags::PROPOSED,
+        Body::Read { .. } => tags::READ,
+        Body::ReadAt { .. } => tags::READ_AT,
+        Body::TimeoutNow => tags::TIMEOUT_NOW,
+        Body::Received { .. } => tags::RECEIVED,
+        Body::Committed { .. } => tags::COMMITTED,
     }
 }
 
 /// Decodes the fields of the message type that `tag` identifies.
 fn decode_body(tag: u8, bytes: &mut Bytes) -> Result<Body, Malformed> {
     Ok(match tag {
-        1 => Body::PreVote { last: decode_entry_id(bytes)? },
-        2 => Body::PreVoted(decode_ballot(bytes)?),
-        3 => Body::Vote { last: decode_entry_id(bytes)?, cause: decode_cause(bytes)? },
-        4 => Body::Voted(decode_ballot(bytes)?),
-        5 => decode_append(bytes)?,
-        6 => Body::Appended { matched: Index(bytes.try_get_u64_le()?) },
-        7 => Body::Rejected { prev: Index(bytes.try_get_u64_le()?), hint: decode_entry_id(bytes)? },
-        8 => Body::Heartbeat {
+        tags::PRE_VOTE => Body::PreVote { last: decode_entry_id(bytes)? },
+        tags::PRE_VOTED => Body::PreVoted(decode_ballot(bytes)?),
+        tags::VOTE => Body::Vote { last: decode_entry_id(bytes)?, cause: decode_cause(bytes)? },
+        tags::VOTED => Body::Voted(decode_ballot(bytes)?),
+        tags::APPEND => decode_append(bytes)?,
+        tags::APPENDED => Body::Appended { matched: Index(bytes.try_get_u64_le()?) },
+        tags::REJECTED => {
+            Body::Rejected { prev: Index(bytes.try_get_u64_le()?), hint: decode_entry_id(bytes)? }
+        }
+        tags::HEARTBEAT => Body::Heartbeat {
             round: bytes.try_get_u64_le()?,
             commit: Index(bytes.try_get_u64_le()?),
         },
-        9 => Body::HeartbeatAck { round: bytes.try_get_u64_le()? },
-        10 => Body::Snapshot(decode_chunk(bytes)?.into()),
-        11 => {
+        tags::HEARTBEAT_ACK => Body::HeartbeatAck { round: bytes.try_get_u64_le()? },
+        tags::SNAPSHOT => Body::Snapshot(decode_chunk(bytes)?.into()),
+        tags::PROPOSE => {
             let (boot, number) = decode_request_id(bytes)?;
             Body::Propose { boot, number, data: decode_data(bytes)? }
         }
-        12 => {
+        tags::PROPOSED => {
             let (boot, number) = decode_request_id(bytes)?;
             Body::Proposed { boot, number, appended: decode_option(bytes, decode_entry_id)? }
         }
-        13 => {
+        tags::READ => {
             let (boot, number) = decode_request_id(bytes)?;
             Body::Read { boot, number }
         }
-        14 => {
+        tags::READ_AT => {
             let (boot, number) = decode_request_id(bytes)?;
             let index = decode_option(bytes, |bytes| Ok(Index(bytes.try_get_u64_le()?)))?;
             Body::ReadAt { boot, number, index }
         }
-        15 => Body::TimeoutNow,
-        16 => {
+        tags::TIMEOUT_NOW => Body::TimeoutNow,
+        tags::RECEIVED => {
             Body::Received { snapshot: decode_snapshot_id(bytes)?, stored: bytes.try_get_u64_le()? }
         }
-        17 => Body::Committed { commit: Index(bytes.try_get_u64_le()?) },
+        tags::COMMITTED => Body::Committed { commit: Index(bytes.try_get_u64_le()?) },
         _ => return Err(Malformed("unknown tag")),
     })
 }
@@ -256,10 +306,12 @@ fn decode_cause(bytes: &mut Bytes) -> Result<Cause, Malformed> {
 fn decode_append(bytes: &mut Bytes) -> Result<Body, Malformed> {
     let prev = decode_entry_id(bytes)?;
     let commit = Index(bytes.try_get_u64_le()?);
+
     let count = decode_length(bytes)?;
     if count > bytes.remaining() / ENTRY_HEADER_BYTES {
         return Err(Malformed("fewer entries than declared"));
     }
+
     let mut entries = Vec::with_capacity(count);
     for _ in 0..count {
         entries.push(decode_entry(bytes)?);
@@ -274,8 +326,10 @@ fn encode_snapshot_id(snapshot: SnapshotId, out: &mut BytesMut) {
 }
 
 fn decode_snapshot_id(bytes: &mut Bytes) -> Result<SnapshotId, Malformed> {
-    let (last, length) = (decode_entry_id(bytes)?, bytes.try_get_u64_le()?);
-    Ok(SnapshotId { last, length, checksum: bytes.try_get_u32_le()? })
+    let last = decode_entry_id(bytes)?;
+    let length = bytes.try_get_u64_le()?;
+    let checksum = bytes.try_get_u32_le()?;
+    Ok(SnapshotId { last, length, checksum })
 }
 
 /// Decodes one chunk of a snapshot transfer: the snapshot's id and metadata, the chunk's offset,
@@ -287,6 +341,7 @@ fn decode_chunk(bytes: &mut Bytes) -> Result<Chunk, Malformed> {
     let offset = bytes.try_get_u64_le()?;
     let configuration = Configuration::decode(decode_data(bytes)?)
         .map_err(|_| Malformed("malformed configuration"))?;
+
     let meta = SnapshotMeta { last, time, configuration, configuration_index };
     Ok(Chunk { meta, length, checksum, offset, data: decode_data(bytes)? })
 }

@@ -3,8 +3,9 @@
 //! and the [`Introduction`] in the second and third messages.
 
 use crate::epoch::Epoch;
-use crate::keys::{Secret, SecretId};
+use crate::keys::{KEY_BYTES, Secret, SecretId};
 use crate::non_member::ANY_MEMBER;
+use crate::secure::cipher::TAG_BYTES;
 use crate::secure::handshake::{Credentials, MESSAGE_BYTES_MAX};
 use crate::secure::primitives::{self, SecureRng};
 use crate::status::{HandshakeError, RefusalReason};
@@ -63,7 +64,7 @@ const VERSION: u16 = 1;
 pub(super) const HEADER_BYTES: usize = 52;
 /// The size of the first message after its header: an ephemeral key, and the tag that proves
 /// knowledge of the secret.
-const FIRST_NOISE_MESSAGE_BYTES: usize = 32 + 16;
+const FIRST_NOISE_MESSAGE_BYTES: usize = KEY_BYTES + TAG_BYTES;
 
 /// The kind of [`Channel`], as it is encoded in the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,18 +89,21 @@ impl HandshakeHeader {
     pub(super) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         let mut out = &mut bytes[..];
+
         out.put_slice(MAGIC);
         out.put_u16_le(VERSION);
         out.put_u8(self.channel as u8);
         // Reserved.
         out.put_u8(0);
         out.put_u64_le(self.features);
+
         // Neither field is confidential: `cluster` is an 8-byte hash of the cluster name, and
         // `secret` is only the public 8-byte id of the cluster secret.
         out.put_slice(&self.cluster);
         out.put_slice(&self.secret.0);
         out.put_u64_le(self.from.0);
         out.put_u64_le(self.to.0);
+
         assert!(out.is_empty(), "the header has {HEADER_BYTES} bytes");
         bytes
     }
@@ -111,13 +115,15 @@ impl HandshakeHeader {
     ) -> Result<(Self, &[u8; HEADER_BYTES], &[u8]), HandshakeError> {
         let malformed = |detail: &str| HandshakeError::new(RefusalReason::Garbage, detail);
         let mut rest = first;
-        // The version is the 2 bytes after the magic. `copy_to_bytes` advances `rest` past the
-        // magic.
-        if first.len() < MAGIC.len() + 2 || rest.copy_to_bytes(MAGIC.len()) != MAGIC[..] {
+
+        // `copy_to_bytes` advances `rest` past the magic.
+        let has_version = first.len() >= MAGIC.len() + size_of_val(&VERSION);
+        if !has_version || rest.copy_to_bytes(MAGIC.len()) != MAGIC[..] {
             return Err(malformed(
                 "the peer's first message is not a Holm handshake; check the address and port",
             ));
         }
+
         let version = rest.get_u16_le();
         if version != VERSION {
             let detail = format!(
@@ -129,6 +135,7 @@ impl HandshakeHeader {
         if first.len() != HEADER_BYTES + FIRST_NOISE_MESSAGE_BYTES {
             return Err(malformed("the peer's first message has the wrong length for its version"));
         }
+
         // The channel kind, followed by a reserved byte that must be zero.
         let channel = match (rest.get_u8(), rest.get_u8()) {
             (1, 0) => ChannelKind::Direct,
@@ -140,14 +147,18 @@ impl HandshakeHeader {
             }
         };
         let features = rest.get_u64_le();
+
         // Two 8-byte fields: a hash of the cluster name, and the public id of the cluster secret.
-        let mut fields = [[0; 8]; 2];
-        fields.iter_mut().for_each(|bytes| rest.copy_to_slice(bytes));
-        let [cluster, secret] = fields;
-        let (from, to) = (NodeId(rest.get_u64_le()), NodeId(rest.get_u64_le()));
+        let mut cluster = [0; 8];
+        rest.copy_to_slice(&mut cluster);
+        let mut secret = SecretId([0; 8]);
+        rest.copy_to_slice(&mut secret.0);
+
+        let from = NodeId(rest.get_u64_le());
+        let to = NodeId(rest.get_u64_le());
+
         let (header_bytes, noise_message) =
             first.split_first_chunk().expect("the length was checked");
-        let secret = SecretId(secret);
         Ok((Self { channel, features, cluster, secret, from, to }, header_bytes, noise_message))
     }
 
@@ -164,6 +175,7 @@ impl HandshakeHeader {
              handshake arrived through a relay, or the reverse";
             return Err(HandshakeError::new(RefusalReason::Garbage, detail));
         }
+
         if self.cluster != cluster_tag(&credentials.cluster) {
             let detail = format!(
                 "member {} belongs to a cluster other than {:?}; check the cluster name and \
@@ -172,6 +184,7 @@ impl HandshakeHeader {
             );
             return Err(HandshakeError::new(RefusalReason::Cluster, detail));
         }
+
         // `self.secret` is only the secret's public id. The `ring` holds this member's valid
         // secrets.
         let Some(secret) = credentials.ring.find(self.secret) else {
@@ -185,6 +198,7 @@ impl HandshakeHeader {
             );
             return Err(HandshakeError::new(RefusalReason::Secret, detail));
         };
+
         // A non-member may not know the id of the member that it has dialled.
         let is_non_member = self.to == ANY_MEMBER && self.channel == ChannelKind::Direct;
         if self.to != local && !is_non_member {
@@ -200,6 +214,7 @@ impl HandshakeHeader {
             );
             return Err(HandshakeError::new(RefusalReason::Destination, detail));
         }
+
         Ok(secret)
     }
 }
@@ -215,6 +230,7 @@ pub(super) fn prologue(
         Channel::Direct(challenge) => challenge.0,
         Channel::Relayed => [0; Challenge::BYTES],
     };
+
     // Only the last part has a variable length, so the concatenation is unambiguous.
     [&header_bytes[..], &challenge, cluster.as_bytes()].concat()
 }
@@ -250,6 +266,7 @@ pub(crate) struct Introduction {
 }
 
 const INTRODUCTION_VERSION: u8 = 1;
+const INTRODUCTION_RESERVED_BYTES: usize = 7;
 pub(super) const INTRODUCTION_BYTES: usize = 48;
 
 impl Introduction {
@@ -260,8 +277,8 @@ impl Introduction {
         let mut bytes = [0; INTRODUCTION_BYTES];
         let mut out = &mut bytes[..];
         out.put_u8(INTRODUCTION_VERSION);
-        // Reserved.
-        out.put_bytes(0, 7);
+        out.put_bytes(0, INTRODUCTION_RESERVED_BYTES);
+
         out.put_u64_le(self.node.0);
         out.put_u64_le(self.incarnation.0);
         out.put_u64_le(self.start_id);
@@ -283,6 +300,7 @@ impl Introduction {
             );
             return Err(HandshakeError::new(RefusalReason::Garbage, detail));
         }
+
         let version = payload.get_u8();
         if version != INTRODUCTION_VERSION {
             let detail = format!(
@@ -291,8 +309,8 @@ impl Introduction {
             );
             return Err(HandshakeError::new(RefusalReason::Version, detail));
         }
-        // Skip the reserved bytes.
-        payload.advance(7);
+        payload.advance(INTRODUCTION_RESERVED_BYTES);
+
         let node = NodeId(payload.get_u64_le());
         let incarnation = Incarnation(payload.get_u64_le());
         let start_id = payload.get_u64_le();
@@ -303,5 +321,7 @@ impl Introduction {
 }
 
 // The second message is the longest: ephemeral key, static key and tag, payload and tag.
-const _: () = assert!(32 + 32 + 16 + INTRODUCTION_BYTES + 16 <= MESSAGE_BYTES_MAX);
+const _: () = assert!(
+    KEY_BYTES + KEY_BYTES + TAG_BYTES + INTRODUCTION_BYTES + TAG_BYTES <= MESSAGE_BYTES_MAX
+);
 const _: () = assert!(HEADER_BYTES + FIRST_NOISE_MESSAGE_BYTES <= MESSAGE_BYTES_MAX);
