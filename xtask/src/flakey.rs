@@ -13,6 +13,7 @@ const ROUNDS: u64 = 20;
 const BATCHES: usize = 40;
 /// The device's size, in sectors of 512 bytes: 64 MiB.
 const SECTORS: u64 = 128 << 10;
+const SECTOR_BYTES: u64 = 512;
 const DEVICE: &str = "holm-flakey";
 const TEST: &str = "processes::acknowledged_entries_survive_kills";
 
@@ -25,13 +26,16 @@ pub(crate) fn flakey() -> Result<ExitCode, String> {
     if !targets.lines().any(|line| line.starts_with("flakey")) {
         return Ok(not_run("flakey", "this kernel has no dm-flakey, or there is no `dmsetup`"));
     }
+
     let test = test_binary()?;
     let directory = root().join("target/flakey");
     std::fs::create_dir_all(directory.join("mount")).map_err(|e| format!("target/flakey: {e}"))?;
     let image = path_text(&directory.join("image"));
-    run_program("truncate", &["--size", &(SECTORS * 512).to_string(), &image])?;
+    run_program("truncate", &["--size", &(SECTORS * SECTOR_BYTES).to_string(), &image])?;
     let backing = output("losetup", &["--find", "--show", &image])?;
+
     let result = cut_power_repeatedly(&test, &directory.join("mount"), &backing);
+
     // Clean up in any case, and report the first error.
     let _ = run_program("umount", &[&path_text(&directory.join("mount"))]);
     let _ = run_program("dmsetup", &["remove", DEVICE]);
@@ -48,9 +52,12 @@ fn cut_power_repeatedly(test: &Path, mount: &Path, backing: &str) -> Result<(), 
     let healthy = format!("0 {SECTORS} linear {backing} 0");
     // Up for 0 seconds, down for 60, repeatedly: all writes are dropped.
     let dropping = format!("0 {SECTORS} flakey {backing} 0 0 60 1 drop_writes");
-    let (device, mount_text) = (format!("/dev/mapper/{DEVICE}"), path_text(mount));
+
+    let device = format!("/dev/mapper/{DEVICE}");
+    let mount_text = path_text(mount);
     run_program("dmsetup", &["create", DEVICE, "--table", &healthy])?;
     run_program("mkfs.ext4", &["-q", "-F", &device])?;
+
     let mut acknowledged = 0;
     for round in 0..ROUNDS {
         run_program("mount", &[&device, &mount_text])?;
@@ -60,18 +67,22 @@ fn cut_power_repeatedly(test: &Path, mount: &Path, backing: &str) -> Result<(), 
             stop(&mut child)?;
             return Err(format!("round {round}: {acknowledged} was durable, not {recovered}"));
         }
+
         for _ in 0..BATCHES {
             acknowledged = next_number(&mut lines, "acknowledged ")?;
         }
+
         load_table(&dropping)?;
         // From now on the device acknowledges writes that it drops.
         for _ in 0..BATCHES {
             next_number(&mut lines, "acknowledged ")?;
         }
+
         stop(&mut child)?;
         run_program("umount", &[&mount_text])?;
         load_table(&healthy)?;
     }
+
     println!("{ROUNDS} power cuts: all {acknowledged} acknowledged entries were recovered");
     Ok(())
 }
@@ -88,6 +99,7 @@ fn start(test: &Path, log: &Path) -> Result<(Child, Lines<BufReader<ChildStdout>
     let mut command = Command::new(test);
     // The variable makes the test act as the child process, which appends to the log at `log`.
     command.args(["--exact", TEST, "--nocapture"]).env("HOLM_WAL_TEST_CHILD", log);
+
     let mut child = command.stdout(Stdio::piped()).spawn().map_err(|e| format!("{TEST}: {e}"))?;
     let out = child.stdout.take().ok_or("the child has no output")?;
     Ok((child, BufReader::new(out).lines()))
@@ -108,6 +120,7 @@ fn next_number(lines: &mut Lines<BufReader<ChildStdout>>, prefix: &str) -> Resul
 fn test_binary() -> Result<PathBuf, String> {
     let mut command = cargo(&["test", "-p", "holm-wal", "--test", "wal", "--no-run"]);
     let build_output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
+
     let stderr = String::from_utf8_lossy(&build_output.stderr);
     let path = stderr
         .lines()

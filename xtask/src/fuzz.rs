@@ -11,7 +11,9 @@ pub(crate) fn fuzz(only: Option<&str>, seconds: u64) -> Result<(), String> {
         }
         targets = vec![name.to_owned()];
     }
+
     install("fuzz")?;
+
     // Without this variable, rustup would download a missing toolchain.
     let nightly = cargo(&["+nightly", "--version"]).env("RUSTUP_AUTO_INSTALL", "0").output();
     let command: &[&str] = if nightly.is_ok_and(|output| output.status.success()) {
@@ -20,14 +22,19 @@ pub(crate) fn fuzz(only: Option<&str>, seconds: u64) -> Result<(), String> {
         eprintln!("xtask: there is no nightly toolchain, so fuzzing runs without AddressSanitizer");
         &["fuzz", "run", "--sanitizer", "none"]
     };
+
     let limit = format!("-max_total_time={seconds}");
-    targets.iter().try_for_each(|target| run(cargo(&[command, &[target, "--", &limit]].concat())))
+    for target in &targets {
+        run(cargo(&[command, &[target, "--", &limit]].concat()))?;
+    }
+    Ok(())
 }
 
 /// Returns the sorted names of the targets, each of which has a directory of seeds.
 fn targets() -> Result<Vec<String>, String> {
     let entries = root().join("fuzz/corpus").read_dir();
     let entries = entries.map_err(|error| format!("fuzz/corpus: {error}"))?.flatten();
+
     let directories = entries.filter(|entry| entry.path().join("seeds").is_dir());
     let mut names: Vec<_> = directories.flat_map(|entry| entry.file_name().into_string()).collect();
     names.sort();

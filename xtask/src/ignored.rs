@@ -19,6 +19,7 @@ struct Report<'a> {
 /// Runs the ignored tests that match `filters`, and prints one result per test.
 pub(super) fn run(filters: &[String]) -> Result<ExitCode, String> {
     super::run(cargo(&["test", "--locked", "--workspace", "--tests", "--no-run"]))?;
+
     let mut tests =
         cargo(&["test", "--locked", "--workspace", "--tests", "--no-fail-fast", "--", "--ignored"]);
     // Many of these tests start a browser.
@@ -26,14 +27,21 @@ pub(super) fn run(filters: &[String]) -> Result<ExitCode, String> {
     tests.args(["--format", "pretty", "--color", "never"]).args(filters);
     let output = tests.env_remove("RUST_TEST_NOCAPTURE").stdin(Stdio::null()).output();
     let output = output.map_err(|error| format!("cargo did not start: {error}"))?;
+
     let text = String::from_utf8_lossy(&output.stdout);
     let report = Report::parse(&text);
     if report.has_failure || (!output.status.success() && report.not_run.is_empty()) {
         let errors = String::from_utf8_lossy(&output.stderr);
         return Err(format!("{text}{errors}\nthe ignored tests failed: {}", output.status));
     }
-    report.passed.iter().for_each(|name| println!("test {name} ... ok"));
-    report.not_run.iter().for_each(|(name, reason)| println!("test {name} ... NOT RUN: {reason}"));
+
+    for name in &report.passed {
+        println!("test {name} ... ok");
+    }
+    for (name, reason) in &report.not_run {
+        println!("test {name} ... NOT RUN: {reason}");
+    }
+
     match (report.passed.len(), report.not_run.len()) {
         (0, 0) => Err(format!("no ignored test matches {filters:?}")),
         (_, 0) => Ok(ExitCode::SUCCESS),
@@ -49,13 +57,17 @@ impl<'a> Report<'a> {
         let mut report = Self::default();
         let results = || output.lines().filter_map(|line| line.strip_prefix("test "));
         report.passed = results().filter_map(|line| line.strip_suffix(" ... ok")).collect();
+
         for failure in output.split("\n---- ").skip(1) {
             let Some((name, text)) = failure.split_once(" stdout ----") else { continue };
             let mut lines = text.lines().skip_while(|line| !line.contains(" panicked at "));
             // The panic message is on the line after `panicked at`.
             let reason = lines.nth(1).and_then(|message| message.strip_prefix("NOT RUN: "));
-            report.not_run.extend(reason.map(|reason| (name, reason)));
+            if let Some(reason) = reason {
+                report.not_run.push((name, reason));
+            }
         }
+
         // Every test that started must be accounted for.
         let count =
             |line: &str| line.strip_prefix("running ")?.split(' ').next()?.parse::<usize>().ok();

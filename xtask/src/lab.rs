@@ -76,29 +76,25 @@ pub(crate) fn lab(args: &LabArgs) -> Result<ExitCode, String> {
     if let Err(reason) = output("ip", &["-V"]).and_then(|_| output("tc", &["-V"])) {
         return Ok(not_run("lab", &format!("iproute2 is not installed ({reason})")));
     }
+
     let program = args.binary.clone().map_or_else(build_binary, Ok)?;
     #[cfg(target_os = "linux")]
     if let Some(prefix) = &args.child_prefix {
         return wide_area::run_child(args, &program, prefix);
     }
+
     let quality = Quality { delay_ms: args.delay_ms, loss_percent: args.loss_percent };
     let namespace_prefix = format!("holm-lab-{}-", std::process::id());
     if let Some(reason) = missing_kernel_feature(&namespace_prefix, quality)? {
         return Ok(not_run("lab", &reason));
     }
+
     #[cfg(target_os = "linux")]
     if args.wide_area || args.witness {
         return wide_area::run(args, &program, &namespace_prefix);
     }
     if args.partitions {
-        partitions::run(|name, topology| {
-            let namespace_prefix = format!("{namespace_prefix}{name}-");
-            let file = directory(&namespace_prefix)?.with_extension("toml");
-            std::fs::write(&file, topology).map_err(|e| format!("{}: {e}", file.display()))?;
-            let lab = Lab::start(&program, &file, &namespace_prefix, quality);
-            std::fs::remove_file(&file).map_err(|e| format!("{}: {e}", file.display()))?;
-            lab
-        })?;
+        run_partitions(&program, &namespace_prefix, quality)?;
     } else {
         let topology = args.topology.clone().unwrap_or_else(|| root().join(DEFAULT_TOPOLOGY));
         let mut lab = Lab::start(&program, &topology, &namespace_prefix, quality)?;
@@ -109,12 +105,27 @@ pub(crate) fn lab(args: &LabArgs) -> Result<ExitCode, String> {
         let result = Checks::new(&lab.map, &mut lab.network, &lab.members).run();
         result.map_err(|error| format!("{error}\n{}", lab.members.logs()))?;
     }
+
     let remaining = output("ip", &["netns", "list"])?;
     if remaining.lines().any(|namespace| namespace.starts_with(&namespace_prefix)) {
         return Err(format!("namespaces {namespace_prefix}… were not removed: {remaining}"));
     }
     println!("ok   removed all namespaces");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Runs the scenarios with partial partitions, each in a lab of its own.
+fn run_partitions(program: &Path, namespace_prefix: &str, quality: Quality) -> Result<(), String> {
+    partitions::run(|name, topology| {
+        let namespace_prefix = format!("{namespace_prefix}{name}-");
+        let file = directory(&namespace_prefix)?.with_extension("toml");
+        let failed = |error| format!("{}: {error}", file.display());
+
+        std::fs::write(&file, topology).map_err(failed)?;
+        let lab = Lab::start(program, &file, &namespace_prefix, quality);
+        std::fs::remove_file(&file).map_err(failed)?;
+        lab
+    })
 }
 
 /// The path of the `holm` binary, which is built first.
@@ -124,6 +135,7 @@ fn build_binary() -> Result<PathBuf, String> {
     if xtask.parent().is_some_and(|directory| directory.ends_with("release")) {
         command.arg("--release");
     }
+
     run(command)?;
     Ok(xtask.with_file_name("holm"))
 }
@@ -145,11 +157,15 @@ fn missing_kernel_feature(
     let namespace_prefix = format!("{namespace_prefix}probe-");
     let _guard = Guard::start(&namespace_prefix, &directory(&namespace_prefix)?)?;
     let network = Network::new(&namespace_prefix);
+
     if let Err(reason) = network.create_backbone() {
         return Ok(Some(format!("no network namespace can be created here ({reason})")));
     }
-    let netem = quality == Quality::default() || network.has_netem();
-    Ok((!netem).then(|| "this kernel has no netem, which delays and drops packets".into()))
+
+    if quality != Quality::default() && !network.has_netem() {
+        return Ok(Some("this kernel has no netem, which delays and drops packets".into()));
+    }
+    Ok(None)
 }
 
 /// Running members and their networks. The guard is dropped last, and cleans up.
@@ -171,10 +187,12 @@ impl Lab {
     ) -> Result<Self, String> {
         let directory = directory(namespace_prefix)?;
         let mut guard = Guard::start(namespace_prefix, &directory)?;
+
         let network = Network::new(namespace_prefix);
         let map = init(program, topology, &directory)?;
         network.create_backbone()?;
         network.build(&map, quality)?;
+
         let mut members = Members::new(program, &directory, &map, &network);
         for member in &map.members {
             // The clients' default endpoint. Each namespace has a loopback of its own.
@@ -186,15 +204,18 @@ impl Lab {
 
     /// Prints the lab's size, firewall and link quality.
     fn describe(&self, namespace_prefix: &str, quality: Quality) {
-        let (members, islands) = (self.map.members.len(), self.map.islands.len());
+        let members = self.map.members.len();
+        let islands = self.map.islands.len();
         println!(
             "lab  {members} members on {islands} islands, in the namespaces {namespace_prefix}…"
         );
+
         let firewall = match self.network.firewall() {
             Firewall::Nft => "nftables",
             Firewall::Routing => "routing rules, because nft is not installed",
         };
         println!("     forbidden connections are blocked by {firewall}");
+
         if quality == Quality::default() {
             println!("     links between islands have no delay and no loss");
         } else {
@@ -213,6 +234,7 @@ fn init(program: &Path, topology: &Path, directory: &Path) -> Result<Map, String
     command.args(["init", "--cluster", "lab", "--topology"]).arg(topology);
     command.arg("--dir").arg(directory);
     members::stdout_of(command)?;
+
     Map::read(&directory.join("topology.toml"))
 }
 
@@ -228,6 +250,7 @@ fn hold(map: &Map, network: &Network, program: &Path) -> Result<ExitCode, String
         );
     }
     println!("     {}", network.how_to_cut(map));
+
     loop {
         std::thread::park();
     }

@@ -30,60 +30,84 @@ echo "Redis,$(redis-server --version | grep -o 'v=[0-9.]*' | cut -c3-)"
 echo "etcd,$(etcd --version | head -1 | cut -d' ' -f3)"
 echo "hashicorp/raft,$(dpkg-query -Wf '${Version}' golang-github-hashicorp-raft-dev)""#;
 
+// The columns of a file of figures.
+const CASE: usize = 0;
+const SUBJECT: usize = 1;
+const UNIT: usize = 2;
+const MEDIAN: usize = 3;
+const SPREAD_PERCENT: usize = 4;
+
+/// Runs the benchmarks, unless `tables_only` is set, and rewrites the performance page's tables.
 pub(crate) fn performance(tables_only: bool) -> Result<()> {
     std::env::set_current_dir(root())?;
     if !tables_only {
         measure()?;
     }
+
     let path = "docs/reference/performance.md";
-    let (page, mut blocks) = (fs::read_to_string(path)?, Vec::new());
-    for block in page.trim_end().split("\n\n") {
-        let comment = block.lines().next().unwrap_or_default();
-        let Some(arguments) = comment.strip_prefix("<!-- table:") else {
-            blocks.push(block.to_owned());
-            continue;
-        };
-        let mut arguments = arguments.trim_end_matches("-->").split(';').map(str::trim);
-        let text = fs::read_to_string(arguments.next().unwrap_or_default())?;
-        let rows = match arguments.next() {
-            Some(case) => pivot(&text, case, arguments.next()),
-            None => text.lines().map(cells).collect(),
-        };
-        let columns = rows.get(1).ok_or(format!("no figures for {comment}"))?.len();
-        let mut lines: Vec<_> = rows.iter().map(|row| format!("| {} |", row.join(" | "))).collect();
-        lines.insert(1, format!("|---|{}", "---:|".repeat(columns - 1)));
-        blocks.push(format!("{comment}\n{}", lines.join("\n")));
-    }
+    let page = fs::read_to_string(path)?;
+    let blocks: Vec<_> = page.trim_end().split("\n\n").map(rewrite_block).collect::<Result<_>>()?;
     Ok(fs::write(path, blocks.join("\n\n") + "\n")?)
 }
 
+/// Regenerates a block of Markdown that starts with the comment `<!-- table: FILE; CASE; UNIT -->`.
+/// Returns any other block unchanged.
+fn rewrite_block(block: &str) -> Result<String> {
+    let comment = block.lines().next().unwrap_or_default();
+    let Some(arguments) = comment.strip_prefix("<!-- table:") else { return Ok(block.to_owned()) };
+
+    let mut arguments = arguments.trim_end_matches("-->").split(';').map(str::trim);
+    let text = fs::read_to_string(arguments.next().unwrap_or_default())?;
+    let rows = match arguments.next() {
+        Some(case) => pivot(&text, case, arguments.next()),
+        None => text.lines().map(cells).collect(),
+    };
+
+    let columns = rows.get(1).ok_or(format!("no figures for {comment}"))?.len();
+    let mut lines: Vec<_> = rows.iter().map(|row| format!("| {} |", row.join(" | "))).collect();
+    lines.insert(1, format!("|---|{}", "---:|".repeat(columns - 1)));
+    Ok(format!("{comment}\n{}", lines.join("\n")))
+}
+
+/// Runs all benchmarks, and keeps their results in `benches/results` and their charts in `docs`.
 fn measure() -> Result<()> {
     std::env::var_os("HOLM_RELEASE").ok_or("set HOLM_RELEASE to the binary of version 0.1.1")?;
     let result = |name: &str| format!("benches/results/{name}.csv");
     let keep = |from: &str, to: &str| fs::copy(format!("target/bench/{from}.csv"), result(to));
+
     fs::create_dir_all("benches/results")?;
     fs::write(result("versions"), output("sh", &["-c", VERSIONS])? + "\n")?;
+
     for part in CLUSTER_PARTS {
         cluster(&format!("--parts {part}").split(' ').map(Into::into).collect::<Vec<_>>())?;
         keep("cluster", part.split(' ').next().unwrap_or(part))?;
     }
     fs::copy("target/bench/cluster.svg", "docs/cluster-throughput.svg")?;
+
     run(cargo(&["bench", "-p", "holm-log-benches", "--bench", "wal_append"]))?;
     keep("wal_append", "log")?;
     log_peers(None, None)?;
     keep("log-peers", "log-peers")?;
     fs::copy("target/bench/log-peers.svg", "docs/log-peers.svg")?;
+
+    Ok(fs::write(result("wide-area"), measure_wide_area()?)?)
+}
+
+/// Runs the lab's experiments on wide-area links. Returns the columns link, figure and result of
+/// their table, as CSV.
+fn measure_wide_area() -> Result<String> {
     let mut lab = Command::new(std::env::current_exe()?);
     lab.args(["lab", "--wide-area", "--only", "lossy,etcd-lossy,thin,etcd-thin", "--binary"]);
     lab.arg(target().join("release/holm")).stdout(File::create("target/bench/lab.md")?);
     // Exit code 1 reports a missed target, which is a result too.
     run_accepting(lab, &[1])?;
+
     let table = fs::read_to_string("target/bench/lab.md")?;
     let rows = table.lines().filter(|line| line.starts_with("| ")).map(|line| {
         let cells: Vec<_> = line.split('|').skip(1).take(3).map(str::trim).collect();
         format!("\"{}\"\n", cells.join("\",\""))
     });
-    Ok(fs::write(result("wide-area"), rows.collect::<String>())?)
+    Ok(rows.collect())
 }
 
 /// Splits a line of CSV.
@@ -99,35 +123,53 @@ fn cells(line: &str) -> Vec<String> {
 /// Arranges figures by subject and case, or by case and unit if they all have the same subject.
 fn pivot(text: &str, prefix: &str, unit: Option<&str>) -> Vec<Vec<String>> {
     let mut figures: Vec<_> = text.lines().skip(1).map(cells).collect();
-    figures.retain(|it| it[0].starts_with(prefix) && unit.is_none_or(|unit| it[2] == unit));
-    let has_one_subject = figures.iter().all(|it| it[1] == figures[0][1]);
+    figures.retain(|figure| {
+        figure[CASE].starts_with(prefix) && unit.is_none_or(|unit| figure[UNIT] == unit)
+    });
+    let has_one_subject = figures.iter().all(|figure| figure[SUBJECT] == figures[0][SUBJECT]);
+
     let mut rows = vec![vec![unit.unwrap_or_default().to_owned()]];
     for figure in &figures {
-        let case = figure[0][prefix.len()..].trim();
+        let case = figure[CASE][prefix.len()..].trim();
         let (row, column) = match unit {
-            _ if has_one_subject => (case, figure[2].clone()),
-            Some(_) => (&*figure[1], case.to_owned()),
-            None => (&*figure[1], format!("{case}, {}", figure[2])),
+            _ if has_one_subject => (case, figure[UNIT].clone()),
+            Some(_) => (&*figure[SUBJECT], case.to_owned()),
+            None => (&*figure[SUBJECT], format!("{case}, {}", figure[UNIT])),
         };
-        if rows.iter().all(|it| it[0] != row) {
-            rows.push(vec![row.to_owned()]);
-        }
-        let position = rows[0].iter().position(|it| *it == column).unwrap_or(rows[0].len());
-        rows.iter_mut().for_each(|it| it.resize(it.len().max(position + 1), String::new()));
-        rows[0][position] = column;
-        let spread = figure[4].parse().ok().filter(|it: &f64| it.is_finite());
-        let spread = spread.map_or(String::new(), |it| format!(" ({it:.0}%)"));
-        rows.iter_mut().find(|it| it[0] == row).expect("added above")[position] =
-            round(figure[3].parse().unwrap_or(f64::NAN)) + &spread;
+
+        let median = round(figure[MEDIAN].parse().unwrap_or(f64::NAN));
+        let spread = figure[SPREAD_PERCENT].parse().ok().filter(|spread: &f64| spread.is_finite());
+        let spread = spread.map_or(String::new(), |spread| format!(" ({spread:.0}%)"));
+        set_cell(&mut rows, row, column, median + &spread);
     }
     rows
+}
+
+/// Sets a cell of a table whose first row and first column hold the titles. Adds the row and the
+/// column if they are new.
+fn set_cell(rows: &mut Vec<Vec<String>>, row_title: &str, column_title: String, text: String) {
+    if rows.iter().all(|row| row[0] != row_title) {
+        rows.push(vec![row_title.to_owned()]);
+    }
+
+    let column = rows[0].iter().position(|title| *title == column_title).unwrap_or(rows[0].len());
+    for row in rows.iter_mut() {
+        row.resize(row.len().max(column + 1), String::new());
+    }
+    rows[0][column] = column_title;
+
+    let row = rows.iter_mut().find(|row| row[0] == row_title).expect("added above");
+    row[column] = text;
 }
 
 /// Rounds to three significant digits, and separates the thousands.
 fn round(value: f64) -> String {
     let mut text = format!("{value:.2e}").parse().unwrap_or(value).to_string();
+
     let digits = text.find('.').unwrap_or(text.len());
-    (3..digits).step_by(3).for_each(|place| text.insert(digits - place, ','));
+    for place in (3..digits).step_by(3) {
+        text.insert(digits - place, ',');
+    }
     text
 }
 

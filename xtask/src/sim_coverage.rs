@@ -50,13 +50,16 @@ type Lines = BTreeMap<usize, bool>;
 /// Runs `seeds` seeds of the node simulator, ten times as many of the core simulator and a tenth as
 /// many courier runs. Prints the coverage of each crate, and lists the missed lines in a file.
 pub(super) fn measure(seeds: u64) -> Result<(), String> {
-    let [merge, export] = ["llvm-profdata", "llvm-cov"].map(find_tool);
+    let merge = find_tool("llvm-profdata");
+    let export = find_tool("llvm-cov");
     let directory = target().join("sim-coverage");
     let binary = build(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+
     let jobs = std::thread::available_parallelism().map_or(1, usize::from).to_string();
     let mut merge = Command::new(merge);
     let merged = directory.join("merged.profdata");
     merge.args(["merge", "--sparse", "-o"]).arg(&merged);
+
     for (name, arguments, seeds) in [
         ("node", &["sweep", "--world", "node", "--jobs", &jobs][..], seeds),
         ("core", &["sweep", "--world", "core", "--jobs", &jobs], seeds * 10),
@@ -71,9 +74,11 @@ pub(super) fn measure(seeds: u64) -> Result<(), String> {
         merge.arg(profile);
     }
     run(merge)?;
+
     let profile = format!("--instr-profile={}", merged.display());
     let binary = binary.display().to_string();
     let lcov = output(&export, &["export", "--format=lcov", &profile, &binary])?;
+
     let (table, missed) = report(&parse(&lcov, root()));
     let list = directory.join("missed.txt");
     std::fs::write(&list, missed).map_err(|error| format!("{}: {error}", list.display()))?;
@@ -95,10 +100,12 @@ fn build(directory: &Path) -> Result<PathBuf, Box<dyn std::error::Error>> {
     let wrapper = directory.join("instrument");
     std::fs::write(&wrapper, WRAPPER)?;
     output("chmod", &["+x", &wrapper.display().to_string()])?;
+
     let mut command = cargo(&["sim", "--version"]);
     command.env("RUSTC_WORKSPACE_WRAPPER", wrapper);
     command.env("LLVM_PROFILE_FILE", directory.join("build.profraw"));
     run(command)?;
+
     let host = output("rustc", &["--print", "host-tuple"])?;
     let binary = directory.join("holm-sim");
     std::fs::copy(target().join(host).join("sim/holm-sim"), &binary)?;
@@ -107,12 +114,14 @@ fn build(directory: &Path) -> Result<PathBuf, Box<dyn std::error::Error>> {
 
 /// Returns the lines of the measured files, by their path below `root`. Mutations are left out.
 fn parse(lcov: &str, root: &Path) -> BTreeMap<String, Lines> {
+    // In LCOV, `SF:` names a record's source file, and `DA:` gives a line and its execution count.
     let file = |record: &str| {
         let path = Path::new(record.lines().find_map(|line| line.strip_prefix("SF:"))?);
         let name = path.strip_prefix(root).ok()?.to_str()?.to_owned();
         let is_measured = CRATES.iter().any(|prefix| name.starts_with(prefix))
             && !EXCLUDED.iter().any(|prefix| name.starts_with(prefix))
             && !EXCLUDED_FILES.iter().any(|suffix| name.ends_with(suffix));
+
         let line = |line: &str| {
             let (number, count) = line.strip_prefix("DA:")?.split_once(',')?;
             Some((number.parse().ok()?, count != "0"))
@@ -121,6 +130,7 @@ fn parse(lcov: &str, root: &Path) -> BTreeMap<String, Lines> {
         remove_mutations(&mut lines, &std::fs::read_to_string(path).unwrap_or_default());
         is_measured.then_some((name, lines))
     };
+
     lcov.split("end_of_record").filter_map(file).collect()
 }
 
@@ -139,14 +149,18 @@ fn remove_mutations(lines: &mut Lines, source: &str) {
 /// Returns a table with a row for each crate, and the missed lines of each file.
 fn report(files: &BTreeMap<String, Lines>) -> (String, String) {
     let mut table = format!("{:<20}{:>8}{:>10}{:>8}\n", "crate", "lines", "executed", "share");
+    // The empty prefix matches all files, and gives the row with the total.
     for prefix in CRATES.into_iter().chain([""]) {
-        let of_crate = files.iter().filter(|(name, _)| name.starts_with(prefix));
-        let lines: Vec<bool> = of_crate.flat_map(|(_, lines)| lines.values().copied()).collect();
-        let (total, executed) = (lines.len(), lines.iter().filter(|line| **line).count());
+        let crate_files = files.iter().filter(|(name, _)| name.starts_with(prefix));
+        let lines: Vec<bool> = crate_files.flat_map(|(_, lines)| lines.values().copied()).collect();
+        let total = lines.len();
+        let executed = lines.iter().filter(|line| **line).count();
+
         let share = format!("{:.1} %", 100.0 * executed as f64 / total as f64);
         let name = prefix.strip_suffix("/src/").unwrap_or("all");
         _ = writeln!(table, "{name:<20}{total:>8}{executed:>10}{share:>8}");
     }
+
     let mut missed = String::new();
     for (name, lines) in files {
         let numbers: Vec<usize> = lines.keys().copied().filter(|line| !lines[line]).collect();
@@ -154,6 +168,7 @@ fn report(files: &BTreeMap<String, Lines>) -> (String, String) {
         let runs: Vec<_> = runs.map(|run| format!("{}-{}", run[0], run[run.len() - 1])).collect();
         _ = writeln!(missed, "{name}: {} of {}: {}", numbers.len(), lines.len(), runs.join(" "));
     }
+
     (table, missed)
 }
 

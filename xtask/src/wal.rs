@@ -29,6 +29,7 @@ pub(crate) fn miri() -> Result<ExitCode, String> {
             "the nightly toolchain lacks it; `rustup component add --toolchain nightly miri`",
         ));
     }
+
     for tests in [
         &["--lib", "--", "format::", "table::"][..],
         &["--test", "wal", "--", "golden::", "faults::"],
@@ -51,6 +52,7 @@ pub(crate) fn not_run(task: &str, reason: &str) -> ExitCode {
 fn exit_code_of(mut command: Command) -> Result<ExitCode, String> {
     eprintln!("xtask: {command:?}");
     let status = command.status().map_err(|error| format!("{command:?} did not start: {error}"))?;
+
     Ok(match status.code() {
         Some(0) => ExitCode::SUCCESS,
         Some(code) if code == i32::from(NOT_RUN) => ExitCode::from(NOT_RUN),

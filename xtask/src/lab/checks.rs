@@ -32,20 +32,21 @@ impl<'a> Checks<'a> {
         self.report_convergence("the topology as it is", &no_cut, &self.members.ids())?;
         self.check_firewall()?;
         self.check_counter(&self.members.ids())?;
+
         let pairs: Vec<_> = self.map.pairs().filter(|(from, to)| from < to).collect();
         for (one, other) in pairs {
             let cut = both_ways([(one, other)]);
             let links =
                 |cut| self.map.routes(cut).values().filter(|route| **route == Route::Link).count();
             let is_connected = self.map.routes(&cut).values().all(|route| *route != Route::None);
+
             if is_connected && links(&cut) < links(&no_cut) {
-                let names = [one, other].map(|island| self.map.islands[island].name.as_str());
-                self.check_rerouting(
-                    &format!("{} and {} cut from each other", names[0], names[1]),
-                    &cut,
-                )?;
+                let one = &self.map.islands[one].name;
+                let other = &self.map.islands[other].name;
+                self.check_rerouting(&format!("{one} and {other} cut from each other"), &cut)?;
             }
         }
+
         for island in 0..self.map.islands.len() {
             self.check_isolated(island)?;
         }
@@ -56,7 +57,9 @@ impl<'a> Checks<'a> {
     /// opened exactly if the topology allows it. All members are listening by now, so a refused
     /// connection is due to the firewall.
     fn check_firewall(&self) -> Result<(), String> {
-        let (mut open, mut closed) = (0, 0);
+        let mut open = 0;
+        let mut closed = 0;
+
         for (from, to) in self.map.pairs() {
             for (dialler, listener) in self
                 .map
@@ -64,18 +67,26 @@ impl<'a> Checks<'a> {
                 .flat_map(|from| self.map.members_on(to).map(move |to| (from, to)))
             {
                 let Some(listen_address) = listener.listen_address()? else { continue };
-                let (namespace, port) = (self.network.member(dialler.id), listen_address.port());
+                let namespace = self.network.member(dialler.id);
+                let port = listen_address.port();
                 // bash opens a TCP connection when a redirection names `/dev/tcp/HOST/PORT`.
                 let connect = format!("exec 3<>/dev/tcp/{}/{port}", listen_address.ip());
                 let command = ["netns", "exec", &namespace, "timeout", "5", "bash", "-c", &connect];
+
                 let is_allowed = self.map.allows_dial(from, to);
                 if output("ip", &command).is_ok() != is_allowed {
                     let problem = if is_allowed { "can't dial" } else { "must not dial, but can," };
                     return Err(format!("member {} {problem} member {}", dialler.id, listener.id));
                 }
-                *(if is_allowed { &mut open } else { &mut closed }) += 1;
+
+                if is_allowed {
+                    open += 1;
+                } else {
+                    closed += 1;
+                }
             }
         }
+
         println!("ok   between islands {open} connections are allowed, and {closed} refused");
         Ok(())
     }
@@ -87,6 +98,7 @@ impl<'a> Checks<'a> {
         let converged = wait_for_convergence(self.map, self.members, cut, members);
         let Converged { leader, term, views } =
             converged.map_err(|error| format!("{step}: {error}"))?;
+
         let seconds = start.elapsed().as_secs_f64();
         println!("ok   {step}: member {leader} leads, term {term} ({seconds:.1} s)");
         println!("     {}", describe(&views));
@@ -99,6 +111,7 @@ impl<'a> Checks<'a> {
         let data_members = self.map.members.iter().filter(|member| !member.witness);
         let members: &Vec<u64> =
             &data_members.map(|member| member.id).filter(|id| members.contains(id)).collect();
+
         let start = Instant::now();
         for _ in 0..INCREMENTS {
             for id in members {
@@ -106,6 +119,7 @@ impl<'a> Checks<'a> {
                 self.sum += 1;
             }
         }
+
         for id in members {
             // `30s` is the timeout of the read.
             let counter = self.members.counter(*id, "30s")?;
@@ -113,7 +127,9 @@ impl<'a> Checks<'a> {
                 return Err(format!("member {id} has {counter} instead of {}", self.sum));
             }
         }
-        let (member_count, seconds) = (members.len(), start.elapsed().as_secs_f64());
+
+        let member_count = members.len();
+        let seconds = start.elapsed().as_secs_f64();
         println!(
             "ok   {INCREMENTS} increments at each of {member_count} members: {} ({seconds:.1} s)",
             self.sum
@@ -127,6 +143,7 @@ impl<'a> Checks<'a> {
         self.network.cut(self.map, cut)?;
         self.report_convergence(step, cut, &self.members.ids())?;
         self.check_counter(&self.members.ids())?;
+
         let relayed =
             self.map.routes(cut).into_iter().find(|(_, route)| matches!(route, Route::Via(_)));
         if let Some(((from, _), _)) = relayed {
@@ -135,6 +152,7 @@ impl<'a> Checks<'a> {
                 println!("     | {line}");
             }
         }
+
         self.heal()
     }
 
@@ -146,6 +164,7 @@ impl<'a> Checks<'a> {
         let isolated: Vec<u64> = self.map.members_on(island).map(|member| member.id).collect();
         let rest: Vec<u64> =
             self.members.ids().into_iter().filter(|id| !isolated.contains(id)).collect();
+
         let routes = self.map.routes(&cut);
         let is_among_rest = |(from, to): &(u64, u64)| rest.contains(from) && rest.contains(to);
         let is_connected = routes
@@ -155,14 +174,17 @@ impl<'a> Checks<'a> {
         if !is_connected || rest.len() <= isolated.len() {
             return Ok(());
         }
+
         let name = &self.map.islands[island].name;
         self.network.cut(self.map, &cut)?;
         self.report_convergence(&format!("{name} cut off"), &cut, &rest)?;
         self.check_counter(&rest)?;
+
         if let Some(id) = isolated.iter().find(|id| self.members.counter(**id, "1s").is_ok()) {
             return Err(format!("member {id} answers a read without a majority"));
         }
         println!("ok   {name} answers no read while it is isolated");
+
         self.heal()
     }
 
@@ -194,6 +216,7 @@ pub(super) fn wait_for_convergence(
     let poll = || -> BTreeMap<u64, MemberView> {
         member_ids.iter().filter_map(|id| Some((*id, members.view(*id)?))).collect()
     };
+
     let mut views = BTreeMap::new();
     let found = poll_until(|| {
         views = poll();
@@ -206,11 +229,13 @@ pub(super) fn wait_for_convergence(
                 .filter(|((id, _), _)| id == from)
                 .all(|((_, to), expected)| expected.matches(route(to)))
         };
+
         let leaders: BTreeSet<_> = views.values().map(|view| (view.leader, view.term)).collect();
         // All members must report the same leader and term, so the set must have one element.
         let [(Some(leader), term)] = leaders.into_iter().collect::<Vec<_>>()[..] else {
             return None;
         };
+
         let have_converged =
             views.len() == member_ids.len() && views.iter().all(has_expected_routes);
         have_converged.then_some((leader, term))
@@ -218,11 +243,13 @@ pub(super) fn wait_for_convergence(
     if let Some((leader, term)) = found {
         return Ok(Converged { leader, term, views });
     }
+
     let expected = routes.iter().map(|((from, to), route)| format!("{from} to {to} {route:?}"));
     let expected = expected.collect::<Vec<_>>().join(", ");
     Err(format!("expected {expected}; found {}", describe(&views)))
 }
 
+/// Returns the cut of both directions between each of these pairs of islands.
 pub(super) fn both_ways(pairs: impl IntoIterator<Item = (usize, usize)>) -> Cut {
     pairs.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]).collect()
 }

@@ -82,10 +82,12 @@ impl Map {
     /// loopback.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let map: Self = toml::from_str(text).map_err(|error| error.to_string())?;
+
         let mut addresses = BTreeSet::new();
         for member in &map.members {
             member.listen_address()?;
-            let (id, address) = (member.id, member.ip_address());
+            let id = member.id;
+            let address = member.ip_address();
             if address.is_loopback() || !addresses.insert(address) {
                 let need = "an address of its own that is not loopback";
                 return Err(format!("members {id}: address: the lab needs {need}, not {address}"));
@@ -107,7 +109,8 @@ impl Map {
 
     /// Whether members of one island may dial those of another.
     pub(super) fn allows_dial(&self, from: usize, to: usize) -> bool {
-        let (from, to) = (&self.islands[from].name, &self.islands[to].name);
+        let from = &self.islands[from].name;
+        let to = &self.islands[to].name;
         let link = self.links.iter().find(|link| link.from == *from && link.to == *to);
         link.is_none_or(|link| link.dial)
     }
@@ -132,6 +135,7 @@ impl Map {
         if self.linked(from, to, cut) {
             return Route::Link;
         }
+
         let hops = self.hops(to, cut);
         let Some(own_hops) = hops.get(&from.id) else { return Route::None };
         let relays = self.members.iter().filter(|relay| {
@@ -146,9 +150,11 @@ impl Map {
     fn hops(&self, to: &Member, cut: &Cut) -> BTreeMap<u64, u64> {
         let mut distances = BTreeMap::from([(to.id, 0)]);
         let mut frontier = vec![to];
+
         for hops in 1.. {
             let can_forward = |member: &&&Member| member.id == to.id || member.relay;
             let relays: Vec<&Member> = frontier.iter().filter(can_forward).copied().collect();
+
             let is_adjacent =
                 |member: &&Member| relays.iter().any(|to| self.linked(member, to, cut));
             let unvisited =
@@ -164,10 +170,12 @@ impl Map {
 
     /// Whether either member can dial the other, and the link between their islands is not cut.
     fn linked(&self, one: &Member, other: &Member, cut: &Cut) -> bool {
-        let (one_island, other_island) = (self.island(one), self.island(other));
+        let one_island = self.island(one);
+        let other_island = self.island(other);
         let dials = |from: usize, to: usize, target: &Member| {
             target.address.is_some() && (from == to || self.allows_dial(from, to))
         };
+
         one.id != other.id
             && !cut.contains(&(one_island, other_island))
             && (dials(one_island, other_island, other) || dials(other_island, one_island, one))
@@ -182,8 +190,10 @@ impl Member {
             let id = self.id;
             format!("members {id}: address: `{address}`: the lab needs an IPv4 address")
         };
-        let bare = || address.parse().ok().map(|ip| SocketAddrV4::new(ip, MEMBER_PORT));
-        address.parse().ok().or_else(bare).map(Some).ok_or_else(invalid)
+
+        let with_default_port =
+            || address.parse().ok().map(|ip| SocketAddrV4::new(ip, MEMBER_PORT));
+        address.parse().ok().or_else(with_default_port).map(Some).ok_or_else(invalid)
     }
 
     /// The member's IP address: from the topology, or derived from its id if the member only dials.
@@ -204,6 +214,7 @@ impl Member {
 /// benchmarks.
 const DIALLERS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 
+/// The default of a member's key `relay`.
 fn relays() -> bool {
     true
 }

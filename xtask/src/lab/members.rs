@@ -36,9 +36,14 @@ pub(super) struct MemberView {
 impl Members {
     /// Prepares to run `program` on the machines of `map`, with the files in `directory`.
     pub(super) fn new(program: &Path, directory: &Path, map: &Map, network: &Network) -> Self {
-        let namespaces = map.members.iter().map(|it| (it.id, network.member(it.id))).collect();
-        let (program, directory) = (program.into(), directory.into());
-        Self { program, directory, namespaces, processes: BTreeMap::new() }
+        let namespaces =
+            map.members.iter().map(|member| (member.id, network.member(member.id))).collect();
+        Self {
+            program: program.into(),
+            directory: directory.into(),
+            namespaces,
+            processes: BTreeMap::new(),
+        }
     }
 
     /// Starts `holm serve` with the files from `holm init` or `holm join`. Returns the process id.
@@ -52,6 +57,7 @@ impl Members {
     pub(super) fn spawn(&mut self, id: u64, mut command: Command) -> Result<u32, String> {
         let log = File::options().create(true).append(true).open(self.log(id));
         command.stdout(Stdio::null()).stderr(log.map_err(|error| format!("a log: {error}"))?);
+
         let process = command.spawn().map_err(|error| format!("{command:?}: {error}"))?;
         self.processes.insert(id, process);
         Ok(self.processes[&id].id())
@@ -60,7 +66,8 @@ impl Members {
     pub(super) fn kill(&mut self, id: u64) {
         if let Some(mut process) = self.processes.remove(&id) {
             // Both calls fail only if the process has already ended.
-            let _ = (process.kill(), process.wait());
+            let _ = process.kill();
+            let _ = process.wait();
         }
     }
 
@@ -75,15 +82,16 @@ impl Members {
         let output: Value = serde_json::from_str(&output).ok()?;
         // The output is an array with one element per endpoint, and there is one endpoint.
         let status = &output[0]["status"];
+
         let others = status["members"].as_array()?.iter();
         // `reached` is the route to a peer, such as `direct` or `via 2`.
         let reached = others.filter_map(|member| {
             Some((member["node"].as_u64()?, member["reached"].as_str()?.to_owned()))
         });
-        let (leader, term) = (status["leader"].as_u64(), status["term"].as_u64()?);
+
         Some(MemberView {
-            leader,
-            term,
+            leader: status["leader"].as_u64(),
+            term: status["term"].as_u64()?,
             reached: reached.filter(|(node, _)| *node != id).collect(),
         })
     }
@@ -126,6 +134,7 @@ impl Members {
     pub(super) fn command(&self, id: u64, arguments: &[&str]) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespaces[&id]]).arg(&self.program).args(arguments);
+
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("HOLM_") && name != "HOLM_LOG" {
                 command.env_remove(name);
@@ -151,6 +160,7 @@ pub(super) fn poll_until<T>(mut poll: impl FnMut() -> Option<T>) -> Option<T> {
         if found.is_some() || start.elapsed() > TIMEOUT {
             return found;
         }
+
         // Poll less often during a long wait, with a precision of 1 %.
         std::thread::sleep(POLL_INTERVAL.max(start.elapsed() / 100));
     }
@@ -160,6 +170,7 @@ pub(super) fn poll_until<T>(mut poll: impl FnMut() -> Option<T>) -> Option<T> {
 pub(super) fn stdout_of(mut command: Command) -> Result<String, String> {
     let Output { status, stdout, stderr } =
         command.output().map_err(|error| format!("{command:?}: {error}"))?;
+
     if !status.success() {
         return Err(String::from_utf8_lossy(&stderr).trim().to_owned());
     }

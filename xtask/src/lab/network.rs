@@ -13,7 +13,7 @@
 //! island's interface and the listener's address and port. Cut links silently drop everything, as
 //! if a cable were pulled.
 
-use super::map::{Cut, Map, Member};
+use super::map::{Cut, Map};
 use crate::output;
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -89,14 +89,19 @@ impl Network {
     /// Routes all packets between members on different islands through `device` in the backbone.
     pub(super) fn divert(&self, map: &Map, device: &str) -> Result<(), String> {
         let backbone = self.backbone();
+
         // Packets return from the device with the source address of an island.
         let unfiltered = format!("echo 0 | tee /proc/sys/net/ipv4/conf/{{all,{device}}}/rp_filter");
         output("ip", &["netns", "exec", &backbone, "bash", "-c", &unfiltered])?;
+
         ip(&backbone, &format!("link set {device} txqueuelen 10000 up"))?;
         ip(&backbone, &format!("route add default dev {device} table {DIVERT_RULES}"))?;
-        (0..map.islands.len()).map(island_interface).try_for_each(|from| {
-            ip(&backbone, &format!("rule add pref {DIVERT_RULES} iif {from} table {DIVERT_RULES}"))
-        })
+
+        for from in (0..map.islands.len()).map(island_interface) {
+            let rule = format!("pref {DIVERT_RULES} iif {from} table {DIVERT_RULES}");
+            ip(&backbone, &format!("rule add {rule}"))?;
+        }
+        Ok(())
     }
 
     /// Whether the kernel supports netem.
@@ -112,22 +117,28 @@ impl Network {
     pub(super) fn build(&self, map: &Map, quality: Quality) -> Result<(), String> {
         let backbone = self.backbone();
         for number in 0..map.islands.len() {
-            let (island, gateway) = (self.island(number), gateway(number));
+            let island = self.island(number);
+            let gateway = gateway(number);
             self.create_namespace(&island, gateway)?;
-            join((&island, BACKBONE), (&backbone, &island_interface(number), gateway))?;
+            join(&island, gateway, &backbone, BACKBONE, &island_interface(number))?;
+
             for member in map.members_on(number) {
-                let (namespace, address) = (self.member(member.id), member.ip_address());
+                let namespace = self.member(member.id);
+                let address = member.ip_address();
                 self.create_namespace(&namespace, address)?;
-                join((&namespace, gateway), (&island, &member_interface(member.id), address))?;
+                join(&namespace, address, &island, gateway, &member_interface(member.id))?;
+
                 let via = format!("via {gateway} dev {}", island_interface(number));
                 ip(&backbone, &format!("route add {address} {via}"))?;
             }
+
             if quality != Quality::default() {
                 let Quality { delay_ms, loss_percent } = quality;
                 let netem = format!("root netem delay {delay_ms}ms loss {loss_percent}%");
                 call("tc", &format!("-n {island} qdisc add dev {UPLINK} {netem}"))?;
             }
         }
+
         self.install_firewall(map)
     }
 
@@ -142,8 +153,10 @@ impl Network {
             let hook = "{ type filter hook forward priority 0 ; }";
             nft(&format!("add chain {TABLE} forward {hook}"))?;
         }
+
         for (from, to) in map.pairs().filter(|(from, to)| !map.allows_dial(*from, *to)) {
-            let (dialler, dialled) = (island_interface(from), island_interface(to));
+            let dialler = island_interface(from);
+            let dialled = island_interface(to);
             if self.firewall == Firewall::Nft {
                 let reject_new = "meta l4proto tcp ct state new reject";
                 nft(&format!(
@@ -151,6 +164,7 @@ impl Network {
                 ))?;
                 continue;
             }
+
             // A member that only dials does not listen.
             for member in map.members_on(to) {
                 let Some(listen_address) = member.listen_address()? else { continue };
@@ -170,29 +184,39 @@ impl Network {
     /// other links. The new blackhole rules are added before the old ones are deleted, so a link
     /// that stays cut is never open in between.
     pub(super) fn cut(&mut self, map: &Map, cut: &Cut) -> Result<(), String> {
-        // Alternate between the priorities `CUT_RULES` and `CUT_RULES + 1`.
-        let (old_rules, new_priority) =
-            (self.cut_rules, 2 * CUT_RULES + 1 - self.cut_rules.preference);
-        let blocked_paths =
-            cut.iter().flat_map(|(from, to)| map.members_on(*to).map(move |to| (from, to)));
-        let blackhole = |(from, to): (&usize, &Member)| {
-            format!(
-                "rule add pref {new_priority} iif {} to {} blackhole\n",
-                island_interface(*from),
-                to.ip_address()
-            )
-        };
-        let mut batch: Vec<String> = blocked_paths.map(blackhole).collect();
+        // The new rules get another priority, by which the old ones can be told apart.
+        let old_rules = self.cut_rules;
+        let new_priority =
+            if old_rules.preference == CUT_RULES { CUT_RULES + 1 } else { CUT_RULES };
+
+        let mut batch = Vec::new();
+        for (from, to) in cut {
+            for member in map.members_on(*to) {
+                batch.push(format!(
+                    "rule add pref {new_priority} iif {} to {} blackhole\n",
+                    island_interface(*from),
+                    member.ip_address()
+                ));
+            }
+        }
         self.cut_rules = CutRules { preference: new_priority, count: batch.len() };
-        batch.extend(
-            (0..old_rules.count).map(|_| format!("rule delete pref {}\n", old_rules.preference)),
-        );
+
+        for _ in 0..old_rules.count {
+            batch.push(format!("rule delete pref {}\n", old_rules.preference));
+        }
+        self.run_in_backbone(&batch)
+    }
+
+    /// Runs a batch of `ip` commands, each with its newline, in the backbone's namespace.
+    fn run_in_backbone(&self, batch: &[String]) -> Result<(), String> {
         let mut command = Command::new("ip");
         command.args(["-n", &self.backbone(), "-batch", "-"]).stdin(Stdio::piped());
         let mut ip = command.spawn().map_err(|error| format!("ip: {error}"))?;
+
         let mut input = ip.stdin.take().ok_or("ip has no input")?;
         input.write_all(batch.concat().as_bytes()).map_err(|error| format!("ip: {error}"))?;
         drop(input);
+
         let status = ip.wait().map_err(|error| format!("ip: {error}"))?;
         if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
     }
@@ -206,9 +230,12 @@ impl Network {
         }) else {
             return "there is one island only".into();
         };
-        let (backbone, island_interface, address) =
-            (self.backbone(), island_interface(from), member.ip_address());
-        let (from, to) = (&map.islands[from].name, &map.islands[to].name);
+
+        let backbone = self.backbone();
+        let island_interface = island_interface(from);
+        let address = member.ip_address();
+        let from = &map.islands[from].name;
+        let to = &map.islands[to].name;
         format!(
             "ip -n {backbone} rule add pref {CUT_RULES} iif {island_interface} to {address} blackhole   \
              # nothing from {from} to member {} on {to}",
@@ -240,6 +267,7 @@ impl Network {
 fn configure_router(namespace: &str, address: Ipv4Addr) -> Result<(), String> {
     ip(namespace, "link set lo up")?;
     ip(namespace, &format!("address add {address} dev lo"))?;
+
     let forward =
         ["netns", "exec", namespace, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"];
     output("ip", &forward).map(|_| ())
@@ -270,12 +298,16 @@ fn member_interface(member: u64) -> String {
 /// in `parent` is named `interface`. `namespace` gets a default route through `gateway`, the
 /// address of `parent`. `parent` gets a route to `address`, the address of `namespace`.
 fn join(
-    (namespace, gateway): (&str, Ipv4Addr),
-    (parent, interface, address): (&str, &str, Ipv4Addr),
+    namespace: &str,
+    address: Ipv4Addr,
+    parent: &str,
+    gateway: Ipv4Addr,
+    interface: &str,
 ) -> Result<(), String> {
     ip(namespace, &format!("link add {UPLINK} type veth peer name {interface} netns {parent}"))?;
     ip(namespace, &format!("link set {UPLINK} up"))?;
     ip(parent, &format!("link set {interface} up"))?;
+
     ip(namespace, &format!("route add {gateway} dev {UPLINK}"))?;
     ip(namespace, &format!("route add default via {gateway} dev {UPLINK}"))?;
     ip(parent, &format!("route add {address} dev {interface}"))

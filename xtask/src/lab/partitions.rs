@@ -64,6 +64,7 @@ pub(super) fn run(start_lab: impl Fn(&str, &str) -> Result<Lab, String>) -> Resu
     );
     println!("| scenario | members relay | they do not |");
     println!("|---|---|---|");
+
     for (number, scenario) in (0..).zip(&SCENARIOS) {
         // `name` distinguishes the run's namespaces, and `relay` is a line of TOML for each member.
         let measured = |name: &str, relay: &str| -> Result<Vec<Option<Duration>>, String> {
@@ -72,7 +73,9 @@ pub(super) fn run(start_lab: impl Fn(&str, &str) -> Result<Lab, String>) -> Resu
             let rounds = (0..ROUNDS).map(|_| scenario.round(&mut lab)).collect::<Result<_, _>>();
             rounds.map_err(|error| format!("{}: {error}\n{}", scenario.name, lab.members.logs()))
         };
-        let (on, off) = (measured("on", "relay = true\n")?, measured("off", "relay = false\n")?);
+        let on = measured("on", "relay = true\n")?;
+        let off = measured("off", "relay = false\n")?;
+
         println!("| {} | {} | {} |", scenario.name, spread(&on), spread(&off));
         if on.contains(&None) {
             return Err(format!("{}: does not recover, though members relay", scenario.name));
@@ -86,10 +89,12 @@ impl Scenario {
     /// timeout.
     fn round(&self, lab: &mut Lab) -> Result<Option<Duration>, String> {
         let member_ids: Vec<u64> = (1..=self.members).collect();
+
         // An empty cut restores all links.
         lab.network.cut(&lab.map, &Cut::new())?;
         let leader = wait_for_convergence(&lab.map, &lab.members, &Cut::new(), &member_ids)?.leader;
         lab.members.increment(leader)?;
+
         // The scenario is written for the leader `self.leader`, but any member may have been
         // elected. Map the scenario's member numbers (roles) to real members by swapping those two.
         let member_for = |role: u64| match role {
@@ -97,6 +102,7 @@ impl Scenario {
             role if role == leader => self.leader,
             role => role,
         };
+
         // Isolate the lagging member while the leader commits, so that its log falls behind.
         if let Some(lagging) = self.lagging {
             lab.network
@@ -105,13 +111,15 @@ impl Scenario {
                 lab.members.increment(leader)?;
             }
         }
+
         if lab.members.view(leader).and_then(|view| view.leader) != Some(leader) {
             // Another leader was elected in the meantime, for example on a busy machine.
             return self.round(lab);
         }
+
         lab.network.cut(&lab.map, &self.cut(member_for, self.keeps_link))?;
-        let cut = Instant::now();
-        Ok(first_success(lab, &member_ids).map(|at| at - cut))
+        let cut_at = Instant::now();
+        Ok(first_success(lab, &member_ids).map(|succeeded_at| succeeded_at - cut_at))
     }
 
     /// Returns the pairs of networks to disconnect. The scenario is written in terms of numbered
@@ -128,11 +136,14 @@ impl Scenario {
 
 /// Sends increments to all `members` concurrently, and returns the time of the first success.
 fn first_success(lab: &Lab, members: &[u64]) -> Option<Instant> {
-    let (is_done, start) = (AtomicBool::new(false), Instant::now());
+    let is_done = AtomicBool::new(false);
+    let start = Instant::now();
     let (sender, receiver) = mpsc::channel();
+
     std::thread::scope(|scope| {
         for id in members {
-            let (sender, is_done) = (sender.clone(), &is_done);
+            let sender = sender.clone();
+            let is_done = &is_done;
             scope.spawn(move || {
                 while !is_done.load(Ordering::Relaxed) && start.elapsed() < RECOVERY_TIMEOUT {
                     if lab.members.try_to_increment(*id, ATTEMPT_TIMEOUT) {
@@ -143,6 +154,8 @@ fn first_success(lab: &Lab, members: &[u64]) -> Option<Instant> {
                 }
             });
         }
+
+        // The wait must also end once all threads have given up.
         drop(sender);
         receiver.recv().ok()
     })
@@ -164,12 +177,12 @@ fn spread(times: &[Option<Duration>]) -> String {
     let mut recovered: Vec<Duration> = times.iter().flatten().copied().collect();
     recovered.sort_unstable();
     let never = times.len() - recovered.len();
+
     let seconds = |time: &Duration| format!("{:.1}", time.as_secs_f64());
     match (recovered.first(), recovered.get(recovered.len() / 2), recovered.last()) {
         (Some(min), Some(median), Some(max)) => {
-            let (min, median, max) = (seconds(min), seconds(median), seconds(max));
             let failures = if never > 0 { format!("; {never} times never") } else { String::new() };
-            format!("{min} to {max}, median {median}{failures}")
+            format!("{} to {}, median {}{failures}", seconds(min), seconds(max), seconds(median))
         }
         _ => format!("never within {} s", RECOVERY_TIMEOUT.as_secs()),
     }

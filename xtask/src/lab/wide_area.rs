@@ -25,12 +25,48 @@ pub(super) fn run(args: &LabArgs, program: &Path, prefix: &str) -> Result<ExitCo
     if !Path::new("/dev/net/tun").exists() {
         return Ok(not_run("lab", "this kernel has no TUN device, which the forwarder needs"));
     }
-    args.only.iter().try_for_each(|name| find(name).map(drop))?;
-    let is_selected = |name: &str| match &args.only[..] {
-        [] => name.starts_with("witness") == args.witness,
-        names => names.iter().any(|it| it == name),
+    let selected = select(args)?;
+
+    println!("| link | figure | result | target | |\n|---|---|---|---|---|");
+    let mut has_missed = false;
+    let mut print = |rows: Result<String, String>| {
+        let rows = rows.unwrap_or_else(|error| format!("| | {error} | | | {MISSED} |\n"));
+        has_missed |= rows.contains(MISSED);
+        print!("{rows}");
     };
-    let mut selected: Vec<_> = EXPERIMENTS.iter().filter(|it| is_selected(it.name)).collect();
+
+    let measure = |experiment: &Experiment| spawn(experiment, args, program, prefix);
+    let (heavy, light): (Vec<_>, Vec<_>) =
+        selected.into_iter().partition(|experiment| experiment.needs_cpu);
+
+    // The light experiments mostly wait, so they can run concurrently.
+    std::thread::scope(|scope| {
+        let threads: Vec<_> =
+            light.into_iter().map(|experiment| scope.spawn(|| measure(experiment))).collect();
+        for thread in threads {
+            print(thread.join().expect("no panic"));
+        }
+    });
+    for experiment in heavy {
+        print(measure(experiment));
+    }
+
+    if has_missed { Err("a target was missed".into()) } else { Ok(ExitCode::SUCCESS) }
+}
+
+/// Returns the experiments that `args` selects, without those of etcd if it is not installed.
+/// Fails if a name is unknown.
+fn select(args: &LabArgs) -> Result<Vec<&'static Experiment>, String> {
+    for name in &args.only {
+        find(name)?;
+    }
+
+    let is_selected = |experiment: &&Experiment| match &args.only[..] {
+        [] => experiment.name.starts_with("witness") == args.witness,
+        names => names.iter().any(|name| name == experiment.name),
+    };
+    let mut selected: Vec<_> = EXPERIMENTS.iter().filter(is_selected).collect();
+
     let needs_etcd = |experiment: &&Experiment| experiment.name.starts_with("etcd");
     if selected.iter().any(needs_etcd) {
         if let Ok(version) = output("etcd", &["--version"]) {
@@ -40,21 +76,7 @@ pub(super) fn run(args: &LabArgs, program: &Path, prefix: &str) -> Result<ExitCo
             selected.retain(|experiment| !needs_etcd(experiment));
         }
     }
-    println!("| link | figure | result | target | |\n|---|---|---|---|---|");
-    let measure = |experiment: &Experiment| spawn(experiment, args, program, prefix);
-    let (heavy, light): (Vec<_>, Vec<_>) = selected.into_iter().partition(|it| it.needs_cpu);
-    let mut has_missed = false;
-    let mut print = |rows: Result<String, String>| {
-        let rows = rows.unwrap_or_else(|error| format!("| | {error} | | | {MISSED} |\n"));
-        has_missed |= rows.contains(MISSED);
-        print!("{rows}");
-    };
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = light.into_iter().map(|it| scope.spawn(|| measure(it))).collect();
-        threads.into_iter().for_each(|thread| print(thread.join().expect("no panic")));
-    });
-    heavy.into_iter().for_each(|experiment| print(measure(experiment)));
-    if has_missed { Err("a target was missed".into()) } else { Ok(ExitCode::SUCCESS) }
+    Ok(selected)
 }
 
 /// Runs one experiment in a child process, and returns its rows of the table.
@@ -64,8 +86,10 @@ fn spawn(
     program: &Path,
     prefix: &str,
 ) -> Result<String, String> {
-    let (name, prefix) = (experiment.name, format!("{prefix}{}-", experiment.name));
+    let name = experiment.name;
+    let prefix = format!("{prefix}{name}-");
     let mut guard = Guard::start(&prefix, &directory(&prefix)?)?;
+
     let xtask = std::env::current_exe().map_err(|error| format!("xtask: {error}"))?;
     let mut command = Command::new("unshare");
     command.args(["--net", "--pid", "--mount-proc", "--kill-child"]).arg(xtask);
@@ -74,11 +98,15 @@ fn spawn(
     if let Some(baseline) = &args.baseline {
         command.arg("--baseline").arg(baseline);
     }
+
     let child = command.spawn().map_err(|error| format!("unshare: {error}"))?;
     guard.register(child.id())?;
+
     let result = child.wait_with_output().map_err(|error| format!("unshare: {error}"))?;
-    let rows = String::from_utf8_lossy(&result.stdout).into_owned();
-    result.status.success().then_some(rows).ok_or(format!("the experiment {name} failed"))
+    if !result.status.success() {
+        return Err(format!("the experiment {name} failed"));
+    }
+    Ok(String::from_utf8_lossy(&result.stdout).into_owned())
 }
 
 /// The child process: runs the selected experiment, and prints its rows.
@@ -87,12 +115,16 @@ pub(super) fn run_child(args: &LabArgs, program: &Path, prefix: &str) -> Result<
     if std::process::id() != 1 {
         return Err("an experiment must run in namespaces of its own".into());
     }
+
     // Hide the names of this process's namespaces from the machine, where they would be invalid.
     output("sh", &["-c", "mkdir -p /run/netns && mount -t tmpfs lab /run/netns"])?;
+
     let experiment = find(args.only.first().map_or("", String::as_str))?;
-    let (baseline, directory) = (args.baseline.as_deref(), directory(prefix)?);
+    let baseline = args.baseline.as_deref();
+    let directory = directory(prefix)?;
     let figures = (experiment.run)(&Setup { program, baseline, prefix, directory: &directory });
     let figures = figures.map_err(|error| format!("{}: {error}", experiment.name))?;
+
     for Figure { name, result, target } in figures {
         let (target, verdict) = match target {
             Some((target, is_met)) => (target, if is_met { "ok" } else { MISSED }),

@@ -13,8 +13,10 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 const HTTP_PORT: u16 = 7680;
+const ETCD_PEER_PORT: u16 = 2380;
 /// The kernel's limits for TCP buffers. The default maximum of 4 MiB for sending is only half of
 /// the bandwidth-delay product of 100 Mbit/s and 600 ms.
 const TCP_BUFFERS: &str = "cd /proc/sys/net/ipv4 && echo 4096 131072 33554432 > tcp_rmem \
@@ -62,11 +64,19 @@ pub(super) struct View {
     pub(super) term: u64,
 }
 
+impl View {
+    pub(super) fn is_leader(self) -> bool {
+        self.leader_id == Some(self.own_id)
+    }
+}
+
 impl Testbed {
     pub(super) fn new(prefix: &str, machines: &[Machine], shape: Shape) -> Result<Self, String> {
-        let (map, mut network) = (Map::parse(&topology(machines))?, Network::new(prefix));
+        let map = Map::parse(&topology(machines))?;
+        let mut network = Network::new(prefix);
         network.adopt_backbone()?;
         network.build(&map, Quality::default())?;
+
         let forwarder = Forwarder::start(&map, shape)?;
         network.divert(&map, DEVICE)?;
         Ok(Self { machines: machines.into(), map, network: network.into(), forwarder })
@@ -74,10 +84,11 @@ impl Testbed {
 
     /// Raises the limits of all machines' TCP buffers to 32 MiB.
     pub(super) fn enlarge_tcp_buffers(&self) -> Result<(), String> {
-        self.map.members.iter().try_for_each(|member| {
+        for member in &self.map.members {
             let namespace = self.network.borrow().member(member.id);
-            output("ip", &["netns", "exec", &namespace, "sh", "-c", TCP_BUFFERS]).map(drop)
-        })
+            output("ip", &["netns", "exec", &namespace, "sh", "-c", TCP_BUFFERS])?;
+        }
+        Ok(())
     }
 
     /// Drops all packets in the directions of `cut`, and restores the others.
@@ -101,7 +112,10 @@ impl Testbed {
 
 /// Returns the topology file for `machines`.
 fn topology(machines: &[Machine]) -> String {
-    let (mut islands, mut firewalled, mut text) = (BTreeSet::new(), BTreeSet::new(), String::new());
+    let mut islands = BTreeSet::new();
+    let mut firewalled = BTreeSet::new();
+    let mut text = String::new();
+
     for (id, machine) in (1..).zip(machines) {
         let address = format!("address = \"10.77.0.{id}\"\n");
         let (island, keys) = match *machine {
@@ -116,6 +130,7 @@ fn topology(machines: &[Machine]) -> String {
         islands.insert(island);
         text += &format!("[[members]]\nid = {id}\nisland = \"i{island}\"\n{keys}");
     }
+
     for from in islands {
         text += &format!("[[islands]]\nname = \"i{from}\"\n");
         for to in firewalled.iter().filter(|to| **to != from) {
@@ -133,19 +148,27 @@ impl<'a> Cluster<'a> {
         directory: &Path,
         founders: usize,
     ) -> Result<Self, String> {
-        let (file, directory) = (directory.join("topology.toml"), directory.join("cluster"));
+        let file = directory.join("topology.toml");
+        let directory = directory.join("cluster");
         std::fs::create_dir_all(&directory)
             .and_then(|()| std::fs::write(&file, topology(&testbed.machines[..founders])))
             .map_err(|error| format!("{}: {error}", file.display()))?;
+
         let program = if let System::Holm(program) = system { program } else { "etcd".as_ref() };
         let members = Members::new(program, &directory, &testbed.map, &testbed.network.borrow());
         let founders = founders as u64;
         let mut cluster = Self { testbed, system, directory, founders, members };
+
         if let System::Holm(program) = system {
             crate::lab::init(program, &file, &cluster.directory)?;
-            (1..=founders).try_for_each(|id| cluster.disable_authentication(id))?;
+            for id in 1..=founders {
+                cluster.disable_authentication(id)?;
+            }
         }
-        (1..=founders).try_for_each(|id| cluster.spawn(id, &["--bootstrap"]))?;
+
+        for id in 1..=founders {
+            cluster.spawn(id, &["--bootstrap"])?;
+        }
         Ok(cluster)
     }
 
@@ -154,7 +177,9 @@ impl<'a> Cluster<'a> {
     pub(super) fn join(&mut self, id: u64, inviter: u64, parameters: &str) -> Result<(), String> {
         let invite = format!("POST /v1/members/invite?node={id}{parameters}");
         let invitation = self.request(inviter, &invite, b"")?;
-        let (member, mut command) = (self.testbed.member(id), self.members.command(id, &["join"]));
+
+        let member = self.testbed.member(id);
+        let mut command = self.members.command(id, &["join"]);
         command.args(["--ticket", invitation["ticket"].as_str().unwrap_or_default()]);
         command.args(["--member", &self.testbed.address(inviter).to_string()]);
         command.args(["--island", &member.island]).arg("--dir").arg(self.members.directory(id));
@@ -163,6 +188,7 @@ impl<'a> Cluster<'a> {
             command.args(["--address", &address.to_string()]);
         }
         stdout_of(command)?;
+
         self.disable_authentication(id)?;
         self.restart(id)
     }
@@ -185,16 +211,20 @@ impl<'a> Cluster<'a> {
         self.request(id, "GET /v1/status", b"").unwrap_or_default()
     }
 
+    /// Returns the leader and the term that member `id` reports, or `None` if it does not respond.
     pub(super) fn view(&self, id: u64) -> Option<View> {
         if let System::Holm(_) = self.system {
             let status = self.status(id);
-            let (leader_id, term) = (status["leader"].as_u64(), status["term"].as_u64()?);
+            let leader_id = status["leader"].as_u64();
+            let term = status["term"].as_u64()?;
             return Some(View { own_id: id, leader_id, term });
         }
+
+        // etcd encodes its numbers as strings.
         let status = self.request(id, "POST /v3/maintenance/status", b"{}").ok()?;
         let number = |value: &Value| value.as_str()?.parse().ok();
-        let (own_id, term) =
-            (number(&status["header"]["member_id"])?, number(&status["raftTerm"])?);
+        let own_id = number(&status["header"]["member_id"])?;
+        let term = number(&status["raftTerm"])?;
         Some(View { own_id, leader_id: number(&status["leader"]), term })
     }
 
@@ -208,7 +238,8 @@ impl<'a> Cluster<'a> {
         self.wait_for("a leader", || {
             let views = self.members.ids().into_iter().map(|id| Some((id, self.view(id)?)));
             let views: Vec<_> = views.collect::<Option<_>>()?;
-            let (id, leader) = views.iter().find(|(_, it)| it.leader_id == Some(it.own_id))?;
+
+            let (id, leader) = views.iter().find(|(_, view)| view.is_leader())?;
             views.iter().all(|(_, view)| view.leader_id == leader.leader_id).then_some(*id)
         })
     }
@@ -218,13 +249,16 @@ impl<'a> Cluster<'a> {
     pub(super) fn put(&self, id: u64, key: &str, bytes: usize) -> Result<(), String> {
         let mut value = random_bytes(bytes);
         if let System::Holm(_) = self.system {
-            return self.request(id, &format!("PUT /v1/kv/{key}"), &value).map(drop);
+            self.request(id, &format!("PUT /v1/kv/{key}"), &value)?;
+            return Ok(());
         }
+
         // Letters are valid Base64, in which four characters encode three bytes.
         value.extend(random_bytes(bytes.div_ceil(3) * 4 - bytes));
         let value: String = value.iter().map(|byte| char::from(b'a' + byte % 26)).collect();
         let body = json!({ "key": key, "value": value }).to_string();
-        self.request(id, "POST /v3/kv/put", body.as_bytes()).map(drop)
+        self.request(id, "POST /v3/kv/put", body.as_bytes())?;
+        Ok(())
     }
 
     /// Returns whether the member `id` has applied a write to `key`.
@@ -232,8 +266,10 @@ impl<'a> Cluster<'a> {
         if let System::Holm(_) = self.system {
             return self.request(id, &format!("GET /v1/kv/{key}?consistency=local"), b"").is_ok();
         }
+
         let body = json!({ "key": key, "serializable": true, "count_only": true }).to_string();
-        self.request(id, "POST /v3/kv/range", body.as_bytes()).is_ok_and(|it| it["count"] == "1")
+        self.request(id, "POST /v3/kv/range", body.as_bytes())
+            .is_ok_and(|range| range["count"] == "1")
     }
 
     /// Polls until `poll` returns a result. The error of a timeout includes the members' logs.
@@ -252,20 +288,30 @@ impl<'a> Cluster<'a> {
         if let System::Holm(_) = self.system {
             // All clients share one address.
             let flags = ["--http", &http, "--http-connections-per-address-max", "1024"];
-            return self.members.serve(id, &[&flags, holm_flags].concat()).map(drop);
+            self.members.serve(id, &[&flags, holm_flags].concat())?;
+        } else {
+            let command = self.etcd_command(id, &http);
+            self.members.spawn(id, command)?;
         }
+        Ok(())
+    }
+
+    /// Returns the command that runs etcd as member `id`, and serves clients at the address `http`.
+    fn etcd_command(&self, id: u64, http: &str) -> Command {
         let mut command = self.members.command(id, &["--name", &id.to_string()]);
-        let peer = |id| format!("http://{}:2380", self.testbed.address(id));
+
+        let peer = |id| format!("http://{}:{ETCD_PEER_PORT}", self.testbed.address(id));
         let peers: Vec<_> = (1..=self.founders).map(|id| format!("{id}={}", peer(id))).collect();
         command.args(["--initial-cluster", &peers.join(",")]);
         for flag in ["--listen-peer-urls", "--initial-advertise-peer-urls"] {
             command.args([flag, &peer(id)]);
         }
+
         for flag in ["--listen-client-urls", "--advertise-client-urls"] {
             command.args([flag, &format!("http://{http}")]);
         }
         command.arg("--data-dir").arg(self.members.directory(id));
-        self.members.spawn(id, command).map(drop)
+        command
     }
 
     /// Lets the member serve HTTP to the other namespaces of the lab without tokens.
@@ -279,7 +325,10 @@ impl<'a> Cluster<'a> {
 
 impl Drop for Cluster<'_> {
     fn drop(&mut self) {
-        self.members.ids().into_iter().for_each(|id| self.members.kill(id));
+        for id in self.members.ids() {
+            self.members.kill(id);
+        }
+
         // The guard deletes whatever remains.
         let _ = std::fs::remove_dir_all(&self.directory);
     }
@@ -287,13 +336,15 @@ impl Drop for Cluster<'_> {
 
 /// Returns incompressible bytes from a xorshift generator.
 fn random_bytes(length: usize) -> Vec<u8> {
-    let (mut state, mut bytes) = (RandomState::new().hash_one(0) | 1, Vec::new());
+    let mut state = RandomState::new().hash_one(0) | 1;
+    let mut bytes = Vec::new();
     while bytes.len() < length {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
         bytes.extend_from_slice(&state.to_le_bytes());
     }
+
     bytes.truncate(length);
     bytes
 }

@@ -17,6 +17,11 @@ pub(super) const DEVICE: &str = "forwarder";
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(1);
 const PACKET_BYTES_MAX: usize = 1_500;
 
+// The fields of an IPv4 header. The version is in the upper half of the first byte.
+const IP_VERSION: u8 = 4;
+const SOURCE_OFFSET: usize = 12;
+const DESTINATION_OFFSET: usize = 16;
+
 /// The properties of the link between any two islands. Rate and loss apply to each direction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
@@ -46,9 +51,12 @@ impl Forwarder {
     pub(super) fn start(map: &Map, shape: Shape) -> Result<Self, String> {
         let device = Interface::new(DEVICE).and_then(Tun::new_named);
         let device = Arc::new(device.map_err(|error| format!("a TUN device: {error}"))?);
+
         let host = |island| Host { island, received_bytes: AtomicU64::new(0) };
-        let hosts = map.members.iter().map(|it| (it.ip_address(), host(map.island(it))));
+        let hosts =
+            map.members.iter().map(|member| (member.ip_address(), host(map.island(member))));
         let hosts = Arc::new(hosts.collect());
+
         let forwarder = Self { hosts: Arc::clone(&hosts) };
         std::thread::spawn(move || forward(&device, &hosts, shape));
         Ok(forwarder)
@@ -62,16 +70,23 @@ impl Forwarder {
 
 /// Reads packets from `device`, and queues each on the link between its two islands.
 fn forward(device: &Arc<Tun>, hosts: &BTreeMap<Ipv4Addr, Host>, shape: Shape) {
-    let (mut links, random) = (BTreeMap::new(), RandomState::new());
+    let mut links = BTreeMap::new();
+    let random = RandomState::new();
     let mut buffer = [0; PACKET_BYTES_MAX];
+
     for number in 0_u64.. {
         let length = device.recv(&mut buffer).expect("the TUN device is readable");
+        if buffer[0] >> 4 != IP_VERSION {
+            continue;
+        }
+
         let host = |at: usize| {
             let octets: [u8; 4] = buffer[at..at + 4].try_into().expect("four bytes");
             hosts.get(&Ipv4Addr::from(octets))
         };
-        // An IPv4 header has the source address at offset 12, and the destination at offset 16.
-        let (4, Some(from), Some(to)) = (buffer[0] >> 4, host(12), host(16)) else { continue };
+        let Some(from) = host(SOURCE_OFFSET) else { continue };
+        let Some(to) = host(DESTINATION_OFFSET) else { continue };
+
         let (transmitter, in_flight) = links
             .entry((from.island, to.island))
             .or_insert_with(|| (Transmitter { shape, idle_at: Instant::now() }, deliver(device)));
@@ -103,6 +118,7 @@ impl Transmitter {
         if self.idle_at > now + QUEUE_TIME_MAX {
             return None;
         }
+
         let transmission = Duration::from_secs(bytes as u64) / self.shape.bytes_per_second;
         self.idle_at = self.idle_at.max(now) + transmission;
         Some(self.idle_at + self.shape.round_trip / 2)

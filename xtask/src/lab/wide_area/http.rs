@@ -24,14 +24,18 @@ impl Connection {
         let head =
             format!("{request} HTTP/1.1\r\nHost: lab\r\nContent-Length: {}\r\n\r\n", body.len());
         self.0.get_mut().write_all(&[head.as_bytes(), body].concat())?;
-        let (status, mut length) = (self.line()?, 0);
+
+        let status = self.line()?;
+        let mut length = 0;
         while let Some((name, value)) = self.line()?.split_once(':') {
             if name.eq_ignore_ascii_case("content-length") {
                 length = value.trim().parse().map_err(io::Error::other)?;
             }
         }
+
         let mut body = vec![0; length];
         self.0.read_exact(&mut body)?;
+
         if !status.starts_with("HTTP/1.1 200") {
             let body = String::from_utf8_lossy(&body);
             return Err(io::Error::other(format!("{request}: {} {body}", status.trim())));

@@ -6,6 +6,7 @@
 use super::cluster::{Cluster, Machine, Testbed};
 use super::experiments::{Figures, Setup, figure, percentile};
 use super::forwarder::Shape;
+use super::http::Connection;
 use crate::lab::map::Cut;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -56,21 +57,28 @@ pub(super) fn run(setup: &Setup<'_>, per_site: u8, shape: Shape) -> Figures {
     let machines = [site(1), site(2), vec![Machine::Witness(3)]].concat();
     let testbed = Testbed::new(setup.prefix, &machines, shape)?;
     let cluster = Cluster::start(&testbed, setup.holm(), setup.directory, machines.len())?;
+
     let count = u64::from(per_site);
     let sites = [(1..=count).collect(), (count + 1..=2 * count).collect()];
     let mut trials = Trials { testbed: &testbed, cluster, sites, acknowledged: BTreeSet::new() };
-    let (faults, mut outages) = (faults(), [Vec::new(), Vec::new()]);
+
+    let faults = faults();
+    let mut outages = [Vec::new(), Vec::new()];
     for (number, fault) in faults.iter().enumerate() {
         let outage = trials.run(number, fault).map_err(|error| format!("{fault:?}: {error}"))?;
         if let Some((survivor, timeouts)) = fault.survivor().zip(outage) {
             outages[survivor].push(timeouts);
         }
     }
-    let (name, lost) = (format!("writes lost in {} faults", faults.len()), trials.lost_writes()?);
+
+    let lost = trials.lost_writes()?;
+    let name = format!("writes lost in {} faults", faults.len());
     let result = format!("{lost} of {}", trials.acknowledged.len());
     let mut figures = vec![figure(&name, result, Some(("0", lost == 0)))];
+
     for (site, timeouts) in ["the other site", "the leader's site"].into_iter().zip(outages) {
-        let [median, max] = [50, 100].map(|percent| percentile(&timeouts, percent));
+        let median = percentile(&timeouts, 50);
+        let max = percentile(&timeouts, 100);
         let name = format!("from the loss of {site} to a write, {} times", timeouts.len());
         let result = format!("median {median:.1}, max {max:.1} election timeouts");
         figures.push(figure(&name, result, Some(("6", max <= 6.0))));
@@ -81,6 +89,8 @@ pub(super) fn run(setup: &Setup<'_>, per_site: u8, shape: Shape) -> Figures {
 /// Returns the 15 cuts and the two kills.
 fn faults() -> Vec<Fault> {
     let directions = SITES.map(|site| [(site, WITNESS), (WITNESS, site)]).concat();
+
+    // Each bit of a mask cuts one direction.
     let cut = |mask: usize| {
         let selected = directions.iter().enumerate().filter(|(bit, _)| mask >> bit & 1 == 1);
         Fault::Cut(selected.map(|(_, direction)| *direction).collect())
@@ -108,11 +118,13 @@ impl Trials<'_> {
             |id: &u64| self.cluster.status(*id)["timeouts"]["election_timeout_ms"].as_u64();
         let timeout_ms =
             survivor.and_then(|site| self.sites[site].iter().filter_map(timeout_ms).min());
+
         let (failed_at, writes) = self.write_during(number, fault)?;
         let later = writes.iter().filter(|write| write.sent_at >= failed_at);
         if let Some(write) = later.clone().find(|write| Some(write.site) != survivor) {
             return Err(format!("an isolated site acknowledged the key {}", write.key));
         }
+
         let resumed_at = later.map(|write| write.acknowledged_at).min();
         if survivor.is_some() && resumed_at.is_none() {
             return Err(format!(
@@ -121,12 +133,16 @@ impl Trials<'_> {
             ));
         }
         self.acknowledged.extend(writes.into_iter().map(|write| write.key));
+
         match fault {
             Fault::Cut(_) => self.testbed.cut(&Cut::new())?,
             Fault::Kill(site) => {
-                self.sites[*site].iter().try_for_each(|id| self.cluster.restart(*id))?
+                for id in &self.sites[*site] {
+                    self.cluster.restart(*id)?;
+                }
             }
         }
+
         let timeout = timeout_ms.map(Duration::from_millis);
         Ok(resumed_at.zip(timeout).map(|(at, timeout)| (at - failed_at).div_duration_f64(timeout)))
     }
@@ -139,11 +155,17 @@ impl Trials<'_> {
             let witness = &status["witness"];
             status["leader"] == 1 && witness["state"] == "standby" && witness["redundant"] == true
         };
+
         cluster.wait_for("a redundant cluster that member 1 leads", || {
             if cluster.leader().ok()? != 1 {
                 cluster.request(1, "POST /v1/transfer?to=1", b"").ok()?;
             }
-            is_ready().then(|| sleep(settle_time)).filter(|()| is_ready())
+            if !is_ready() {
+                return None;
+            }
+
+            sleep(settle_time);
+            is_ready().then_some(())
         })
     }
 
@@ -155,7 +177,10 @@ impl Trials<'_> {
         fault: &Fault,
     ) -> Result<(Instant, Vec<Write>), String> {
         let Self { testbed, cluster, sites, .. } = self;
-        let (writes, start, mut failed_at) = (Mutex::new(Vec::new()), Instant::now(), None);
+        let writes = Mutex::new(Vec::new());
+        let start = Instant::now();
+        let mut failed_at = None;
+
         let is_done = |failed_at: Instant| {
             let has_resumed = |write: &Write| {
                 write.sent_at >= failed_at && write.acknowledged_at.elapsed() >= MARGIN
@@ -163,63 +188,79 @@ impl Trials<'_> {
             let limit = if fault.survivor().is_some() { RESUME_TIMEOUT } else { OUTAGE_TIME };
             failed_at.elapsed() >= limit || writes.lock().expect("no panic").iter().any(has_resumed)
         };
+
         std::thread::scope(|scope| {
             for round in 0.. {
                 if failed_at.is_none() && start.elapsed() >= MARGIN {
                     match fault {
                         Fault::Cut(cut) => testbed.cut(cut)?,
                         Fault::Kill(site) => {
-                            sites[*site].iter().for_each(|id| cluster.members.kill(*id))
+                            for id in &sites[*site] {
+                                cluster.members.kill(*id);
+                            }
                         }
                     }
                     failed_at = Some(Instant::now());
                 } else if failed_at.is_some_and(is_done) {
                     break;
                 }
-                for (site, id) in
-                    SITES.iter().flat_map(|site| sites[*site].iter().map(|id| (*site, id)))
-                {
-                    // A member that was killed refuses the connection.
-                    let Ok(mut connection) = cluster.connect(*id) else { continue };
-                    let (key, writes) = (format!("{number}-{round}-{id}"), &writes);
-                    scope.spawn(move || {
-                        let request = format!("PUT /v1/kv/{key}?timeout_ms={WRITE_TIMEOUT_MS}");
-                        let sent_at = Instant::now();
-                        if connection.request(&request, b"value").is_ok() {
-                            let write =
-                                Write { key, site, sent_at, acknowledged_at: Instant::now() };
-                            writes.lock().expect("no panic").push(write);
-                        }
-                    });
+
+                for site in SITES {
+                    for id in &sites[site] {
+                        // A member that was killed refuses the connection.
+                        let Ok(connection) = cluster.connect(*id) else { continue };
+                        let key = format!("{number}-{round}-{id}");
+                        let writes = &writes;
+                        scope.spawn(move || send_write(connection, key, site, writes));
+                    }
                 }
+
                 sleep(WRITE_INTERVAL);
             }
             Ok::<_, String>(())
         })?;
-        Ok((
-            failed_at.expect("the loop ends after the fault"),
-            writes.into_inner().expect("no panic"),
-        ))
+
+        let failed_at = failed_at.expect("the loop ends after the fault");
+        Ok((failed_at, writes.into_inner().expect("no panic")))
     }
 
     /// Returns the number of acknowledged keys that any data member lacks.
     fn lost_writes(&self) -> Result<usize, String> {
         self.prepare(Duration::ZERO)?;
+
         let mut lost = BTreeSet::new();
         for id in self.sites.concat() {
-            let (mut keys, mut request) = (BTreeSet::new(), "GET /v1/kv".to_owned());
-            loop {
-                let page = self.cluster.request(id, &request, b"")?;
-                let entries = page["keys"].as_array().into_iter().flatten();
-                keys.extend(entries.filter_map(|entry| entry["key"].as_str().map(str::to_owned)));
-                let Some(since) = page["since"].as_str().filter(|_| page["more"] == true) else {
-                    break;
-                };
-                request = format!("GET /v1/kv?since={since}");
-            }
+            let keys = self.list_keys(id)?;
             lost.extend(self.acknowledged.difference(&keys).cloned());
         }
         Ok(lost.len())
+    }
+
+    /// Returns all keys at member `id`, which lists them page by page.
+    fn list_keys(&self, id: u64) -> Result<BTreeSet<String>, String> {
+        let mut keys = BTreeSet::new();
+        let mut request = "GET /v1/kv".to_owned();
+
+        loop {
+            let page = self.cluster.request(id, &request, b"")?;
+            let entries = page["keys"].as_array().into_iter().flatten();
+            keys.extend(entries.filter_map(|entry| entry["key"].as_str().map(str::to_owned)));
+
+            let Some(since) = page["since"].as_str().filter(|_| page["more"] == true) else {
+                return Ok(keys);
+            };
+            request = format!("GET /v1/kv?since={since}");
+        }
+    }
+}
+
+/// Writes `key` at a member of `site`, and adds the write to `writes` if it is acknowledged.
+fn send_write(mut connection: Connection, key: String, site: usize, writes: &Mutex<Vec<Write>>) {
+    let request = format!("PUT /v1/kv/{key}?timeout_ms={WRITE_TIMEOUT_MS}");
+    let sent_at = Instant::now();
+    if connection.request(&request, b"value").is_ok() {
+        let write = Write { key, site, sent_at, acknowledged_at: Instant::now() };
+        writes.lock().expect("no panic").push(write);
     }
 }
 
