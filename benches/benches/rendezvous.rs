@@ -25,6 +25,7 @@ const LOOKUPS: [(&str, Lookup); 2] = [
 fn main() -> Result<()> {
     let keys: Vec<String> = (0..KEYS).map(|number| format!("{number:032x}")).collect();
     let mut harness = Harness::new("rendezvous");
+
     for (name, lookup) in LOOKUPS {
         for (weights, weight_count) in [("equal", 1), ("mixed", 7)] {
             for members in MEMBERS {
@@ -33,6 +34,7 @@ fn main() -> Result<()> {
                     WeightedMember { id: id.into(), island: String::new(), weight }
                 };
                 let placement = Placement::new(Index(1), (1..=members).map(place));
+
                 let run = || Ok(rate(&placement, lookup, &keys));
                 let case = format!("{name}/{weights}/{members}");
                 harness.compare(&case, "lookups per second", [("holm", &run)])?;
@@ -45,6 +47,7 @@ fn main() -> Result<()> {
 /// Returns the lookups per second of one round.
 fn rate(placement: &Placement, lookup: Lookup, keys: &[String]) -> f64 {
     let lookup_count = (HASHES_PER_ROUND / placement.members().len()).max(KEYS);
+
     let start_time = Instant::now();
     for key in keys.iter().cycle().take(lookup_count) {
         black_box(lookup(placement, black_box(key.as_bytes())));

@@ -4,19 +4,25 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
+const CHUNK_BYTES: usize = 256 << 10;
+
 /// Reads all segments in `directory` in chunks of 256 KiB, and computes their checksums.
 /// Returns the XOR of the checksums.
 ///
 /// # Errors
 /// If the directory or a segment can't be read.
 pub fn checksum_files(directory: &Path) -> io::Result<u32> {
-    let (mut buffer, mut checksums) = (vec![0; 256 << 10], 0);
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut checksums = 0;
+
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if !entry.file_name().to_string_lossy().starts_with("segment-") {
             continue;
         }
-        let (mut file, mut hasher) = (File::open(entry.path())?, crc32fast::Hasher::new());
+
+        let mut file = File::open(entry.path())?;
+        let mut hasher = crc32fast::Hasher::new();
         loop {
             let count = file.read(&mut buffer)?;
             if count == 0 {

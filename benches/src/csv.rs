@@ -18,6 +18,7 @@ pub fn create(name: &str) -> Result<()> {
     let path = output_directory()?.join(format!("{name}.csv"));
     let mut file = File::create(&path)?;
     file.write_all(HEADER.as_bytes())?;
+
     eprintln!("writing the results to {}", path.display());
     FILE.set(file).map_err(|_| "a process writes one CSV file".into())
 }
@@ -32,9 +33,11 @@ pub fn record(case: &str, subject: &str, unit: &str, rounds: &[f64]) {
     file.write_all(line.as_bytes()).expect("the results can be written");
 }
 
+/// Formats a line with the quoted `labels` and a summary of `rounds`, unless there are no rounds.
 fn line(labels: [&str; 3], rounds: &[f64]) -> Option<String> {
     let Summary { median, spread } = Summary::of(rounds.to_vec())?;
     let labels = labels.map(|label| format!("\"{}\"", label.replace('"', "\"\""))).join(",");
+
     // A single round has no spread.
     let spread = if rounds.len() > 1 { format!("{spread:.1}") } else { String::new() };
     Some(format!("{labels},{median},{spread},{}\n", rounds.len()))

@@ -10,6 +10,8 @@ use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use criterion::{Criterion, SamplingMode, Throughput};
 use std::time::Duration;
 
+const NANOS_PER_SECOND: f64 = 1e9;
+
 /// A name, and a function that runs one round and returns its rate per second.
 pub type Subject<'a> = (&'a str, &'a dyn Fn() -> Result<f64>);
 
@@ -53,27 +55,35 @@ impl Harness {
             for ((name, run), rates) in subjects.iter().zip(&mut rates) {
                 rates.push(run().unwrap_or_else(|error| panic!("{name}: {error}")));
             }
+            // Criterion expects a time, and gets that of the first subject.
             1.0 / rates[0].last().expect("a round has run")
         };
+
         let mut group = self.criterion.benchmark_group(self.name);
         group.sampling_mode(SamplingMode::Flat).throughput(Throughput::Elements(1));
         group.bench_function(case, |bencher| {
             bencher.iter_custom(|rounds| (0..rounds).map(&mut round).sum());
         });
         group.finish();
+
         let Some(first) = Summary::of(rates[0].clone()) else { return Ok(None) };
-        if !std::mem::replace(&mut self.has_results, true) {
+        if !self.has_results {
+            self.has_results = true;
             csv::create(self.name)?;
         }
+
         println!("{unit} in {} rounds: median, interquartile range, ratio", rates[0].len());
-        Ok(Some(std::array::from_fn(|position| {
-            let (name, rates) = (subjects[position].0, &rates[position]);
-            csv::record(case, name, unit, rates);
-            let summary = Summary::of(rates.clone()).expect("all subjects have run");
+        let (first_name, _) = subjects[0];
+        let mut medians = [0.0; N];
+        for (position, (name, _)) in subjects.into_iter().enumerate() {
+            csv::record(case, name, unit, &rates[position]);
+
+            let summary = Summary::of(rates[position].clone()).expect("all subjects have run");
             let ratio = first.median / summary.median;
-            println!("  {name:<32}{summary}  {} is {ratio:.2} of this", subjects[0].0);
-            summary.median
-        })))
+            println!("  {name:<32}{summary}  {first_name} is {ratio:.2} of this");
+            medians[position] = summary.median;
+        }
+        Ok(Some(medians))
     }
 }
 
@@ -99,7 +109,7 @@ impl Measurement for Seconds {
     }
 
     fn to_f64(&self, seconds: &f64) -> f64 {
-        seconds * 1e9
+        seconds * NANOS_PER_SECOND
     }
 
     fn formatter(&self) -> &dyn ValueFormatter {

@@ -63,7 +63,10 @@ impl Summary {
     pub fn of(mut values: Vec<f64>) -> Option<Self> {
         let last = values.len().checked_sub(1)?;
         let median = median(&mut values);
-        let range = values[last - values.len() / 4] - values[values.len() / 4];
+
+        // `median` has sorted the values.
+        let quarter = values.len() / 4;
+        let range = values[last - quarter] - values[quarter];
         Some(Self { median, spread: 100.0 * range / median })
     }
 }

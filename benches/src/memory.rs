@@ -5,6 +5,7 @@ use crate::{Result, csv, to_f64};
 use std::process::Command;
 
 const VARIABLE: &str = "BENCH_MEMORY_OF_MEMBERS";
+const BYTES_PER_KIB: u64 = 1_024;
 
 /// Returns the number of members, if this process was started to measure memory.
 #[must_use]
@@ -22,9 +23,12 @@ pub fn print_growth<T>(run: impl FnOnce() -> Result<T>) -> Result<()> {
         let line = status.lines().find(|line| line.starts_with(key)).ok_or("no such line")?;
         Ok(line.split_whitespace().nth(1).ok_or("no value")?.parse()?)
     };
-    let before = kib("VmRSS:")?;
+
+    let resident_before = kib("VmRSS:")?;
     run()?;
-    println!("{}", (kib("VmHWM:")? - before) * 1_024);
+    let resident_peak = kib("VmHWM:")?;
+
+    println!("{}", (resident_peak - resident_before) * BYTES_PER_KIB);
     Ok(())
 }
 
@@ -36,6 +40,7 @@ pub fn report(members: u64) -> Result<()> {
     let output =
         Command::new(std::env::current_exe()?).env(VARIABLE, members.to_string()).output()?;
     let bytes = String::from_utf8(output.stdout)?.trim().parse::<f64>()? / to_f64(members);
+
     println!("  {bytes:.0} bytes per member");
     csv::record(&format!("members/{members}"), "memory", "bytes per member", &[bytes]);
     Ok(())

@@ -39,12 +39,16 @@ impl Records {
             state.to_le_bytes()
         };
         let marker = random();
+
         let mut buffer = vec![0; count * size];
         for (number, record) in (0_u64..).zip(buffer.chunks_exact_mut(size)) {
             let (header, body) = record.split_at_mut(HEADER_BYTES);
             header.copy_from_slice([marker, number.to_le_bytes()].as_flattened());
-            body.chunks_mut(8).for_each(|word| word.copy_from_slice(&random()[..word.len()]));
+            for word in body.chunks_mut(size_of::<u64>()) {
+                word.copy_from_slice(&random()[..word.len()]);
+            }
         }
+
         let buffer = Bytes::from(buffer);
         let records = buffer.chunks_exact(size).map(|record| buffer.slice_ref(record)).collect();
         Self { marker, size, buffer, records }
@@ -66,6 +70,7 @@ impl Records {
         let mut files = Vec::new();
         list_files(directory, &mut files)?;
         files.sort();
+
         let mut found = vec![false; count];
         // Newest first, so that the search ends early in a long log.
         for (_, path) in files.iter().rev() {
@@ -76,6 +81,7 @@ impl Records {
                 Err(error) => return Err(error.into()),
             }
         }
+
         match found.iter().filter(|found| !**found).count() {
             0 => Ok(()),
             missing => Err(format!("{missing} of {count} records did not reach the kernel").into()),
@@ -90,10 +96,15 @@ impl Records {
             let mut offset = 0;
             while let Some(candidate) = window.get(offset..offset + self.size) {
                 match self.number_of(candidate).and_then(|number| found.get_mut(number)) {
-                    Some(found) => (*found, offset) = (true, offset + self.size),
+                    Some(found) => {
+                        *found = true;
+                        offset += self.size;
+                    }
                     None => offset += 1,
                 }
             }
+
+            // The remaining bytes may be the start of a record that the next read completes.
             window.drain(..offset);
         }
         Ok(())

@@ -50,11 +50,13 @@ impl Cluster {
             (1..=members).map(|node| MemberId::new(NodeId(node), Incarnation(node))).collect();
         let voters = ids.iter().map(|&id| Member { id, info: Bytes::new() });
         let configuration = Configuration::new(voters);
+
         let replica = |&id| Replica::new(id, configuration.clone());
         let members = ids.iter().map(replica).collect();
         let inboxes = vec![VecDeque::new(); ids.len()];
         let mut cluster = Self { members, inboxes, leader: 0, now: 0, requests: 0 };
         cluster.settle();
+
         for _ in 0..ELECTION_TICKS_MAX {
             cluster.tick();
             let is_leader = |replica: &Replica| replica.raft.leader() == Some(replica.id);
@@ -108,6 +110,7 @@ impl Cluster {
         while let Some(message) = self.inboxes[member_index].pop_front() {
             replica.raft.handle(Event::Message(message));
         }
+
         let mut deliver = |message: Message| {
             let member_index = usize::try_from(message.to.node.0 - 1).expect("few members");
             self.inboxes[member_index].push_back(message);
@@ -115,21 +118,27 @@ impl Cluster {
         loop {
             replica.raft.ready_into(&mut replica.ready);
             let Ready { persist, send, committed, proposals, .. } = &mut replica.ready;
+
             if let Some(persist) = persist {
                 assert_eq!(persist.truncate, None, "one leader, no conflicts");
                 replica.log.append(&mut persist.entries);
             }
+
             black_box(proposals);
             if let Some(range) = committed {
                 replica.state.apply(&replica.log[slot(*range.start())..=slot(*range.end())]);
             }
+
             for outbound in send.drain(..) {
                 deliver(message_for(outbound, replica.id, &replica.log));
             }
+
             // Only a write produces further events for the core.
             let Some(persist) = persist else { return };
             replica.raft.handle(Event::Persisted(persist.number));
-            persist.then.drain(..).for_each(&mut deliver);
+            for message in persist.then.drain(..) {
+                deliver(message);
+            }
         }
     }
 }

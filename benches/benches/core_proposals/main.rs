@@ -18,6 +18,8 @@ const BATCHES: [u32; 2] = [1, 64];
 const PROPOSALS: u32 = 128_000;
 const PAYLOAD_BYTES: usize = 128;
 const TICKS: u32 = 200_000;
+const LOADED_MEMBERS: u64 = 3;
+const IDLE_MEMBERS: u64 = 5;
 
 fn main() -> Result<()> {
     let mut harness = Harness::new("core_proposals");
@@ -25,13 +27,16 @@ fn main() -> Result<()> {
         let run = || Ok(proposals_per_second(batch));
         harness.compare(&format!("batch/{batch}"), "proposals per CPU second", [("holm", &run)])?;
     }
+
     let run = || Ok(ticks_per_second());
-    harness.compare("idle", "cluster ticks per CPU second", [("holm", &run)]).map(drop)
+    harness.compare("idle", "cluster ticks per CPU second", [("holm", &run)])?;
+    Ok(())
 }
 
 /// Returns the proposals per second that three members commit and apply, in batches of `batch`.
 fn proposals_per_second(batch: u32) -> f64 {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::new(LOADED_MEMBERS);
+
     let stopwatch = Stopwatch::start();
     for _ in 0..PROPOSALS / batch {
         for _ in 0..batch {
@@ -40,12 +45,14 @@ fn proposals_per_second(batch: u32) -> f64 {
         cluster.settle();
     }
     let rate = stopwatch.rate(PROPOSALS);
+
     assert_eq!(cluster.applied(), u64::from(PROPOSALS), "every member has applied every command");
     rate
 }
 
 fn ticks_per_second() -> f64 {
-    let mut cluster = Cluster::new(5);
+    let mut cluster = Cluster::new(IDLE_MEMBERS);
+
     let stopwatch = Stopwatch::start();
     for _ in 0..TICKS {
         cluster.tick();

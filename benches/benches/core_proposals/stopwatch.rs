@@ -3,6 +3,8 @@
 
 use rustix::time::{ClockId, clock_gettime};
 
+const NANOS_PER_SECOND: f64 = 1e9;
+
 pub(crate) struct Stopwatch {
     start: f64,
 }
@@ -19,10 +21,8 @@ impl Stopwatch {
 }
 
 /// The CPU time that this thread has used, in seconds.
+#[expect(clippy::cast_precision_loss, reason = "exact up to 2^53 seconds")]
 fn thread_cpu_seconds() -> f64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
-    // Exact up to 2^53 seconds.
-    #[expect(clippy::cast_precision_loss, reason = "a process does not run that long")]
-    let seconds = (time.tv_sec as f64, time.tv_nsec as f64);
-    seconds.0 + seconds.1 / 1e9
+    time.tv_sec as f64 + time.tv_nsec as f64 / NANOS_PER_SECOND
 }

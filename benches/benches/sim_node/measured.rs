@@ -17,6 +17,18 @@ const SMALL_CLUSTER_MAX: u64 = 15;
 /// The number of seeds per round of the sweep.
 const SEEDS: u32 = 20;
 
+const RANDOM_STREAM: u64 = 9;
+const FAULT_INTERVAL_MICROS: u64 = 1_000_000;
+const FAULT_MICROS_MIN: u64 = 50_000;
+const FAULT_MICROS_MAX: u64 = 500_000;
+const CLIENTS: u64 = 6;
+const VALUE_MAX: u64 = 99;
+const REQUEST_INTERVAL_MICROS_MIN: u64 = 4_000;
+const REQUEST_INTERVAL_MICROS_MAX: u64 = 36_000;
+
+const MICROS_PER_SECOND: f64 = 1e6;
+const NANOS_PER_SECOND: f64 = 1e9;
+
 /// The workload: client load only, or load with faults.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Workload {
@@ -28,23 +40,30 @@ pub(crate) fn main() -> Result<()> {
     if let Some(members) = memory::requested() {
         return memory::print_growth(|| simulation_speed(members, Workload::Load));
     }
+
     let mut harness = Harness::new("sim_node");
-    let mut lines = [("with faults", Vec::new()), ("without faults", Vec::new())];
+    let mut points_with_faults = Vec::new();
+    let mut points_without_faults = Vec::new();
     let unit = "simulated seconds per CPU second";
     for members in MEMBERS {
-        let [faults, load] = [Workload::Faults, Workload::Load]
-            .map(|workload| move || simulation_speed(members, workload));
+        let faults = || simulation_speed(members, Workload::Faults);
+        let load = || simulation_speed(members, Workload::Load);
         let case = format!("members/{members}");
-        let rates = harness.compare(&case, unit, [(lines[0].0, &faults), (lines[1].0, &load)])?;
-        if let Some(rates) = rates {
+        let rates =
+            harness.compare(&case, unit, [("with faults", &faults), ("without faults", &load)])?;
+
+        if let Some([with_faults, without_faults]) = rates {
             memory::report(members)?;
-            for ((_, points), rate) in lines.iter_mut().zip(rates) {
-                points.push((to_f64(members), rate));
-            }
+            points_with_faults.push((to_f64(members), with_faults));
+            points_without_faults.push((to_f64(members), without_faults));
         }
     }
+
     harness.compare("sweep", "seeds per CPU second", [("node", &sweep)])?;
-    if lines[0].1.len() > 1 {
+
+    if points_with_faults.len() > 1 {
+        let lines =
+            [("with faults", points_with_faults), ("without faults", points_without_faults)];
         plot::write("sim_node", [Axis::Linear("members"), Axis::Linear(unit)], &lines)?;
     }
     Ok(())
@@ -54,7 +73,7 @@ pub(crate) fn main() -> Result<()> {
 /// clients that each send a request about every 20 ms. With faults, a member loses power, is
 /// isolated, or has a stalled disk once per second.
 fn plan(members: u64, workload: Workload) -> Plan {
-    let mut random = Random::new(members, 9);
+    let mut random = Random::new(members, RANDOM_STREAM);
     let end = PHASE_MICROS * SMALL_CLUSTER_MAX / members.max(SMALL_CLUSTER_MAX);
     let settings = Settings {
         seed: members,
@@ -65,48 +84,67 @@ fn plan(members: u64, workload: Workload) -> Plan {
         faults_end: end,
         ..Settings::default()
     };
+
     let mut actions = Vec::new();
-    for time in (1_000_000..end).step_by(1_000_000) {
-        if workload == Workload::Load {
-            break;
-        }
-        let (member, duration) = (random.between(1, members), random.between(50_000, 500_000));
-        let fault = match random.below(3) {
-            0 => Action::PowerCut { member, lasting: duration },
-            1 => Action::Isolate { member, lasting: duration },
-            _ => Action::Stall { member, lasting: duration },
-        };
-        actions.push((time, fault));
+    if workload == Workload::Faults {
+        add_faults(&mut actions, &settings, &mut random);
     }
-    for client in 1..=6 {
-        let mut time = 0;
-        while time < end {
-            let (key, target) = (random.below(settings.keys), random.between(1, members));
-            let value = random.between(1, 99);
-            let operation = match random.below(3) {
-                0 => Action::Read { client, key, at: target },
-                _ if key < settings.keys / 2 => Action::AddTo { client, key, value, at: target },
-                _ => Action::Put { client, key, value, at: target },
-            };
-            actions.push((time, operation));
-            time += random.between(4_000, 36_000);
-        }
-    }
+    add_requests(&mut actions, &settings, &mut random);
     actions.sort();
+
     let place = Place { island: 1, listens: 1, relays: 1, rate: 1_000_000, ahead: 0 };
     let places = (0..members).map(|_| place).collect();
     Plan { settings, places, closed: Vec::new(), qualities: Vec::new(), happenings: actions }
 }
 
+/// Adds a random fault of a random member at regular intervals.
+fn add_faults(actions: &mut Vec<(u64, Action)>, settings: &Settings, random: &mut Random) {
+    let mut time = FAULT_INTERVAL_MICROS;
+    while time < settings.faults_end {
+        let member = random.between(1, settings.members);
+        let duration = random.between(FAULT_MICROS_MIN, FAULT_MICROS_MAX);
+        let fault = match random.below(3) {
+            0 => Action::PowerCut { member, lasting: duration },
+            1 => Action::Isolate { member, lasting: duration },
+            _ => Action::Stall { member, lasting: duration },
+        };
+
+        actions.push((time, fault));
+        time += FAULT_INTERVAL_MICROS;
+    }
+}
+
+/// Adds each client's reads and writes, of random keys at random members.
+fn add_requests(actions: &mut Vec<(u64, Action)>, settings: &Settings, random: &mut Random) {
+    for client in 1..=CLIENTS {
+        let mut time = 0;
+        while time < settings.faults_end {
+            let key = random.below(settings.keys);
+            let target = random.between(1, settings.members);
+            let value = random.between(1, VALUE_MAX);
+            let operation = match random.below(3) {
+                0 => Action::Read { client, key, at: target },
+                _ if key < settings.keys / 2 => Action::AddTo { client, key, value, at: target },
+                _ => Action::Put { client, key, value, at: target },
+            };
+
+            actions.push((time, operation));
+            time += random.between(REQUEST_INTERVAL_MICROS_MIN, REQUEST_INTERVAL_MICROS_MAX);
+        }
+    }
+}
+
 /// Returns simulated seconds per CPU second.
 fn simulation_speed(members: u64, workload: Workload) -> Result<f64> {
     let plan = plan(members, workload);
+
     let before = process_cpu_seconds();
     let outcome = replay(plan, Tracing::Off);
     let elapsed = process_cpu_seconds() - before;
+
     match outcome.violation {
         Some(violation) => Err(format!("{members} members: {violation}").into()),
-        None => Ok(to_f64(outcome.micros) / 1e6 / elapsed),
+        None => Ok(to_f64(outcome.micros) / MICROS_PER_SECOND / elapsed),
     }
 }
 
@@ -122,10 +160,8 @@ fn sweep() -> Result<f64> {
 }
 
 /// The CPU time of all threads of this process, in seconds.
+#[expect(clippy::cast_precision_loss, reason = "exact up to 2^53 seconds")]
 fn process_cpu_seconds() -> f64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);
-    // Exact up to 2^53 seconds.
-    #[expect(clippy::cast_precision_loss, reason = "a process does not run that long")]
-    let seconds = (time.tv_sec as f64, time.tv_nsec as f64);
-    seconds.0 + seconds.1 / 1e9
+    time.tv_sec as f64 + time.tv_nsec as f64 / NANOS_PER_SECOND
 }

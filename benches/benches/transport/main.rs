@@ -15,7 +15,8 @@ use holm_benches::harness::Harness;
 use members::Links;
 use speed::Subject;
 
-const SIZES: [usize; 3] = [128, 1024, 64 * 1024];
+const LARGEST_BYTES: usize = 64 * 1024;
+const SIZES: [usize; 3] = [128, 1024, LARGEST_BYTES];
 /// The fraction of `tokio`'s throughput that insecure links must reach at the largest size.
 const RATIO_MIN: f64 = 0.7;
 
@@ -23,20 +24,26 @@ fn main() -> Result<()> {
     let mut harness = Harness::new("transport");
     let runtime =
         &tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+
     for links in [Links::Insecure, Links::Sealed] {
         latency::measure(&mut harness, runtime, links)?;
     }
+
     for bytes in SIZES {
         let run = |subject| move || Ok(speed::run_round(runtime, subject, bytes));
-        let [sealed, insecure, tokio] =
-            [Subject::Members(Links::Sealed), Subject::Members(Links::Insecure), Subject::Tokio]
-                .map(run);
+        let sealed = run(Subject::Members(Links::Sealed));
+        let insecure = run(Subject::Members(Links::Insecure));
+        let tokio = run(Subject::Tokio);
         let rates = harness.compare(
             &format!("throughput/{bytes}"),
             "frames per second",
             [("sealed", &sealed), ("insecure", &insecure), ("tokio", &tokio)],
         )?;
-        if bytes == SIZES[2] && rates.is_some_and(|rates| rates[1] < RATIO_MIN * rates[2]) {
+
+        if bytes == LARGEST_BYTES
+            && let Some([_, insecure_rate, tokio_rate]) = rates
+            && insecure_rate < RATIO_MIN * tokio_rate
+        {
             return Err(format!("insecure links are below {RATIO_MIN} of the baseline").into());
         }
     }

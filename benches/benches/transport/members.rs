@@ -68,12 +68,15 @@ pub(crate) async fn start_members<const N: usize>(
     dial_policy: fn(u8, u8) -> Dial,
 ) -> [Endpoint; N] {
     let numbers = (1..).take(N);
+
+    // Bind all listeners first, because each member needs the addresses of the others.
     let mut ports = Vec::new();
     for _ in 0..N {
         ports.push(TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
     }
     let addresses: Vec<String> =
         ports.iter().map(|port| port.local_addr().expect("bound").to_string()).collect();
+
     let mut endpoints = Vec::new();
     for (me, port) in numbers.clone().zip(ports) {
         let peer = |other: u8| Peer {
@@ -91,6 +94,7 @@ pub(crate) async fn start_members<const N: usize>(
         let (transport, inbound) = Transport::start(config).expect("a valid configuration");
         endpoints.push(Endpoint { transport, inbound });
     }
+
     for (me, endpoint) in numbers.clone().zip(&mut endpoints) {
         endpoint
             .wait_until_up(numbers.clone().filter(|other| *other != me).map(member).collect())

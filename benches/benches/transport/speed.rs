@@ -43,6 +43,7 @@ pub(crate) fn run_round(runtime: &Runtime, subject: Subject, bytes: usize) -> f6
             }
         }
     };
+
     // On a worker thread, where a node would run.
     let elapsed = runtime.block_on(async { tokio::task::spawn(work).await.expect("no panic") });
     f64::from(u32::try_from(frames).expect("few")) / elapsed.as_secs_f64()
@@ -57,11 +58,13 @@ async fn send_over_transport(
     bytes: usize,
 ) -> Duration {
     let [one, mut two] = members::start_members(links, Relaying::On, members::full_mesh).await;
+
     let window = WINDOW_FRAMES.min(WINDOW_BYTES / bytes);
     // Permits are returned half a window at a time, which makes their cost per message negligible.
     let half = window / 2;
     let permits = Arc::new(Semaphore::new(window));
     let returned_permits = Arc::clone(&permits);
+
     let sender_task = tokio::task::spawn(async move {
         let message = Bytes::from(vec![7; bytes]);
         for number in 0..warmup_frames + frames {
@@ -73,6 +76,7 @@ async fn send_over_transport(
         }
         one
     });
+
     let mut start_time = Instant::now();
     for number in 1..=warmup_frames + frames {
         assert_eq!(two.next_message().await.len(), bytes, "whole");
@@ -84,6 +88,7 @@ async fn send_over_transport(
         }
     }
     let elapsed = start_time.elapsed();
+
     let one = sender_task.await.expect("no panic");
     one.transport.shutdown().await;
     two.transport.shutdown().await;
@@ -115,11 +120,14 @@ async fn send_over_tcp(warmup_frames: usize, frames: usize, bytes: usize) -> io:
         }
         io::Result::Ok(())
     });
+
     let mut buffer = vec![0; READ_BYTES];
     read_exactly(&mut to, &mut buffer, warmup_frames * bytes).await?;
+
     let start_time = Instant::now();
     read_exactly(&mut to, &mut buffer, frames * bytes).await?;
     let elapsed = start_time.elapsed();
+
     writer_task.await??;
     Ok(elapsed)
 }

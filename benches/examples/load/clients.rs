@@ -14,21 +14,38 @@ use tokio::task::JoinHandle;
 const KEY_COUNT: usize = 16;
 /// A key is replaced after this many operations.
 const OPERATIONS_MAX: u64 = 400;
+/// The largest amount that one operation adds to a counter.
+const AMOUNT_MAX: u64 = 9;
+/// One read in this many uses the leader's lease.
+const LEASE_READ_ONE_IN: u64 = 4;
 
 /// The history of all clients' operations, and the keys in use.
 pub(crate) struct Recording {
     pub(crate) history: History,
-    keys: [(u64, u64); KEY_COUNT],
+    keys: [ActiveKey; KEY_COUNT],
     next_key: u64,
     value: u64,
 }
 
+/// A key in use, with the number of its operations so far.
+struct ActiveKey {
+    number: u64,
+    operations: u64,
+}
+
+fn is_counter(key_number: u64) -> bool {
+    key_number % 2 == 1
+}
+
 /// The number of invoked operations, and the number that received a response.
-pub(crate) struct Counts(u64, u64);
+pub(crate) struct Counts {
+    invoked: u64,
+    answered: u64,
+}
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} operations, {} answered", self.0, self.1)
+        write!(f, "{} operations, {} answered", self.invoked, self.answered)
     }
 }
 
@@ -41,32 +58,46 @@ pub(crate) struct Clients {
 
 impl Recording {
     fn new() -> Self {
-        let keys = std::array::from_fn(|slot| (slot as u64, 0));
+        let keys = std::array::from_fn(|slot| ActiveKey { number: slot as u64, operations: 0 });
         Self { history: History::default(), keys, next_key: KEY_COUNT as u64, value: 0 }
     }
 
     /// Chooses a random operation, and records its invocation in the history.
     fn begin(&mut self, random: &mut Random) -> (Handle, ClientRequest, OperationKind) {
-        let slot = usize::try_from(random.below(KEY_COUNT as u64)).expect("few");
-        let (name, operations) = &mut self.keys[slot];
-        *operations += 1;
-        let number = *name;
-        if *operations == OPERATIONS_MAX {
-            // The replacement key has the same parity, and is therefore of the same kind.
-            let next = self.next_key + u64::from(self.next_key % 2 != number % 2);
-            self.keys[slot] = (next, 0);
-            self.next_key = next + 1;
-        }
-        let operation = match (number % 2, random.below(8)) {
-            (_, 0..4) => OperationKind::Read,
-            (1, _) => OperationKind::Add(1 + random.below(9)),
-            (_, 4..7) => {
+        let number = self.choose_key(random);
+
+        // Half of the operations are reads. A quarter of the writes of a plain key delete it.
+        let operation = match random.below(8) {
+            0..4 => OperationKind::Read,
+            _ if is_counter(number) => OperationKind::Add(1 + random.below(AMOUNT_MAX)),
+            4..7 => {
                 self.value += 1;
                 OperationKind::Set(self.value)
             }
             _ => OperationKind::Clear,
         };
-        (self.history.begin(number, operation), build_request(number, operation, random), operation)
+
+        let handle = self.history.begin(number, operation);
+        (handle, build_request(number, operation, random), operation)
+    }
+
+    /// Returns the number of a random key for the next operation. Replaces the key once its history
+    /// is as long as can be checked.
+    fn choose_key(&mut self, random: &mut Random) -> u64 {
+        let slot = usize::try_from(random.below(KEY_COUNT as u64)).expect("few");
+        let key = &mut self.keys[slot];
+        let number = key.number;
+
+        key.operations += 1;
+        if key.operations == OPERATIONS_MAX {
+            // The replacement must be of the same kind.
+            if is_counter(self.next_key) != is_counter(number) {
+                self.next_key += 1;
+            }
+            *key = ActiveKey { number: self.next_key, operations: 0 };
+            self.next_key += 1;
+        }
+        number
     }
 }
 
@@ -74,6 +105,7 @@ impl Recording {
 fn build_request(number: u64, operation: OperationKind, random: &mut Random) -> ClientRequest {
     let name = format!("load-{number}");
     let idempotency_key = Some(random_key());
+
     match operation {
         OperationKind::Add(amount) => {
             ClientRequest::add(&name, i64::try_from(amount).expect("small"), idempotency_key)
@@ -81,9 +113,10 @@ fn build_request(number: u64, operation: OperationKind, random: &mut Random) -> 
         OperationKind::Set(value) => ClientRequest::put(&name, value.to_string(), idempotency_key),
         OperationKind::Clear => ClientRequest::delete(&name, idempotency_key),
         OperationKind::Put(_) | OperationKind::Read => {
-            let kind = if number % 2 == 1 { "counters" } else { "kv" };
+            let kind = if is_counter(number) { "counters" } else { "kv" };
             // All clocks are correct here, so lease reads must be linearizable, too.
-            let lease = if random.below(4) == 0 { "?consistency=lease" } else { "" };
+            let lease =
+                if random.below(LEASE_READ_ONE_IN) == 0 { "?consistency=lease" } else { "" };
             ClientRequest::get(format!("/v1/{kind}/{name}{lease}"))
         }
     }
@@ -98,6 +131,7 @@ fn result_of(
 ) -> Result<Option<u64>, String> {
     let unexpected = || format!("{operation:?} got the response {response:?}");
     let text = || String::from_utf8_lossy(&response.body).into_owned();
+
     match (response.status.as_u16(), operation) {
         (503 | 504, _) => Ok(None),
         (200, OperationKind::Set(_)) => Ok(Some(0)),
@@ -118,13 +152,13 @@ fn result_of(
 impl Clients {
     /// Spawns `count` clients, which share one recording of their operations.
     pub(crate) fn start(endpoints: &[Endpoint], count: u64, random: &mut Random) -> Self {
-        let (recording, stop_flag) =
-            (Arc::new(Mutex::new(Recording::new())), Arc::new(AtomicBool::new(false)));
+        let recording = Arc::new(Mutex::new(Recording::new()));
+        let stop_flag = Arc::new(AtomicBool::new(false));
+
         let spawn_client = |_| {
-            let (endpoints, random) = (endpoints.to_vec(), random.fork());
             tokio::task::spawn(run_client(
-                endpoints,
-                random,
+                endpoints.to_vec(),
+                random.fork(),
                 Arc::clone(&recording),
                 Arc::clone(&stop_flag),
             ))
@@ -135,7 +169,7 @@ impl Clients {
 
     pub(crate) fn counts(&self) -> Counts {
         let (invoked, answered) = lock(&self.recording).history.counts();
-        Counts(invoked, answered)
+        Counts { invoked, answered }
     }
 
     /// Returns an error if a client has exited early.
@@ -150,6 +184,7 @@ impl Clients {
         for task in self.tasks {
             task.await.map_err(|error| format!("a client panicked: {error}"))??;
         }
+
         let recording = Arc::into_inner(self.recording).expect("the clients have ended");
         Ok(recording.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
@@ -166,11 +201,14 @@ async fn run_client(
     let client = Client::new();
     while !stop_flag.load(Ordering::Relaxed) {
         let (handle, request, operation) = lock(&recording).begin(&mut random);
+
         let first = random.below(endpoints.len() as u64);
         endpoints.rotate_left(usize::try_from(first).expect("few"));
         let Ok(response) = client.send_with_retries(&endpoints, &request, TIMEOUT).await else {
+            // The outcome is unknown, so the operation stays open in the history.
             continue;
         };
+
         if let Some(result) = result_of(operation, &request, &response)? {
             lock(&recording).history.end(handle, result);
         }

@@ -65,12 +65,16 @@ async fn run(args: &Args) -> Result<ExitCode, String> {
     let program = args.program.clone().map_or_else(find_holm_binary, Ok)?;
     let seed = args.seed.unwrap_or_else(random_seed);
     let duration = Duration::from_secs_f64(args.minutes * 60.0);
+
     let describe = |error: holm::server::cluster::ClusterError| error.to_string();
     let mut cluster =
         Cluster::start(&program, MEMBERS, SETTINGS, TIMEOUT).await.map_err(describe)?;
     println!("{MEMBERS} members, {} clients, {} s, seed {seed}", args.clients, duration.as_secs());
-    let (start_time, mut random) = (Instant::now(), Random::new(seed));
+
+    let start_time = Instant::now();
+    let mut random = Random::new(seed);
     let clients = Clients::start(&cluster.endpoints(), args.clients, &mut random);
+
     let mut nemesis = nemesis::Nemesis::default();
     let mut last_report = Instant::now();
     while start_time.elapsed() < duration {
@@ -81,9 +85,11 @@ async fn run(args: &Args) -> Result<ExitCode, String> {
             eprintln!("{} s: {nemesis}, {}", start_time.elapsed().as_secs(), clients.counts());
         }
     }
+
     let recording = clients.stop().await?;
-    let end = cluster.leader(TIMEOUT).await.map_err(describe);
-    end.map_err(|error| format!("no leader after the last kill: {error}"))?;
+    let leader = cluster.leader(TIMEOUT).await.map_err(describe);
+    leader.map_err(|error| format!("no leader after the last kill: {error}"))?;
+
     println!("{nemesis}, in {} s", start_time.elapsed().as_secs());
     Ok(report(&recording))
 }
@@ -101,6 +107,7 @@ fn find_holm_binary() -> Result<PathBuf, String> {
         std::env::current_exe().map_err(|error| format!("cannot locate this program: {error}"))?;
     let directory = own_path.parent().and_then(|directory| directory.parent());
     let program = directory.map(|directory| directory.join("holm"));
+
     program.filter(|program| program.exists()).ok_or_else(|| {
         "no `holm` binary next to this program; build it (cargo build --release -p holm), or pass \
          --program"

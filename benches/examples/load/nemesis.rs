@@ -4,7 +4,14 @@
 use crate::{Random, TIMEOUT};
 use holm::server::cluster::{Cluster, ClusterError};
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
+
+/// The time before each fault.
+const INTERVAL_MS: Range<u64> = 200..2_200;
+const DOWNTIME_MS: Range<u64> = 50..1_550;
+/// One fault in this many is a pause. The others are kills.
+const PAUSE_ONE_IN: u64 = 4;
 
 /// Injects faults, and counts them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,14 +36,16 @@ impl Nemesis {
         cluster: &mut Cluster,
         random: &mut Random,
     ) -> Result<(), ClusterError> {
-        wait(200 + random.below(2_000)).await;
+        wait(draw(random, INTERVAL_MS)).await;
+
+        // Choose the leader half of the time, because its failure is the riskiest.
         let leader = cluster.leader(TIMEOUT).await?;
         let ids: Vec<u64> = cluster.ids().collect();
-        // Choose the leader half of the time, because its failure is the riskiest.
         let random_member = ids[usize::try_from(random.below(ids.len() as u64)).expect("few")];
         let victim = if random.below(2) == 0 { leader } else { random_member };
-        let downtime_ms = 50 + random.below(1_500);
-        if random.below(4) == 0 {
+
+        let downtime_ms = draw(random, DOWNTIME_MS);
+        if random.below(PAUSE_ONE_IN) == 0 {
             self.pauses += 1;
             cluster.pause(victim)?;
             wait(downtime_ms).await;
@@ -48,8 +57,14 @@ impl Nemesis {
             wait(downtime_ms).await;
             cluster.restart(victim)?;
         }
-        cluster.caught_up(victim, 1, TIMEOUT).await.map(|_| ())
+
+        cluster.caught_up(victim, 1, TIMEOUT).await?;
+        Ok(())
     }
+}
+
+fn draw(random: &mut Random, range: Range<u64>) -> u64 {
+    range.start + random.below(range.end - range.start)
 }
 
 async fn wait(millis: u64) {

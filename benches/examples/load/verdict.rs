@@ -15,22 +15,33 @@ pub(crate) struct Verdict {
     key_count: u64,
     longest: usize,
     undecided: Vec<u64>,
-    violations: Vec<(u64, Option<Operation>, usize)>,
+    violations: Vec<Violation>,
+}
+
+/// A key whose history is not linearizable.
+struct Violation {
+    name: u64,
+    /// The first operation that violates linearizability, if the search has found it.
+    offender: Option<Operation>,
+    /// The number of operations in the history.
+    count: usize,
 }
 
 /// Checks the history of each key for linearizability.
 pub(crate) fn check(recording: &Recording) -> Verdict {
     let (operations, answered) = recording.history.counts();
     let mut verdict = Verdict { operations, answered, ..Verdict::default() };
+
     for (name, operations) in recording.history.keys() {
         verdict.key_count += 1;
         verdict.longest = verdict.longest.max(operations.len());
+
         match search(operations, STEPS_MAX) {
             linearizable::Verdict::Possible => {}
             linearizable::Verdict::Unknown => verdict.undecided.push(name),
             linearizable::Verdict::Impossible { .. } => {
                 let offender = first_violation(operations, STEPS_MAX);
-                verdict.violations.push((name, offender, operations.len()));
+                verdict.violations.push(Violation { name, offender, count: operations.len() });
             }
         }
     }
@@ -52,30 +63,40 @@ impl fmt::Display for Verdict {
             "{operations} operations on {key_count} keys, {answered} answered; the longest history \
              has {longest}"
         )?;
+
         for name in &self.undecided {
             writeln!(f, "UNDECIDED: the history of load-{name} takes too long to search")?;
         }
-        for (name, offender, count) in &self.violations {
-            writeln!(f, "NOT LINEARIZABLE: load-{name}, {count} operations")?;
-            if let Some(Operation { what: operation, begun, ended: Some((ended, response)) }) =
-                offender
-            {
-                let response = match operation {
-                    OperationKind::Set(_) => "done".into(),
-                    OperationKind::Clear if *response == 0 => "not found".into(),
-                    OperationKind::Clear => "removed".into(),
-                    OperationKind::Put(_) | OperationKind::Add(_) | OperationKind::Read => {
-                        response.to_string()
-                    }
-                };
-                writeln!(
-                    f,
-                    "  first violation: {operation:?}, begun as event {begun}, answered as event \
-                     {ended}: {response}"
-                )?;
-            }
+        for violation in &self.violations {
+            write!(f, "{violation}")?;
         }
+
         let summary = if self.is_success() { "every history is linearizable" } else { "FAILED" };
         f.write_str(summary)
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, offender, count } = self;
+        writeln!(f, "NOT LINEARIZABLE: load-{name}, {count} operations")?;
+
+        if let Some(Operation { what: operation, begun, ended: Some((ended, response)) }) = offender
+        {
+            let response = match operation {
+                OperationKind::Set(_) => "done".into(),
+                OperationKind::Clear if *response == 0 => "not found".into(),
+                OperationKind::Clear => "removed".into(),
+                OperationKind::Put(_) | OperationKind::Add(_) | OperationKind::Read => {
+                    response.to_string()
+                }
+            };
+            writeln!(
+                f,
+                "  first violation: {operation:?}, begun as event {begun}, answered as event \
+                 {ended}: {response}"
+            )?;
+        }
+        Ok(())
     }
 }
