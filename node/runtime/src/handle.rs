@@ -211,18 +211,18 @@ impl<S: StateMachine> Node<S> {
         command: S::Command,
         options: ProposeOptions,
     ) -> Result<Applied<S::Reply>, Error> {
-        let (encoded, version) = (self.encode(&command)?, S::required_version(&command));
         // The command may be large and the wait long, so keep only the encoded copy.
+        let encoded = self.encode(&command)?;
+        let version = S::required_version(&command);
         drop(command);
-        let command = encoded;
-        let key = options.key.map(|bytes| self.idempotency_key(bytes, &command)).transpose()?;
+
+        let key = options.key.map(|bytes| self.idempotency_key(bytes, &encoded)).transpose()?;
         let dedup = key.map_or(Dedup::None, Dedup::Keyed);
+
         let deadline = self.proposal_deadline(options.timeout);
         self.require_version(version, &deadline).await?;
-        Ok(self
-            .propose_with_retries(Body::Command(command), dedup, &deadline)
-            .await?
-            .into_applied())
+        let output = self.propose_with_retries(Body::Command(encoded), dedup, &deadline).await?;
+        Ok(output.into_applied())
     }
 
     /// Creates a [`Client`], which proposes through this member and retries each command with
@@ -245,19 +245,24 @@ impl<S: StateMachine> Node<S> {
         let reservation = self.command_budget.reserve(body.bytes().len());
         limit::is_hit("waiting_bytes_max", reservation.is_none());
         let reservation = reservation.ok_or(Error::Busy { limit: "waiting_bytes_max" })?;
+
+        // Count the command's growth against the store's size limit while it is in flight.
         let charge = match self.admit_quickly(&body) {
             Some(charge) => charge,
             None => Box::pin(self.admit_exactly(&body, &dedup, deadline)).await?,
         };
-        let (command, mut effect) = (Arc::new((body, reservation)), Effect::None);
+
+        let command = Arc::new((body, reservation));
+        let mut effect = Effect::None;
         let result = self.attempt_proposal(command, dedup, deadline, &mut effect).await;
         let output = result.map_err(|error| deadline.final_error(effect, error))?;
+
         charge.settle();
         Ok(pending.succeed(output))
     }
 
-    /// Makes the attempts of a proposal, and returns the result of the last one. `effect` describes
-    /// the earlier ones.
+    /// Makes the attempts of a proposal, and returns the result of the last one. Records in
+    /// `effect` whether an earlier attempt may have taken effect.
     async fn attempt_proposal(
         &self,
         command: Arc<(Body, Reservation)>,
@@ -265,7 +270,8 @@ impl<S: StateMachine> Node<S> {
         deadline: &Deadline,
         effect: &mut Effect,
     ) -> Result<ProposalOutput<S::Reply>, Error> {
-        let extended_until = deadline.extended_for(command.0.bytes().len());
+        let (body, _) = &*command;
+        let extended_until = deadline.extended_for(body.bytes().len());
         let mut may_evict = true;
         loop {
             let (reply, response) = oneshot::channel();
@@ -277,6 +283,7 @@ impl<S: StateMachine> Node<S> {
                 reply: Box::new(reply),
             };
             self.send_request(DriverRequest::Propose(proposal))?;
+
             let is_transmitting = || self.timeouts.borrow().is_transmitting;
             let failure =
                 match deadline.run_extended(response, extended_until, is_transmitting).await {
@@ -289,6 +296,7 @@ impl<S: StateMachine> Node<S> {
                         return Err(deadline.unknown());
                     }
                 };
+
             match failure {
                 // This attempt had no effect, for example because there was no leader.
                 RequestError::Refused => {}
@@ -301,6 +309,7 @@ impl<S: StateMachine> Node<S> {
                 }
                 other => return Err(self.request_error(deadline, other)),
             }
+
             if !self.pause_before_retry(deadline).await {
                 return Err(self.request_error(deadline, failure));
             }
@@ -313,6 +322,7 @@ impl<S: StateMachine> Node<S> {
     pub(crate) fn encode(&self, command: &S::Command) -> Result<Bytes, Error> {
         let encoded = codec::to_bytes(command).map_err(Error::Encode)?;
         check_size("a command", encoded.len(), self.settings.command_bytes_max)?;
+
         // A committed command that cannot be decoded would stop every member.
         (S::HOLM_HOOKS.check_encoded)(&encoded).map_err(Error::Encode)?;
         Ok(encoded)
@@ -343,8 +353,8 @@ impl<S: StateMachine> Node<S> {
     /// a silent failure shows only once the link has timed out.
     #[must_use]
     pub fn fault_tolerance(&self) -> Option<FaultTolerance> {
-        let (situation, links) =
-            (self.situation.borrow().clone()?, self.status.borrow().links.clone());
+        let situation = self.situation.borrow().clone()?;
+        let links = self.status.borrow().links.clone();
         Some(situation.with_links(&links).fault_tolerance())
     }
 
@@ -498,6 +508,7 @@ impl<S: StateMachine> Node<S> {
         {
             self.require_data()?;
         }
+
         self.requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => {
                 limit::record_hit("inbox_requests_max");
@@ -567,6 +578,7 @@ impl<S: StateMachine> Node<S> {
             let key = Bytes::copy_from_slice(key.as_flattened());
             Dedup::Keyed(replica::system_idempotency_key(key, &bytes, self.retention_ms()))
         };
+
         let deadline = Deadline::new(self.default_timeout());
         let body = Body::System(bytes);
         match self.propose_with_retries(body.clone(), dedup, &deadline).await {
@@ -599,6 +611,7 @@ impl<S: StateMachine> Node<S> {
             // From now on, the state is known to be no older than before the last restart.
             self.system.set_caught_up();
         }
+
         Ok(self.system.with_state(|state, position| ReadResult {
             value: read(state, position),
             index: position.index,

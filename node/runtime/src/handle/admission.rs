@@ -31,11 +31,13 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn admit_quickly(&self, body: &Body) -> Option<Charge<'_>> {
         let capacity = &self.system.capacity;
         bug!(StoreLimitIgnored => return Some(capacity.no_charge()));
+
         let growth_max = if capacity.has_limit() {
             body.commands().map(S::HOLM_HOOKS.growth_max).sum()
         } else {
             0
         };
+
         match growth_max {
             0 => Some(capacity.no_charge()),
             _ if !capacity.is_current.load(Relaxed) => None,
@@ -55,16 +57,21 @@ impl<S: StateMachine> Node<S> {
         loop {
             let state = self.current_state(deadline.remaining()).await;
             let (bytes, state) = state.map_err(|error| deadline.not_proposed(error))?;
+
             // The retry gets the cached reply of the first attempt.
             if self.system.retries().has_reply(dedup) {
                 return Ok(capacity.no_charge());
             }
+
             let growth = measure::<S>(capacity, state, body.clone()).await;
             let usage = capacity.usage();
-            let (Some(limit), Some(node), 1..) = (usage.limit_bytes, usage.limit_node, growth)
-            else {
+            let Some((limit, node)) = usage.limit_bytes.zip(usage.limit_node) else {
                 return Ok(capacity.no_charge());
             };
+            if growth == 0 {
+                return Ok(capacity.no_charge());
+            }
+
             log_usage(capacity, self.id());
             if bytes + growth > limit {
                 let error =
@@ -74,6 +81,8 @@ impl<S: StateMachine> Node<S> {
                 }
                 return Err(error);
             }
+
+            // The command fits on its own, but other writes in flight may hold the space.
             if let Some(charge) = capacity.try_charge(growth) {
                 return Ok(charge);
             }
@@ -87,7 +96,10 @@ impl<S: StateMachine> Node<S> {
     /// settles the charges of the writes whose outcome this member did not see.
     async fn current_state(&self, timeout: Duration) -> Result<(u64, S::Snapshot), Error> {
         let unsettled = self.system.capacity.take_unsettled();
-        let copy = |state: &S| ((S::HOLM_HOOKS.size)(state).1, state.snapshot());
+        let copy = |state: &S| {
+            let (_, bytes) = (S::HOLM_HOOKS.size)(state);
+            (bytes, state.snapshot())
+        };
         self.read_within(timeout, copy).await.inspect(|_| unsettled.settle())
     }
 }
@@ -100,6 +112,7 @@ async fn measure<S: StateMachine>(capacity: &Capacity, state: S::Snapshot, body:
         let _exclusive = exclusive;
         (S::HOLM_HOOKS.growth)(state, &mut body.commands())
     });
+
     // The task fails only if the runtime is shutting down, or if `apply` would panic too.
     growth.await.unwrap_or(0)
 }
@@ -107,13 +120,13 @@ async fn measure<S: StateMachine>(capacity: &Capacity, state: S::Snapshot, body:
 /// Logs a warning when the store becomes nearly full, and an all-clear when it no longer is.
 fn log_usage(capacity: &Capacity, node: u64) {
     let usage = capacity.usage();
-    let (Some(percent), Some(limit), Some(limit_node)) =
-        (usage.percent(), usage.limit_bytes, usage.limit_node)
-    else {
-        return;
-    };
+    let Some(percent) = usage.percent() else { return };
+    let Some(limit) = usage.limit_bytes else { return };
+    let Some(limit_node) = usage.limit_node else { return };
+
     let describe = || {
-        let (bytes, limit) = (Size(usage.bytes), Size(limit));
+        let bytes = Size(usage.bytes);
+        let limit = Size(limit);
         format!("{percent}% full ({bytes} of {limit}, the limit of member {limit_node})")
     };
     if usage.is_nearly_full() && !capacity.has_warned.swap(true, Relaxed) {
@@ -129,6 +142,7 @@ fn log_usage(capacity: &Capacity, node: u64) {
 /// when the store is nearly full.
 pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
     node.set_store_bytes_max(limit, LimitCause::StoreBytesMax);
+
     let weak = WeakNode::downgrade(node);
     tokio::task::spawn(async move {
         let mut announcer = Announcer::default();
@@ -137,9 +151,11 @@ pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
             let capacity = &node.system.capacity;
             let needs_read = !capacity.is_current.load(Relaxed) || capacity.has_unsettled();
             let has_read = needs_read && node.current_state(node.request_timeout()).await.is_ok();
+
             announcer.announce_changes(&node).await;
             capacity.is_current.fetch_or(has_read, Relaxed);
             log_usage(capacity, node.id());
+
             // The handle must not keep the member running during the pause.
             drop(node);
             tokio::time::sleep(MONITOR_INTERVAL).await;

@@ -63,6 +63,7 @@ impl<S: StateMachine> Node<S> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
         let guard = CancelOnDrop::default();
         let control = guard.0.clone();
+
         let backups = Arc::clone(&self.backups);
         #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
         let encoded = tokio::task::spawn_blocking(move || {
@@ -91,14 +92,18 @@ impl<S: StateMachine> Node<S> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
         let guard = CancelOnDrop::default();
         let control = guard.0.clone();
+
         let backups = Arc::clone(&self.backups);
         let write = move || {
             let _reservation = reservation;
             let data =
                 encode(BUFFERED_BYTES_MAX, &control).map_err(|error| encode_error(&error))?;
+
             let file = BackupWriter::new(&backups.cluster, backups.member, &meta, data.len());
             let result = file.write(&mut writer, |writer| data.write(writer));
-            result.and_then(|()| writer.flush()).map_err(|it| Error::Write(it.to_string()))?;
+            result
+                .and_then(|()| writer.flush())
+                .map_err(|error| Error::Write(error.to_string()))?;
             Ok((meta.last.index, writer))
         };
         run_blocking(write).await
@@ -113,24 +118,40 @@ impl<S: StateMachine> Node<S> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
         let guard = CancelOnDrop::default();
         let control = guard.0.clone();
-        let (backups, (reply, response)) = (Arc::clone(&self.backups), oneshot::channel());
+
+        let backups = Arc::clone(&self.backups);
+        let (reply, response) = oneshot::channel();
         #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
         tokio::task::spawn_blocking(move || {
             let data = match encode(BUFFERED_BYTES_MAX, &control) {
                 Ok(data) => data,
-                Err(error) => return drop(reply.send(Err(encode_error(&error)))),
+                Err(error) => {
+                    let _ = reply.send(Err(encode_error(&error)));
+                    return;
+                }
             };
+
             // The next backup may start as soon as the copy of the state is freed.
-            let reservation = (!matches!(data, Encoded::InMemory(_))).then_some(reservation);
+            let reservation = if matches!(data, Encoded::InMemory(_)) {
+                drop(reservation);
+                None
+            } else {
+                Some(reservation)
+            };
+
             let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
             let file = BackupWriter::new(&backups.cluster, backups.member, &meta, data.len());
             let stream = BackupStream { index: meta.last.index, length: file.len(), chunks };
+
             // Both calls fail if the reader is gone.
-            drop(reply.send(Ok(stream)));
-            drop(file.write(&mut ChunkSender(sender), |writer| {
-                data.write(writer).inspect(|()| drop(reservation))
-            }));
+            let _ = reply.send(Ok(stream));
+            let _ = file.write(&mut ChunkSender(sender), |writer| {
+                data.write(writer)?;
+                drop(reservation);
+                Ok(())
+            });
         });
+
         response.await.map_err(|_| panic_error())?
     }
 
@@ -142,9 +163,11 @@ impl<S: StateMachine> Node<S> {
         let reservation = self.backups.budget.reserve(1);
         let reservation = reservation.ok_or(Error::Busy { limit: "backups_max" })?;
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
+
         bug!(BackupSkipsReadIndex => options.consistency = crate::Consistency::Local);
         // The read waits until the local state satisfies the requested consistency.
         self.read_with(options, |_| ()).await?;
+
         let (reply, response) = oneshot::channel();
         self.send_request(DriverRequest::Copy { reply })?;
         match deadline.run(response).await {

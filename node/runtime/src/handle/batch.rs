@@ -62,9 +62,12 @@ impl<S: StateMachine> Node<S> {
         options: ProposeOptions,
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
         let (body, version) = self.encode_batch(commands)?;
+
         // The prefix keeps the fingerprint apart from that of a command with the same bytes.
-        let key = |key| self.idempotency_key(key, &[b"holm batch ", &body.bytes()[..]].concat());
-        let dedup = options.key.map(key).transpose()?.map_or(Dedup::None, Dedup::Keyed);
+        let bind_key =
+            |key| self.idempotency_key(key, &[b"holm batch ", &body.bytes()[..]].concat());
+        let dedup = options.key.map(bind_key).transpose()?.map_or(Dedup::None, Dedup::Keyed);
+
         let deadline = self.proposal_deadline(options.timeout);
         self.require(Capability::Batches, &deadline).await?;
         self.require_version(version, &deadline).await?;
@@ -76,15 +79,19 @@ impl<S: StateMachine> Node<S> {
         &self,
         commands: impl IntoIterator<Item = S::Command>,
     ) -> Result<(Body, u32), Error> {
-        let (mut list, mut encoded, mut version) = (CommandListBuilder::default(), Vec::new(), 0);
+        let mut list = CommandListBuilder::default();
+        let mut encoded = Vec::new();
+        let mut version = 0;
         for command in commands {
             encoded.clear();
             encoded = codec::encode(&command, encoded).map_err(Error::Encode)?;
             check_size("a batch", list.push(&encoded), self.settings.command_bytes_max)?;
+
             // A committed command that cannot be decoded would stop every member.
             (S::HOLM_HOOKS.check_encoded)(&encoded).map_err(Error::Encode)?;
             version = version.max(S::required_version(&command));
         }
+
         Ok((Body::Batch(list.finish()), version))
     }
 }

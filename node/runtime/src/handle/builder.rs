@@ -200,25 +200,32 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// If the configuration, the storage or the listen address is unusable.
     pub async fn open(mut self, state: S) -> Result<Node<S>, OpenError> {
         let Self { config, form_if_new, env, startup_status, store_bytes_max, .. } = self;
+
         // Validate first, so that an invalid configuration creates no data directory.
         config.check().and(self.link_options.check()).map_err(OpenError::Config)?;
-        let env = env.map_or_else(|| system_environment(&config.storage), Ok)?;
-        let env = self.proxy.into_iter().fold(env, |env, proxy| {
+
+        let mut env = env.map_or_else(|| system_environment(&config.storage), Ok)?;
+        if let Some(proxy) = self.proxy {
             tracing::info!(node = config.node, "dialing other islands through the proxy {proxy}");
-            env.with_proxy(proxy)
-        });
-        let policy =
-            if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
-        let own = &mut self.link_options.capabilities;
+            env = env.with_proxy(proxy);
+        }
+
         // A witness runs no state machine, so no version excludes it.
+        let own = &mut self.link_options.capabilities;
         own.version = if config.is_witness() { u32::MAX } else { S::STATE_VERSION };
         own.automatic_version = if self.upgrades_automatically { own.version } else { 0 };
+
+        // The driver takes `config` and `env`, so first copy what the handle needs.
         let settings =
             Settings { automatic_version: own.automatic_version, ..Settings::from_config(&config) };
-        let (clock, entropy) = (Arc::clone(&env.clock), Arc::clone(&env.entropy));
+        let clock = Arc::clone(&env.clock);
+        let entropy = Arc::clone(&env.entropy);
         let command_budget = MemoryBudget::new(config.waiting_bytes_max);
         let cluster = config.cluster.clone();
         let join_server = JoinServer::new(&config);
+
+        let policy =
+            if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
         let make_replica =
             move |system| Box::new(Replica::new(state, system)) as Box<dyn AnyReplica>;
         let startup = (policy, startup_status, self.link_options);
@@ -236,8 +243,10 @@ impl<S: StateMachine> NodeBuilder<S> {
             unknown_peers: non_members,
             metrics,
         } = start(config, env, startup, Box::new(make_replica)).await?;
+
         // A budget of 1 allows one backup at a time.
         let backups = Arc::new(BackupState { cluster, member: me, budget: MemoryBudget::new(1) });
+        let watches_max = holm_raft_core::limit::value("watches_max", WATCHES_MAX);
         let node = Node {
             requests,
             status,
@@ -252,14 +261,12 @@ impl<S: StateMachine> NodeBuilder<S> {
             system,
             command_budget,
             backups,
-            watch_budget: MemoryBudget::new(holm_raft_core::limit::value(
-                "watches_max",
-                WATCHES_MAX,
-            )),
+            watch_budget: MemoryBudget::new(watches_max),
             settings,
             metrics,
             state_machine: PhantomData,
         };
+
         join_server.spawn(&node, non_members).await;
         tokio::task::spawn(upgrade_in_background(WeakNode::downgrade(&node)));
         if let Some(limit) = store_bytes_max.filter(|_| !node.is_witness()) {

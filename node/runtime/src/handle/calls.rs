@@ -76,12 +76,14 @@ impl<S: StateMachine> Node<S> {
         if self.is_witness() && !matches!(call, Call::Status | Call::NonMember(_)) {
             return Err(RpcError::Refused(CallError::Unserved));
         }
+
         let deadline = Deadline::new(timeout);
         let (reply, response) = oneshot::channel();
         let until = self.clock_deadline_ms(&deadline);
         let driver_request = DriverRequest::Call { to: NodeId(to), call, deadline: until, reply };
         self.send_request(driver_request).map_err(|_| RpcError::Refused(CallError::Busy))?;
         bug!(SentCallRefused => return Err(RpcError::Refused(CallError::Busy)));
+
         match deadline.run(response).await {
             Some(Ok(Ok(response))) => Ok(response),
             // The request was sent, but the connection broke, this member stopped, or the call

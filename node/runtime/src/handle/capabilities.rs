@@ -34,12 +34,14 @@ impl<S: StateMachine> Node<S> {
         if in_use.includes(needed) {
             return Ok(in_use);
         }
+
         let first_use = Box::pin(async {
             // The local state may lack an earlier use, or the current members.
             self.read_within(deadline.remaining(), |_| ()).await?;
             self.negotiate(needed, deadline).await
         });
         let result = first_use.await.map_err(|error| deadline.not_proposed(error))?;
+
         result.map_err(|MemberSupport { node, .. }| match needed {
             Capability::Version(needed) | Capability::AutomaticVersion(needed) => {
                 Error::NotUpgraded { needed, version: self.system.version(), node }
@@ -48,24 +50,31 @@ impl<S: StateMachine> Node<S> {
         })
     }
 
-    /// Returns [`Survey::permits`], after waiting for the responses that could change the result.
+    /// Decides whether the cluster may use `needed`, after waiting for the members whose response
+    /// could change the decision. The inner result is that of [`Survey::permits`]: the usable
+    /// capabilities, or a member that prevents the use.
     pub(super) async fn negotiate(
         &self,
         needed: Capability,
         deadline: &Deadline,
     ) -> Result<Result<Capabilities, MemberSupport>, Error> {
+        // A member that may be connecting gets a grace period, at most half of the remaining time.
         let grace = CONNECT_GRACE.max(self.attempt_within(deadline).remaining());
         let grace = deadline.at_most(grace.min(deadline.remaining() / 2));
+
         loop {
             let survey = self.survey().await?;
-            let is_pending = survey.members.iter().any(|it| it.presence == Presence::Pending);
+            let is_pending =
+                survey.members.iter().any(|member| member.presence == Presence::Pending);
             let result = survey.permits(needed);
+
             let limit = match result.map_err(|member| member.presence) {
                 Ok(_) if is_pending && !survey.in_use.includes(needed) => &grace,
                 Ok(_) | Err(Presence::Confirmed) => return Ok(result),
                 Err(Presence::Offline) if survey.has_quorum => &grace,
                 Err(_) => deadline,
             };
+
             if !self.pause_before_retry(limit).await {
                 let is_final = survey.has_quorum || result.is_ok();
                 return if is_final { Ok(result) } else { Err(deadline.unavailable()) };
@@ -73,21 +82,25 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    /// Returns what this member knows about the capabilities of all data members.
     pub(crate) async fn survey(&self) -> Result<Survey, Error> {
         self.ask_driver(DriverRequest::Survey).await
     }
 
-    /// Raises the state's version and its extension as far as all members confirm. A state that
-    /// uses no extension is left readable by every build.
+    /// Raises the state's version and its extension (the level of the store's commands) as far as
+    /// all members confirm. A state that uses no extension is left readable by every build.
     async fn upgrade_state(&self) -> Result<(), Error> {
-        let (version, extension) = (self.system.version(), self.system.extension());
+        let version = self.system.version();
+        let extension = self.system.extension();
         let is_extension_due = (1..Extension::AUTOMATIC as u8).contains(&extension);
         if !is_extension_due && version >= self.settings.automatic_version {
             return Ok(());
         }
+
         // A new leader may not have applied an earlier upgrade, but a repetition has no effect.
         let supported = self.survey().await?.unanimous();
         self.propose_version(supported.automatic_version).await?;
+
         if is_extension_due && supported.includes(Capability::Extension(Extension::AUTOMATIC)) {
             let body = Body::Command((S::HOLM_HOOKS.upgrade_command)().into());
             let deadline = Deadline::new(self.default_timeout());
@@ -104,7 +117,10 @@ impl<S: StateMachine> Node<S> {
 pub(super) async fn upgrade_in_background<S: StateMachine>(weak: WeakNode<S>) {
     loop {
         tokio::time::sleep(UPGRADE_INTERVAL).await;
-        let Some(node) = weak.upgrade().filter(|it| it.stopped.borrow().is_none()) else { return };
+        let Some(node) = weak.upgrade().filter(|node| node.stopped.borrow().is_none()) else {
+            return;
+        };
+
         if node.status.borrow().leader == Some(node.id()) {
             // The next iteration retries.
             let _ = node.upgrade_state().await;

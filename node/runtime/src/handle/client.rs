@@ -56,16 +56,19 @@ impl Sequence {
     /// Assigns the next sequence number. Returns `None` if too many commands are in flight or
     /// `session` is no longer the current session.
     fn assign_next(&mut self, session: Index) -> Option<SessionPosition> {
-        let (used, window) = (self.last_number - self.completed_through(), SESSION_REPLIES_MAX);
-        let window_has_space = !limit::is_reached("session_replies_max", used, window as u64);
-        (self.session == Some(session) && window_has_space).then(|| {
-            self.last_number += 1;
-            self.in_flight.insert(self.last_number);
-            SessionPosition {
-                session,
-                number: self.last_number,
-                acknowledged: self.completed_through(),
-            }
+        let used = self.last_number - self.completed_through();
+        let is_window_full =
+            limit::is_reached("session_replies_max", used, SESSION_REPLIES_MAX as u64);
+        if self.session != Some(session) || is_window_full {
+            return None;
+        }
+
+        self.last_number += 1;
+        self.in_flight.insert(self.last_number);
+        Some(SessionPosition {
+            session,
+            number: self.last_number,
+            acknowledged: self.completed_through(),
         })
     }
 }
@@ -145,7 +148,8 @@ impl<S: StateMachine> Client<S> {
         deadline: Deadline,
         command: S::Command,
     ) -> Result<Applied<S::Reply>, Error> {
-        let (version, command) = (S::required_version(&command), self.node.encode(&command)?);
+        let version = S::required_version(&command);
+        let command = self.node.encode(&command)?;
         let output = self.propose_in_session(deadline, Body::Command(command), version).await;
         output.map(ProposalOutput::into_applied)
     }
@@ -158,11 +162,13 @@ impl<S: StateMachine> Client<S> {
         version: u32,
     ) -> Result<ProposalOutput<S::Reply>, Error> {
         self.node.require_version(version, &deadline).await?;
+
         loop {
             let session = self.ensure_session(&deadline).await?;
             // If the session has expired, here or in the proposal, the loop opens a new one and
             // retries.
             let Some(in_flight) = self.reserve_number(session, &deadline).await? else { continue };
+
             let dedup = Dedup::InSession(in_flight.position);
             match self.node.propose_with_retries(body.clone(), dedup, &deadline).await {
                 Err(Error::SessionExpired) => self.forget_session(session),
@@ -176,18 +182,21 @@ impl<S: StateMachine> Client<S> {
         if let Some(session) = self.with_sequence(|sequence| sequence.session) {
             return Ok(session);
         }
+
         let guard = deadline.run(self.open_lock.lock()).await;
         let _guard = guard.ok_or_else(|| deadline.unavailable())?;
         // Another caller may have opened a session while this caller waited for the lock.
         if let Some(session) = self.with_sequence(|sequence| sequence.session) {
             return Ok(session);
         }
+
         // A session is opened by an empty command with this deduplication mode.
         let dedup = Dedup::OpensSession { retention: self.node.retention_ms() };
         // If a retry opens a second session, the unused session simply expires.
         let empty_command = Body::Command(Bytes::new());
         let opened = self.node.propose_with_retries(empty_command, dedup, deadline).await;
         let session = opened.map_err(|error| deadline.not_proposed(error))?.into_session();
+
         self.with_sequence(|sequence| {
             *sequence = Sequence { session: Some(session), ..Sequence::default() }
         });
@@ -206,12 +215,14 @@ impl<S: StateMachine> Client<S> {
             let command_ended = self.command_ended.notified();
             tokio::pin!(command_ended);
             command_ended.as_mut().enable();
+
             if let Some(position) = self.with_sequence(|sequence| sequence.assign_next(session)) {
                 return Ok(Some(InFlightCommand { client: self, position }));
             }
             if self.with_sequence(|sequence| sequence.session) != Some(session) {
                 return Ok(None);
             }
+
             deadline.run(command_ended).await.ok_or_else(|| deadline.unavailable())?;
         }
     }

@@ -17,6 +17,8 @@ use tokio::time::{Instant, sleep_until};
 const COMMAND_BYTES_PER_SECOND_MIN: usize = 8_000;
 /// The step in which a deadline is extended.
 const EXTENSION_STEP: Duration = Duration::from_millis(500);
+/// The longest wait for a leadership transfer, in multiples of the minimum election timeout.
+const TRANSFER_ELECTION_TIMEOUTS: u64 = 4;
 
 /// The time limit of one request from a caller.
 pub(crate) struct Deadline {
@@ -101,7 +103,8 @@ impl<S: StateMachine> Node<S> {
     /// Returns the longest wait for a leadership transfer: two election timeouts, each randomized
     /// up to twice its minimum. The old leader aborts the transfer earlier.
     pub(crate) fn transfer_timeout(&self) -> Duration {
-        Duration::from_millis(self.timeouts.borrow().election_timeout_ms.saturating_mul(4))
+        let election_timeout_ms = self.timeouts.borrow().election_timeout_ms;
+        Duration::from_millis(election_timeout_ms.saturating_mul(TRANSFER_ELECTION_TIMEOUTS))
     }
 }
 

@@ -22,6 +22,7 @@ impl<S: StateMachine> Node<S> {
         let evict = async {
             let mut next_search_ms = self.system.eviction_lock.lock().await;
             let mut copy = self.system.retries().clone();
+
             // Another caller may have freed space already.
             if !copy.is_out_of_bytes() {
                 return true;
@@ -29,12 +30,15 @@ impl<S: StateMachine> Node<S> {
             if self.clock.now() < *next_search_ms {
                 return false;
             }
+
+            // A trial on the copy avoids a log entry that would free nothing.
             let has_evicted = copy.evict_large_replies() > 0
                 && self.require(Capability::ReplyEviction, deadline).await.is_ok()
                 && self.propose_system(&Command::EvictLargeReplies).await.is_ok();
             *next_search_ms = if has_evicted { 0 } else { self.clock.now() + SEARCH_PAUSE_MS };
             has_evicted
         };
+
         Box::pin(async { deadline.run(evict).await == Some(true) })
     }
 }

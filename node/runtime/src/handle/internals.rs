@@ -151,6 +151,7 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         // `AdvanceClock` serves as the no-op command that carries the key.
         let bytes = Command::AdvanceClock.encode();
         let dedup = Dedup::Keyed(replica::system_idempotency_key(key, &bytes, self.retention_ms()));
+
         let deadline = Deadline::new(self.default_timeout());
         self.propose_with_retries(Body::System(bytes), dedup, &deadline).await?;
         Ok(())
@@ -183,6 +184,7 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
             }
             RpcError::Unknown => format!("it did not respond within {timeout:?}"),
         })?;
+
         let (status, _, page) =
             decode_status(&response).ok_or("it runs another version of holm")?;
         Ok((status, page.to_owned()))
@@ -202,6 +204,7 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
             let put = RecordKey::new(name).put_if_absent(value, now, self.retention_ms());
             match self.propose_system(&put).await?.reply.into() {
                 PutOutcome::Stored => return Ok(value.to_vec()),
+                // This member's estimate of the log time was too old.
                 PutOutcome::Late(log_time) => now = log_time,
                 PutOutcome::Exists => {
                     // If the record has expired in the meantime, try again.
@@ -220,9 +223,11 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
 
     fn encrypt_record(&self, key: &[u8], plaintext: &[u8]) -> Vec<u8> {
         // The result is a random nonce, followed by the ciphertext and its authentication tag.
-        let nonce = [(); NONCE_BYTES / 8].map(|()| self.entropy.draw().to_le_bytes());
+        let nonce =
+            [(); NONCE_BYTES / size_of::<u64>()].map(|()| self.entropy.draw().to_le_bytes());
         let nonce: [u8; NONCE_BYTES] =
             nonce.as_flattened().try_into().expect("the nonce has NONCE_BYTES bytes");
+
         let cipher_key =
             derive_record_key(self.system.secrets().as_ref().map(|ring| ring.first()), key);
         let mut ciphertext = vec![0; plaintext.len() + TAG_BYTES];
@@ -234,16 +239,21 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
     fn decrypt_record(&self, key: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
         let (nonce, ciphertext) = ciphertext.split_first_chunk::<NONCE_BYTES>()?;
         let mut plaintext = vec![0; ciphertext.len().checked_sub(TAG_BYTES)?];
+
         // Try each cluster secret, because the secrets may have been rotated since the encryption.
         // Finally try without a secret.
         let ring = self.system.secrets();
         let secrets = ring.iter().flat_map(|ring| ring.ids().map(|id| ring.find(id)));
-        let mut keys = secrets.chain([None]).map(|secret| derive_record_key(secret, key));
         let nonce = Nonce::from(*nonce);
-        keys.any(|key| {
-            XChaCha20Poly1305::open(&key, &nonce, ciphertext, None, &mut plaintext).is_ok()
-        })
-        .then_some(plaintext)
+        for secret in secrets.chain([None]) {
+            let cipher_key = derive_record_key(secret, key);
+            if XChaCha20Poly1305::open(&cipher_key, &nonce, ciphertext, None, &mut plaintext)
+                .is_ok()
+            {
+                return Some(plaintext);
+            }
+        }
+        None
     }
 }
 

@@ -16,13 +16,14 @@ use crate::cluster::join_protocol::{
     Admission, JoinRequest, JoinResponse, OTHER_VERSION, ResponseKey, consumer_id, decode, encode,
 };
 use crate::cluster::member_info::MemberInfo;
+use crate::cluster::members::Members;
 use crate::cluster::topology::{Island, Member, Topology};
 use crate::compat::join_requests::{fallbacks, is_too_old};
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
-use crate::handle::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError};
+use crate::handle::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError, Tickets};
 use crate::handle::{Deadline, Node};
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use holm_raft_core::{MemberId, bug};
@@ -46,6 +47,8 @@ const EXPIRED_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 const AT_WITNESS: &str = "the contacted member is the witness, which must not be sent tickets";
 /// The pause between two attempts to join.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The length of the member id with which the payload of a join ticket begins.
+const ID_BYTES: usize = size_of::<u64>();
 
 /// A one-time ticket that lets a new member join a cluster. The text form consists of the cluster's
 /// name, the new member's id and the secret part: `harbour/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9`.
@@ -172,12 +175,14 @@ impl<S: StateMachine> Node<S> {
         if self.requires_encrypted_join().await? {
             ticket.require_encryption();
         }
+
         let node = match node {
             Some(node) => node,
             None => self.reserve_member_id(ttl).await?,
         };
         let payload = kind.payload(node);
         let ticket = tickets.issue_with_retention(ticket, ttl, EXPIRED_RETENTION, &payload).await?;
+
         let cluster = self.status().borrow().cluster.clone();
         Ok(JoinTicket { cluster, node, ticket })
     }
@@ -190,6 +195,7 @@ impl<S: StateMachine> Node<S> {
         if !members.iter().any(|member| member.is_witness()) {
             return Ok(false);
         }
+
         let deadline = self.attempt_within(&Deadline::new(self.default_timeout()));
         let result = self.negotiate(Capability::EncryptedTickets, &deadline).await;
         Ok(!matches!(result, Ok(Err(member)) if member.presence == Presence::Confirmed))
@@ -204,31 +210,18 @@ impl<S: StateMachine> Node<S> {
         // The reservation's payload is random, so that `create` can tell this call's reservation
         // from a concurrent one.
         let nonce = [self.entropy.draw().to_le_bytes(), self.entropy.draw().to_le_bytes()];
+
         // The id that the previous iteration reserved, if any.
         let mut reserved = None;
         loop {
-            let members = self.members().await?.members;
-            let highest = members.last().map_or(0, |last| last.node);
-            let members = members.iter().map(|member| member.node.to_le_bytes().to_vec());
-            let mut used_ids: BTreeSet<Vec<u8>> = members.collect();
-            let candidate = self.system.with_state(|state, _| {
-                // An invitation with a caller-chosen id has no reservation, but its payload begins
-                // with that id.
-                let payloads = state.tickets.payloads(JOIN_PURPOSE.as_bytes());
-                used_ids.extend(payloads.filter_map(<[u8]>::first_chunk::<8>).map(Vec::from));
-                let is_free = |id: &u64| {
-                    let name = reservations.reservation_name(&id.to_le_bytes());
-                    let is_reserved = reserved != Some(*id) && state.tickets.contains(&name);
-                    !is_reserved && !used_ids.contains(&id.to_le_bytes()[..])
-                };
-                // Prefer ids above the highest member id, then wrap around.
-                (highest..u64::MAX).map(|last| last + 1).chain(1..highest).find(is_free)
-            });
-            let candidate = candidate.expect("there are more ids than members and tickets");
+            let members = self.members().await?;
+            let candidate = self.next_free_id(&members, &reservations, reserved);
+
             // This call has reserved the id, and the id is still free.
             if reserved == Some(candidate) {
                 return Ok(candidate);
             }
+
             let name = reservations.reservation_name(&candidate.to_le_bytes());
             let outcome =
                 reservations.create(name, ttl, EXPIRED_RETENTION, nonce.as_flattened()).await?;
@@ -236,6 +229,35 @@ impl<S: StateMachine> Node<S> {
             // caller-chosen id may have been committed before the reservation.
             reserved = (outcome == CreateOutcome::Created).then_some(candidate);
         }
+    }
+
+    /// Returns an id that no member, join ticket or reservation uses. The caller's own reservation,
+    /// `reserved`, counts as free.
+    fn next_free_id(
+        &self,
+        members: &Members,
+        reservations: &Tickets<S>,
+        reserved: Option<u64>,
+    ) -> u64 {
+        let highest = members.members.last().map_or(0, |last| last.node);
+        let member_ids = members.members.iter().map(|member| member.node.to_le_bytes().to_vec());
+        let mut used_ids: BTreeSet<Vec<u8>> = member_ids.collect();
+
+        let free_id = self.system.with_state(|state, _| {
+            // An invitation with a caller-chosen id has no reservation, but its payload begins with
+            // that id.
+            let payloads = state.tickets.payloads(JOIN_PURPOSE.as_bytes());
+            used_ids.extend(payloads.filter_map(<[u8]>::first_chunk::<ID_BYTES>).map(Vec::from));
+
+            let is_free = |id: &u64| {
+                let name = reservations.reservation_name(&id.to_le_bytes());
+                let is_reserved = reserved != Some(*id) && state.tickets.contains(&name);
+                !is_reserved && !used_ids.contains(&id.to_le_bytes()[..])
+            };
+            // Prefer ids above the highest member id, then wrap around.
+            (highest..u64::MAX).map(|last| last + 1).chain(1..highest).find(is_free)
+        });
+        free_id.expect("there are more ids than members and tickets")
     }
 }
 
@@ -301,7 +323,7 @@ pub async fn join(
     addresses: &[String],
     timeout: Duration,
 ) -> Result<(), JoinError> {
-    request_admission(config, env, ticket, addresses, (timeout, None)).await
+    request_admission(config, env, ticket, addresses, timeout, None).await
 }
 
 /// Like [`join`], for a member that will run the state machine `S`. If this build is too old for
@@ -317,36 +339,43 @@ pub async fn join_as<S: StateMachine>(
     addresses: &[String],
     timeout: Duration,
 ) -> Result<(), JoinError> {
-    request_admission(config, env, ticket, addresses, (timeout, Some(S::STATE_VERSION))).await
+    request_admission(config, env, ticket, addresses, timeout, Some(S::STATE_VERSION)).await
 }
 
+/// Asks the members at `addresses` in turn to admit this member, until one admits or refuses it.
+/// `version` is the newest version of the state that this build supports, if known.
 async fn request_admission(
     config: &mut Config,
     env: &Environment,
     ticket: &JoinTicket,
     addresses: &[String],
-    (timeout, version): (Duration, Option<u32>),
+    timeout: Duration,
+    version: Option<u32>,
 ) -> Result<(), JoinError> {
     let member_id = load_or_create_identity(config, env)?;
     let consumer = consumer_id(member_id, config.security.key_pair().map(KeyPair::public));
     let requests = encode_requests(config, env, &ticket.ticket, consumer, version);
     let response_key = ResponseKey::new(&ticket.ticket.name().0, consumer, &requests[0]);
+
     let mut witnesses = BTreeSet::new();
     let deadline = deadline_after(timeout);
     let mut last_error = "no address was given".to_owned();
-    let mut logged_errors = std::collections::BTreeSet::new();
+    let mut logged_errors = BTreeSet::new();
     for (attempt, address) in addresses.iter().cycle().enumerate() {
-        let (mut response, mut refusals) = (Ok(None), 0);
+        // Fall back to older formats of the request until the member understands one.
+        let round = attempt / addresses.len();
+        let mut response = Ok(None);
+        let mut refusals = 0;
         for request in &requests {
-            let (caller, round) =
-                (non_member_identity(config, env, member_id), attempt / addresses.len());
-            let result = send_request(env, address, caller, request, (round, deadline)).await;
+            let caller = non_member_identity(config, env, member_id);
+            let result = send_request(env, address, caller, request, round, deadline).await;
             response = result.map(|reply| decode_response(&reply.answer, &response_key, ticket));
             if !matches!(&response, Ok(Some(JoinResponse::Refused(why))) if why == OTHER_VERSION) {
                 break;
             }
             refusals += 1;
         }
+
         let is_too_old = |why: &str| is_too_old(&ticket.ticket, why, requests.len() - refusals);
         let error = match response {
             Err(error) => error.to_string(),
@@ -371,15 +400,18 @@ async fn request_admission(
             }
             Ok(Some(_)) => format!("{address} sent an unexpected response"),
         };
+
         if logged_errors.insert(error.clone()) {
             tracing::info!(node = config.node, "not admitted yet: {error}");
         }
         last_error = error;
+
         if Instant::now() + RETRY_PAUSE >= deadline {
             break;
         }
         sleep(RETRY_PAUSE).await;
     }
+
     Err(JoinError::Unanswered { waited: timeout, why: last_error })
 }
 
@@ -389,6 +421,7 @@ fn decode_response(bytes: &[u8], key: &ResponseKey, ticket: &JoinTicket) -> Opti
     if let Some(response) = key.verify(bytes) {
         return decode(&response);
     }
+
     Some(match decode(bytes)? {
         JoinResponse::Admitted(_) if ticket.ticket.requires_encryption() => {
             JoinResponse::Later("the responding member does not know the ticket".into())
@@ -409,20 +442,35 @@ fn encode_requests(
     let own_entry = config.topology.member(config.node).cloned();
     // An empty island name selects the island (network) of the responding member.
     let own_entry = own_entry.unwrap_or_else(|| Member::new(config.node, "", None));
+
     // Tell the cluster whether this member's storage survives a restart.
     let storage = env.disk.lasts().into();
     let info = MemberInfo { storage, ..MemberInfo::from(&own_entry) };
-    let (info, extension) = (info.encode().to_vec(), Extension::NEWEST as u8);
+    let info = info.encode().to_vec();
+    let extension = Extension::NEWEST as u8;
+
     let fallbacks = fallbacks(ticket, &info, version);
-    let ticket = ticket.encrypt(&ticket_context(consumer, (&info, extension, version)));
+    let fields = JoinFields { info: &info, extension, version };
+    let ticket = ticket.encrypt(&ticket_context(consumer, fields));
     let newest = JoinRequest::JoinEncrypted { ticket, info, extension, version };
     [newest].iter().chain(&fallbacks).map(|request| Zeroizing::new(encode(request))).collect()
 }
 
+/// The fields of a join request that describe the new member.
+#[derive(Clone, Copy)]
+struct JoinFields<'a> {
+    /// The member's encoded [`MemberInfo`].
+    info: &'a [u8],
+    /// The newest level of store commands that the member can decode.
+    extension: u8,
+    /// The newest version of the state that the member supports.
+    version: Option<u32>,
+}
+
 /// Returns the context for which a ticket is encrypted: the sender, and all other fields of its
 /// request. If the witness alters any of them, the ticket can't be decrypted.
-fn ticket_context(consumer: [u8; 32], fields: (&[u8], u8, Option<u32>)) -> Vec<u8> {
-    encode(&(consumer, fields))
+fn ticket_context(consumer: [u8; 32], fields: JoinFields<'_>) -> Vec<u8> {
+    encode(&(consumer, (fields.info, fields.extension, fields.version)))
 }
 
 /// Returns the joining member's id and incarnation (the number that identifies its storage). The
@@ -445,12 +493,14 @@ async fn send_request(
     address: &str,
     caller: transport::Caller,
     request: &[u8],
-    (round, deadline): (usize, Instant),
+    round: usize,
+    deadline: Instant,
 ) -> Result<transport::NonMemberResponse, transport::NonMemberError> {
     let timing = Timing::default();
     let limit = deadline.saturating_duration_since(Instant::now());
     let limit = limit.max(timing.connect_timeout + timing.hello_timeout);
     let timing = timing.after_failures(u32::try_from(round).unwrap_or(u32::MAX));
+
     let response =
         transport::request_as_non_member(&*env.network, address, caller, request, timing);
     tokio::time::timeout(limit, response).await.unwrap_or_else(|_| {
@@ -470,6 +520,7 @@ fn topology_from_admission(admission: Admission, address: &str) -> Result<Topolo
         })?;
         topology.members.push(info.into_topology_member(node));
     }
+
     let member_islands = topology.members.iter().map(|member| &member.island);
     let link_islands = topology.links.iter().flat_map(|link| [&link.from, &link.to]);
     let names: BTreeSet<_> = member_islands.chain(link_islands).cloned().collect();
@@ -493,9 +544,13 @@ impl FromStr for JoinTicket {
     fn from_str(text: &str) -> Result<Self, ParseJoinTicketError> {
         // A ticket read from a file may start with a byte order mark.
         let text = text.trim_start_matches('\u{feff}').trim();
+
         let mut parts = text.rsplitn(3, '/');
         let mut part = || parts.next().ok_or(ParseJoinTicketError::Parts);
-        let (ticket, node, cluster) = (part()?, part()?, part()?);
+        let ticket = part()?;
+        let node = part()?;
+        let cluster = part()?;
+
         let node = node.parse().ok().filter(|node| *node > 0).ok_or(ParseJoinTicketError::Parts)?;
         Ok(Self { cluster: cluster.to_owned(), node, ticket: ticket.parse()? })
     }

@@ -52,20 +52,25 @@ impl<S: StateMachine> Node<S> {
     /// [`Error::Stopped`].
     pub async fn lead(&self) -> Result<Leadership<S>, Error> {
         self.require_data()?;
+
         loop {
+            // A stop also ends the wait, but without a term.
             let term = self.wait_for_status(|status| {
-                status.stopped.as_ref().map(|_| None).or_else(|| own_term(status).map(Some))
+                if status.stopped.is_some() { Some(None) } else { own_term(status).map(Some) }
             });
             let term = term.await.ok_or_else(|| self.stopped_error())?;
+
             let settings = Settings { leader_term: Some(Term(term)), ..self.settings };
             let leadership = Leadership { node: Node { settings, ..self.clone() }, term };
             bug!(LeadsBeforeCatchingUp => return Ok(leadership));
+
             // The read index is at least that of this term's first entry (thesis §6.4). The read
             // also proves that a quorum has accepted a leader since this method was called.
             let is_caught_up = self.read(|_| ()).await.is_ok();
             if is_caught_up && own_term(&self.status.borrow()) == Some(term) {
                 return Ok(leadership);
             }
+
             // A read can fail immediately, for example if the member is busy.
             self.pause_before_retry(&Deadline::new(std::time::Duration::MAX)).await;
         }

@@ -77,7 +77,9 @@ impl<S: StateMachine> Node<S> {
     pub async fn snapshot(&self) -> Result<SnapshotReport, Error> {
         let _exclusive = self.system.snapshot_lock.lock().await;
         let disk_bytes_before = self.ask_driver(DriverRequest::MeasureDisk).await?;
-        let (mut complete, mut newest) = (true, Default::default());
+
+        let mut complete = true;
+        let mut newest = Default::default();
         for _ in 0..holm_wal::Snapshots::KEPT {
             bug!(SnapshotRequestSkipsCatchUp =>
                 newest = self.ask_driver(DriverRequest::Snapshot).await??; break);
@@ -86,6 +88,7 @@ impl<S: StateMachine> Node<S> {
                 self.is_witness() || self.propose_system(&Command::AdvanceClock).await.is_ok();
             newest = self.ask_driver(DriverRequest::Snapshot).await??;
         }
+
         let disk_bytes_after = self.ask_driver(DriverRequest::MeasureDisk).await?;
         let (index, snapshot_bytes) = newest;
         let index = index.0;
@@ -97,6 +100,7 @@ impl<S: StateMachine> Node<S> {
         if to == self.id() {
             return self.snapshot().await.map_err(|error| error.to_string());
         }
+
         let response = self.call_member(to, Request::Snapshot, REMOTE_SNAPSHOT_TIMEOUT).await;
         explain(response)?
     }
@@ -153,11 +157,8 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Responds to a maintenance call, unless the caller stops waiting first.
-    async fn serve_maintenance_call(
-        self,
-        IncomingCall { request, id, cancellation }: IncomingCall,
-        calls_in_flight: usize,
-    ) {
+    async fn serve_maintenance_call(self, call: IncomingCall, calls_in_flight: usize) {
+        let IncomingCall { request, id, cancellation } = call;
         let respond = async {
             let response = match postcard::from_bytes(&request) {
                 Ok(Request::Snapshot) => {
@@ -176,6 +177,7 @@ impl<S: StateMachine> Node<S> {
             };
             self.respond_to_call(id, response).await;
         };
+
         tokio::select! {
             biased;
             () = respond => {}
@@ -210,6 +212,7 @@ pub(super) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) ->
                 *output = Some(value);
             }
         }
+
         if slots.iter().any(|(_, output)| output.is_none()) {
             return Poll::Pending;
         }
@@ -222,12 +225,14 @@ pub(super) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) ->
 pub(super) async fn spawn_maintenance<S: StateMachine>(node: &Node<S>) {
     let mut calls = node.serve(Service::Maintenance).await;
     let weak = WeakNode::downgrade(node);
+
     tokio::task::spawn(async move {
         let mut tasks: Vec<(u64, JoinHandle<()>)> = Vec::new();
         while let Some(call) = calls.recv().await
             && let Some(node) = weak.upgrade()
         {
             tasks.retain(|(_, task)| !task.is_finished());
+
             let caller = call.id.caller();
             let in_flight = tasks.iter().filter(|(other, _)| *other == caller).count();
             tasks.push((caller, tokio::task::spawn(node.serve_maintenance_call(call, in_flight))));

@@ -105,6 +105,7 @@ impl<S: StateMachine> Node<S> {
         if matches!(&change, Change::Add { new, .. } if new.member.is_witness()) {
             self.require(Capability::Witness, &deadline).await?;
         }
+
         let mut effect = Effect::None;
         let attempts =
             self.attempt_change(change, options, expect.0, attempt, &deadline, &mut effect);
@@ -119,8 +120,8 @@ impl<S: StateMachine> Node<S> {
         })
     }
 
-    /// Makes the attempts of a membership change, and returns the result of the last one. `effect`
-    /// describes the earlier ones.
+    /// Makes the attempts of a membership change, and returns the result of the last one. Records
+    /// in `effect` whether an earlier attempt may have taken effect.
     async fn attempt_change(
         &self,
         change: Change,
@@ -132,11 +133,11 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<Index, MembershipError> {
         let mut other_change_pending = false;
         loop {
-            let (change, allow) = (change.clone(), options.allow.clone());
-            match self
-                .call_leader(LeaderRequest::Change { change, expect, allow, attempt }, deadline)
-                .await?
-            {
+            let change = change.clone();
+            let allow = options.allow.clone();
+            let request = LeaderRequest::Change { change, expect, allow, attempt };
+
+            match self.call_leader(request, deadline).await? {
                 LeaderResponse::Changed { index } => return Ok(Index(index)),
                 // The configuration has changed, and its index is `now`. The caller did not require
                 // a specific configuration, so retry with that index.
@@ -158,9 +159,11 @@ impl<S: StateMachine> Node<S> {
                 // The change may have taken effect. `Transferring` is not a valid response to a
                 // change, and is treated the same way.
                 LeaderResponse::OutcomeUnknown | LeaderResponse::Transferring { .. } => {
-                    (attempt, *effect) = (Attempt::Retry, Effect::Possible);
+                    attempt = Attempt::Retry;
+                    *effect = Effect::Possible;
                 }
             }
+
             if !self.pause_before_retry(deadline).await {
                 return Err(match attempt {
                     Attempt::First if other_change_pending => Refusal::Pending.into(),
@@ -198,6 +201,7 @@ impl<S: StateMachine> Node<S> {
                     return self.await_new_leader(to, old_leader, &deadline).await;
                 }
             }
+
             if !self.pause_before_retry(&deadline).await {
                 return Err(deadline.unavailable().into());
             }
@@ -227,12 +231,14 @@ impl<S: StateMachine> Node<S> {
             if let Some(new_leader) = leader.filter(is_new_leader) {
                 return Ok(new_leader);
             }
+
             if transfer_deadline.remaining().is_zero() && leader.is_some() {
                 return Err(match to {
                     Some(to) => Refusal::NotTakenOver { to }.into(),
                     None => Error::Unknown { waited }.into(),
                 });
             }
+
             if !self.pause_before_retry(deadline).await {
                 return Err(deadline.unknown().into());
             }
@@ -253,6 +259,7 @@ impl<S: StateMachine> Node<S> {
             deadline: self.clock_deadline_ms(&attempt),
             reply,
         })?;
+
         match attempt.run(response).await {
             Some(Ok(response)) => Ok(response),
             Some(Err(_)) => Err(self.stopped_error()),

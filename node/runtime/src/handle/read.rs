@@ -144,17 +144,19 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<ReadResult<R>, Error> {
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         let (mut response, read) = SharedRead::new(read);
+
         let mode = match options.consistency {
             Consistency::Linearizable => ReadMode::ReadIndex,
             Consistency::Lease => ReadMode::Lease,
             Consistency::Local => {
                 // Index 0 is always applied, so the read needs no particular entry.
-                return self.read_at_index(Index(0), &deadline, (response, read)).await;
+                return self.read_at_index(Index(0), &deadline, response, read).await;
             }
             Consistency::From(index) => {
-                return self.read_at_index(index, &deadline, (response, read)).await;
+                return self.read_at_index(index, &deadline, response, read).await;
             }
         };
+
         loop {
             // Each attempt has a short deadline, so that a lost ReadIndex request is repeated well
             // before the caller's timeout.
@@ -162,6 +164,7 @@ impl<S: StateMachine> Node<S> {
             let (serve, failure_receiver) = read.new_attempt();
             let deadline_ms = self.clock_deadline_ms(&attempt);
             self.send_request(DriverRequest::Read { mode, deadline: deadline_ms, serve })?;
+
             let failure =
                 match attempt.run(read.await_result(&mut response, failure_receiver)).await {
                     Some(Ok(result)) => return Ok(result),
@@ -171,10 +174,15 @@ impl<S: StateMachine> Node<S> {
                     // This attempt has timed out. `Refused` is the only failure that is retried.
                     None => RequestError::Refused,
                 };
+
             if failure != RequestError::Refused || !self.pause_before_retry(&deadline).await {
+                // Without a leader, a busy state machine is not the cause.
                 let has_leader = self.status.borrow().leader.is_some();
-                let error = if has_leader { Self::read_error } else { Self::request_error };
-                return Err(error(self, &deadline, failure));
+                return Err(if has_leader {
+                    self.read_error(&deadline, failure)
+                } else {
+                    self.request_error(&deadline, failure)
+                });
             }
         }
     }
@@ -185,7 +193,8 @@ impl<S: StateMachine> Node<S> {
         &self,
         from: Index,
         deadline: &Deadline,
-        (mut response, read): (ResultReceiver<R>, SharedRead<S, R>),
+        mut response: ResultReceiver<R>,
+        read: SharedRead<S, R>,
     ) -> Result<ReadResult<R>, Error> {
         let (serve, failure_receiver) = read.new_attempt();
         self.send_request(DriverRequest::ReadLocal {
@@ -193,18 +202,22 @@ impl<S: StateMachine> Node<S> {
             deadline: self.clock_deadline_ms(deadline),
             serve,
         })?;
-        let error = |failure| {
-            let is_committed = from.0 <= self.status.borrow().commit;
-            let convert = if is_committed { Self::read_error } else { Self::request_error };
-            convert(self, deadline, failure)
-        };
-        match deadline.run(read.await_result(&mut response, failure_receiver)).await {
-            Some(Ok(result)) => Ok(result),
-            Some(Err(Some(failure))) => Err(error(failure)),
+
+        let failure = match deadline.run(read.await_result(&mut response, failure_receiver)).await {
+            Some(Ok(result)) => return Ok(result),
+            Some(Err(Some(failure))) => failure,
             // A failure without a reason means that the member has stopped.
-            Some(Err(None)) => Err(self.wait_for_stop_error().await),
+            Some(Err(None)) => return Err(self.wait_for_stop_error().await),
             // A timeout. `Refused` is reported as `Error::Unavailable`.
-            None => Err(error(RequestError::Refused)),
+            None => RequestError::Refused,
+        };
+
+        // A busy state machine can be the cause only if the entry was ready to be applied.
+        let is_committed = from.0 <= self.status.borrow().commit;
+        if is_committed {
+            Err(self.read_error(deadline, failure))
+        } else {
+            Err(self.request_error(deadline, failure))
         }
     }
 
@@ -271,6 +284,7 @@ impl<S: StateMachine, R: Send + 'static> SharedRead<S, R> {
             result = &mut *result_receiver => return result.map(or_resume_panic).map_err(|_| None),
             failure_receiver = failure_receiver => failure_receiver,
         };
+
         match attempt_result {
             Ok(failure) => Err(Some(failure)),
             // The driver has stopped and dropped the attempt.
@@ -410,6 +424,7 @@ impl<S: StateMachine> Node<S> {
         let reservation = self.watch_budget.reserve(1);
         holm_raft_core::limit::is_hit("watches_max", reservation.is_none());
         let reservation = reservation.ok_or(Error::Busy { limit: "watches_max" })?;
+
         let closure = Some(Closure { select: Box::new(select), last_index: None });
         let requests = self.requests.downgrade();
         Ok(Watch { requests, closure, in_flight: None, _reservation: reservation })
@@ -427,6 +442,7 @@ impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
         if self.in_flight.is_none() {
             let requests = self.requests.upgrade()?;
             let permit = requests.reserve().await.ok()?;
+
             // There is no `await` until `in_flight` is set, so cancellation cannot lose the
             // closure.
             let (sender, in_flight) = oneshot::channel();
@@ -434,6 +450,7 @@ impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
             permit.send(DriverRequest::Watch(Box::new(active)));
             self.in_flight = Some(in_flight);
         }
+
         let outcome = self.in_flight.as_mut()?.await;
         self.in_flight = None;
         let (value, closure) = or_resume_panic(outcome.ok()?);
@@ -457,11 +474,13 @@ impl<S: StateMachine, R: Send + 'static> Watcher for ActiveWatch<S, R> {
         if closure.last_index.replace(index) == Some(index) {
             return true;
         }
+
         let state = state.downcast_ref().expect("a node has one state machine");
         // `None` from the closure means "keep waiting". A value or a panic ends the wait.
         let Some(outcome) = catch_panic(|| (closure.select)(state)).transpose() else {
             return true;
         };
+
         if let Some((closure, sender)) = self.0.take() {
             // Sending fails if the stream has just been dropped.
             let _ = sender.send(outcome.map(|value| (value, closure)));

@@ -15,11 +15,16 @@ impl<S: StateMachine> NodeBuilder<S> {
     pub fn from_dir(directory: impl AsRef<Path>) -> Result<Self, FileError> {
         Settings::load(directory.as_ref(), |settings| {
             let builder = Node::builder(settings.to_config()?);
-            let builder = builder.adaptive_timeouts(settings.adaptive_timeouts.unwrap_or(true));
-            let builder = settings.read_proxy()?.into_iter().fold(builder, Self::proxy);
+            let mut builder = builder.adaptive_timeouts(settings.adaptive_timeouts.unwrap_or(true));
+            if let Some(proxy) = settings.read_proxy()? {
+                builder = builder.proxy(proxy);
+            }
+
             // `Settings::parse` has checked the bounds.
-            let priority = settings.priority.and_then(|priority| priority.try_into().ok());
-            Ok(priority.into_iter().fold(builder, Self::priority))
+            if let Some(Ok(priority)) = settings.priority.map(u8::try_from) {
+                builder = builder.priority(priority);
+            }
+            Ok(builder)
         })
     }
 }

@@ -36,13 +36,17 @@ fn or_empty<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<u64, LimitCa
 impl Announcement {
     fn new(limits: &Limits) -> Self {
         let bytes = limits.iter().map(|(node, limit)| (*node, limit.map(|(bytes, _)| bytes)));
-        let causes = limits.iter().filter_map(|(node, limit)| Some((*node, (*limit)?.1)));
+        let causes =
+            limits.iter().filter_map(|(node, limit)| limit.map(|(_, cause)| (*node, cause)));
         Self { bytes: bytes.collect(), causes: causes.collect() }
     }
 
     fn into_limits(self) -> Limits {
         let cause = |node| self.causes.get(node).copied().unwrap_or_default();
-        self.bytes.iter().map(|(node, bytes)| (*node, bytes.map(|it| (it, cause(node))))).collect()
+        self.bytes
+            .iter()
+            .map(|(node, limit)| (*node, limit.map(|bytes| (bytes, cause(node)))))
+            .collect()
     }
 }
 
@@ -61,18 +65,25 @@ impl Announcer {
         let now = Instant::now();
         let Ok(members) = node.members_local().await else { return };
         let members = members.without_witness();
-        let (me, capacity) = (node.id(), &node.system.capacity);
+        let me = node.id();
+        let capacity = &node.system.capacity;
+
         // The last leader may have announced this member as offline, and so without a limit.
-        if std::mem::replace(&mut self.leader, members.leader) != members.leader {
+        if self.leader != members.leader {
+            self.leader = members.leader;
             self.acknowledged.retain(|id, _| Some(*id) != members.leader);
         }
+
         let is_leader = members.leader == Some(me);
-        let peers = members.members.iter().filter(|it| it.node != me);
-        let offline = peers.clone().filter(|it| is_leader && !it.route().is_connected());
-        let offline = offline.map(|it| (it.node, it.standing)).collect();
-        capacity.set_members(peers.map(|it| it.node).chain([me]).collect(), offline);
+        let peers = members.members.iter().filter(|member| member.node != me);
+        let offline = peers.clone().filter(|peer| is_leader && !peer.route().is_connected());
+        let offline = offline.map(|peer| (peer.node, peer.standing)).collect();
+        capacity.set_members(peers.map(|peer| peer.node).chain([me]).collect(), offline);
+
         let mut limits = capacity.known_limits();
         self.warn_about_learner(&members.members, &limits);
+
+        // Only the leader announces the limits of other members.
         limits.retain(|id, _| *id == me || is_leader);
         let recipients = self.recipients(me, &members.members, &limits, now);
         let calls: Vec<_> = recipients.iter().map(|to| announce(node, *to, &limits)).collect();
@@ -83,16 +94,19 @@ impl Announcer {
 
     /// Warns once if a learner's limit is less than half of every voter's.
     fn warn_about_learner(&mut self, members: &[Member], limits: &Limits) {
-        let [of_learners, of_voters] = [true, false].map(|is_learner| {
-            let group =
-                members.iter().filter(|it| (it.standing == MemberRole::Learner) == is_learner);
-            group.filter_map(|it| Some(((*limits.get(&it.node)?)?.0, it.node))).min()
-        });
-        if let (Some((bytes, learner)), Some((voter_bytes, _))) = (of_learners, of_voters)
-            && bytes < voter_bytes / 2
-            && self.limiting_learner.replace(learner) != Some(learner)
-        {
-            let (limit, hint) = (Size(bytes), "raise its limit, or remove it");
+        let limit_and_id = |member: &Member| {
+            let (bytes, _) = limits.get(&member.node).copied().flatten()?;
+            Some((bytes, member.node))
+        };
+        let learners = members.iter().filter(|member| member.standing == MemberRole::Learner);
+        let voters = members.iter().filter(|member| member.standing != MemberRole::Learner);
+        let Some((bytes, learner)) = learners.filter_map(limit_and_id).min() else { return };
+        let Some((voter_bytes, _)) = voters.filter_map(limit_and_id).min() else { return };
+
+        if bytes < voter_bytes / 2 && self.limiting_learner != Some(learner) {
+            self.limiting_learner = Some(learner);
+            let limit = Size(bytes);
+            let hint = "raise its limit, or remove it";
             tracing::warn!("learner {learner} limits the cluster's store to {limit}; {hint}");
         }
     }
@@ -105,16 +119,18 @@ impl Announcer {
         limits: &Limits,
         now: Instant,
     ) -> Vec<u64> {
-        let is_learner = |member: &Member| member.standing == MemberRole::Learner;
-        let is_quiet = members.iter().any(|member| member.node == me && is_learner(member));
         self.acknowledged.retain(|id, (acknowledged, sent_at)| {
             let age_ms = millis(now.saturating_duration_since(*sent_at));
             let is_same_link = |peer: &Member| peer.node == *id && peer.reached_for_ms >= age_ms;
             acknowledged == limits && members.iter().any(is_same_link)
         });
+
+        // Two learners never call each other, so that they need no session.
+        let is_learner = |member: &Member| member.standing == MemberRole::Learner;
+        let is_self_learner = members.iter().any(|member| member.node == me && is_learner(member));
         let peers = members.iter().filter(|peer| peer.node != me && peer.route().is_connected());
-        let peers = peers.filter(|peer| !(is_quiet && is_learner(peer))).map(|peer| peer.node);
-        peers.filter(|id| !self.acknowledged.contains_key(id)).collect()
+        let peers = peers.filter(|peer| !(is_self_learner && is_learner(peer)));
+        peers.map(|peer| peer.node).filter(|id| !self.acknowledged.contains_key(id)).collect()
     }
 }
 
@@ -122,6 +138,7 @@ impl Announcer {
 async fn announce<S: StateMachine>(node: &Node<S>, to: u64, limits: &Limits) -> Option<u64> {
     let request = Request::StoreLimits(Announcement::new(limits));
     let response = node.call_member(to, request, CALL_TIMEOUT).await.ok()?;
+
     // A member without a limit never announces that.
     let known = response.map(Announcement::into_limits).unwrap_or_default();
     let current = if known.contains_key(&to) { Limits::new() } else { [(to, None)].into() };
@@ -134,7 +151,8 @@ impl<S: StateMachine> Node<S> {
     /// Records the announced limits, and returns all known limits. A member without a limit of its
     /// own enforces none.
     pub(super) fn on_announcement(&self, announcement: Announcement) -> Announcement {
-        let (capacity, mut limits) = (&self.system.capacity, announcement.into_limits());
+        let capacity = &self.system.capacity;
+        let mut limits = announcement.into_limits();
         if capacity.has_limit() {
             limits.remove(&self.id());
             capacity.learn_limits(limits, Limits::new());

@@ -72,6 +72,10 @@ pub(crate) enum CreateOutcome {
 /// on this member's estimate of log time (the leader's timestamps on entries). If the deadline has
 /// already passed, the reply reports the actual log time for the next attempt.
 const ATTEMPTS_MAX: u32 = 4;
+/// The shortest lifetime of a ticket.
+const TTL_MIN: Duration = Duration::from_secs(1);
+/// The longest lifetime of a ticket: 400 days.
+const TTL_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
 
 impl<S: StateMachine> Node<S> {
     /// Returns the one-time tickets for `purpose`, a string of 1 to 64 bytes. A ticket is valid
@@ -139,10 +143,12 @@ impl<S: StateMachine> Tickets<S> {
     ) -> Result<CreateOutcome, TicketError> {
         check_size("a ticket's purpose", self.purpose.len(), Self::PURPOSE_BYTES_MAX)?;
         check_size("a ticket's payload", payload.len(), Self::PAYLOAD_BYTES_MAX)?;
-        if ttl < Duration::from_secs(1) || ttl > Duration::from_secs(400 * 24 * 3600) {
+        if ttl < TTL_MIN || ttl > TTL_MAX {
             return Err(TicketError::Lifetime { ttl });
         }
-        let (ttl, started_at) = (millis(ttl), Instant::now());
+
+        let ttl = millis(ttl);
+        let started_at = Instant::now();
         // An estimate of the log time (the leader's clock), in milliseconds.
         let mut now = self.node.system.capped_now().0;
         for _ in 0..ATTEMPTS_MAX {
@@ -164,6 +170,7 @@ impl<S: StateMachine> Tickets<S> {
                 other => unreachable!("unexpected reply to issuing a ticket: {other:?}"),
             }
         }
+
         // Each attempt took longer than the TTL.
         let waited = Duration::from_millis(millis(started_at.elapsed()));
         Err(TicketError::Node(Error::Unavailable { waited }))
@@ -193,7 +200,9 @@ impl<S: StateMachine> Tickets<S> {
         let Ok(ticket) = text.parse::<Ticket>() else {
             return Ok(Err(self.count_refusal(RejectReason::Unknown)));
         };
-        let (purpose, consumer) = (self.purpose.clone(), consumer.to_vec());
+
+        let purpose = self.purpose.clone();
+        let consumer = consumer.to_vec();
         match self.propose(Command::Consume { name: ticket.name(), purpose, consumer }).await? {
             Reply::Consumed { payload } => Ok(Ok(payload)),
             Reply::Refused(reason) => Ok(Err(self.count_refusal(reason))),
@@ -206,7 +215,9 @@ impl<S: StateMachine> Tickets<S> {
     /// has consumed the ticket.
     pub(crate) async fn spend(&self, text: &str, consumer: &[u8]) -> Result<(), TicketError> {
         let Ok(ticket) = text.parse::<Ticket>() else { return Ok(()) };
-        let (purpose, consumer) = (self.purpose.clone(), consumer.to_vec());
+
+        let purpose = self.purpose.clone();
+        let consumer = consumer.to_vec();
         self.propose(Command::Spend { name: ticket.name(), purpose, consumer }).await?;
         Ok(())
     }
@@ -256,6 +267,7 @@ impl<S: StateMachine> Tickets<S> {
 const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 const SECRET_BYTES: usize = 16;
 const CHARACTERS: usize = 28;
+const BITS_PER_CHARACTER: usize = 5;
 const GROUP_LENGTH: usize = 4;
 /// The length of the secret plus two bytes for the 12-bit checksum.
 const CHECKSUMMED_BYTES: usize = SECRET_BYTES + 2;
@@ -326,13 +338,17 @@ impl Ticket {
         // The characters, plus one hyphen between each two groups.
         let length = CHARACTERS + CHARACTERS / GROUP_LENGTH - 1;
         let mut text = Zeroizing::new(String::with_capacity(length));
+
         for position in 0..CHARACTERS {
             if position > 0 && position % GROUP_LENGTH == 0 {
                 text.push('-');
             }
-            // Each base32 character encodes 5 bits.
-            let value = (0..5)
-                .fold(0, |value, bit| value << 1 | bit_at(&checksummed[..], position * 5 + bit));
+
+            let first_bit = position * BITS_PER_CHARACTER;
+            let mut value = 0;
+            for bit in first_bit..first_bit + BITS_PER_CHARACTER {
+                value = value << 1 | bit_at(&checksummed[..], bit);
+            }
             text.push(char::from(ALPHABET[usize::from(value)]));
         }
         text
@@ -343,8 +359,10 @@ impl Ticket {
         let hash = digest::hash_parts(&[b"holm ticket text", &self.0[..]]);
         let mut checksummed = Zeroizing::new([0; CHECKSUMMED_BYTES]);
         checksummed[..SECRET_BYTES].copy_from_slice(&self.0[..]);
+
         // The checksum is the first 12 bits of the hash.
-        (checksummed[SECRET_BYTES], checksummed[SECRET_BYTES + 1]) = (hash[0], hash[1] & 0xf0);
+        checksummed[SECRET_BYTES] = hash[0];
+        checksummed[SECRET_BYTES + 1] = hash[1] & 0xf0;
         checksummed
     }
 }
@@ -360,6 +378,11 @@ fn bit_at(bytes: &[u8], position: usize) -> u8 {
     bytes[position / 8] >> (7 - position % 8) & 1
 }
 
+/// Sets the bit at `position`, counted from the most significant bit of the first byte.
+fn set_bit(bytes: &mut [u8], position: usize) {
+    bytes[position / 8] |= 0x80 >> (position % 8);
+}
+
 impl FromStr for Ticket {
     type Err = MistypedTicket;
 
@@ -370,6 +393,7 @@ impl FromStr for Ticket {
         if text.len() > Self::TEXT_BYTES_MAX {
             return Err(MistypedTicket);
         }
+
         let mut checksummed = Zeroizing::new([0_u8; CHECKSUMMED_BYTES]);
         let mut count = 0;
         for letter in text.bytes().filter(|letter| *letter != b'-') {
@@ -383,13 +407,16 @@ impl FromStr for Ticket {
             if count == CHARACTERS {
                 return Err(MistypedTicket);
             }
+
             // Copy the character's 5 bits into the buffer, most significant bit first.
-            for bit in (0..5).filter(|bit| value >> (4 - bit) & 1 == 1) {
-                let position = count * 5 + bit;
-                checksummed[position / 8] |= 0x80 >> (position % 8);
+            for bit in 0..BITS_PER_CHARACTER {
+                if value >> (BITS_PER_CHARACTER - 1 - bit) & 1 == 1 {
+                    set_bit(&mut checksummed[..], count * BITS_PER_CHARACTER + bit);
+                }
             }
             count += 1;
         }
+
         let mut ticket = Self(Zeroizing::new([0; SECRET_BYTES]));
         ticket.0.copy_from_slice(&checksummed[..SECRET_BYTES]);
         if count == CHARACTERS && ticket.checksummed() == checksummed {

@@ -77,6 +77,17 @@ impl Verification {
 /// The index at which a member has hashed its state and the hash, or a message for operators.
 type Hashed = Result<(u64, StateHash), String>;
 
+/// The other members, grouped by their response to the announcement of a marker.
+#[derive(Default)]
+struct Peers {
+    /// The members that will hash their state.
+    prepared: Vec<u64>,
+    /// The error of each remaining member.
+    failed: BTreeMap<u64, Hashed>,
+    /// The members in `failed` whose version does not support verification.
+    outdated: Vec<u64>,
+}
+
 impl<S: StateMachine> Node<S> {
     /// Compares the states of all members at one log index, to detect a divergence: a
     /// nondeterministic `apply`, a faulty upgrade, or a database that was changed directly.
@@ -94,46 +105,89 @@ impl<S: StateMachine> Node<S> {
     pub async fn verify(&self) -> Result<Verification, Error> {
         let members = self.members().await?.without_witness().members;
         let ids = members.iter().map(|member| member.node).filter(|node| *node != self.id());
-        let (ids, marker): (Vec<u64>, _) = (ids.collect(), self.random());
+        let ids: Vec<u64> = ids.collect();
+
+        // Members must know the marker before they apply its entry.
+        let marker = self.random();
         self.prepare_hash(marker);
-        let _request = EndOnDrop(&self.system.views, marker);
-        let timeout = self.default_timeout();
-        let responses = self.call_members::<()>(&ids, Request::PrepareHash(marker), timeout).await;
-        let (mut prepared, mut hashes, mut older) = (Vec::new(), BTreeMap::new(), Vec::new());
-        for (node, response) in ids.into_iter().zip(responses) {
-            older.extend((response == Ok(None)).then_some(node));
-            match explain(response) {
-                Ok(()) => prepared.push(node),
-                Err(reason) => drop(hashes.insert(node, Err(reason))),
-            }
-        }
-        match self.reserve_idempotency_key(marker_key(marker)).await {
-            // A rejected key marks its entry too.
-            Ok(()) | Err(Error::KeysFull { .. }) => {}
-            Err(error) => return Err(error),
-        }
-        let responses = self.call_members::<Hashed>(&prepared, Request::Hash(marker), HASH_TIMEOUT);
-        let (responses, own) = tokio::join!(responses, self.collect_hash(marker));
-        hashes.insert(self.id(), own);
-        let responses = responses.into_iter().map(|response| explain(response)?);
-        hashes.extend(prepared.into_iter().zip(responses));
+        let _request = EndOnDrop { views: &self.system.views, marker };
+        let peers = self.announce_marker(marker, ids).await;
+
+        // One log entry makes all members hash the same state.
+        self.commit_marker(marker).await?;
+
+        let mut hashes = peers.failed;
+        self.collect_hashes(marker, peers.prepared, &mut hashes).await;
+
         let mut verification = compare(hashes);
-        for member in verification.members.iter_mut().filter(|it| older.contains(&it.node)) {
-            member.verdict = Verdict::NotComparable;
+        for member in &mut verification.members {
+            if peers.outdated.contains(&member.node) {
+                member.verdict = Verdict::NotComparable;
+            }
         }
         Ok(verification)
     }
 
+    /// Asks the members `ids` to hash their state when they apply the log entry with this marker.
+    async fn announce_marker(&self, marker: u64, ids: Vec<u64>) -> Peers {
+        let timeout = self.default_timeout();
+        let responses = self.call_members::<()>(&ids, Request::PrepareHash(marker), timeout).await;
+
+        let mut peers = Peers::default();
+        for (node, response) in ids.into_iter().zip(responses) {
+            if response == Ok(None) {
+                peers.outdated.push(node);
+            }
+            match explain(response) {
+                Ok(()) => peers.prepared.push(node),
+                Err(reason) => {
+                    peers.failed.insert(node, Err(reason));
+                }
+            }
+        }
+        peers
+    }
+
+    /// Commits a no-op entry whose idempotency key contains the marker.
+    async fn commit_marker(&self, marker: u64) -> Result<(), Error> {
+        match self.reserve_idempotency_key(marker_key(marker)).await {
+            // A rejected key marks its entry too.
+            Ok(()) | Err(Error::KeysFull { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Adds to `hashes` the state hashes of this member and of `peers`, taken at the log entry with
+    /// this marker.
+    async fn collect_hashes(
+        &self,
+        marker: u64,
+        peers: Vec<u64>,
+        hashes: &mut BTreeMap<u64, Hashed>,
+    ) {
+        let responses = self.call_members::<Hashed>(&peers, Request::Hash(marker), HASH_TIMEOUT);
+        let (responses, own) = tokio::join!(responses, self.collect_hash(marker));
+
+        hashes.insert(self.id(), own);
+        let responses = responses.into_iter().map(|response| explain(response)?);
+        hashes.extend(peers.into_iter().zip(responses));
+    }
+
+    /// Makes this member hash its state when it applies the log entry with this marker.
     pub(super) fn prepare_hash(&self, marker: u64) {
         self.system.views.request_hash(marker_key(marker));
     }
 
     /// Waits for this member's hash at the entry with this marker, which is already committed.
     pub(super) async fn collect_hash(&self, marker: u64) -> Hashed {
-        let _request = EndOnDrop(&self.system.views, marker);
+        let _request = EndOnDrop { views: &self.system.views, marker };
+
+        // After a linearizable read, this member has applied the entry, which starts the hashing.
         let caught_up = self.read(|_| ()).await;
         let receiver = self.system.views.take_hash(&marker_key(marker));
         caught_up.map_err(|error| format!("the member has not caught up: {error}"))?;
+
+        // Dropping the guard would cancel the hashing.
         let (receiver, _guard) = receiver.ok_or(MISSED)?;
         let (index, hash) = receiver.await.map_err(|_| MISSED)??;
         Ok((index.0, hash))
@@ -141,11 +195,14 @@ impl<S: StateMachine> Node<S> {
 }
 
 /// Ends the request for the hash with this marker.
-struct EndOnDrop<'a>(&'a Views, u64);
+struct EndOnDrop<'a> {
+    views: &'a Views,
+    marker: u64,
+}
 
 impl Drop for EndOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.take_hash(&marker_key(self.1));
+        self.views.take_hash(&marker_key(self.marker));
     }
 }
 
@@ -160,9 +217,12 @@ fn marker_key(marker: u64) -> Bytes {
 fn compare(mut hashes: BTreeMap<u64, Hashed>) -> Verification {
     // A retried proposal can appear twice, and a member may have seen only the second entry.
     let index = hashes.values().flatten().map(|(index, _)| *index).min().unwrap_or(0);
-    for hashed in hashes.values_mut().filter(|it| it.as_ref().is_ok_and(|(at, _)| *at != index)) {
-        *hashed = Err(MISSED.to_owned());
+    for hashed in hashes.values_mut() {
+        if hashed.as_ref().is_ok_and(|(hashed_at, _)| *hashed_at != index) {
+            *hashed = Err(MISSED.to_owned());
+        }
     }
+
     let all: Vec<&StateHash> = hashes.values().flatten().map(|(_, hash)| hash).collect();
     let members = hashes.iter().map(|(node, hashed)| {
         let (mut verdict, reason) = match hashed {
@@ -183,9 +243,12 @@ fn judge(own: &StateHash, all: &[&StateHash]) -> (Verdict, Option<&'static str>)
         let count = move |hash| all.iter().filter(|other| digest(other) == digest(hash)).count();
         all.iter().filter(move |other| digest(other) != digest(own) && count(other) >= count(own))
     };
+
+    // A difference is a divergence only if neither the order of parts nor the build explains it.
     if rivals(StateHash::unordered).any(|other| own.has_same_build(other)) {
         return (Verdict::Differs, None);
     }
+
     let reason = match rivals(StateHash::exact).next() {
         None => return (Verdict::Matches, None),
         Some(other) if !own.has_same_build(other) => "the members run different builds",

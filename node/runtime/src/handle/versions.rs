@@ -46,6 +46,7 @@ impl MemberVersion {
     fn new(member: &MemberSupport, upgrade: Option<u32>) -> Self {
         let MemberSupport { node, presence, capabilities, .. } = *member;
         let is_known = presence == Presence::Confirmed || capabilities != Capabilities::default();
+
         let holds_back = upgrade.and_then(|version| {
             let reason = match presence {
                 Presence::Offline => "it is not connected; start it with the new build",
@@ -56,6 +57,7 @@ impl MemberVersion {
             };
             Some(format!("member {node} holds back state version {version}: {reason}"))
         });
+
         let supported_state_version = is_known.then_some(capabilities.version);
         Self { node, build: None, supported_state_version, holds_back }
     }
@@ -73,17 +75,27 @@ impl<S: StateMachine> Node<S> {
         self.require_data()?;
         let deadline = Deadline::new(self.default_timeout());
         let survey = deadline.run(self.survey()).await.ok_or(deadline.unavailable())??;
+
         let state_version = self.system.version();
         let newest = survey.members.iter().map(|member| member.capabilities.version).max();
         let upgrade = newest.filter(|newest| *newest > state_version);
         let members = survey.members.iter().map(|member| MemberVersion::new(member, upgrade));
-        let witness = self.witness().map(|it| MemberVersion { node: it.node, ..<_>::default() });
+        let witness = self
+            .witness()
+            .map(|witness| MemberVersion { node: witness.node, ..MemberVersion::default() });
+
         let (mut members, mut others): (Vec<_>, Vec<_>) =
             members.chain(witness).partition(|member| member.node == self.id());
-        members.iter_mut().for_each(|own| own.build = Some(self.system.build()));
+        for own in &mut members {
+            own.build = Some(self.system.build());
+        }
+
         let ids: Vec<u64> = others.iter().map(|member| member.node).collect();
         let builds = self.call_members(&ids, Request::Build, deadline.remaining()).await;
-        others.iter_mut().zip(builds).for_each(|(it, build)| it.build = build.ok().flatten());
+        for (member, build) in others.iter_mut().zip(builds) {
+            member.build = build.ok().flatten();
+        }
+
         members.extend(others);
         members.sort_by_key(|member| member.node);
         Ok(Versions { state_version, members })
@@ -126,6 +138,7 @@ impl<S: StateMachine> Node<S> {
         if needed == 0 || needed <= self.system.version() {
             return Ok(());
         }
+
         let raise = Box::pin(async {
             let supported = self.require(Capability::AutomaticVersion(needed), deadline).await?;
             let node = self.with_request_timeout(deadline.remaining());

@@ -8,7 +8,7 @@
 //! steps, the same node can repeat its request and gets the same result. A spent ticket is refused,
 //! so a removed member cannot use its ticket to rejoin.
 
-use super::{JOIN_PURPOSE, TicketKind, ticket_context, topology_from_admission};
+use super::{JOIN_PURPOSE, JoinFields, TicketKind, ticket_context, topology_from_admission};
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::control::Call;
@@ -27,7 +27,7 @@ use crate::cluster::topology::{Link, Member, Topology};
 use crate::compat::capabilities::Outdated;
 use crate::compat::join_requests::{UNSTATED_EXTENSION, WRONG_MEMBER};
 use crate::config::Config;
-use crate::driver::{DriverRequest, Service};
+use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::tickets::Ticket;
 use crate::handle::{Node, WeakNode};
@@ -73,40 +73,59 @@ impl JoinServer {
     pub(crate) async fn spawn<S: StateMachine>(
         self: Arc<Self>,
         node: &Node<S>,
+        requests: mpsc::Receiver<NonMemberRequest>,
+    ) {
+        tokio::task::spawn(Arc::clone(&self).serve_direct(WeakNode::downgrade(node), requests));
+
+        let weak = WeakNode::downgrade(node);
+        let calls = node.serve(Service::NonMembers).await;
+        tokio::task::spawn(self.serve_forwarded(weak, calls));
+    }
+
+    /// Serves the non-members that connect to this member.
+    async fn serve_direct<S: StateMachine>(
+        self: Arc<Self>,
+        weak: WeakNode<S>,
         mut requests: mpsc::Receiver<NonMemberRequest>,
     ) {
-        let (weak, server) = (WeakNode::downgrade(node), Arc::clone(&self));
-        tokio::task::spawn(async move {
-            while let Some(request) = requests.recv().await {
-                let (Some(node), server) = (weak.upgrade(), Arc::clone(&server)) else { return };
-                let peer = Requester { from: request.from, key: request.key, is_forwarded: false };
-                // The transport limits the number and the duration of non-member connections.
-                tokio::task::spawn(async move {
-                    let response = server.respond(&node, &peer, &request.question).await;
-                    // A peer that has stopped waiting will send its request again.
-                    let _ = request.reply.send(encode(&response).into());
-                });
-            }
-        });
-        let (weak, mut calls) = (WeakNode::downgrade(node), node.serve(Service::NonMembers).await);
+        while let Some(request) = requests.recv().await {
+            let Some(node) = weak.upgrade() else { return };
+            let server = Arc::clone(&self);
+            let peer = Requester { from: request.from, key: request.key, is_forwarded: false };
+
+            // The transport limits the number and the duration of non-member connections.
+            tokio::task::spawn(async move {
+                let response = server.respond(&node, &peer, &request.question).await;
+                // A peer that has stopped waiting will send its request again.
+                let _ = request.reply.send(encode(&response).into());
+            });
+        }
+    }
+
+    /// Serves the requests of non-members that the witness forwards to this member.
+    async fn serve_forwarded<S: StateMachine>(
+        self: Arc<Self>,
+        weak: WeakNode<S>,
+        mut calls: mpsc::Receiver<IncomingCall>,
+    ) {
         let permits = Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX));
-        tokio::task::spawn(async move {
-            while let Some(call) = calls.recv().await {
-                let permit = Arc::clone(&permits).acquire_owned().await;
-                let (Some(node), server) = (weak.upgrade(), Arc::clone(&self)) else { return };
-                tokio::task::spawn(async move {
-                    let Some((sender, request)) = decode::<(Party, _)>(&call.request) else {
-                        return;
-                    };
-                    let from = MemberId::new(NodeId(sender.node), Incarnation(sender.incarnation));
-                    let peer =
-                        Requester { from, key: Some(PublicKey(sender.key)), is_forwarded: true };
-                    let response = server.respond(&node, &peer, request).await;
-                    node.respond_to_call(call.id, encode(&response).into()).await;
-                    drop(permit);
-                });
-            }
-        });
+        while let Some(call) = calls.recv().await {
+            let permit = Arc::clone(&permits).acquire_owned().await;
+            let Some(node) = weak.upgrade() else { return };
+            let server = Arc::clone(&self);
+
+            tokio::task::spawn(async move {
+                let Some((sender, request)) = decode::<(Party, _)>(&call.request) else {
+                    return;
+                };
+                let from = MemberId::new(NodeId(sender.node), Incarnation(sender.incarnation));
+                let peer = Requester { from, key: Some(PublicKey(sender.key)), is_forwarded: true };
+
+                let response = server.respond(&node, &peer, request).await;
+                node.respond_to_call(call.id, encode(&response).into()).await;
+                drop(permit);
+            });
+        }
     }
 
     /// Responds to a request to join, a query whether the sender was removed, or a credential.
@@ -116,8 +135,10 @@ impl JoinServer {
         peer: &Requester,
         request: &[u8],
     ) -> JoinResponse {
-        let (links, consumer) = (&self.links, consumer_id(peer.from, peer.key));
+        let links = &self.links;
+        let consumer = consumer_id(peer.from, peer.key);
         let forwards = node.is_witness() && !peer.is_forwarded;
+
         match decode(request) {
             Some(JoinRequest::JoinEncrypted { .. }) if forwards => {
                 forward(node, peer, request, |id| id != peer.from.node.0).await
@@ -126,7 +147,7 @@ impl JoinServer {
                 forward(node, peer, request, |id| responders.contains(&id)).await
             }
             Some(JoinRequest::JoinEncrypted { ticket, info, extension, version }) => {
-                let fields = (&info[..], extension, version);
+                let fields = JoinFields { info: &info, extension, version };
                 match decrypt_ticket(node, &ticket, &ticket_context(consumer, fields)).await {
                     Ok(Some(ticket)) => ResponseKey::new(&ticket.name().0, consumer, request)
                         .authenticate(&admit(node, peer, &ticket.reveal(), fields, links).await),
@@ -147,10 +168,13 @@ impl JoinServer {
                 JoinResponse::Refused("this request needs a direct connection".into())
             }
             Some(JoinRequest::Join { ticket, info }) => {
-                admit(node, peer, &ticket, (&info, UNSTATED_EXTENSION, Some(0)), links).await
+                let fields =
+                    JoinFields { info: &info, extension: UNSTATED_EXTENSION, version: Some(0) };
+                admit(node, peer, &ticket, fields, links).await
             }
             Some(JoinRequest::JoinWithExtension { ticket, info, extension, version }) => {
-                admit(node, peer, &ticket, (&info, extension, version), links).await
+                let fields = JoinFields { info: &info, extension, version };
+                admit(node, peer, &ticket, fields, links).await
             }
             Some(JoinRequest::Occupant) => handle_removal_check(node, peer).await,
             Some(JoinRequest::Credential(credential)) => {
@@ -170,13 +194,15 @@ async fn forward<S: StateMachine>(
     is_eligible: impl Fn(u64) -> bool,
 ) -> JoinResponse {
     let status = node.status_now();
-    let connected = status.members.iter().filter(|it| it.route().is_connected()).map(|it| it.node);
+    let connected = status.members.iter().filter(|member| member.route().is_connected());
     let target = connected
+        .map(|member| member.node)
         .filter(|id| *id != node.id() && is_eligible(*id))
         .max_by_key(|id| (Some(*id) == status.leader, node.entropy.draw()));
-    let (Some(target), Some(key)) = (target, peer.key) else {
+    let Some((target, key)) = target.zip(peer.key) else {
         return JoinResponse::Later("the witness is not connected to a data member".into());
     };
+
     let call = Call::NonMember(encode(&(Party::new(peer.from, key), request)).into());
     let response = node.send_call(call, target, FORWARD_TIMEOUT).await;
     response.ok().and_then(|bytes| decode(&bytes)).unwrap_or_else(|| {
@@ -193,14 +219,15 @@ async fn exchange_credentials<S: StateMachine>(
     peer: &Requester,
     credential: Credential,
 ) -> JoinResponse {
-    let (from, key, (reply, own_credential)) = (peer.from.node, peer.key, oneshot::channel());
+    let (reply, own_credential) = oneshot::channel();
     // If sending fails, `reply` is dropped and the peer is told to retry.
     let _ = node.send_request(DriverRequest::Introduce {
-        from,
-        key,
+        from: peer.from.node,
+        key: peer.key,
         credential: credential.into(),
         reply,
     });
+
     let is_formed = node.status().borrow().formed;
     let why = if is_formed { "this member does not know the sender" } else { NOT_IN_TOPOLOGY_FILE };
     let retry_later = || JoinResponse::Later(why.into());
@@ -234,35 +261,35 @@ async fn joined_members<S: StateMachine>(node: &Node<S>) -> Result<Members, Join
 /// Handles a join request: consumes the one-time join ticket, adds the peer to the cluster, and
 /// marks the ticket as spent. If a member with the peer's id exists, the peer replaces that member.
 /// The request is idempotent, so the peer can repeat it after a lost response.
-///
-/// `info` is the peer's encoded `MemberInfo`, and `extension` is the newest level of store commands
-/// that the peer can decode. `version` is the newest version of the state that the peer supports.
 async fn admit<S: StateMachine>(
     node: &Node<S>,
     peer: &Requester,
     ticket: &str,
-    (info, extension, version): (&[u8], u8, Option<u32>),
+    fields: JoinFields<'_>,
     links: &[Link],
 ) -> JoinResponse {
     if node.is_witness() {
         return JoinResponse::Refused(JOIN_AT_WITNESS.into());
     }
-    let from = peer.from;
-    let (id, incarnation) = (from.node.0, IncarnationNumber(from.incarnation.0));
-    let Ok(mut info) = MemberInfo::decode(info) else {
+
+    let id = peer.from.node.0;
+    let incarnation = IncarnationNumber(peer.from.incarnation.0);
+    let Ok(mut info) = MemberInfo::decode(fields.info) else {
         return JoinResponse::Refused(OTHER_VERSION.into());
     };
     info.key = peer.key;
+
     let members = match joined_members(node).await {
         Ok(members) => members,
         Err(response) => return response,
     };
-    if let Err(response) = check_build(node, extension, version).await {
+    if let Err(response) = check_build(node, fields.extension, fields.version).await {
         return response;
     }
+
     let existing = members.members.iter().find(|member| member.node == id);
     let tickets = node.tickets(JOIN_PURPOSE);
-    let consumer = consumer_id(from, peer.key);
+    let consumer = consumer_id(peer.from, peer.key);
     // The peer is already a member, and repeats its request after a lost response.
     if existing.is_some_and(|member| member.incarnation == incarnation && member.key == info.key) {
         return match tickets.spend(ticket, &consumer).await {
@@ -270,6 +297,7 @@ async fn admit<S: StateMachine>(
             Err(error) => JoinResponse::Later(error.to_string()),
         };
     }
+
     let payload = match tickets.consume_with_reason(ticket, &consumer).await {
         Ok(Ok(payload)) => payload,
         Ok(Err(reason)) => return JoinResponse::Refused(ticket_refusal_message(reason).into()),
@@ -279,6 +307,7 @@ async fn admit<S: StateMachine>(
         let hint = "request a new ticket";
         return JoinResponse::Refused(format!("{WRONG_MEMBER} {id}, and is now used up; {hint}"));
     };
+
     // The node need not be at the site of the member that the witness has chosen.
     if peer.is_forwarded && info.island.is_empty() && kind != TicketKind::Witness {
         info.island = existing.map_or_else(|| format!("island-{id}"), |old| old.island.clone());
@@ -289,6 +318,7 @@ async fn admit<S: StateMachine>(
         Ok(member) => NewMember { incarnation, storage, member },
         Err(reason) => return JoinResponse::Refused(reason),
     };
+
     let votes =
         if kind == TicketKind::Learner { Promotion::WhenPromoted } else { Promotion::OnceCaughtUp };
     let result = match existing {
@@ -299,6 +329,7 @@ async fn admit<S: StateMachine>(
         Ok(index) => index,
         Err(error) => return failed_change_response(&error),
     };
+
     match tickets.spend(ticket, &consumer).await {
         Ok(()) => admission_at(node, index, links).await,
         Err(error) => JoinResponse::Later(error.to_string()),
@@ -308,11 +339,13 @@ async fn admit<S: StateMachine>(
 /// Completes the entry that a joining node has sent with the ticket's kind and the default island.
 /// Fails if the kind contradicts the entry, or the existing member with the same id.
 fn apply_ticket(kind: TicketKind, mut entry: Member, members: &Members) -> Result<Member, String> {
-    let (id, is_witness) = (entry.id, kind == TicketKind::Witness);
+    let id = entry.id;
+    let is_witness = kind == TicketKind::Witness;
     if entry.is_witness() && !is_witness {
         let hint = "request a ticket for a witness (`holm members invite --witness`)";
         return Err(format!("the ticket is for a member that holds data; {hint}"));
     }
+
     let find = |id| members.members.iter().find(|member| member.node == id);
     if find(id).is_some_and(|existing| existing.is_witness() != is_witness) {
         let hint = "remove that member first, or request a ticket for another id";
@@ -320,12 +353,12 @@ fn apply_ticket(kind: TicketKind, mut entry: Member, members: &Members) -> Resul
             "member {id} can't change between a witness and a data member; {hint}"
         ));
     }
+
     if entry.island.is_empty() {
         // On the island of a site, the witness would be closed to the other sites.
         entry.island = if is_witness {
             find(id).map_or(Topology::WITNESS_ISLAND, |old| old.island.as_str()).into()
         } else {
-            // In the list, `reached == "self"` marks the local member.
             let this_member = members.members.iter().find(|member| member.route() == Route::Local);
             this_member.map(|member| member.island.clone()).unwrap_or_default()
         };
@@ -339,9 +372,11 @@ fn apply_ticket(kind: TicketKind, mut entry: Member, members: &Members) -> Resul
 fn check_relay_remains(entry: Member, members: &Members, links: &[Link]) -> Result<Member, String> {
     let id = entry.id;
     let is_new_key = members.members.iter().any(|old| old.node == id && old.key != entry.key);
+
     let mut others = build_admission(members, links);
     others.members.retain(|(node, _)| *node != id);
     let is_connected = topology_from_admission(others, "").is_ok_and(|rest| rest.check().is_ok());
+
     if entry.is_witness() && is_new_key && !is_connected {
         return Err(format!(
             "the sites reach each other only through member {id}, so a join can't change its key; \
@@ -394,15 +429,19 @@ pub(crate) async fn check_build<S: StateMachine>(
     if extension >= Capabilities::CURRENT.extension && version >= S::STATE_VERSION {
         return Ok(());
     }
-    let cluster = node.version().await.map_err(|it| JoinResponse::Later(it.to_string()))?;
+
+    let cluster = node.version().await.map_err(|error| JoinResponse::Later(error.to_string()))?;
     let result = ReplicaError::check_version(cluster, version);
     result.map_err(|error| JoinResponse::Refused(error.to_string()))?;
+
     let build =
         Capabilities::from_extension(extension).union(Capability::AutomaticVersion(version));
     if build.includes(node.system.in_use()) {
         return Ok(());
     }
-    let (reason, version) = (Outdated::REASON, env!("CARGO_PKG_VERSION"));
+
+    let reason = Outdated::REASON;
+    let version = env!("CARGO_PKG_VERSION");
     let hint = format!("upgrade it to holm {version}, and join with the same ticket");
     Err(JoinResponse::Refused(format!("{reason}; {hint}")))
 }
@@ -468,13 +507,16 @@ async fn find_occupant<S: StateMachine>(
     let options = ReadOptions { timeout, ..ReadOptions::default() };
     // The empty linearizable read brings this member's configuration up to date.
     node.read_with(options, |_| ()).await?;
+
     let (reply, response) = oneshot::channel();
     node.send_request(DriverRequest::Committed { reply })?;
     let (own_id, index, members) = response.await.map_err(|_| node.stopped_error())?;
-    Ok(members.contains(own_id).then(|| {
-        let incarnation = members.member(node_id).map(|member| member.id.incarnation.0);
-        Occupant::new(index.0, epoch_of(&members), incarnation)
-    }))
+
+    if !members.contains(own_id) {
+        return Ok(None);
+    }
+    let incarnation = members.member(node_id).map(|member| member.id.incarnation.0);
+    Ok(Some(Occupant::new(index.0, epoch_of(&members), incarnation)))
 }
 
 #[cfg(test)]
