@@ -57,6 +57,7 @@ impl Capabilities {
         self.combine(other, u8::min, u32::min)
     }
 
+    /// Combines two sets field by field, with one function for levels and one for versions.
     fn combine(self, other: Self, level: fn(u8, u8) -> u8, version: fn(u32, u32) -> u32) -> Self {
         Self {
             protocol: level(self.protocol, other.protocol),
@@ -116,6 +117,7 @@ impl Survey {
         if let Some(member) = lacking.min_by_key(|member| (member.presence, member.is_learner)) {
             return Err(*member);
         }
+
         Ok(self.members.iter().map(assumed).reduce(Capabilities::intersection).unwrap_or_default())
     }
 
@@ -123,9 +125,10 @@ impl Survey {
     /// build, so it gets credit only if the others can refuse it and continue without it.
     fn assume(&self, member: &MemberSupport, needed: Capability) -> Capabilities {
         let all_voters_have = |capability: Capability| {
-            let mut voters = self.members.iter().filter(|it| !it.is_learner);
-            voters.all(|it| it.node == member.node || it.capabilities.includes(capability))
+            let mut voters = self.members.iter().filter(|other| !other.is_learner);
+            voters.all(|voter| voter.node == member.node || voter.capabilities.includes(capability))
         };
+
         match (member.presence, needed) {
             (Presence::Confirmed, _) => member.capabilities,
             _ if !self.has_quorum => Capabilities::default(),

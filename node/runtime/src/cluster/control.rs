@@ -51,6 +51,49 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+/// The first byte of an encoded message.
+mod kind {
+    pub(super) const READY: u8 = 1;
+    pub(super) const FORMED: u8 = 2;
+    pub(super) const FORMED_WITHOUT_YOU: u8 = 3;
+    pub(super) const OVERVIEW: u8 = 4;
+    pub(super) const REPAIR_REQUEST: u8 = 5;
+    pub(super) const REPAIR_OFFER: u8 = 6;
+    pub(super) const MEMBERS: u8 = 7;
+    pub(super) const LEADER_CALL: u8 = 8;
+    pub(super) const LEADER_RESPONSE: u8 = 9;
+    pub(super) const SERVICE_CALL: u8 = 16;
+    /// Also the kind of announcements and reports.
+    pub(super) const RESPONSE: u8 = 17;
+    /// Also the kind of maintenance calls and calls for the capabilities.
+    pub(super) const STATUS_CALL: u8 = 18;
+    pub(super) const CALL_CANCELLED: u8 = 19;
+    pub(super) const CHAIN_REQUEST: u8 = 32;
+    pub(super) const CHAIN: u8 = 33;
+    pub(super) const VERSION: u8 = 34;
+    pub(super) const BATCH: u8 = 35;
+    pub(super) const LAST_ENTRY_CALL: u8 = 36;
+    pub(super) const FETCH_CALL: u8 = 37;
+    pub(super) const NON_MEMBER_CALL: u8 = 38;
+    pub(super) const INTRODUCTION: u8 = 39;
+}
+
+/// The status byte of a response.
+mod status {
+    pub(super) const SUCCESS: u8 = 0;
+    pub(super) const UNSERVED: u8 = 1;
+    pub(super) const BUSY: u8 = 2;
+    pub(super) const BROKEN: u8 = u8::MAX;
+}
+
+/// The health byte of an announcement.
+mod health {
+    pub(super) const CANNOT_FOLLOW: u8 = 0;
+    pub(super) const CAN_LEAD: u8 = 1;
+    /// Version 0.1.2 reads this value as `CANNOT_FOLLOW`.
+    pub(super) const CAN_ONLY_FOLLOW: u8 = 2;
+}
+
 /// The boot id, the call number and the status byte that mark a response as an announcement.
 const ANNOUNCEMENT_PREFIX: [u8; 17] =
     [0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 255, 0];
@@ -114,6 +157,21 @@ pub(crate) struct Overview {
 pub(crate) struct WitnessFlags {
     pub(crate) is_active: bool,
     pub(crate) is_redundant: bool,
+}
+
+impl WitnessFlags {
+    const ACTIVE: u8 = 1;
+    const REDUNDANT: u8 = 2;
+
+    const fn encode(self) -> u8 {
+        let active = if self.is_active { Self::ACTIVE } else { 0 };
+        let redundant = if self.is_redundant { Self::REDUNDANT } else { 0 };
+        active | redundant
+    }
+
+    const fn decode(byte: u8) -> Self {
+        Self { is_active: byte & Self::ACTIVE != 0, is_redundant: byte & Self::REDUNDANT != 0 }
+    }
 }
 
 /// The entries that a member offers for the repair of a peer's log: as many as fit in one message,
@@ -187,6 +245,28 @@ impl RpcResponse {
         let Self::Service(Ok(mut buffer)) = self else { return None };
         decode_entry_id(&mut buffer)
     }
+
+    /// Encodes the response to the call `number` as a control message.
+    fn encode(&self, number: CallNumber) -> Bytes {
+        let result = match self {
+            Self::Leader(response) => return encode_call(kind::LEADER_RESPONSE, number, response),
+            Self::Service(result) => result,
+        };
+
+        let mut buffer = BytesMut::new();
+        number.encode_into(kind::RESPONSE, &mut buffer);
+        match result {
+            Ok(response) => {
+                buffer.put_u8(status::SUCCESS);
+                buffer.put_slice(response);
+            }
+            Err(CallError::Unserved) => buffer.put_u8(status::UNSERVED),
+            Err(CallError::Busy) => buffer.put_u8(status::BUSY),
+            // The other errors occur only on the caller's side, and are never sent.
+            Err(_) => buffer.put_u8(status::BROKEN),
+        }
+        buffer.freeze()
+    }
 }
 
 /// The reason why a remote procedure call has no response.
@@ -240,73 +320,57 @@ impl ControlMessage {
     pub(crate) fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
         match self {
-            Self::Ready(StorageKind::Disk) => buffer.put_u8(1),
+            Self::Ready(StorageKind::Disk) => buffer.put_u8(kind::READY),
             // A second byte marks a member that keeps its log in memory.
-            Self::Ready(StorageKind::Memory) => buffer.put_slice(&[1, 1]),
+            Self::Ready(StorageKind::Memory) => buffer.put_slice(&[kind::READY, 1]),
             Self::Formed(configuration) => {
-                buffer.put_u8(2);
+                buffer.put_u8(kind::FORMED);
                 buffer.put_slice(&configuration.encode());
             }
-            Self::FormedWithoutYou => buffer.put_u8(3),
+            Self::FormedWithoutYou => buffer.put_u8(kind::FORMED_WITHOUT_YOU),
+
             Self::Overview(overview) => {
-                buffer.put_u8(4);
+                buffer.put_u8(kind::OVERVIEW);
                 overview.encode_into(&mut buffer);
             }
             Self::Announcement(announcement) => encode_announcement(announcement, &mut buffer),
             Self::Report(epoch, report) => return encode_report(*epoch, report),
+            Self::Version(version) => {
+                buffer.put_u8(kind::VERSION);
+                buffer.put_u32_le(*version);
+            }
+
             Self::RepairRequest(missing) => {
-                buffer.put_u8(5);
+                buffer.put_u8(kind::REPAIR_REQUEST);
                 buffer.put_u64_le(missing.start().0);
                 buffer.put_u64_le(missing.end().0);
             }
             Self::RepairOffer(offer) => {
-                buffer.put_u8(6);
+                buffer.put_u8(kind::REPAIR_OFFER);
                 offer.encode_into(&mut buffer);
             }
+
             Self::Members(index, configuration) => {
-                buffer.put_u8(7);
+                buffer.put_u8(kind::MEMBERS);
                 buffer.put_u64_le(index.0);
                 buffer.put_slice(&configuration.encode());
             }
-            Self::ChainRequest(recipients) => return encode_with_kind(32, recipients),
-            Self::Version(version) => {
-                buffer.put_u8(34);
-                buffer.put_u32_le(*version);
+            Self::ChainRequest(recipients) => {
+                return encode_with_kind(kind::CHAIN_REQUEST, recipients);
             }
+            Self::Chain(chain) => return encode_with_kind(kind::CHAIN, chain),
+            Self::Introduction(introduction) => {
+                return encode_with_kind(kind::INTRODUCTION, introduction);
+            }
+
             Self::Batch(batch) => {
-                buffer.put_u8(35);
+                buffer.put_u8(kind::BATCH);
                 batch.encode_into(&mut buffer);
             }
-            Self::Chain(chain) => return encode_with_kind(33, chain),
-            Self::Call(number, Call::Leader(request)) => {
-                return encode_call(8, *number, request);
-            }
-            Self::Response(number, RpcResponse::Leader(response)) => {
-                return encode_call(9, *number, response);
-            }
-            Self::Call(number, Call::Service(request)) => return number.encode_with(16, request),
-            Self::Response(number, RpcResponse::Service(response)) => {
-                number.encode_into(17, &mut buffer);
-                // A status byte follows: 0 for success, or else the kind of error.
-                match response {
-                    Ok(response) => {
-                        buffer.put_u8(0);
-                        buffer.put_slice(response);
-                    }
-                    Err(CallError::Unserved) => buffer.put_u8(1),
-                    Err(CallError::Busy) => buffer.put_u8(2),
-                    // The other errors occur only on the caller's side, and are never sent.
-                    Err(_) => buffer.put_u8(u8::MAX),
-                }
-            }
-            Self::Call(number, Call::Status) => number.encode_into(18, &mut buffer),
-            Self::Call(number, Call::Capabilities) => return number.encode_with(18, QUERY),
-            Self::Call(number, Call::Maintenance(it)) => return number.encode_with(18, it),
-            Self::Call(number, Call::LastEntry) => number.encode_into(36, &mut buffer),
-            Self::Call(number, Call::Fetch(it)) => return encode_call(37, *number, it),
-            Self::Call(number, Call::NonMember(it)) => return number.encode_with(38, it),
-            Self::Introduction(introduction) => return encode_with_kind(39, introduction),
-            Self::CallCancelled(number) => number.encode_into(19, &mut buffer),
+
+            Self::Call(number, call) => return call.encode(*number),
+            Self::Response(number, response) => return response.encode(*number),
+            Self::CallCancelled(number) => number.encode_into(kind::CALL_CANCELLED, &mut buffer),
         }
         buffer.freeze()
     }
@@ -316,54 +380,99 @@ impl ControlMessage {
         let kind = buffer.try_get_u8().map_err(|_| ControlMessageError::Unknown)?;
         let decoded = match kind {
             // A second byte marks a member that keeps its log in memory.
-            1 if buffer.is_empty() => Some(Self::Ready(StorageKind::Disk)),
-            1 => Some(Self::Ready(StorageKind::Memory)),
-            2 => Configuration::decode(buffer).ok().map(Self::Formed),
-            3 => Some(Self::FormedWithoutYou),
-            4 => Overview::decode(buffer).map(Self::Overview),
-            5 => decode_repair_range(buffer).map(Self::RepairRequest),
-            6 => RepairOffer::decode(buffer).map(Self::RepairOffer),
-            7 => decode_members(buffer).map(|(index, members)| Self::Members(index, members)),
-            8 => decode_call(&buffer).map(|(id, request)| Self::Call(id, Call::Leader(request))),
-            9 => decode_call(&buffer)
+            kind::READY if buffer.is_empty() => Some(Self::Ready(StorageKind::Disk)),
+            kind::READY => Some(Self::Ready(StorageKind::Memory)),
+            kind::FORMED => Configuration::decode(buffer).ok().map(Self::Formed),
+            kind::FORMED_WITHOUT_YOU => Some(Self::FormedWithoutYou),
+
+            kind::OVERVIEW => Overview::decode(buffer).map(Self::Overview),
+            kind::VERSION => buffer.try_get_u32_le().ok().map(Self::Version),
+
+            kind::REPAIR_REQUEST => decode_repair_range(buffer).map(Self::RepairRequest),
+            kind::REPAIR_OFFER => RepairOffer::decode(buffer).map(Self::RepairOffer),
+
+            kind::MEMBERS => {
+                decode_members(buffer).map(|(index, members)| Self::Members(index, members))
+            }
+            kind::CHAIN_REQUEST => postcard::from_bytes(&buffer).ok().map(Self::ChainRequest),
+            kind::CHAIN => postcard::from_bytes(&buffer).ok().map(Self::Chain),
+            kind::INTRODUCTION => postcard::from_bytes(&buffer).ok().map(Self::Introduction),
+
+            kind::BATCH => MessageBatch::decode(buffer).map(Self::Batch),
+
+            kind::LEADER_CALL => {
+                decode_call(&buffer).map(|(id, request)| Self::Call(id, Call::Leader(request)))
+            }
+            kind::SERVICE_CALL => {
+                CallNumber::decode(&mut buffer).map(|id| Self::Call(id, Call::Service(buffer)))
+            }
+            kind::STATUS_CALL => CallNumber::decode(&mut buffer).map(|id| match &buffer[..] {
+                [] => Self::Call(id, Call::Status),
+                QUERY => Self::Call(id, Call::Capabilities),
+                _ => Self::Call(id, Call::Maintenance(buffer)),
+            }),
+            kind::LAST_ENTRY_CALL => {
+                CallNumber::decode(&mut buffer).map(|id| Self::Call(id, Call::LastEntry))
+            }
+            kind::FETCH_CALL => {
+                decode_call(&buffer).map(|(id, request)| Self::Call(id, Call::Fetch(request)))
+            }
+            kind::NON_MEMBER_CALL => {
+                CallNumber::decode(&mut buffer).map(|id| Self::Call(id, Call::NonMember(buffer)))
+            }
+            kind::CALL_CANCELLED => CallNumber::decode(&mut buffer).map(Self::CallCancelled),
+
+            kind::LEADER_RESPONSE => decode_call(&buffer)
                 .map(|(id, response)| Self::Response(id, RpcResponse::Leader(response))),
-            16 => {
-                CallNumber::decode(&mut buffer).map(|call| Self::Call(call, Call::Service(buffer)))
-            }
-            17 if buffer.starts_with(&ANNOUNCEMENT_PREFIX) => {
-                decode_announcement(buffer.slice(ANNOUNCEMENT_PREFIX.len()..))
-                    .map(Self::Announcement)
-            }
-            17 if buffer.starts_with(&REPORT_PREFIX) => {
-                decode_report(&buffer[REPORT_PREFIX.len()..])
-            }
-            17 => CallNumber::decode(&mut buffer).and_then(|call| {
-                // The status byte is 0 for success, or else the kind of error.
-                let response = match buffer.try_get_u8().ok()? {
-                    0 => Ok(buffer),
-                    1 => Err(CallError::Unserved),
-                    2 => Err(CallError::Busy),
-                    _ => Err(CallError::Broken),
-                };
-                Some(Self::Response(call, RpcResponse::Service(response)))
-            }),
-            18 => CallNumber::decode(&mut buffer).map(|call| match &buffer[..] {
-                [] => Self::Call(call, Call::Status),
-                QUERY => Self::Call(call, Call::Capabilities),
-                _ => Self::Call(call, Call::Maintenance(buffer)),
-            }),
-            19 => CallNumber::decode(&mut buffer).map(Self::CallCancelled),
-            32 => postcard::from_bytes(&buffer).ok().map(Self::ChainRequest),
-            33 => postcard::from_bytes(&buffer).ok().map(Self::Chain),
-            34 => buffer.try_get_u32_le().ok().map(Self::Version),
-            35 => MessageBatch::decode(buffer).map(Self::Batch),
-            36 => CallNumber::decode(&mut buffer).map(|call| Self::Call(call, Call::LastEntry)),
-            37 => decode_call(&buffer).map(|(id, it)| Self::Call(id, Call::Fetch(it))),
-            38 => CallNumber::decode(&mut buffer).map(|id| Self::Call(id, Call::NonMember(buffer))),
-            39 => postcard::from_bytes(&buffer).ok().map(Self::Introduction),
+            kind::RESPONSE => Self::decode_response(buffer),
+
             _ => return Err(ControlMessageError::Unknown),
         };
         decoded.ok_or(ControlMessageError::Malformed)
+    }
+
+    /// Decodes a message of the kind `RESPONSE`. `buffer` starts after the kind byte.
+    fn decode_response(mut buffer: Bytes) -> Option<Self> {
+        // These two are encoded as responses to a call that no member makes, so that older versions
+        // ignore them.
+        if buffer.starts_with(&ANNOUNCEMENT_PREFIX) {
+            let fields = buffer.slice(ANNOUNCEMENT_PREFIX.len()..);
+            return decode_announcement(fields).map(Self::Announcement);
+        }
+        if buffer.starts_with(&REPORT_PREFIX) {
+            return decode_report(&buffer[REPORT_PREFIX.len()..]);
+        }
+
+        let number = CallNumber::decode(&mut buffer)?;
+        let response = match buffer.try_get_u8().ok()? {
+            status::SUCCESS => Ok(buffer),
+            status::UNSERVED => Err(CallError::Unserved),
+            status::BUSY => Err(CallError::Busy),
+            _ => Err(CallError::Broken),
+        };
+        Some(Self::Response(number, RpcResponse::Service(response)))
+    }
+}
+
+impl Call {
+    /// Encodes the call as a control message: its kind, its number and its request.
+    fn encode(&self, number: CallNumber) -> Bytes {
+        let without_request = |kind| {
+            let mut buffer = BytesMut::new();
+            number.encode_into(kind, &mut buffer);
+            buffer.freeze()
+        };
+
+        match self {
+            Self::Leader(request) => encode_call(kind::LEADER_CALL, number, request),
+            Self::Service(request) => number.encode_with(kind::SERVICE_CALL, request),
+            Self::Status => without_request(kind::STATUS_CALL),
+            Self::Capabilities => number.encode_with(kind::STATUS_CALL, QUERY),
+            Self::Maintenance(request) => number.encode_with(kind::STATUS_CALL, request),
+            Self::LastEntry => without_request(kind::LAST_ENTRY_CALL),
+            Self::Fetch(request) => encode_call(kind::FETCH_CALL, number, request),
+            Self::NonMember(request) => number.encode_with(kind::NON_MEMBER_CALL, request),
+        }
     }
 }
 
@@ -376,8 +485,8 @@ impl Overview {
             buffer.put_u64_le(node.0);
             buffer.put_u64_le(*matched);
         }
-        if let Some(WitnessFlags { is_active, is_redundant }) = self.witness {
-            buffer.put_u8(u8::from(is_active) | u8::from(is_redundant) << 1);
+        if let Some(flags) = self.witness {
+            buffer.put_u8(flags.encode());
         }
     }
 
@@ -385,13 +494,16 @@ impl Overview {
     fn decode(mut buffer: Bytes) -> Option<Self> {
         let term = buffer.try_get_u64_le().ok()?;
         let last = buffer.try_get_u64_le().ok()?;
+
+        // A single last byte holds the flags of the witness.
         let mut matched = BTreeMap::new();
         while buffer.remaining() > 1 {
             let node = NodeId(buffer.try_get_u64_le().ok()?);
             matched.insert(node, buffer.try_get_u64_le().ok()?);
         }
-        let flags = |byte| WitnessFlags { is_active: byte & 1 != 0, is_redundant: byte & 2 != 0 };
-        Some(Self { term, last, matched, witness: buffer.try_get_u8().ok().map(flags) })
+
+        let witness = buffer.try_get_u8().ok().map(WitnessFlags::decode);
+        Some(Self { term, last, matched, witness })
     }
 }
 
@@ -403,6 +515,7 @@ impl RepairOffer {
     fn encode_into(&self, buffer: &mut BytesMut) {
         buffer.put_u8(u8::from(self.committed));
         encode_entry_id(self.before, buffer);
+
         for entry in &self.entries {
             encode_entry_id(entry.id, buffer);
             buffer.put_u64_le(entry.time.0);
@@ -421,6 +534,7 @@ impl RepairOffer {
             _ => return None,
         };
         let before = decode_entry_id(&mut buffer)?;
+
         let mut entries = Vec::new();
         while buffer.has_remaining() {
             let id = decode_entry_id(&mut buffer)?;
@@ -444,6 +558,7 @@ impl CallNumber {
         buffer.put_u64_le(self.number);
     }
 
+    /// Encodes a whole message: `kind`, this call number and `request`.
     fn encode_with(self, kind: u8, request: &[u8]) -> Bytes {
         [&[kind][..], &self.boot.0.to_le_bytes(), &self.number.to_le_bytes(), request]
             .concat()
@@ -457,14 +572,21 @@ impl CallNumber {
 }
 
 fn encode_announcement(announcement: &Announcement, buffer: &mut BytesMut) {
-    buffer.put_u8(17);
+    buffer.put_u8(kind::RESPONSE);
     buffer.put_slice(&ANNOUNCEMENT_PREFIX);
+
     buffer.put_u64_le(announcement.base_timeout_millis);
     buffer.put_u64_le(announcement.effective_timeout_millis);
     buffer.put_u64_le(announcement.heartbeat_millis);
     buffer.put_u64_le(announcement.chosen_leader.map_or(0, |node| node.0));
-    // 1: can lead, 2: can only follow, 0: neither. Version 0.1.2 reads 2 as 0.
-    let health = if announcement.can_lead { 1 } else { 2 * u8::from(announcement.can_follow) };
+
+    let health = if announcement.can_lead {
+        health::CAN_LEAD
+    } else if announcement.can_follow {
+        health::CAN_ONLY_FOLLOW
+    } else {
+        health::CANNOT_FOLLOW
+    };
     buffer.put_slice(&[announcement.priority, health]);
 }
 
@@ -474,16 +596,21 @@ fn decode_announcement(mut buffer: Bytes) -> Option<Announcement> {
     announcement.base_timeout_millis = buffer.try_get_u64_le().ok()?;
     announcement.effective_timeout_millis = buffer.try_get_u64_le().ok()?;
     announcement.heartbeat_millis = buffer.try_get_u64_le().ok()?;
+
     let chosen = buffer.try_get_u64_le().ok()?;
     announcement.chosen_leader = (chosen != 0).then_some(NodeId(chosen));
     announcement.priority = buffer.try_get_u8().ok()?;
+
     let health = buffer.try_get_u8().ok()?;
-    (announcement.can_lead, announcement.can_follow) = (health == 1, health != 0);
+    announcement.can_lead = health == health::CAN_LEAD;
+    announcement.can_follow = health != health::CANNOT_FOLLOW;
     Some(announcement)
 }
 
 fn encode_report(epoch: Epoch, report: &Report) -> Bytes {
-    [&[17][..], &REPORT_PREFIX, &epoch.0.to_le_bytes(), &report.encode()].concat().into()
+    [&[kind::RESPONSE][..], &REPORT_PREFIX, &epoch.0.to_le_bytes(), &report.encode()]
+        .concat()
+        .into()
 }
 
 fn decode_report(mut bytes: &[u8]) -> Option<ControlMessage> {

@@ -84,6 +84,8 @@ pub(crate) struct Introduction {
 }
 
 impl Introduction {
+    /// Authenticates the `credential` of the member `me` for `recipient`. Returns `None` if the
+    /// recipient's key is a low-order point.
     pub(crate) fn new(
         (me, key_pair): (MemberId, &KeyPair),
         recipient: Party,
@@ -186,6 +188,7 @@ impl Chain {
         let mut endorsement =
             Endorsement { endorser: key_pair.public().0, subject, index: index.0, mac: [0; 32] };
         endorsement.mac = endorsement.mac(key_pair, self.recipient.key, self.recipient, epoch)?;
+
         self.endorsements.push(endorsement);
         self.endorsements.drain(..self.endorsements.len().saturating_sub(CHAIN_LENGTH_MAX));
         Some(self)
@@ -213,6 +216,7 @@ impl Chain {
             return false;
         };
         let suffix = &self.endorsements[start_position..];
+
         let recipient = Party::new(me, key_pair.public());
         let is_valid = |endorsement: &Endorsement| {
             let mac = || endorsement.mac(key_pair, endorsement.endorser, recipient, epoch);

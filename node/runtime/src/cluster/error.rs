@@ -257,6 +257,8 @@ impl fmt::Display for Size {
         let Some((unit, bits)) = units.find(|(_, bits)| self.0 >> *bits > 0) else {
             return write!(f, "{} B", self.0);
         };
+
+        // Adding half a unit before the division rounds to the nearest tenth.
         let tenths = (u128::from(self.0) * 10 + (1 << (bits - 1))) >> bits;
         write!(f, "{}.{} {unit}", tenths / 10, tenths % 10)
     }

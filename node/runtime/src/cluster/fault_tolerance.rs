@@ -49,7 +49,12 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.site {
             Some(name) => write!(f, "site `{name}`"),
-            None => self.members.iter().try_for_each(|id| write!(f, "member {id}")),
+            None => {
+                for id in &self.members {
+                    write!(f, "member {id}")?;
+                }
+                Ok(())
+            }
         }
     }
 }
@@ -103,40 +108,50 @@ impl Layout {
             let info = MemberInfo::decode(&member.info).unwrap_or_default();
             (info.storage, info.into_topology_member(member.id.node.0), *role)
         });
-        Self::from_members(file, members.collect())
+        let (storage, members, roles) = members.collect();
+        Self::from_members(file, storage, members, roles)
     }
 
     /// Describes a new cluster, in which all members vote.
     pub(crate) fn of_topology(file: &Topology, storage: impl Fn(u64) -> StorageKind) -> Self {
-        let members = file.members.iter().map(|it| (storage(it.id), it.clone(), MemberRole::Voter));
-        Self::from_members(file, members.collect())
+        let members = file
+            .members
+            .iter()
+            .map(|member| (storage(member.id), member.clone(), MemberRole::Voter));
+        let (storage, members, roles) = members.collect();
+        Self::from_members(file, storage, members, roles)
     }
 
+    /// Groups the members by site. `storage` and `roles` have one entry for each of `members`.
     fn from_members(
         file: &Topology,
-        (storage, members, roles): (Vec<StorageKind>, Vec<Member>, Vec<MemberRole>),
+        storage: Vec<StorageKind>,
+        members: Vec<Member>,
+        roles: Vec<MemberRole>,
     ) -> Self {
         let witness = members.iter().position(Member::is_witness);
         let mut sites = BTreeMap::<_, Vec<_>>::new();
         for (position, member) in members.iter().enumerate() {
             sites.entry(member.island.clone()).or_default().push(position);
         }
+
         // The file still names a site whose members were removed.
         let named = members.iter().chain(file.members.iter().filter(|_| witness.is_some()));
         let data_sites: BTreeSet<_> =
-            named.filter(|it| !it.is_witness()).map(|it| &it.island).collect();
+            named.filter(|member| !member.is_witness()).map(|member| &member.island).collect();
         if data_sites.len() < 2 {
             sites.clear();
         }
+
         let topology = Topology { members, links: file.links.clone(), islands: Vec::new() };
         Self { topology, roles, storage, witness, sites }
     }
 
     /// Returns the situation in which all members are up to date, and all allowed links are up.
     pub(crate) fn planned(self) -> Situation {
-        let health = Health { is_up: true, has_writes: true, is_electable: true };
-        let (health, neighbors) =
-            (vec![health; self.roles.len()], LinkGraph::new(&self.topology).neighbors);
+        let healthy = Health { is_up: true, has_writes: true, is_electable: true };
+        let health = vec![healthy; self.roles.len()];
+        let neighbors = LinkGraph::new(&self.topology).neighbors;
         Situation { layout: Arc::new(self), health, neighbors }
     }
 
@@ -151,7 +166,7 @@ impl Layout {
 
     /// Returns the number of voters that store no write on a disk, and the number of all voters.
     pub(crate) fn diskless_voters(&self) -> (usize, usize) {
-        (self.voters().filter(|it| !self.has_disk(*it)).count(), self.voters().count())
+        (self.voters().filter(|voter| !self.has_disk(*voter)).count(), self.voters().count())
     }
 
     /// Whether a write may commit without reaching any disk.
@@ -186,9 +201,10 @@ impl Layout {
     /// Returns the losses that the cluster is meant to survive: that of each site with a data
     /// voter. Beside a witness, data voters that name no different sites count as one site each.
     fn expected_losses(&self) -> Vec<(Option<&String>, Vec<usize>)> {
-        let sites =
-            self.sites.iter().filter(|(_, site)| self.data_voters().any(|it| site.contains(&it)));
+        let has_data_voter = |site: &[usize]| self.data_voters().any(|voter| site.contains(&voter));
+        let sites = self.sites.iter().filter(|(_, site)| has_data_voter(site));
         let sites: Vec<_> = sites.map(|(name, site)| (Some(name), site.clone())).collect();
+
         match (self.witness, sites.len()) {
             (Some(_), 0) => self.data_voters().map(|member| (None, vec![member])).collect(),
             (None, 1) => Vec::new(),
@@ -205,11 +221,13 @@ impl Situation {
     /// Sets the links that both of their ends report.
     pub(crate) fn with_links(mut self, rows: &[LinksStatus]) -> Self {
         let links = rows.iter().flat_map(|row| row.links.iter().map(|to| (row.node, *to)));
-        let (links, layout): (BTreeSet<_>, _) = (links.collect(), &self.layout);
+        let links: BTreeSet<_> = links.collect();
+        let layout = &self.layout;
         let reports = |from, to| links.contains(&(layout.id(from), layout.id(to)));
+
         let members = || 0..layout.roles.len();
         let neighbors =
-            |one| members().filter(|it| reports(one, *it) && reports(*it, one)).collect();
+            |one| members().filter(|other| reports(one, *other) && reports(*other, one)).collect();
         self.neighbors = members().map(neighbors).collect();
         self
     }
@@ -221,6 +239,7 @@ impl Situation {
         FaultTolerance { losses: sites.chain(members).collect(), warnings: self.warnings() }
     }
 
+    /// Evaluates the loss of the members at the positions `lost`. `site` names them, if it is set.
     fn after(&self, site: Option<&String>, lost: &[usize]) -> Loss {
         Loss {
             site: site.cloned(),
@@ -238,38 +257,53 @@ impl Situation {
             bug!(LostWitnessStillRelays => return true);
             layout.topology.members[member].relay && !lost.contains(&member)
         };
-        let voters = layout.voters().filter(|it| self.health[*it].is_up && !lost.contains(it));
+        let voters =
+            layout.voters().filter(|voter| self.health[*voter].is_up && !lost.contains(voter));
         let voters: Vec<_> =
-            voters.map(|it| (it, reachable(&self.neighbors, it, relays))).collect();
+            voters.map(|voter| (voter, reachable(&self.neighbors, voter, relays))).collect();
+
         let mut largest = BTreeSet::new();
         for (first, _) in &voters {
+            // Grow a group greedily, with each voter that reaches the whole group so far.
             let mut group = BTreeSet::from([*first]);
             for (voter, reached) in &voters {
                 if group.is_subset(reached) {
                     group.insert(*voter);
                 }
             }
-            if !layout.data_voters().any(|it| group.contains(&it) && self.health[it].is_electable) {
+
+            // The witness counts only if the group has a candidate for which it would vote.
+            let is_candidate =
+                |voter: usize| group.contains(&voter) && self.health[voter].is_electable;
+            if !layout.data_voters().any(is_candidate) {
                 group.retain(|member| layout.witness != Some(*member));
             }
+
             if layout.is_quorum(|member| group.contains(&member)) {
                 return Ok(());
             }
             largest = std::cmp::max_by_key(group, largest, BTreeSet::len);
         }
-        Err(layout.voters().filter(|it| !largest.contains(it)).map(|it| layout.id(it)).collect())
+
+        let outside = layout.voters().filter(|voter| !largest.contains(voter));
+        Err(outside.map(|voter| layout.id(voter)).collect())
     }
 
     /// Returns the remaining data voters that hold every acknowledged write.
     fn copies(&self, lost: &[usize]) -> impl Iterator<Item = usize> {
-        self.layout.data_voters().filter(|it| self.health[*it].has_writes && !lost.contains(it))
+        self.layout
+            .data_voters()
+            .filter(|voter| self.health[*voter].has_writes && !lost.contains(voter))
     }
 
     /// Whether the witness votes, and no write depends on one site. Needs no links.
     pub(crate) fn is_redundant(&self) -> bool {
-        self.layout.witness.is_some_and(|it| self.layout.is_voter(it)) && self.has_two_copies()
+        self.layout.witness.is_some_and(|witness| self.layout.is_voter(witness))
+            && self.has_two_copies()
     }
 
+    /// Whether every data voter is electable, and all acknowledged writes survive each loss that
+    /// the cluster is meant to survive.
     fn has_two_copies(&self) -> bool {
         let layout = &self.layout;
         // A cluster without any disk was asked to run in memory.
@@ -284,12 +318,14 @@ impl Situation {
 
     /// Describes the expected losses that the cluster would not survive.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let (layout, mut warnings) = (&self.layout, Vec::new());
+        let layout = &self.layout;
+        let mut warnings = Vec::new();
         if layout.witness.is_some() && layout.has_diskless_quorum() && self.has_disks() {
             warnings.push(NO_DISK.to_owned());
         } else if layout.witness.is_some() && !self.has_two_copies() {
             warnings.push(ONE_SITE_ONLY.to_owned());
         }
+
         let losses = layout.expected_losses().into_iter();
         let fatal = losses.filter(|(_, lost)| self.check_quorum(lost).is_err());
         warnings.extend(fatal.map(|(site, lost)| self.explain(site, &lost)));
@@ -298,10 +334,13 @@ impl Situation {
 
     /// Explains why a loss would leave no quorum.
     fn explain(&self, site: Option<&String>, lost: &[usize]) -> String {
-        let (loss, plan) =
-            (self.after(site, lost), Layout::clone(&self.layout).settled().planned());
+        let loss = self.after(site, lost);
+
+        // A comparison with the healthy cluster tells a current fault from a flaw of the layout.
+        let plan = Layout::clone(&self.layout).settled().planned();
         let layout = &plan.layout;
         let is_too_large = !layout.is_quorum(|member| !lost.contains(&member));
+
         let hint = match layout.witness {
             _ if plan.check_quorum(lost).is_ok() => {
                 "start the voters that are down, check their links, and let them catch up"
@@ -313,6 +352,7 @@ impl Situation {
             Some(_) => "give two sites the same number of voters",
             None => "balance the voters over three sites, or over two sites and a witness",
         };
+
         let count = layout.voters().filter(|member| lost.contains(member)).count();
         match site.filter(|_| is_too_large) {
             Some(name) => format!(

@@ -22,6 +22,8 @@ pub(crate) struct MachineName {
 }
 
 impl MachineName {
+    /// Whether the two state machines may share a log. An empty name matches any name except that
+    /// of the built-in store.
     pub(crate) fn matches(&self, other: &Self) -> bool {
         bug!(OtherProgramAccepted => return true);
         let names = [&*self.name, &*other.name];
@@ -65,7 +67,10 @@ pub(crate) enum Comparison {
 impl Contents {
     /// Stands for a database whose `hash_state` has failed.
     pub(crate) const UNHASHABLE: Self = Self { hash: u64::MAX, size: 0, version: u32::MAX };
+    /// The highest `size` that a single hashed value can have.
+    const VALUE_SIZE_MAX: u64 = 2;
 
+    /// Compares a new database with the cluster's `initial` state, if that is known.
     pub(crate) fn compare(self, initial: Option<Self>) -> Comparison {
         bug!(ExistingDataAccepted => if initial.is_some() { return Comparison::Same });
         match initial {
@@ -73,7 +78,9 @@ impl Contents {
             Some(initial) if initial.version != self.version => Comparison::Unknown,
             Some(initial) if self.size < initial.size => Comparison::Smaller,
             // A schema may record the time of its creation. A single value could hide any data.
-            Some(initial) if self.size == initial.size && self.size > 2 => Comparison::Unknown,
+            Some(initial) if self.size == initial.size && self.size > Self::VALUE_SIZE_MAX => {
+                Comparison::Unknown
+            }
             Some(_) => Comparison::Unexplained,
             None => Comparison::Unknown,
         }

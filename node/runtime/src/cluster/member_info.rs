@@ -45,6 +45,7 @@ pub(crate) fn epoch_of(configuration: &Configuration) -> Epoch {
     if configuration.is_empty() {
         return Epoch::UNASSIGNED;
     }
+
     // The driver asks on every tick, and decoding a member's key would compute a hash.
     let member_epoch = |(member, _): &(raft::Member, raft::MemberRole)| {
         let after_format = member.info.strip_prefix(&[FORMAT_WITH_EPOCH]);
@@ -60,11 +61,19 @@ pub(crate) fn mark_witness(configuration: Configuration) -> Configuration {
         MemberInfo::decode(&member.info).is_ok_and(|info| info.is_witness())
     };
     let witness = configuration.members().map(|(member, _)| member).find(is_witness);
+
     match witness.map(|member| member.id.node) {
         Some(node) => configuration.with_witness(node),
         None => configuration,
     }
 }
+
+/// The number of upper bits of an epoch, which count restores and disaster recoveries.
+const RECOVERY_COUNT_BITS: u32 = 16;
+/// The number of remaining bits of an epoch, which are random.
+const RANDOM_BITS: u32 = u64::BITS - RECOVERY_COUNT_BITS;
+/// The value at which the count of restores and disaster recoveries saturates.
+const RECOVERY_COUNT_MAX: u64 = 0x7fff;
 
 /// Derives the epoch of a new cluster, the number by which members recognize that they share a
 /// history, from the incarnations of the founding members. Incarnations are random, so the epoch
@@ -73,22 +82,23 @@ pub(crate) fn mark_witness(configuration: Configuration) -> Configuration {
 pub(crate) fn first_epoch(members: impl Iterator<Item = MemberId>) -> Epoch {
     let incarnations: Vec<u8> = members.flat_map(|id| id.incarnation.0.to_le_bytes()).collect();
     let hash = u64::from_le_bytes(*digest(&incarnations).first_chunk().expect("16 bytes"));
-    // The upper 16 bits count restores and recoveries, so they start at 0. `max(1)` avoids
-    // `Epoch::FIRST`, which is 0.
-    Epoch((hash >> 16).max(1))
+
+    // The count of recoveries starts at 0. `max(1)` avoids `Epoch::FIRST`, which is 0.
+    Epoch((hash >> RECOVERY_COUNT_BITS).max(1))
 }
 
 /// Returns the cluster epoch that follows a restore or a disaster recovery. The upper 16 bits count
 /// these events, up to 0x7fff. The low 48 bits come from `random`, so that two recoveries of the
 /// same cluster get different epochs.
 pub(crate) fn next_epoch(epoch: Epoch, random: u64) -> Epoch {
-    Epoch((recovery_count(epoch) + 1).min(0x7fff) << 48 | random >> 16)
+    let count = (recovery_count(epoch) + 1).min(RECOVERY_COUNT_MAX);
+    Epoch(count << RANDOM_BITS | random >> RECOVERY_COUNT_BITS)
 }
 
 /// Returns the number of restores and disaster recoveries that a cluster has gone through. The
 /// upper 16 bits of the cluster's epoch store this number.
 pub(crate) fn recovery_count(epoch: Epoch) -> u64 {
-    if epoch == Epoch::UNASSIGNED { 0 } else { epoch.0 >> 48 }
+    if epoch == Epoch::UNASSIGNED { 0 } else { epoch.0 >> RANDOM_BITS }
 }
 
 /// Returns the epoch (the number that identifies the cluster's history) as it is shown to users. A

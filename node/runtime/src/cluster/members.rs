@@ -80,6 +80,7 @@ impl Serialize for Member {
         if !(self.is_witness() && serializer.is_human_readable()) {
             return Self::serialize(self, serializer);
         }
+
         let member = Self { weight: 0, ..self.clone() };
         ReadableMember { member, witness: true }.serialize(serializer)
     }
@@ -90,6 +91,7 @@ impl<'de> Deserialize<'de> for Member {
         if !deserializer.is_human_readable() {
             return Self::deserialize(deserializer);
         }
+
         let ReadableMember { member, witness } = ReadableMember::deserialize(deserializer)?;
         Ok(Self {
             weight: if witness { MemberKind::Witness.encode() } else { member.weight },
@@ -212,7 +214,8 @@ impl TryFrom<WireMember> for NewMember {
 
     fn try_from(wire: WireMember) -> Result<Self, MemberInfoError> {
         let info = MemberInfo::decode(&wire.info)?;
-        let (storage, member) = (info.storage, info.into_topology_member(wire.node));
+        let storage = info.storage;
+        let member = info.into_topology_member(wire.node);
         Ok(Self { incarnation: IncarnationNumber(wire.incarnation), member, storage })
     }
 }

@@ -10,6 +10,20 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{Body, Boot, EntryId, Incarnation, Index, RequestNumber, Term};
 
+/// The tag of a forwarded proposal.
+const TAG_PROPOSE: u8 = 0;
+/// The tag of the response to a proposal that was not appended.
+const TAG_REFUSED: u8 = 1;
+/// The tag of the response to a proposal that was appended.
+const TAG_APPENDED: u8 = 2;
+
+/// The size of a batch without messages: the recipient and the term.
+const BATCH_HEADER_BYTES: usize = 16;
+/// The size of a proposal without its data: the tag, the boot id, the number and the length.
+const PROPOSAL_HEADER_BYTES: usize = 21;
+/// The size of the longest response: the tag, the boot id, the number, the term and the index.
+const RESPONSE_BYTES_MAX: usize = 33;
+
 /// Raft messages with the same sender, recipient and term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MessageBatch {
@@ -22,23 +36,29 @@ pub(crate) struct MessageBatch {
 impl MessageBatch {
     /// Returns the most bytes that `body` takes in a batch.
     pub(crate) fn bytes_max_of(body: &Body) -> usize {
-        if let Body::Propose { data, .. } = body { 21 + data.len() } else { 33 }
+        match body {
+            Body::Propose { data, .. } => PROPOSAL_HEADER_BYTES + data.len(),
+            _ => RESPONSE_BYTES_MAX,
+        }
     }
 
     pub(super) fn encode_into(&self, buffer: &mut BytesMut) {
-        buffer.reserve(16 + self.bodies.iter().map(Self::bytes_max_of).sum::<usize>());
+        let body_bytes: usize = self.bodies.iter().map(Self::bytes_max_of).sum();
+        buffer.reserve(BATCH_HEADER_BYTES + body_bytes);
         buffer.put_u64_le(self.recipient.0);
         buffer.put_u64_le(self.term.0);
+
         for body in &self.bodies {
             let (tag, boot, number) = match body {
-                Body::Propose { boot, number, .. } => (0, boot, number),
-                Body::Proposed { boot, number, appended: None } => (1, boot, number),
-                Body::Proposed { boot, number, appended: Some(_) } => (2, boot, number),
+                Body::Propose { boot, number, .. } => (TAG_PROPOSE, boot, number),
+                Body::Proposed { boot, number, appended: None } => (TAG_REFUSED, boot, number),
+                Body::Proposed { boot, number, appended: Some(_) } => (TAG_APPENDED, boot, number),
                 _ => unreachable!("only proposals and their responses are batched"),
             };
             buffer.put_u8(tag);
             buffer.put_u64_le(boot.0);
             buffer.put_u64_le(number.0);
+
             if let Body::Propose { data, .. } = body {
                 buffer.put_u32_le(u32::try_from(data.len()).expect("a batch is small"));
                 buffer.put_slice(data);
@@ -53,6 +73,7 @@ impl MessageBatch {
     pub(super) fn decode(mut buffer: Bytes) -> Option<Self> {
         let recipient = Incarnation(buffer.try_get_u64_le().ok()?);
         let term = Term(buffer.try_get_u64_le().ok()?);
+
         let mut bodies = Vec::new();
         while buffer.has_remaining() {
             bodies.push(decode_body(&mut buffer)?);
@@ -65,14 +86,17 @@ fn decode_body(buffer: &mut Bytes) -> Option<Body> {
     let tag = buffer.try_get_u8().ok()?;
     let boot = Boot(buffer.try_get_u64_le().ok()?);
     let number = RequestNumber(buffer.try_get_u64_le().ok()?);
+
     match tag {
-        0 => {
+        TAG_PROPOSE => {
             let length = usize::try_from(buffer.try_get_u32_le().ok()?).ok()?;
-            let data = (length <= buffer.len()).then(|| buffer.split_to(length))?;
-            Some(Body::Propose { boot, number, data })
+            if length > buffer.len() {
+                return None;
+            }
+            Some(Body::Propose { boot, number, data: buffer.split_to(length) })
         }
-        1 => Some(Body::Proposed { boot, number, appended: None }),
-        2 => {
+        TAG_REFUSED => Some(Body::Proposed { boot, number, appended: None }),
+        TAG_APPENDED => {
             let term = Term(buffer.try_get_u64_le().ok()?);
             let id = EntryId::new(term, Index(buffer.try_get_u64_le().ok()?));
             Some(Body::Proposed { boot, number, appended: Some(id) })

@@ -7,7 +7,7 @@
 
 use crate::cluster::member_info::{MemberInfo, MemberKind};
 use holm_raft_core::{Configuration, Index};
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
 use xxhash_rust::xxh64::xxh64;
 
@@ -86,13 +86,16 @@ impl Placement {
     /// have the same id, the later one is used.
     pub fn new(index: Index, members: impl IntoIterator<Item = WeightedMember>) -> Self {
         let mut members: Vec<WeightedMember> = members.into_iter().collect();
+
         // The sort is stable, so after reversing, the later of two duplicates comes first and is
         // kept.
         members.reverse();
         members.sort_by_key(|member| member.id);
         members.dedup_by_key(|member| member.id);
+
         // A member with weight 0 owns no keys.
         members.retain(|member| member.weight > 0);
+
         let is_even = members.windows(2).all(|pair| pair[0].weight == pair[1].weight);
         let balance = if is_even { Balance::Even } else { Balance::Weighted };
         Self { index, members: members.into(), balance }
@@ -104,6 +107,7 @@ impl Placement {
     pub(crate) fn from_configuration(index: Index, configuration: &Configuration) -> Self {
         let voters = configuration.members().filter(|(_, role)| role.is_new_voter());
         let voters = voters.filter(|(member, _)| !configuration.is_witness(member.id));
+
         let to_weighted = |(member, _): &(holm_raft_core::Member, _)| {
             let info = MemberInfo::decode(&member.info).unwrap_or_default();
             let MemberKind::Data { weight } = info.kind else { return None };
@@ -130,11 +134,10 @@ impl Placement {
     pub fn owner(&self, key: &[u8]) -> Option<u64> {
         let mut hasher = Hasher::new(key);
         let hashes = self.members.iter().map(|member| (member, hasher.hash(member.id)));
+
         let best = match self.balance {
             // With equal weights, the highest hash wins. A tie goes to the lowest id.
-            Balance::Even => hashes.reduce(
-                |best_so_far, next| if next.1 > best_so_far.1 { next } else { best_so_far },
-            ),
+            Balance::Even => hashes.min_by_key(|(_, hash)| Reverse(*hash)),
             Balance::Weighted => {
                 // `compare` orders the better score first, so `is_lt` means that `next` wins.
                 let score =
@@ -160,6 +163,7 @@ impl Placement {
         let mut scored: Vec<_> = (self.members.iter())
             .map(|member| (member, Score::new(hasher.hash(member.id), member.weight)))
             .collect();
+
         let is_remote = |member: &WeightedMember| match affinity {
             Affinity::None => false,
             Affinity::Island(island) => member.island != island,
@@ -168,6 +172,7 @@ impl Placement {
         scored.sort_by(|(left, left_score), (right, right_score)| {
             is_remote(left).cmp(&is_remote(right)).then_with(|| left_score.compare(right_score))
         });
+
         Owners {
             index: self.index,
             order: scored.into_iter().map(|(member, _)| member.id).collect(),
@@ -227,7 +232,8 @@ impl Score {
     /// Orders scores so that the better one comes first. The cross products cannot overflow,
     /// because costs are below 2^39 and weights are below 2^16.
     fn compare(&self, other: &Self) -> Ordering {
-        let (own_cost, other_cost) = (self.cost * other.weight, other.cost * self.weight);
+        let own_cost = self.cost * other.weight;
+        let other_cost = other.cost * self.weight;
         own_cost.cmp(&other_cost).then(other.hash.cmp(&self.hash))
     }
 }
@@ -239,6 +245,7 @@ fn cost(hash: u64) -> u64 {
     let hash = hash.max(1);
     let shift = hash.leading_zeros();
     let integer_part = u64::from(63 - shift);
+
     // The mantissa is in [2^63, 2^64), which represents [1, 2).
     let mut mantissa = hash << shift;
     let mut log = integer_part;
@@ -251,6 +258,7 @@ fn cost(hash: u64) -> u64 {
         let scaled = square >> (63 + bit);
         mantissa = u64::try_from(scaled).expect("the shift keeps the mantissa below 2^64");
     }
+
     // -log2(hash / 2^64) = 64 - log2(hash).
     (64 << FRACTION_BITS) - log
 }

@@ -179,6 +179,7 @@ impl Topology {
             let hint = format!("list 1 to {} [[members]]", Configuration::MEMBERS_MAX);
             return Err(FileError::new("members", problem, hint));
         }
+
         let mut ids = BTreeSet::new();
         let mut addresses = BTreeSet::new();
         for member in &self.members {
@@ -189,12 +190,14 @@ impl Topology {
             if !ids.insert(member.id) {
                 return Err(FileError::new(key("id"), "appears twice", "renumber one of the two"));
             }
+
             self.check_island_exists(key("island"), &member.island)?;
             if member.weight > Placement::WEIGHT_MAX && !member.is_witness() {
                 let problem = format!("is {}", member.weight);
                 let hint = format!("use 0 to {}", Placement::WEIGHT_MAX);
                 return Err(FileError::new(key("weight"), problem, hint));
             }
+
             let Some(address) = &member.address else { continue };
             if address.len() > Self::ADDRESS_BYTES_MAX {
                 let problem = format!("is longer than {} bytes", Self::ADDRESS_BYTES_MAX);
@@ -218,8 +221,11 @@ impl Topology {
                 return Err(FileError::new(format!("members {}: key", member.id), problem, hint));
             }
         }
+
         let keyless = self.members.iter().find(|member| member.key.is_none());
-        if let (Some(keyed_id), Some(keyless)) = (seen.values().min(), keyless) {
+        if let Some(keyed_id) = seen.values().min()
+            && let Some(keyless) = keyless
+        {
             let key = format!("members {}: key", keyless.id);
             let problem = format!("is missing, but member {keyed_id} has one");
             let hint =
@@ -256,6 +262,7 @@ impl Topology {
             let key = |field| format!("links `{from}` to `{to}`{field}");
             self.check_island_exists(key(": from"), from)?;
             self.check_island_exists(key(": to"), to)?;
+
             if from == to {
                 let problem = "a link joins two islands; on one island all may dial each other";
                 return Err(FileError::new(key(""), problem, "remove it"));
@@ -272,6 +279,7 @@ impl Topology {
         if self.islands.iter().any(|island| island.name == name) {
             return Ok(());
         }
+
         let problem = format!("there is no island `{name}`");
         let hint = format!("add an [[islands]] entry with name = \"{name}\", or correct it");
         Err(FileError::new(key, problem, hint))
@@ -294,6 +302,7 @@ impl Topology {
 pub fn with_port(text: &str, port: u16) -> Result<String, String> {
     // An environment variable that was read from a file may end with a newline.
     let text = text.trim();
+
     // A resolver would read a port as an IPv4 address. `0` is a common spelling of `0.0.0.0`.
     if let Ok(port @ 1..) = text.parse::<u16>() {
         return Err(format!("`{text}` has no host; write host:port, such as 127.0.0.1:{port}"));
@@ -305,11 +314,13 @@ pub fn with_port(text: &str, port: u16) -> Result<String, String> {
     if text.contains("://") {
         return Err(format!("`{text}` is a URL; write host:port, such as 10.0.0.1:{port}"));
     }
+
     let (host, explicit_port) = match text.rsplit_once(':') {
         // A trailing `]` means that the last colon is inside a bracketed IPv6 address.
         Some((host, digits)) if !text.ends_with(']') => (host, Some(digits)),
         _ => (text, None),
     };
+
     let is_invalid = |c: char| c.is_whitespace() || c.is_control() || ['/', '?', '#'].contains(&c);
     let is_bracketed = host.starts_with('[') && host.ends_with(']') && host.len() > 2;
     if host.contains([':', '[', ']']) && !is_bracketed {
@@ -320,6 +331,7 @@ pub fn with_port(text: &str, port: u16) -> Result<String, String> {
             "`{text}` is not an address; write host:port, such as 10.0.0.1:{port}"
         ));
     }
+
     match explicit_port.map(str::parse::<u16>) {
         None => Ok(format!("{host}:{port}")),
         Some(Ok(parsed_port)) => Ok(format!("{host}:{parsed_port}")),
@@ -351,8 +363,7 @@ impl FileError {
         problem: impl Into<String>,
         hint: impl Into<String>,
     ) -> Self {
-        let (key, problem, hint) = (key.into(), problem.into(), hint.into());
-        Self { file: None, line: None, key, problem, mend: hint }
+        Self { file: None, line: None, key: key.into(), problem: problem.into(), mend: hint.into() }
     }
 
     /// Converts an error of the TOML parser, and locates its line and key in the parsed `text`.
@@ -363,9 +374,11 @@ impl FileError {
         let Some(preceding_text) = error.span().and_then(|span| text.get(..span.start)) else {
             return file_error;
         };
+
         let line_start = preceding_text.rfind(['\n', '\r']).map_or(0, |position| position + 1);
         file_error.line = Some(preceding_text.matches('\n').count() + 1);
         let line = text[line_start..].lines().next().unwrap_or("");
+
         // `mend` is the error's hint. The characters are a non-breaking space and typographic
         // quotes.
         if line.contains(['\u{a0}', '\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) {
@@ -373,6 +386,7 @@ impl FileError {
                           processor"
                 .to_owned();
         }
+
         if let Some((key, _)) = line.split_once('=') {
             file_error.key = key.trim().to_owned();
         }
@@ -399,6 +413,7 @@ impl fmt::Display for FileError {
         } else if let Some(line) = self.line {
             write!(f, "line {line}: ")?;
         }
+
         if !self.key.is_empty() {
             write!(f, "{}: ", self.key)?;
         }

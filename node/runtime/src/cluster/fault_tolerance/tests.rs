@@ -44,7 +44,8 @@ fn removed_site_or_demoted_witness_ends_redundancy() {
     let file = sites(2, 2);
     let members = file.members.iter().filter(|it| it.island != "south").cloned();
     let voters = members.map(|member| (StorageKind::Disk, member, MemberRole::Voter));
-    assert!(!Layout::from_members(&file, voters.collect()).planned().is_redundant());
+    let (storage, members, roles) = voters.collect();
+    assert!(!Layout::from_members(&file, storage, members, roles).planned().is_redundant());
     let mut demoted = on_disks(&file);
     demoted.roles[4] = MemberRole::Learner;
     let demoted = demoted.planned();

@@ -33,8 +33,14 @@ impl Member {
     /// Creates a member that has no key, relays for others, and has weight 1.
     #[must_use]
     pub fn new(id: u64, island: impl Into<String>, address: Option<String>) -> Self {
-        let (relay, weight) = (default_relay(), DEFAULT_WEIGHT);
-        Self { id, island: island.into(), address, key: None, relay, weight }
+        Self {
+            id,
+            island: island.into(),
+            address,
+            key: None,
+            relay: default_relay(),
+            weight: DEFAULT_WEIGHT,
+        }
     }
 
     /// Sets the member's public key. If links are encrypted, every member needs one.

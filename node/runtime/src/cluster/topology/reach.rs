@@ -32,6 +32,7 @@ impl<'a> LinkGraph<'a> {
         let forbidden = topology.links.iter().filter(|link| !link.dial);
         let forbidden = forbidden.map(|link| (link.from.as_str(), link.to.as_str())).collect();
         let mut graph = Self { topology, forbidden, neighbors: Vec::new() };
+
         let members = &topology.members;
         let neighbors_of = |one: &Member| {
             let is_neighbor = |position: &usize| {
@@ -81,15 +82,19 @@ impl<'a> LinkGraph<'a> {
                 && inside.len() < members.len()
                 && !inside.iter().any(has_outside_link)
         };
+
         let islands = self.topology.islands.iter();
         let islands = islands.map(|island| (&island.name, members_on(&island.name)));
         let isolated = islands.filter(|(_, inside)| is_isolated(inside));
         let (name, inside) = isolated.min_by_key(|(_, inside)| inside.len())?;
+
         let outside = (0..members.len()).find(|position| !inside.contains(position))?;
-        let (first, second) = (members[inside[0]].id, members[outside].id);
+        let first = members[inside[0]].id;
+        let second = members[outside].id;
         let problem = format!(
             "this island is unreachable: members {first} and {second} cannot reach each other"
         );
+
         let other_group: Vec<_> =
             (0..members.len()).filter(|position| !inside.contains(position)).collect();
         let hint = self
@@ -102,8 +107,10 @@ impl<'a> LinkGraph<'a> {
     /// the obstacle.
     fn no_path_error(&self, from: usize, to: usize) -> FileError {
         let members = &self.topology.members;
-        let (first, second) = (members[from].id, members[to].id);
+        let first = members[from].id;
+        let second = members[to].id;
         let key = format!("members {first} and {second}");
+
         // Repeat the search as if every member relayed, to see whether `relay = false` is the only
         // obstacle.
         let reachable_without_limits = self.reachable_from(from, Via::AnyMember);
@@ -122,6 +129,7 @@ impl<'a> LinkGraph<'a> {
             let hint = "remove relay = false from one that joins them, or let one dial the other";
             return FileError::new(key, problem, hint);
         }
+
         let problem = "cannot reach each other: no chain of links joins them";
         let unreachable: Vec<_> = (0..members.len())
             .filter(|position| !reachable_without_limits.contains(position))
@@ -129,7 +137,8 @@ impl<'a> LinkGraph<'a> {
         let hint = self
             .address_hint(&Vec::from_iter(reachable_without_limits), &unreachable)
             .unwrap_or_else(|| {
-                let (one, other) = (&members[from].island, &members[to].island);
+                let one = &members[from].island;
+                let other = &members[to].island;
                 format!("set dial = true from `{one}` to `{other}` or back, or give them a relay")
             });
         FileError::new(key, problem, hint)
@@ -140,17 +149,18 @@ impl<'a> LinkGraph<'a> {
     /// The groups are positions in the topology's member list, and have no link between them.
     fn address_hint(&self, group: &[usize], other_group: &[usize]) -> Option<String> {
         let members = &self.topology.members;
-        let pairs = group.iter().flat_map(|one| other_group.iter().map(|other| (*one, *other)));
-        let hint_for_pair = |(one, other)| {
-            let (one, other): (&Member, &Member) = (&members[one], &members[other]);
-            match (self.link_allows(one, other), self.link_allows(other, one)) {
-                (true, true) => Some(format!("give member {} or {} an address", one.id, other.id)),
-                (true, false) => Some(format!("give member {} an address", other.id)),
-                (false, true) => Some(format!("give member {} an address", one.id)),
-                (false, false) => None,
+        for one in group.iter().map(|position| &members[*position]) {
+            for other in other_group.iter().map(|position| &members[*position]) {
+                let hint = match (self.link_allows(one, other), self.link_allows(other, one)) {
+                    (true, true) => format!("give member {} or {} an address", one.id, other.id),
+                    (true, false) => format!("give member {} an address", other.id),
+                    (false, true) => format!("give member {} an address", one.id),
+                    (false, false) => continue,
+                };
+                return Some(hint);
             }
-        };
-        pairs.filter_map(hint_for_pair).next()
+        }
+        None
     }
 
     fn can_dial(&self, from: &Member, to: &Member) -> bool {
@@ -170,10 +180,18 @@ pub(crate) fn reachable(
 ) -> BTreeSet<usize> {
     let mut reachable = BTreeSet::from([from]);
     let mut queue = VecDeque::from([from]);
-    while let Some(position) = queue.pop_front().filter(|_| reachable.len() < neighbors.len()) {
+    while let Some(position) = queue.pop_front()
+        && reachable.len() < neighbors.len()
+    {
         // The first member sends its own traffic, so it need not be a relay.
-        if position == from || can_forward(position) {
-            queue.extend(neighbors[position].iter().copied().filter(|to| reachable.insert(*to)));
+        if position != from && !can_forward(position) {
+            continue;
+        }
+
+        for to in &neighbors[position] {
+            if reachable.insert(*to) {
+                queue.push_back(*to);
+            }
         }
     }
     reachable

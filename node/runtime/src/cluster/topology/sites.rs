@@ -46,6 +46,7 @@ impl Topology {
         self.links.extend(closed.filter(|to| *to != name).map(link));
     }
 
+    /// Returns a member with the next id, without adding it to the topology.
     fn next_member(&self, island: &str, address: Option<&str>) -> Member {
         let highest = self.members.iter().map(|member| member.id).max().unwrap_or(0);
         let normalize = |text: &str| with_port(text, MEMBER_PORT).unwrap_or_else(|_| text.into());
