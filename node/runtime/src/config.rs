@@ -24,6 +24,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
+/// The space for headers that a control message or a log segment needs besides the largest command.
+const HEADER_BYTES_MAX: u16 = 4096;
+
 /// The configuration of one member: its identity, the cluster's topology, storage, security,
 /// timeouts and limits.
 ///
@@ -264,7 +267,7 @@ impl Config {
     /// within the transport's limits.
     pub(crate) fn control_message_bytes_max(&self) -> usize {
         let limits = Limits::default();
-        let needed = self.command_bytes_max.saturating_add(4096);
+        let needed = self.command_bytes_max.saturating_add(HEADER_BYTES_MAX.into());
         // The transport calls a control message a note.
         needed.clamp(limits.note_bytes_max, limits.message_bytes_max / 2)
     }
@@ -285,6 +288,7 @@ impl Config {
             topology.members.push(Member::new(id, "local", address));
             listeners.push(listener);
         }
+
         let config = |(node, listener)| Self {
             listen: Some(Listen::Bound(Box::new(listener))),
             start: Start::Bootstrap,
@@ -330,6 +334,7 @@ impl Config {
             ));
         }
         self.check_security(&self.topology)?;
+
         if self.tick < Duration::from_millis(1) {
             return Err("tick must be at least 1 ms".into());
         }
@@ -343,9 +348,15 @@ impl Config {
                 return Err(format!("{name} must be at least 1"));
             }
         }
+
         let chunk = self.snapshot_chunk_bytes;
         check_range("snapshot_chunk_bytes", chunk, &Self::SNAPSHOT_CHUNK_BYTES, "bytes")?;
         self.check_links()?;
+        self.check_command_size()
+    }
+
+    /// Checks that the largest command fits the limit on commands in flight, and a log segment.
+    fn check_command_size(&self) -> Result<(), String> {
         if self.waiting_bytes_max < self.command_bytes_max {
             return Err(format!(
                 "waiting_bytes_max is {}, and a command may have command_bytes_max = {} bytes; \
@@ -353,9 +364,9 @@ impl Config {
                 self.waiting_bytes_max, self.command_bytes_max
             ));
         }
+
         let entry_bytes = u64::try_from(self.command_bytes_max).unwrap_or(u64::MAX);
-        // A log segment needs 4 KiB for headers besides the largest command.
-        if entry_bytes.saturating_add(4096) > self.segment_bytes {
+        if entry_bytes.saturating_add(HEADER_BYTES_MAX.into()) > self.segment_bytes {
             return Err(format!(
                 "a command of command_bytes_max = {entry_bytes} bytes does not fit a segment of \
                  segment_bytes = {}; raise one or lower the other",
@@ -367,7 +378,8 @@ impl Config {
 
     /// Validates the frame size and the rate and queue limits of links between members.
     fn check_links(&self) -> Result<(), String> {
-        let (frame, queue) = (self.frame_bytes_max, self.relay_queue_bytes_max);
+        let frame = self.frame_bytes_max;
+        let queue = self.relay_queue_bytes_max;
         check_range("frame_bytes_max", frame, &Self::FRAME_BYTES, "bytes")?;
         check_range("relay_queue_bytes_max", queue, &Self::RELAY_QUEUE_BYTES, "bytes")?;
         if queue < frame {
@@ -376,11 +388,14 @@ impl Config {
                  bytes; raise one or lower the other"
             ));
         }
-        let (rates, unit) = (Self::BYTES_PER_SECOND, "bytes per second");
+
+        let rates = Self::BYTES_PER_SECOND;
+        let unit = "bytes per second";
         check_range("relay_bytes_per_second", self.relay_bytes_per_second, &rates, unit)?;
-        let snapshots = self.snapshot_bytes_per_second;
-        snapshots
-            .map_or(Ok(()), |rate| check_range("snapshot_bytes_per_second", rate, &rates, unit))
+        if let Some(rate) = self.snapshot_bytes_per_second {
+            check_range("snapshot_bytes_per_second", rate, &rates, unit)?;
+        }
+        Ok(())
     }
 }
 
@@ -394,8 +409,7 @@ fn check_range<T: PartialOrd + Display>(
     if bounds.contains(&value) {
         return Ok(());
     }
-    let (low, high) = (bounds.start(), bounds.end());
-    Err(format!("{name} is {value}; use {low} to {high} {unit}"))
+    Err(format!("{name} is {value}; use {} to {} {unit}", bounds.start(), bounds.end()))
 }
 
 #[cfg(test)]

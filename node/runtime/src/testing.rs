@@ -45,6 +45,9 @@ use tokio::time::{sleep, timeout};
 /// The timeout for events that must happen.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const SEGMENT_BYTES: u64 = 8 << 20;
+/// The timeout for planning a disaster recovery.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 type ConfigHook = Box<dyn Fn(&mut Config) + Send + Sync>;
 type BuilderHook<S> = Box<dyn Fn(u64, NodeBuilder<S>) -> NodeBuilder<S> + Send + Sync>;
@@ -77,9 +80,13 @@ impl<S: StateMachine + Default> Cluster<S> {
     /// applied its log.
     pub async fn started(mut self) -> Self {
         self.open_all().await;
+
         for node in self.nodes() {
             wait_for_links(node).await;
-            wait_for_status(node, |it| it.leader.is_some() && it.applied == it.last).await;
+            wait_for_status(node, |status| {
+                status.leader.is_some() && status.applied == status.last
+            })
+            .await;
             wait_until(async || node.is_witness() || node.placement().index().0 > 0).await;
         }
         self
@@ -133,15 +140,22 @@ impl<S: StateMachine> Cluster<S> {
             config_hooks: Vec::new(),
             builder_hook: Box::new(|_, builder| builder),
         };
-        (1..=members).for_each(|id| _ = cluster.add_machine(id, medium));
-        cluster.machines.values_mut().for_each(|machine| machine.is_founder = true);
+
+        for id in 1..=members {
+            cluster.add_machine(id, medium);
+        }
+        for machine in cluster.machines.values_mut() {
+            machine.is_founder = true;
+        }
         cluster
     }
 
     /// Encrypts the links, with [`key_ring`] and each member's [`key_pair`].
     #[must_use]
     pub fn encrypted(mut self) -> Self {
-        self.topology.members.iter_mut().for_each(|it| it.key = Some(key_pair(it.id).public()));
+        for member in &mut self.topology.members {
+            member.key = Some(key_pair(member.id).public());
+        }
         self
     }
 
@@ -156,7 +170,9 @@ impl<S: StateMachine> Cluster<S> {
     #[must_use]
     pub fn with_island(mut self, name: &str, members: &[u64]) -> Self {
         self.topology.islands.push(Island { name: name.into() });
-        members.iter().for_each(|id| self.member(*id).island = name.into());
+        for id in members {
+            self.member(*id).island = name.into();
+        }
         self
     }
 
@@ -179,9 +195,12 @@ impl<S: StateMachine> Cluster<S> {
     /// Gives the id a new machine with a new address and empty storage, on which a member waits to
     /// be added to the cluster. Returns the id's new entry in the topology.
     pub fn add_machine(&mut self, id: u64, medium: Medium) -> &mut Member {
-        let (machine, members) = (Machine::new(medium), &mut self.topology.members);
-        let key = members.iter().any(|it| it.key.is_some()).then(|| key_pair(id).public());
+        let machine = Machine::new(medium);
+        let members = &mut self.topology.members;
+        let is_encrypted = members.iter().any(|member| member.key.is_some());
+        let key = is_encrypted.then(|| key_pair(id).public());
         let address = format!("machine-{}.test:7600", machine.serial);
+
         members.retain(|member| member.id != id);
         members.push(Member { key, ..Member::new(id, "local", Some(address)) });
         self.machines.insert(id, machine);
@@ -196,7 +215,8 @@ impl<S: StateMachine> Cluster<S> {
     /// Returns the address on which a member listens.
     #[must_use]
     pub fn address(&self, id: u64) -> String {
-        self.topology.member(id).and_then(|it| it.address.clone()).expect("a member that listens")
+        let address = self.topology.member(id).and_then(|member| member.address.clone());
+        address.expect("a member that listens")
     }
 
     /// Returns a member's configuration, with `Start::Join`. Use it only with [`env`](Self::env).
@@ -207,10 +227,13 @@ impl<S: StateMachine> Cluster<S> {
         let mut config = Config {
             listen: member.address.clone().map(Listen::Address),
             allow_memory_majority: self.machines[&id].medium == Medium::Memory,
-            segment_bytes: 8 << 20,
+            segment_bytes: SEGMENT_BYTES,
             ..Config::new("local", id, self.topology.clone(), sealed.unwrap_or(Security::Insecure))
         };
-        self.config_hooks.iter().for_each(|adjust| adjust(&mut config));
+
+        for adjust in &self.config_hooks {
+            adjust(&mut config);
+        }
         config
     }
 
@@ -254,7 +277,8 @@ impl<S: StateMachine> Cluster<S> {
 
     /// Returns the ids of the [leader](Self::leader) and then of all other opened members.
     pub async fn leader_and_followers<const MEMBERS: usize>(&self) -> [u64; MEMBERS] {
-        let (leader, mut ids) = (self.leader().await, Vec::from_iter(self.nodes.keys().copied()));
+        let leader = self.leader().await;
+        let mut ids = Vec::from_iter(self.nodes.keys().copied());
         ids.sort_by_key(|id| *id != leader);
         ids.try_into().expect("one element for each member")
     }
@@ -277,7 +301,9 @@ impl<S: StateMachine> Cluster<S> {
 
     /// Cuts all links of a member. [`MemoryNetwork::cut`] cuts a single link.
     pub fn isolate(&self, id: u64) {
-        self.machines.keys().for_each(|other| self.network.cut(id, *other));
+        for other in self.machines.keys() {
+            self.network.cut(id, *other);
+        }
     }
 
     /// Restores all links.
@@ -315,7 +341,9 @@ impl<S: StateMachine> Cluster<S> {
 
     /// [Advances](VirtualClock::advance) the clocks of all machines.
     pub fn advance_clocks(&self, duration: Duration) {
-        self.machines.values().for_each(|machine| machine.clock.advance(duration));
+        for machine in self.machines.values() {
+            machine.clock.advance(duration);
+        }
     }
 
     /// Restores a backup of a cluster named `local` into the storage of all members.
@@ -326,7 +354,7 @@ impl<S: StateMachine> Cluster<S> {
 
     /// Plans a disaster recovery from the stopped member `id`, which keeps `members`.
     pub async fn plan_recovery(&self, id: u64, members: &[u64]) -> Result<Recovery, RecoverError> {
-        Recovery::plan(self.config(id), self.env(id), members, Duration::from_secs(2)).await
+        Recovery::plan(self.config(id), self.env(id), members, RECOVERY_TIMEOUT).await
     }
 
     fn ids(&self) -> Vec<u64> {
@@ -360,7 +388,8 @@ pub fn wait_for_status<S: StateMachine>(
     node: &Node<S>,
     mut condition: impl FnMut(&Status) -> bool + Send,
 ) -> impl Future<Output = Status> {
-    let (caller, mut status) = (Location::caller(), node.status());
+    let caller = Location::caller();
+    let mut status = node.status();
     async move {
         // Erasing the closure's type compiles the wait only once.
         let condition: &mut (dyn FnMut(&Status) -> bool + Send) = &mut condition;
@@ -373,7 +402,8 @@ pub fn wait_for_status<S: StateMachine>(
 
 /// Waits until `node` is connected to all other members.
 pub async fn wait_for_links<S: StateMachine>(node: &Node<S>) {
-    let has_links = |status: &Status| status.members.iter().all(|it| is_connected(status, it.node));
+    let has_links =
+        |status: &Status| status.members.iter().all(|member| is_connected(status, member.node));
     wait_for_status(node, |status| status.formed && has_links(status)).await;
 }
 

@@ -42,7 +42,8 @@ impl Capabilities {
     /// Returns the capabilities of every build that has this extension.
     pub(crate) fn from_extension(extension: u8) -> Self {
         let is_recent = extension >= RELEASE_0_1_2.extension;
-        Self { extension, ..if is_recent { RELEASE_0_1_2 } else { Self::default() } }
+        let release = if is_recent { RELEASE_0_1_2 } else { Self::default() };
+        Self { extension, ..release }
     }
 }
 
@@ -80,10 +81,13 @@ pub(crate) fn encode_capabilities(own: Capabilities, voters: &[AgedConfirmation]
 
 /// Decodes any release's response to [`QUERY`]. A malformed response confirms nothing.
 pub(crate) fn decode_capabilities(response: &[u8]) -> (Capabilities, Vec<AgedConfirmation>) {
+    // A release without maintenance calls responds with its status.
     let Some((version, is_automatic)) = decode_response(response) else {
         let extension = decode_status(response).map_or(0, |(_, extension, _)| extension);
         return (Capabilities::from_extension(extension), Vec::new());
     };
+
+    // The response of 0.1.2 ends after those two fields.
     let released = ((0_u32, false), RELEASE_0_1_2.protocol, RELEASE_0_1_2.extension, Vec::new());
     let (_, protocol, extension, voters) = decode_response(response).unwrap_or(released);
     let automatic_version = if is_automatic { version } else { 0 };
@@ -92,7 +96,9 @@ pub(crate) fn decode_capabilities(response: &[u8]) -> (Capabilities, Vec<AgedCon
 
 /// Decodes the identity that follows the capabilities.
 pub(crate) fn decode_identity(response: &[u8]) -> Option<Identity> {
-    decode_response::<((u32, bool, u8, u8, Vec<AgedConfirmation>), _)>(response)?.1
+    type CapabilityFields = (u32, bool, u8, u8, Vec<AgedConfirmation>);
+    let (_, identity) = decode_response::<(CapabilityFields, _)>(response)?;
+    identity
 }
 
 /// Encodes the response to a maintenance call.

@@ -17,8 +17,10 @@ pub(crate) const WRONG_MEMBER: &str = "the ticket is not for member";
 pub(crate) fn fallbacks(ticket: &Ticket, info: &[u8], version: Option<u32>) -> Vec<JoinRequest> {
     // A probe: a witness of 0.1.2 identifies itself, and a data member can't decode `info`.
     let mut requests = vec![JoinRequest::Join { ticket: String::new(), info: Vec::new() }];
+
     if !ticket.requires_encryption() {
-        let (text, info) = (|| ticket.reveal().to_string(), || info.to_vec());
+        let text = || ticket.reveal().to_string();
+        let info = || info.to_vec();
         let extension = Extension::NEWEST as u8;
         requests.extend([
             JoinRequest::JoinWithExtension { ticket: text(), info: info(), extension, version },

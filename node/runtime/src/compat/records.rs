@@ -29,11 +29,14 @@ impl RecordKey {
 
     /// Returns the command that stores `value` for `ttl` ms. `now` estimates the log time.
     pub(crate) fn put_if_absent(self, value: &[u8], now: u64, ttl: u64) -> Command {
-        let (name, purpose, payload) = (self.0, PURPOSE.to_vec(), value.to_vec());
-        let (retention_ms, void_after) = (0, now.saturating_add(ttl));
-        let issue =
-            tickets::Command::Issue { name, purpose, payload, ttl, retention_ms, void_after };
-        Command::Ticket(issue)
+        Command::Ticket(tickets::Command::Issue {
+            name: self.0,
+            purpose: PURPOSE.to_vec(),
+            payload: value.to_vec(),
+            ttl,
+            retention_ms: 0,
+            void_after: now.saturating_add(ttl),
+        })
     }
 
     pub(crate) fn get(self, state: &State) -> Option<Vec<u8>> {

@@ -21,7 +21,8 @@ pub(crate) fn run_blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>
 /// Waits while the simulator injects `fault`. Simulated code has no thread that could block.
 #[cfg(madsim)]
 pub(crate) async fn simulate_hang(fault: &'static str) {
+    const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
     while holm_raft_core::limit::value(fault, 0_u8) > 0 {
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -96,9 +96,13 @@ impl SystemClock {
 #[cfg(unix)]
 impl Clock for SystemClock {
     fn now(&self) -> u64 {
+        const MILLIS_PER_SECOND: u64 = 1_000;
+        const NANOS_PER_MILLI: u64 = 1_000_000;
+
         let now = rustix::time::clock_gettime(Self::ID);
         let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
-        seconds * 1000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
+        let nanos = u64::try_from(now.tv_nsec).unwrap_or(0);
+        seconds * MILLIS_PER_SECOND + nanos / NANOS_PER_MILLI
     }
 }
 

@@ -187,6 +187,7 @@ impl MetricsRecorder {
         // `Duration::MAX` stands for "no measurement yet", so the first value always counts.
         let empty_entry = || (Duration::MAX, Histogram::new(&MICROS_BOUNDS));
         let (latest, histogram) = by_member.entry(node).or_insert_with(empty_entry);
+
         if *latest != duration {
             *latest = duration;
             histogram.add_duration(duration);
@@ -235,6 +236,7 @@ impl MetricsRecorder {
         // responds to an earlier term or role (`outdated`), or arrives while the disk is full
         // (`full`).
         let Dropped { misdirected, stranger, impossible, outdated, full } = *lock(&self.dropped);
+
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let by_member = lock(&self.round_trips);
         Metrics {

@@ -50,9 +50,11 @@ pub fn load_key_ring(path: &Path) -> Result<KeyRing, FileError> {
 pub(crate) fn parse_key_pair(text: &str) -> Result<KeyPair, String> {
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let mut lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
+
     let (number, line) =
         lines.next().ok_or("there is no key; run `holm keygen` to create one for this member")?;
     let key: PrivateKey = line.parse().map_err(|error| format!("line {number}: {error}"))?;
+
     match lines.next() {
         None => Ok(KeyPair::from_private_key(key)),
         Some((number, _)) => Err(format!("line {number} has a second key; keep only one")),
@@ -98,10 +100,12 @@ pub fn read_private_file(
         };
         FileError::new(name, problem, hint)
     };
+
     let file = File::open(path).map_err(read_error)?;
     // Check the open handle, because the path may refer to a different file by now.
     #[cfg(unix)]
     check_private(name, path, &file.metadata().map_err(read_error)?)?;
+
     let bytes = Zeroizing::new(text::read_at_most(&file, FILE_BYTES_MAX).map_err(read_error)?);
     match text::decode(&bytes) {
         Ok(text) => Ok(Zeroizing::new(text.to_owned())),
@@ -119,11 +123,13 @@ fn check_private(name: &str, path: &Path, metadata: &std::fs::Metadata) -> Resul
     if is_private(metadata.uid(), mode) {
         return Ok(());
     }
+
     let display_path = path.display();
     let problem = format!("{display_path} is accessible to other users (mode {mode:03o})");
-    let hint = match is_mounted_by_kubernetes(path) {
-        true => KUBERNETES_HINT.to_owned(),
-        false => format!("run chmod 600 {display_path}"),
+    let hint = if is_mounted_by_kubernetes(path) {
+        KUBERNETES_HINT.to_owned()
+    } else {
+        format!("run chmod 600 {display_path}")
     };
     Err(FileError::new(name, problem, hint))
 }

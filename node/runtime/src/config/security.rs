@@ -40,6 +40,7 @@ impl Security {
         if let Some(member) = topology.members.iter().find(|member| member.key.is_none()) {
             return Err(WrongKey::Missing { member: member.id });
         }
+
         let listed_key = topology.member(node).and_then(|member| member.key);
         match listed_key {
             Some(listed_key) if listed_key != pair.public() => {

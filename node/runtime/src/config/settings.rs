@@ -21,6 +21,8 @@ pub const CONNECTIONS: RangeInclusive<usize> = 1..=65_536;
 pub const REQUESTS_PER_SECOND: RangeInclusive<u32> = 1..=1_000_000;
 /// The bounds of `http_header_timeout_ms` and `http_body_timeout_ms`, in milliseconds.
 pub const TIMEOUT_MS: RangeInclusive<u64> = 100..=600_000;
+/// The bounds of `store_bytes_max`, in bytes (1 KiB to 1 PiB).
+const STORE_BYTES: RangeInclusive<u64> = 1 << 10..=1 << 50;
 
 /// Generates [`Settings`] and the clap flag structs from one table. The table has a struct for each
 /// group of flags, followed by the keys that exist only in the file. Each row has this form:
@@ -304,6 +306,7 @@ impl Settings {
     ) -> Result<Self, FileError> {
         let mut settings: Self =
             toml::from_str(text).map_err(|error| FileError::toml(text, &error))?;
+
         if settings.storage.is_some() && settings.data_dir.is_some() {
             let problem = "contradicts storage = \"memory\", which keeps nothing on disk";
             return Err(FileError::new("data_dir", problem, "remove one of the two"));
@@ -312,9 +315,13 @@ impl Settings {
             let problem = "HOLM_DATA_DIR and HOLM_STORAGE contradict each other";
             return Err(FileError::new("data_dir", problem, "unset one of the two"));
         }
+
         settings.resolve_paths(directory);
+
+        // An override also replaces the keys of the file that would contradict it.
         if overrides.storage.is_some() || overrides.data_dir.is_some() {
-            (settings.storage, settings.data_dir) = (None, None);
+            settings.storage = None;
+            settings.data_dir = None;
         }
         if overrides.topology.is_some() {
             settings.islands.clear();
@@ -323,8 +330,9 @@ impl Settings {
         }
         overrides.override_in(&mut settings);
         http.override_in(&mut settings);
+
         settings.check_bounds()?;
-        check_range("store_bytes_max", settings.store_bytes_max, &(1 << 10..=1 << 50))?;
+        check_range("store_bytes_max", settings.store_bytes_max, &STORE_BYTES)?;
         Ok(settings)
     }
 
@@ -342,6 +350,7 @@ impl Settings {
             &mut self.tls_client_ca,
             &mut self.proxy_credentials,
         ];
+
         for path in data_dir.chain(files.into_iter().flatten()) {
             *path = directory.join(&path);
         }

@@ -76,17 +76,20 @@ impl Setup {
         // The secret's id is a public fingerprint of the random secret, and makes the name unique.
         let temporary = parent.join(format!(".holm-init-{}", self.secret.id()));
         private_directory_builder().create(&temporary)?;
+
         let addresses = |member: &Member| ListenAddresses {
             listen: member.address.clone(),
             http: default_http_address(&self.topology, member),
         };
         // The empty string adds no extra settings to the members' configuration files.
         let write_result = self.write(&temporary, addresses, "");
+
         if cfg!(windows) {
             // Windows cannot rename onto an existing directory, so remove the target first.
             // `remove_dir` fails harmlessly if the target is not empty.
             let _ = std::fs::remove_dir(directory);
         }
+
         // The rename replaces only an empty directory.
         let result = write_result.and_then(|()| std::fs::rename(&temporary, directory));
         if result.is_err() {
@@ -109,22 +112,26 @@ impl Setup {
         settings: &str,
     ) -> io::Result<()> {
         write_private_file(&directory.join(TOPOLOGY), &topology_text(&self.topology))?;
+
         let comment = format!("# The secret of cluster {}: for its members only.\n", self.cluster);
         let files =
             format!("topology = \"../{TOPOLOGY}\"\n{ENCRYPTED_LINKS_TOML}\ndata_dir = \"data\"");
         for (member, pair) in self.topology.members.iter().zip(&self.pairs) {
             let member_path = Self::member_directory(directory, member.id);
             private_directory_builder().create(&member_path)?;
+
             let config = config_text(&self.cluster, member.id, &files, &addresses(member));
             let notice = if member.is_witness() { WITNESS_NOTICE } else { "" };
             let config = format!("{notice}{config}{settings}\n");
             write_private_file(&member_path.join(CONFIG), &config)?;
+
             write_private_file(&member_path.join(SECRETS), &secret_text(&comment, &self.secret))?;
             let comment =
                 format!("# The private key of member {}: for this member only.\n", member.id);
             write_private_file(&member_path.join(KEY), &key_text(&comment, pair))?;
             sync_directory(&member_path)?;
         }
+
         sync_directory(directory)
     }
 
@@ -152,6 +159,7 @@ pub fn config_text(cluster: &str, node: u64, files: &str, addresses: &ListenAddr
         &mut text,
         format_args!("cluster = {}\nnode = {node}\n{files}", toml_string(cluster)),
     );
+
     if let Some(listen) = &addresses.listen {
         push_line(&mut text, format_args!("listen = {}", toml_string(listen)));
     }
@@ -199,6 +207,7 @@ pub fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
     options.write(true).create_new(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+
     let mut file = options.open(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
@@ -211,6 +220,7 @@ pub fn topology_text(topology: &Topology) -> String {
     for Island { name } in &topology.islands {
         push_line(&mut text, format_args!("\n[[islands]]\nname = {}", toml_string(name)));
     }
+
     for member in &topology.members {
         let Member { id, island, address, key, relay, weight } = member;
         push_line(
@@ -233,8 +243,10 @@ pub fn topology_text(topology: &Topology) -> String {
             push_line(&mut text, format_args!("weight = {weight}"));
         }
     }
+
     for Link { from, to, dial } in &topology.links {
-        let (from, to) = (toml_string(from), toml_string(to));
+        let from = toml_string(from);
+        let to = toml_string(to);
         push_line(&mut text, format_args!("\n[[links]]\nfrom = {from}\nto = {to}\ndial = {dial}"));
     }
     text
@@ -266,9 +278,11 @@ pub fn default_http_address(topology: &Topology, member: &Member) -> String {
     };
     let own_host = host(member);
     let shares_host = topology.members.iter().filter(|other| host(other) == own_host).count() > 1;
+
     // All members dial the witness, so a witness on loopback means that they share its host.
     let witness_address = topology.witness().and_then(|witness| witness.address.as_deref());
     let is_local = witness_address.is_some_and(is_loopback);
+
     let port = match u16::try_from(u64::from(HTTP_PORT).saturating_add(member.id)) {
         Ok(port) if is_local || shares_host && own_host.is_some() => port,
         _ => HTTP_PORT,
@@ -321,6 +335,7 @@ impl Config {
         let directory = directory.as_ref();
         check_cluster_name(cluster)?;
         topology.check()?;
+
         Setup::generate(cluster, topology).create(directory).map_err(|error| {
             let hint = "choose a directory that does not exist yet";
             FileError::new("", format!("cannot be created: {error}"), hint).in_file(directory)

@@ -23,6 +23,7 @@ pub fn read_at_most(file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
     if length > bytes_max {
         return Err(too_large());
     }
+
     // With the exact capacity, no copy of a secret is left behind by a reallocation.
     let mut bytes = Vec::with_capacity(usize::try_from(length).map_err(|_| too_large())?);
     let length = file.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)?;
@@ -42,6 +43,7 @@ pub fn read(path: &Path) -> Result<String, FileError> {
         };
         FileError::new("", format!("cannot be read: {error}"), hint).in_file(path)
     })?;
+
     decode(&bytes).map(str::to_owned).map_err(|(line, problem)| {
         let error = FileError::new("", problem, ENCODING_HINT).in_file(path);
         FileError { line, ..error }
@@ -59,6 +61,7 @@ pub fn decode(bytes: &[u8]) -> Result<&str, (Option<usize>, &'static str)> {
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") || bytes.contains(&0) {
         return Err((None, "is not in UTF-8, but in UTF-16"));
     }
+
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     std::str::from_utf8(text).map_err(|error| {
         let valid_prefix = &text[..error.valid_up_to()];

@@ -10,6 +10,8 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 /// The longest lifetime of a key or a ticket.
 pub const TTL_MAX: Duration = Duration::from_secs(400 * 86_400);
+/// The highest value of a `--timeout` flag.
+const TIMEOUT_MAX: Duration = Duration::from_hours(1);
 
 /// The names of each unit of time, and its length. A month has 30.44 days, and a year 365.25.
 const TIME_UNITS: [(&str, Duration); 10] = [
@@ -32,7 +34,9 @@ pub fn parse_duration(text: &str, range: RangeInclusive<Duration>) -> Result<Dur
     if range.contains(&duration) {
         return Ok(duration);
     }
-    let (min, max) = (format_limit(*range.start()), format_limit(*range.end()));
+
+    let min = format_limit(*range.start());
+    let max = format_limit(*range.end());
     Err(format!("expected a duration from {min} to {max}"))
 }
 
@@ -46,7 +50,7 @@ fn format_limit(limit: Duration) -> String {
 
 /// Parses the value of a `--timeout` flag.
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
-    parse_duration(text, MILLISECOND..=Duration::from_secs(3600))
+    parse_duration(text, MILLISECOND..=TIMEOUT_MAX)
 }
 
 /// Parses a setting in milliseconds: a bare number, or a duration with a unit.
@@ -59,6 +63,7 @@ pub fn parse_s(text: &str) -> Result<u64, String> {
     count_units(parse_with_default_unit(text, "s")?, SECOND, "seconds")
 }
 
+/// Returns `duration` as a whole number of `unit`. `name` names the unit in the error.
 fn count_units(duration: Duration, unit: Duration, name: &str) -> Result<u64, String> {
     if !duration.as_nanos().is_multiple_of(unit.as_nanos()) {
         return Err(format!("expected a whole number of {name}"));
@@ -66,42 +71,53 @@ fn count_units(duration: Duration, unit: Duration, name: &str) -> Result<u64, St
     u64::try_from(duration.as_nanos() / unit.as_nanos()).map_err(|_| "too long".to_owned())
 }
 
+/// Parses a sum of durations, such as `1h 30m`. A bare number gets `default_unit`.
 fn parse_with_default_unit(text: &str, default_unit: &str) -> Result<Duration, String> {
     let text = trim(text);
     // Case is ignored, except where it matters: other programs read `1M` as a month.
     if text.split(|character: char| !character.is_alphabetic()).any(|unit| unit == "M") {
         return Err("the unit M is ambiguous; write m for minutes, or d for days".to_owned());
     }
+
     let unit = if text.contains(char::is_alphabetic) { "" } else { default_unit };
     let text = text.to_lowercase() + unit;
-    let (mut rest, mut total) = (text.as_str(), Duration::ZERO);
+
+    let mut rest = text.as_str();
+    let mut total = Duration::ZERO;
     while !rest.is_empty() {
         let (number, unit, next) = split_quantity(rest);
-        if unit.is_empty() && next.starts_with(|it: char| it.is_ascii_digit()) {
+        if unit.is_empty() && next.starts_with(|character: char| character.is_ascii_digit()) {
             return Err("a number has no unit; write one for each number, such as 1h 30m".into());
         }
-        let unit = TIME_UNITS.iter().find(|(names, _)| names.split(' ').any(|it| it == unit));
+
+        let unit = TIME_UNITS.iter().find(|(names, _)| names.split(' ').any(|name| name == unit));
         let nanos = unit.and_then(|(_, unit)| multiply(number, unit.as_nanos()));
         let nanos = nanos.filter(|nanos| *nanos <= (Duration::MAX - total).as_nanos());
         let nanos = nanos.ok_or("expected a duration, such as 500ms, 10s, 5m, 2h or 7d")?;
-        (rest, total) = (next, total + Duration::from_nanos_u128(nanos));
+
+        total += Duration::from_nanos_u128(nanos);
+        rest = next;
     }
     Ok(total)
 }
 
 /// Splits `text` into its first number, that number's unit, and the rest. Each may be empty.
 fn split_quantity(text: &str) -> (&str, &str, &str) {
-    let suffix = text.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
+    let suffix =
+        text.trim_start_matches(|character: char| character.is_ascii_digit() || character == '.');
+    let number = &text[..text.len() - suffix.len()];
+
     let rest = suffix.trim_start().trim_start_matches(char::is_alphabetic);
     let unit = suffix[..suffix.len() - rest.len()].trim_start();
-    (&text[..text.len() - suffix.len()], unit, rest.trim_start())
+    (number, unit, rest.trim_start())
 }
 
 /// Multiplies a decimal number by `factor`, and rounds down.
 fn multiply(number: &str, factor: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits: u128 = [whole, fraction].concat().parse().ok()?;
-    Some(digits.checked_mul(factor)? / 10_u128.checked_pow(fraction.len().try_into().ok()?)?)
+    let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    Some(digits.checked_mul(factor)? / divisor)
 }
 
 /// Parses a size in bytes, such as `5000000`, `20MB` or `1.5 GiB`. Units without an `i` are powers
@@ -109,11 +125,15 @@ fn multiply(number: &str, factor: u128) -> Option<u128> {
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let text = trim(text).to_ascii_lowercase();
     let (number, unit, rest) = split_quantity(&text);
+
+    // The position of a prefix in its list is the power of the base.
     let prefix = unit.strip_suffix('b').unwrap_or(unit);
     let factor = |prefixes: &str, base: u64| {
-        (0..).zip(prefixes.split(',')).find(|it| it.1 == prefix).map(|(power, _)| base.pow(power))
+        let (power, _) = (0..).zip(prefixes.split(',')).find(|(_, name)| *name == prefix)?;
+        Some(base.pow(power))
     };
     let factor = factor(",k,m,g,t,p,e", 1_000).or(factor(",ki,mi,gi,ti,pi,ei", 1_024));
+
     let is_complete = rest.is_empty() && !(unit.is_empty() && number.contains('.'));
     let bytes = factor.filter(|_| is_complete).and_then(|factor| scale_size(number, factor));
     bytes.ok_or_else(|| "expected a size, such as 5000000, 20MB or 4MiB".to_owned())
@@ -137,6 +157,7 @@ pub(crate) fn parse_buffer_size(text: &str) -> Result<usize, String> {
     usize::try_from(parse_size(text)?).map_err(|_| "too large".to_owned())
 }
 
+/// Removes surrounding whitespace and leading plus signs.
 fn trim(text: &str) -> &str {
     text.trim().trim_start_matches('+').trim_start()
 }

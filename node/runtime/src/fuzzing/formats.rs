@@ -7,7 +7,7 @@ use crate::cluster::join_protocol::{JoinRequest, JoinResponse};
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::IncarnationNumber;
 use crate::cluster::status::Status;
-use crate::cluster::topology::{Topology, with_port};
+use crate::cluster::topology::{MEMBER_PORT, Topology, with_port};
 use crate::config::{secrets, text};
 use crate::handle::join::JoinTicket;
 use crate::storage::endorsements;
@@ -32,13 +32,18 @@ pub fn fuzz_formats(data: &[u8]) -> bool {
             round_trip(data, decode, ControlMessage::encode)
         }
         b'e' => load_endorsements(data),
-        b'h' => round_trip(data, |bytes| History::decode(bytes).ok()?, |it| versioned(data[0], it)),
+        b'h' => {
+            let encode = |history: &History| versioned(data[0], history);
+            round_trip(data, |bytes| History::decode(bytes).ok()?, encode)
+        }
         b'j' => {
-            round_trip(data, |it| join_protocol::decode::<JoinRequest>(it), join_protocol::encode)
+            let decode = |bytes: &[u8]| join_protocol::decode::<JoinRequest>(bytes);
+            round_trip(data, decode, join_protocol::encode)
         }
         b'm' => round_trip(data, |bytes| MemberInfo::decode(bytes).ok(), MemberInfo::encode),
         b'r' => {
-            round_trip(data, |it| join_protocol::decode::<JoinResponse>(it), join_protocol::encode)
+            let decode = |bytes: &[u8]| join_protocol::decode::<JoinResponse>(bytes);
+            round_trip(data, decode, join_protocol::encode)
         }
         b's' => {
             let encode = |status: &Status| codec::to_bytes(status).expect("it is serializable");
@@ -48,9 +53,11 @@ pub fn fuzz_formats(data: &[u8]) -> bool {
     }
 }
 
+/// Parses and checks `text` in the format that the letter `kind` selects. Returns whether the text
+/// is valid.
 fn parse_text(kind: u8, text: &str) -> bool {
     match kind {
-        b'A' => text_round_trip(text, |text| with_port(text, 7600).ok(), String::clone),
+        b'A' => text_round_trip(text, |text| with_port(text, MEMBER_PORT).ok(), String::clone),
         b'I' => text_round_trip(text, |text| text.parse().ok(), IncarnationNumber::to_string),
         b'J' => {
             let reveal = |ticket: &JoinTicket| ticket.reveal().to_string();
@@ -98,12 +105,15 @@ fn versioned(version: u8, value: &impl Serialize) -> Vec<u8> {
 /// Loads `data` as a file of endorsements, which must fail the checksum. Then saves `data` as the
 /// body of a valid file, which must load as the same record for its owner alone.
 fn load_endorsements(data: &[u8]) -> bool {
-    let (disk, me): (Arc<dyn Disk>, _) = (Arc::new(MemoryDisk::new()), MemberId::default());
+    let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
+    let me = MemberId::default();
     let load = |member| EndorsementRecord::load(&*disk, member).expect("the disk is intact");
+
     if let Ok(file) = disk.create(endorsements::FILE_NAME, data.len() as u64) {
         file.write(0, &[data]).expect("the data fits");
     }
     assert_eq!(load(me), EndorsementRecord::default());
+
     let Ok(record) = codec::decode::<EndorsementRecord>(data) else { return false };
     record.save_job(Arc::clone(&disk), me)().expect("the disk is intact");
     assert_eq!(load(me), record);
@@ -117,6 +127,7 @@ fn parse_topology(text: &str) -> bool {
     let topology = Topology::parse(text).inspect_err(|error| {
         assert!(error.line.is_none_or(|line| line <= text.split('\n').count()), "{error}");
     });
+
     for member in topology.iter().flat_map(|topology| &topology.members) {
         let info = MemberInfo::decode(&MemberInfo::from(member).encode());
         assert_eq!(info.map(|info| info.into_topology_member(member.id)).as_ref(), Ok(member));
@@ -129,13 +140,17 @@ fn parse_topology(text: &str) -> bool {
 /// exceptions do.
 fn parse_proxy(text: &str) -> bool {
     let mut lines = text.lines();
-    let [url, exceptions, address] = [(); 3].map(|()| lines.next().unwrap_or_default());
+    let url = lines.next().unwrap_or_default();
+    let exceptions = lines.next().unwrap_or_default();
+    let address = lines.next().unwrap_or_default();
     let Ok(proxy) = Proxy::new(url).and_then(|proxy| proxy.no_proxy(exceptions)) else {
         return false;
     };
+
     let displayed = proxy.to_string();
     let copy = Proxy::new(&displayed).expect("a displayed URL is valid");
     assert!(copy.to_string() == displayed && !displayed.contains('@'), "{displayed}");
+
     let bypassed = copy.no_proxy("*").expect("`*` is a valid exception");
     assert!(proxy.applies_to(address) || !bypassed.applies_to(address));
     true

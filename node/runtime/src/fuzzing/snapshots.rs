@@ -21,6 +21,10 @@ use std::time::Duration;
 
 /// The position of every snapshot.
 const POSITION: Position = Position { index: Index(1_000), time: Duration::from_secs(1) };
+/// The offset of the source's incarnation in a backup file, in bytes.
+const INCARNATION_OFFSET: usize = 48;
+/// The format version of a database's snapshot.
+const DATABASE_FORMAT: u8 = 5;
 
 /// Opens a replica from a snapshot, and checks that the replica's own snapshot restores the same
 /// state. The first byte selects the form of the input:
@@ -72,6 +76,7 @@ fn check_copy<S: StateMachine>(replica: &mut Harness<S>, empty: S) {
     assert_eq!(copy.hash(), replica.hash());
 }
 
+/// Opens and checks a store from `snapshot`. Returns whether the snapshot is valid.
 fn open_store(snapshot: Vec<u8>) -> bool {
     let Ok(mut replica) = open(Store::default(), snapshot.into()) else { return false };
     check_store(replica.state().downcast_ref().expect("the state is a store"));
@@ -85,6 +90,7 @@ fn open_store(snapshot: Vec<u8>) -> bool {
 fn read_backup(content: &[u8], chunk_bytes: usize) -> bool {
     let hash = Hasher::Blake2b256.digest(content).expect("hashing takes any bytes");
     let mut file = [content, hash.as_ref()].concat();
+
     let mut verifier = BackupVerifier::new();
     let streamed = file.chunks(chunk_bytes + 1).try_for_each(|chunk| verifier.update(chunk));
     let backup = Backup::read(file.clone().into());
@@ -92,13 +98,16 @@ fn read_backup(content: &[u8], chunk_bytes: usize) -> bool {
     assert_eq!(streamed.and_then(|()| verifier.finish()), header);
     let Ok(backup) = backup else { return false };
 
-    // The header has no accessor for the incarnation, which is at offset 48 of the file.
-    let incarnation = u64::from_le_bytes(*file[48..].first_chunk().expect("the header is whole"));
+    // The header has no accessor for the incarnation.
+    let incarnation = file[INCARNATION_OFFSET..].first_chunk().expect("the header is whole");
+    let incarnation = u64::from_le_bytes(*incarnation);
     let source = MemberId::new(NodeId(backup.header().source_node()), Incarnation(incarnation));
     let meta = backup.header().meta().clone();
     assert_eq!(Backup::new(backup.cluster().to_owned(), source, meta, backup.data()), backup);
+
     file[content.len() - 1 - chunk_bytes % content.len()] ^= 1;
     assert!(Backup::read(file.into()).is_err(), "a flipped bit is detected");
+
     open_store(restored_snapshot(&(backup.data().clone(), POSITION)).into())
 }
 
@@ -106,19 +115,23 @@ fn read_backup(content: &[u8], chunk_bytes: usize) -> bool {
 fn open_database(own: &[u8], image: &[u8], receipts: &[&[u8]]) -> bool {
     let own_compressed = compressed(own);
     let mut snapshot =
-        [&[5][..], &length_of(own), &length_of(&own_compressed), &own_compressed].concat();
+        [&[DATABASE_FORMAT][..], &length_of(own), &length_of(&own_compressed), &own_compressed]
+            .concat();
     // A checkpoint has no image.
     if !image.is_empty() {
         snapshot.extend([&compressed(image)[..], &length_of(image)].concat());
     }
+
     let receipts = (0..).zip(receipts.iter().map(|receipt| receipt.to_vec())).collect();
     let database = Durable::new(Database { image: Vec::new(), receipts });
     let Ok(mut replica) = open(database, snapshot.into()) else { return false };
+
     let next = Position { index: POSITION.index.next(), ..POSITION };
     let applied = replica.apply(next, &Payload::Command(Bytes::from_static(&[7]), Some(1)));
     if applied.and_then(|_| replica.end_batch(next)).is_err() {
         return false;
     }
+
     check_copy(&mut replica, Durable::new(Database::default()));
     true
 }

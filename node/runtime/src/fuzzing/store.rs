@@ -19,6 +19,8 @@ use std::time::Duration;
 /// Revisions count writes, so no history comes close to `u64::MAX`. States above this revision are
 /// decoded, but not changed.
 const REVISION_MAX: u64 = u64::MAX / 2;
+/// The log time between two commands, in milliseconds.
+const COMMAND_INTERVAL_MS: u64 = 100;
 
 /// Decodes a store (`s`) or a table (`t`), as the first byte selects, and applies the commands that
 /// follow it. An empty first part is an empty store. Checks that the state survives a round trip
@@ -42,6 +44,7 @@ fn run_store(mut store: Store, commands: &[&[u8]]) -> bool {
     if store.revision() > REVISION_MAX {
         return true;
     }
+
     // Decoding does not validate the couriers' counters and queues, so courier steps are applied
     // only to a state that earlier steps have produced.
     let has_decoded_couriers = *store.couriers() != Couriers::default();
@@ -50,19 +53,25 @@ fn run_store(mut store: Store, commands: &[&[u8]]) -> bool {
         if has_decoded_couriers && is_courier_step(command) {
             continue;
         }
-        store.advance(Position { index: Index(index), time: Duration::from_millis(100 * index) });
+
+        let time = Duration::from_millis(COMMAND_INTERVAL_MS * index);
+        store.advance(Position { index: Index(index), time });
+
         let bytes_before = store.bytes();
         are_valid &= apply(&mut store, command, Index(index));
         let growth = store.bytes().saturating_sub(bytes_before);
         assert!(growth <= Store::growth_max(command), "the store grew by {growth} bytes");
     }
+
     check_store(&store);
     assert!(has_decoded_couriers || store.bytes() == store.count_bytes());
     are_valid
 }
 
+/// Whether an encoded command, after any two-byte upgrade prefixes, is a command for a courier.
 fn is_courier_step(command: &[u8]) -> bool {
-    command.chunks(2).find(|bytes| bytes[0] != upgrade::TAG).is_some_and(|it| it[0] == remote::TAG)
+    let mut tags = command.iter().step_by(2);
+    tags.find(|tag| **tag != upgrade::TAG) == Some(&remote::TAG)
 }
 
 /// Applies an encoded command as a member does, and returns whether the command was valid. The
@@ -72,8 +81,10 @@ fn apply(store: &mut Store, command: &[u8], index: Index) -> bool {
     if (hooks.is_extension)(command) {
         return store.apply_extension(command, index).is_ok();
     }
+
     let mut expected = store.clone();
-    let expected_reply = postcard::from_bytes::<Command>(command).map(|it| expected.apply(it));
+    let expected_reply =
+        postcard::from_bytes::<Command>(command).map(|decoded| expected.apply(decoded));
     let reply = hooks.apply_encoded.expect("the store decodes its commands")(store, command).ok();
     assert_eq!((&reply, &*store), (&expected_reply.ok(), &expected));
     reply.is_some()
@@ -88,11 +99,13 @@ pub(super) fn check_store(store: &Store) {
     if store.couriers().bytes() == store.couriers().count_bytes() {
         assert_eq!(store.bytes(), store.count_bytes(), "the tracked size is correct");
     }
+
     let keys = store.keys_of(None).expect("local keys always exist");
     check_indexes(keys);
     assert!(keys.changes_after(store.revision(), None).all(|(at, _)| at == store.revision()));
     let all = KeyFilter::Prefix(String::new());
     keys.page(&all, None).expect("a first page");
+
     for courier in store.couriers().list(0) {
         let imported = store.keys_of(Some(&courier.name)).expect("the courier exists");
         check_indexes(imported);
@@ -107,10 +120,14 @@ fn run_table(mut table: Table<String, u8>, keys: &[&[u8]]) {
     if table.revision() > REVISION_MAX {
         return;
     }
+
     for key in keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()) {
-        table.remove(&key).unwrap_or_else(|| table.insert(key, 0));
+        if table.remove(&key).is_none() {
+            table.insert(key, 0);
+        }
     }
     table.expire(Duration::MAX);
+
     check_round_trip(&table);
     check_indexes(&table);
     table.raise_revision(0);
@@ -121,10 +138,12 @@ fn run_table(mut table: Table<String, u8>, keys: &[&[u8]]) {
 fn check_indexes<V: Clone>(table: &dyn TableView<V>) {
     let rows: Vec<_> = table.rows(Unbounded).map(|(key, revision, _)| (key, revision)).collect();
     assert!(rows.is_sorted_by(|a, b| a.0 < b.0), "the rows are sorted: {rows:?}");
+
     let mut changes: Vec<_> = table.changes_after(0, None).collect();
     assert!(changes.is_sorted(), "the changes are sorted: {changes:?}");
     let keys: BTreeSet<_> = changes.iter().map(|(_, key)| *key).collect();
     assert_eq!(keys.len(), changes.len(), "each key has one last change: {changes:?}");
+
     changes.retain(|(_, key)| table.value(key).is_some());
     changes.sort_by_key(|(_, key)| *key);
     assert!(changes.iter().map(|(revision, key)| (*key, *revision)).eq(rows));

@@ -102,6 +102,7 @@ impl Lease {
     fn extend(&self, mut requested_at: u64, duration_ms: u64) {
         bug!(ClaimCountedFromItsAnswer => requested_at = self.clock.now());
         bug!(ClaimMarginTooSmall => requested_at += duration_ms / 12);
+
         // `ENDED` (`u64::MAX`) marks a released or lost claim, so a real expiry must stay below it.
         let granted = requested_at.saturating_add(usable_ms(duration_ms)).min(ENDED - 1);
         let extend_expiry = |expires_at| (expires_at != ENDED).then_some(granted.max(expires_at));
@@ -123,6 +124,7 @@ impl Lease {
             if delay.is_zero() {
                 return;
             }
+
             tokio::select! {
                 biased;
                 () = ended => {}
@@ -167,8 +169,12 @@ fn validate_duration(duration: Duration) -> Result<u64, ClaimError> {
 
 impl<S: StateMachine> Clone for Claim<S> {
     fn clone(&self) -> Self {
-        let (node, lease) = (self.node.clone(), Arc::clone(&self.lease));
-        Self { node, fence: self.fence.clone(), duration_ms: self.duration_ms, lease }
+        Self {
+            node: self.node.clone(),
+            fence: self.fence.clone(),
+            duration_ms: self.duration_ms,
+            lease: Arc::clone(&self.lease),
+        }
     }
 }
 
@@ -214,11 +220,14 @@ impl<S: StateMachine> Node<S> {
         options: ProposeOptions,
     ) -> Result<Applied<S::Reply>, ClaimError> {
         check_key(&fence.key)?;
-        let (version, command) = (S::required_version(&command), self.encode(&command)?);
+        let version = S::required_version(&command);
+        let command = self.encode(&command)?;
         let key = options.key.map(|bytes| self.idempotency_key(bytes, &command)).transpose()?;
         let dedup = key.map_or(Dedup::None, Dedup::Keyed);
+
         let deadline = self.proposal_deadline(options.timeout);
         self.require_version(version, &deadline).await?;
+
         let body = Body::Fenced(fence, command);
         match self.propose_with_retries(body, dedup, &deadline).await {
             Ok(outcome) => Ok(outcome.into_applied()),
@@ -262,19 +271,22 @@ impl<S: StateMachine> Claim<S> {
     ) -> Result<Self, ClaimError> {
         check_key(&key)?;
         let duration_ms = validate_duration(duration)?;
+
+        // The lease counts from the request, because the reply may be delayed for any time.
         let member = node.id();
         let command = Command::Claim { key: key.to_vec(), member, holder: holder_id, duration_ms };
         let requested_at = node.clock.now();
         let reply = node.propose_claim(command).await?;
+
         match reply {
             Reply::Granted { token } => {
                 let claim = Self::expired(node, Fence { key, token }, duration_ms);
                 claim.lease.extend(requested_at, duration_ms);
                 Ok(claim)
             }
-            Reply::HeldByOther { member, token, remaining_ms: duration_ms } => {
+            Reply::HeldByOther { member, token, remaining_ms } => {
                 node.metrics.record_refusal(CredentialKind::Claim);
-                Err(ClaimError::Taken { member, token, left: Duration::from_millis(duration_ms) })
+                Err(ClaimError::Taken { member, token, left: Duration::from_millis(remaining_ms) })
             }
             Reply::Full => Err(ClaimError::Full { limit: CLAIMS_MAX }),
             // A new claim is never `NotHeld`, and the arguments were validated.
@@ -284,8 +296,11 @@ impl<S: StateMachine> Claim<S> {
 
     /// Creates a claim that is not held until its lease is extended.
     fn expired(node: &Node<S>, fence: Fence, duration_ms: u64) -> Self {
-        let (clock, expires_at) = (Arc::clone(&node.clock), AtomicU64::new(0));
-        let lease = Arc::new(Lease { clock, expires_at, ended: Notify::new() });
+        let lease = Arc::new(Lease {
+            clock: Arc::clone(&node.clock),
+            expires_at: AtomicU64::new(0),
+            ended: Notify::new(),
+        });
         Self { node: node.clone(), fence, duration_ms, lease }
     }
 
@@ -373,6 +388,7 @@ impl<S: StateMachine> Claim<S> {
         let token = *token;
         let requested_at = self.lease.clock.now();
         let command = Command::Renew { key: key.to_vec(), token, duration_ms };
+
         match self.node.propose_claim(command).await? {
             Reply::Granted { .. } => {
                 self.lease.extend(requested_at, duration_ms);
@@ -421,7 +437,9 @@ impl<S: StateMachine> Claim<S> {
     /// # Errors
     /// If the release could not be committed. The claim then ends when it expires.
     pub async fn release(self) -> Result<(), ClaimError> {
+        // Stop relying on the claim before another member can get the key.
         self.lease.end();
+
         let Fence { key, token } = &self.fence;
         let command = Command::Release { key: key.to_vec(), token: *token };
         self.node.propose_claim(command).await.map(|_| ())

@@ -77,11 +77,13 @@ impl Node<Store> {
             // No claim can exist for an invalid key.
             return Err(Error::ClaimOver);
         }
+
         let deadline = self.proposal_deadline(options.timeout);
         let supported = self.require(Capability::Extension(Extension::Changes), &deadline).await?;
+
         let command = change.encode();
         let dedup = self.dedup_for_key(options.key, &command)?;
-        self.propose_extension(supported, command, (fence, dedup), &deadline).await
+        self.propose_extension(supported, command, fence, dedup, &deadline).await
     }
 
     /// Proposes a step that changes the state of a courier, and waits until this member has applied
@@ -112,18 +114,20 @@ impl Node<Store> {
             self.read_local(|_| ()).await?;
             supported = supported.union(self.survey().await?.unanimous());
         }
+
         if let Step::Request { name, epoch, request } = step {
             return self
-                .propose_courier_request(supported, (name, *epoch, request), options.key, &deadline)
+                .propose_courier_request(supported, name, *epoch, request, options.key, &deadline)
                 .await;
         }
+
         let mut command = encode(step)?;
         // Fingerprint the step before the downgrade, so that a retry matches in either format.
         let dedup = self.dedup_for_key(options.key, &command)?;
         if !supported.includes(Capability::Extension(Extension::Checkpoints)) {
             command = encode(&step.clone().downgraded())?;
         }
-        self.propose_extension(supported, command, (None, dedup), &deadline).await
+        self.propose_extension(supported, command, None, dedup, &deadline).await
     }
 
     /// Proposes queuing `request` for the remote cluster that the courier `name` exchanges files
@@ -133,32 +137,42 @@ impl Node<Store> {
     async fn propose_courier_request(
         &self,
         supported: Capabilities,
-        (name, epoch, request): (&str, u64, &remote::Request),
+        name: &str,
+        epoch: u64,
+        request: &remote::Request,
         key: Option<Bytes>,
         deadline: &Deadline,
     ) -> Result<Applied<Result<StepReply, CourierError>>, Error> {
-        let (name, request) = (|| name.to_owned(), || request.clone());
+        let name = || name.to_owned();
+        let request = || request.clone();
         let encode_for_epoch =
             |epoch| encode(&Step::Request { name: name(), epoch, request: request() });
+
+        // Releases differ in the epoch with which they fingerprint a request, so a retry may need
+        // the second fingerprint to match its first attempt.
         let [first, second] = fingerprint_epochs(epoch, supported);
         let fingerprint_input = encode_for_epoch(first)?;
+
         let command = if !supported.includes(Capability::Extension(Extension::Checkpoints)) {
             encode_for_epoch(epoch)?
         } else {
             // Derive the request id from the idempotency key, so that a retry has the same id even
             // if the cluster was rolled back to a state before the first attempt.
-            let digest_with_key = |key: &Bytes| digest(&[key, &fingerprint_input[..]].concat());
-            let id = key.as_ref().map_or_else(
-                || self.random(),
-                |key_bytes| (&digest_with_key(key_bytes)[..]).get_u64_le(),
-            );
+            let id = match &key {
+                Some(key) => {
+                    let hash = digest(&[key, &fingerprint_input[..]].concat());
+                    hash.as_slice().get_u64_le()
+                }
+                None => self.random(),
+            };
             encode(&Step::RequestWithId { name: name(), epoch, id, request: request() })?
         };
+
         let dedup = self.dedup_for_key(key.clone(), &fingerprint_input)?;
-        match self.propose_extension(supported, command.clone(), (None, dedup), deadline).await {
+        match self.propose_extension(supported, command.clone(), None, dedup, deadline).await {
             Err(Error::KeyReused) if second != first => {
                 let dedup = self.dedup_for_key(key, &encode_for_epoch(second)?)?;
-                self.propose_extension(supported, command, (None, dedup), deadline).await
+                self.propose_extension(supported, command, None, dedup, deadline).await
             }
             result => result,
         }
@@ -167,9 +181,8 @@ impl Node<Store> {
     /// Returns the deduplication mode of a proposal: by the idempotency key `key`, bound to a
     /// fingerprint of `fingerprint_input`, or none if there is no key.
     fn dedup_for_key(&self, key: Option<Bytes>, fingerprint_input: &[u8]) -> Result<Dedup, Error> {
-        key.map_or(Ok(Dedup::None), |key| {
-            self.idempotency_key(key, fingerprint_input).map(Dedup::Keyed)
-        })
+        let Some(key) = key else { return Ok(Dedup::None) };
+        self.idempotency_key(key, fingerprint_input).map(Dedup::Keyed)
     }
 
     /// Proposes an encoded extension command, and decodes the reply. If `supported` includes the
@@ -178,14 +191,17 @@ impl Node<Store> {
         &self,
         supported: Capabilities,
         mut command: Vec<u8>,
-        (fence, dedup): (Option<Fence>, Dedup),
+        fence: Option<Fence>,
+        dedup: Dedup,
         deadline: &Deadline,
     ) -> Result<Applied<R>, Error> {
         check_size("a change", command.len(), self.settings.command_bytes_max)?;
+
         let automatic = Extension::AUTOMATIC as u8;
         if supported.extension >= automatic && self.system.extension() < automatic {
             command = upgrade::encode(&command);
         }
+
         let body = match fence {
             Some(fence) => Body::Fenced(fence, command.into()),
             None => Body::Command(command.into()),
@@ -221,7 +237,9 @@ mod tests {
         {
             let applied = node.propose_courier_request(
                 supported,
-                ("other", epoch, &request),
+                "other",
+                epoch,
+                &request,
                 Some(key.into()),
                 &deadline,
             );

@@ -22,8 +22,8 @@ impl Cookie {
             Some(domain) => ("__Secure-", format!("; Domain={domain}")),
         };
         let attributes = format!("; Path=/{domain}; HttpOnly; Secure; SameSite=Lax");
-        let (name, lifetime_s) = (format!("{prefix}{}", options.name), options.life.as_secs());
-        Self { name, attributes, lifetime_s }
+        let name = format!("{prefix}{}", options.name);
+        Self { name, attributes, lifetime_s: options.life.as_secs() }
     }
 
     /// Returns the `Set-Cookie` header value for a token that is valid for `lifetime_s` seconds.

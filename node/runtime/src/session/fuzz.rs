@@ -10,6 +10,11 @@ use crate::state::system::{Command, State};
 use bytes::Bytes;
 use holm_raft_core::{Index, LogTime};
 
+/// The log time between two commands, in milliseconds.
+const COMMAND_INTERVAL_MS: u64 = 100;
+/// The length of a ticket's canonical text.
+const TICKET_TEXT_BYTES: usize = 34;
+
 /// Decodes `data` as the type that its first byte selects: a session token, a one-time ticket, an
 /// envelope (a log entry's command with its metadata), a list of system commands, or a system state
 /// (Holm's own replicated data). Asserts that decoded values survive a round trip. Returns whether
@@ -43,8 +48,9 @@ fn fuzz_cookie(header: &str) {
 fn fuzz_ticket(text: &str) -> bool {
     let Ok(ticket) = text.parse::<Ticket>() else { return false };
     assert!(text.trim().len() <= Ticket::TEXT_BYTES_MAX);
+
     let revealed = ticket.reveal();
-    assert_eq!(revealed.len(), 34);
+    assert_eq!(revealed.len(), TICKET_TEXT_BYTES);
     assert_eq!(revealed.parse::<Ticket>().as_ref(), Ok(&ticket));
     true
 }
@@ -61,19 +67,21 @@ fn fuzz_envelope(data: &[u8]) -> bool {
 /// ones. Asserts that the commands and the resulting state survive a round trip. Returns whether
 /// any command was valid.
 fn fuzz_commands(mut data: &[u8]) -> bool {
-    let (mut state, mut any_decoded) = (State::default(), false);
+    let mut state = State::default();
+    let mut any_decoded = false;
     let mut index = 0;
     while let Some((length, rest)) = data.split_first_chunk::<2>() {
         let length = usize::from(u16::from_le_bytes(*length)).min(rest.len());
         let (command, rest) = rest.split_at(length);
         data = rest;
         index += 1;
+
         let Ok(command) = Command::decode(command) else { continue };
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
-        // Each command gets the next log index, and a timestamp 100 ms after the previous one.
-        state.apply(command, Index(index), LogTime(index * 100));
+        state.apply(command, Index(index), LogTime(index * COMMAND_INTERVAL_MS));
         any_decoded = true;
     }
+
     let bytes = postcard::to_stdvec(&state).expect("a state can be encoded");
     assert_eq!(postcard::from_bytes::<State>(&bytes).as_ref(), Ok(&state));
     any_decoded
@@ -86,6 +94,7 @@ fn fuzz_state(data: &[u8]) -> bool {
     let Ok(mut state) = postcard::from_bytes::<State>(data) else { return false };
     let bytes = postcard::to_stdvec(&state).expect("a state can be encoded");
     assert_eq!(postcard::from_bytes::<State>(&bytes).as_ref(), Ok(&state));
+
     // Advance log time until everything has expired.
     while let Some(due) = state.due() {
         // `due` is the next expiry time. The log index does not matter to this command.

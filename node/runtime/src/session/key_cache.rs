@@ -71,6 +71,7 @@ impl KeyCache {
     pub(crate) fn find(&self, key: u32) -> Lookup {
         // An estimate of the log time (the leader's clock), in which keys expire.
         let now = self.system.capped_now();
+
         // The closure returns `Err` with the final result, or `Ok` with a key to unwrap after the
         // state is unlocked.
         let needs_unwrap = self.system.with_state(|state, _| {
@@ -81,10 +82,12 @@ impl KeyCache {
             if stored.expires.is_some_and(|expires| now.0 >= expires) {
                 return Err(Lookup::Unusable);
             }
+
             // A revoked key has no key material, and only the active key has no expiry.
             let wrapped = stored.wrapped.as_ref().ok_or(Lookup::Unusable)?;
             let key_use =
                 if stored.expires.is_none() { KeyUse::SealAndOpen } else { KeyUse::OpenOnly };
+
             let unwrapped = self.unwrapped.read().unwrap_or_else(PoisonError::into_inner);
             match unwrapped.get(&key) {
                 // The cached plaintext is used only if the stored key has not been re-encrypted
@@ -95,6 +98,7 @@ impl KeyCache {
                 _ => Ok((wrapped.clone(), key_use)),
             }
         });
+
         match needs_unwrap {
             Err(lookup) => lookup,
             Ok((wrapped, key_use)) => self.unwrap_and_cache(key, wrapped, key_use),
@@ -111,6 +115,7 @@ impl KeyCache {
         let secret =
             SecretKey::try_from(&bytes[..]).expect("a session key is a valid ChaCha20 key");
         let secret = Arc::new(secret);
+
         // Read the system state before locking the cache, because `find` takes the locks in that
         // order.
         let oldest = self.system.with_state(|state, _| state.keys.all().map(|(key, _)| key).min());

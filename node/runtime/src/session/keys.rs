@@ -59,7 +59,9 @@ impl<S: StateMachine> Keys<S> {
     /// # Errors
     /// As for [`Node::read`].
     pub async fn list(&self) -> Result<Vec<KeyInfo>, SessionError> {
-        let list = |state: &system::State, _| state.keys.all().map(key_info).collect();
+        let list = |state: &system::State, _| {
+            state.keys.all().map(|(key, stored)| key_info(key, stored)).collect()
+        };
         Ok(self.node.read_system(Consistency::Linearizable, list).await?.value)
     }
 
@@ -89,11 +91,13 @@ impl<S: StateMachine> Keys<S> {
         if self.node.system.secrets().is_none() {
             return Err(SessionError::NoSecret);
         }
+
         if !self.node.system.with_state(|state, _| state.keys.policy().is_some()) {
             // The cookie name is a placeholder: only the default rotation policy is used.
             let policy = super::SessionOptions::new("session").policy();
             self.propose(keys::Command::SetPolicy(policy)).await?;
         }
+
         // This command only requests the rotation. The leader then proposes the new key.
         self.propose(keys::Command::Rotate { key }).await?;
         let newer_active_key = |state: &system::State| {
@@ -110,11 +114,14 @@ impl<S: StateMachine> Keys<S> {
     pub async fn revoke(&self, key: u32) -> Result<(), SessionError> {
         let active = |state: &system::State, _| state.keys.active().map(|(active, _)| active);
         let active = self.node.read_system(Consistency::Linearizable, active).await?.value;
-        let (deadline, mut effect) = (Deadline::new(self.node.default_timeout()), Effect::None);
+
+        let deadline = Deadline::new(self.node.default_timeout());
+        let mut effect = Effect::None;
         if active == Some(key) {
             self.rotate().await?;
             effect = Effect::Possible;
         }
+
         let result = self.propose(keys::Command::Revoke { key }).await;
         match result.map_err(|error| deadline.final_error(effect, error))? {
             keys::Reply::Done => Ok(()),
@@ -132,13 +139,14 @@ impl<S: StateMachine> Keys<S> {
 }
 
 /// Builds the public metadata of a stored session key.
-fn key_info((key, stored): (u32, &keys::RingKey)) -> KeyInfo {
+fn key_info(key: u32, stored: &keys::RingKey) -> KeyInfo {
     // Revocation removes the encrypted key (`wrapped`), and replacement sets an expiry.
     let state = match (&stored.wrapped, stored.expires) {
         (None, _) => KeyState::Revoked,
         (Some(_), None) => KeyState::Active,
         (Some(_), Some(_)) => KeyState::Retiring,
     };
+
     KeyInfo {
         key,
         state,

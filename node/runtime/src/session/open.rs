@@ -3,7 +3,7 @@
 use super::error::Refused;
 use super::key_cache::{KeyUse, Lookup};
 use super::seal::{SessionShared, TokenOrigin};
-use super::token::Token;
+use super::token::{SubjectStamp, Token};
 use crate::StateMachine;
 use crate::config::metrics::CredentialKind;
 use crate::handle::{Node, NodeInternals};
@@ -95,6 +95,7 @@ impl<S: StateMachine> Opener<S> {
             Err(OpenFailure::Invalid) => return Err(self.count_refusal()),
             Err(OpenFailure::Behind) => bug!(UnknownKeyRefused => return Err(self.count_refusal())),
         }
+
         // Concurrent callers share a catch-up (a linearizable read), but only one that started
         // after the caller's token arrived is recent enough.
         let started_before_arrival = self.catch_ups.started.load(Ordering::Acquire);
@@ -107,6 +108,7 @@ impl<S: StateMachine> Opener<S> {
         }
         let succeeded = last.succeeded;
         drop(last);
+
         if !succeeded {
             return Err(self.count_refusal());
         }
@@ -137,18 +139,16 @@ impl<S: StateMachine> Opener<S> {
 
     /// Decrypts a session token, and checks against the local state that the token has neither
     /// expired nor been revoked.
-    ///
-    /// A token may name a subject (a user), together with the subject's epoch when the token was
-    /// issued. The epoch is the log index of the subject's last revocation, so a token with an
-    /// older epoch than the current one is revoked.
     fn try_open<T: DeserializeOwned>(&self, token: &str) -> Result<Opened<T>, OpenFailure> {
         let shared = &*self.shared;
         let token = Token::parse(token).ok_or(OpenFailure::Invalid)?;
+
         // Before its restart, this member may have applied revocations that it has not replayed
         // yet.
         if shared.system.is_behind_previous_run() {
             return Err(OpenFailure::Behind);
         }
+
         let number = token.key;
         let (key, key_use) = match shared.key_cache.find(number) {
             Lookup::Key(key, key_use) => (key, Some(key_use)),
@@ -157,29 +157,37 @@ impl<S: StateMachine> Opener<S> {
             // altered token.
             Lookup::Unusable => (Arc::clone(&shared.dummy_key), None),
         };
-        let opened: Option<(_, T)> = token.open(&key, &shared.context);
-        let (Some((metadata, state)), Some(key_use)) = (opened, key_use) else {
-            return Err(OpenFailure::Invalid);
-        };
+        let (metadata, state) = token.open(&key, &shared.context).ok_or(OpenFailure::Invalid)?;
+        let key_use = key_use.ok_or(OpenFailure::Invalid)?;
+
         // An estimate of the log time (the leader's clock), in milliseconds.
         let now = shared.system.capped_now().0;
         let left_ms = metadata.expires().saturating_sub(now);
-        let subject = metadata.subject.map(|stamp| (Subject(stamp.subject), stamp.epoch));
-        // A token without a subject gets 0 for all three values, and passes both epoch checks.
-        let (current_epoch, applied_index) = subject.map_or((0, 0), |(subject, _)| {
-            shared
-                .system
-                .with_state(|state, position| (state.epochs.epoch_of(subject), position.index.0))
-        });
-        let token_epoch = subject.map_or(0, |(_, token_epoch)| token_epoch);
-        // The token was issued after a revocation that this member has not applied yet.
-        if token_epoch > applied_index {
-            return Err(OpenFailure::Behind);
+        if let Some(stamp) = metadata.subject {
+            self.check_not_revoked(stamp)?;
         }
-        if left_ms == 0 || token_epoch < current_epoch {
+        if left_ms == 0 {
             return Err(OpenFailure::Invalid);
         }
+
         Ok(Opened { state, left_ms, origin: TokenOrigin { key: number, metadata }, key_use })
+    }
+
+    /// Checks that the sessions of a token's subject (its user) were not revoked after the token
+    /// was issued. `stamp` has the subject's epoch at that time: the log index of the subject's
+    /// last revocation.
+    fn check_not_revoked(&self, stamp: SubjectStamp) -> Result<(), OpenFailure> {
+        self.shared.system.with_state(|state, applied| {
+            let current_epoch = state.epochs.epoch_of(Subject(stamp.subject));
+            if stamp.epoch > applied.index.0 {
+                // The token was issued after a revocation that this member has not applied yet.
+                Err(OpenFailure::Behind)
+            } else if stamp.epoch < current_epoch {
+                Err(OpenFailure::Invalid)
+            } else {
+                Ok(())
+            }
+        })
     }
 
     /// Returns the number of catch-ups that have started.

@@ -30,6 +30,8 @@ pub struct SessionOptions {
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const DURATION_MIN: Duration = Duration::from_secs(1);
 const DURATION_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
+const NAME_BYTES_MAX: usize = 64;
+const DOMAIN_BYTES_MAX: usize = 253;
 
 impl SessionOptions {
     /// Returns the default options with the given cookie name.
@@ -38,7 +40,7 @@ impl SessionOptions {
         Self {
             name: name.into(),
             purpose: "session".into(),
-            life: Duration::from_secs(12 * 3600),
+            life: Duration::from_hours(12),
             rotation: DAY,
             grace: DAY * 7,
             domain: None,
@@ -49,15 +51,19 @@ impl SessionOptions {
     #[doc(hidden)]
     pub fn check(&self) -> Result<(), SessionError> {
         let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-        if !(1..=64).contains(&self.name.len()) || !self.name.bytes().all(is_name_byte) {
+        if !(1..=NAME_BYTES_MAX).contains(&self.name.len()) || !self.name.bytes().all(is_name_byte)
+        {
             return Err(SessionError::Name { name: self.name.clone() });
         }
+
         if let Some(domain) = &self.domain {
             let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
-            if !(1..=253).contains(&domain.len()) || !domain.bytes().all(is_host_byte) {
+            if !(1..=DOMAIN_BYTES_MAX).contains(&domain.len()) || !domain.bytes().all(is_host_byte)
+            {
                 return Err(SessionError::Domain { domain: domain.clone() });
             }
         }
+
         for (option, value, max) in [
             ("the key rotation interval", self.rotation, DURATION_MAX),
             ("the key grace period", self.grace, DURATION_MAX),

@@ -6,7 +6,7 @@ use super::key_cache::{KeyCache, Lookup};
 use super::open::{Opened, Opener};
 use super::options::SessionOptions;
 use super::token;
-use super::token::{Context, SubjectStamp, TOKEN_BYTES_MAX, TokenMetadata};
+use super::token::{Context, MILLIS_PER_SECOND, SubjectStamp, TOKEN_BYTES_MAX, TokenMetadata};
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::environment::Entropy;
@@ -86,7 +86,7 @@ impl SessionShared {
     /// Returns the remaining lifetime of a token, in seconds.
     pub fn remaining_s(&self, metadata: &TokenMetadata) -> u64 {
         // `capped_now` estimates the log time (the leader's clock), in milliseconds.
-        metadata.expires().saturating_sub(self.system.capped_now().0).div_ceil(1000)
+        metadata.expires().saturating_sub(self.system.capped_now().0).div_ceil(MILLIS_PER_SECOND)
     }
 
     /// Returns whether a session token's key, or the sessions of the token's subject (its user),
@@ -141,12 +141,14 @@ impl<S: StateMachine> Node<S> {
         if self.system.secrets().is_none() {
             return Err(SessionError::NoSecret);
         }
+
         let policy = options.policy();
         let mut effect = Effect::None;
         if self.system.with_state(|state, _| state.keys.policy()) != Some(policy) {
             self.propose_system(&system::Command::Key(keys::Command::SetPolicy(policy))).await?;
             effect = Effect::Possible;
         }
+
         let key_cache = KeyCache::new(Arc::clone(&self.system));
         let active_key_is_usable = |state: &system::State| {
             let (key, stored) = state.keys.active()?;
@@ -158,6 +160,7 @@ impl<S: StateMachine> Node<S> {
         {
             return Err(error.into());
         }
+
         // Tokens with an unknown key are decrypted with this key, so that all refusals take equally
         // long.
         let dummy_key = SecretKey::try_from(&[0; 32][..]).expect("a ChaCha20 key has 32 bytes");
@@ -286,10 +289,12 @@ impl Sealer {
     ) -> Result<String, SealError> {
         let shared = &*self.0;
         let (number, key) = shared.key_cache.active().ok_or(SealError::NoKey)?;
+
         let mut nonce = [0; NONCE_BYTES];
         fill_random(&*shared.entropy, &mut nonce);
-        let text = token::seal((number, &*key), &shared.context, metadata, state, nonce)
+        let text = token::seal(number, &key, &shared.context, metadata, state, nonce)
             .map_err(|error| SealError::Encode(error.to_string()))?;
+
         let bytes = text.len() + shared.cookie.overhead();
         if bytes > TOKEN_BYTES_MAX {
             return Err(SealError::TooLarge { bytes, limit: TOKEN_BYTES_MAX });

@@ -27,6 +27,7 @@ const VERSION: u8 = 2;
 const KEY_BYTES_MAX: usize = 5;
 /// The maximum size of a token. Browsers reject longer cookies, attributes included.
 pub(crate) const TOKEN_BYTES_MAX: usize = 4096;
+pub(super) const MILLIS_PER_SECOND: u64 = 1_000;
 
 /// The purpose, cookie name and cluster that a token is bound to. A token cannot be opened in any
 /// other context.
@@ -75,17 +76,15 @@ pub struct SubjectStamp {
 impl TokenMetadata {
     /// Returns the log time at which the token expires, in milliseconds.
     pub(crate) const fn expires(&self) -> u64 {
-        self.issued.saturating_add(self.lifetime_s as u64 * 1000)
+        self.issued.saturating_add(self.lifetime_s as u64 * MILLIS_PER_SECOND)
     }
 }
 
-/// A session key and its number.
-pub(crate) type NumberedKey<'a> = (u32, &'a SecretKey);
-
-/// Encrypts `metadata` and `state` into a token, and returns the token's text. Fails if the state
-/// cannot be encoded.
+/// Encrypts `metadata` and `state` into a token with the session key that has this `number`, and
+/// returns the token's text. Fails if the state cannot be encoded.
 pub(crate) fn seal<T: Serialize>(
-    (number, key): NumberedKey<'_>,
+    number: u32,
+    key: &SecretKey,
     context: &Context,
     metadata: TokenMetadata,
     state: &T,
@@ -96,11 +95,13 @@ pub(crate) fn seal<T: Serialize>(
     let header_len = bytes.len();
     bytes.extend(nonce);
     let body_start = bytes.len();
+
     // Reserve the full length first, because a reallocation would leave a copy of the plaintext in
     // memory.
     let plaintext = Zeroizing::new(postcard::to_stdvec(&(metadata, state))?);
     bytes.reserve_exact(plaintext.len() + TAG_BYTES);
     bytes.extend(&plaintext[..]);
+
     let associated_data = context.with_header(&bytes[..header_len]);
     let nonce = Nonce::from(nonce);
     let tag = XChaCha20Poly1305::seal_inplace(
@@ -136,22 +137,24 @@ impl Token {
         if text.len() > TOKEN_BYTES_MAX {
             return None;
         }
+
         let mut bytes = vec![0; text.len()];
         let length = Base64UrlUnpadded::decode(text, &mut bytes).ok()?.len();
         bytes.truncate(length);
+
         // A token is a version byte and the key's number as a varint (the header), followed by the
         // nonce, the ciphertext and its tag.
         let (version, rest) = bytes.split_first()?;
         let (key, rest) = postcard::take_from_bytes::<u32>(rest).ok()?;
         let header_len = bytes.len() - rest.len();
+
         // Reject non-minimal varints, so that each token has exactly one text form.
         let is_canonical = postcard::to_stdvec(&key).ok()?.len() + 1 == header_len;
         let is_complete = rest.len() >= NONCE_BYTES + TAG_BYTES && header_len <= KEY_BYTES_MAX + 1;
-        (*version == VERSION && is_canonical && is_complete).then_some(Self {
-            bytes,
-            header_len,
-            key,
-        })
+        if *version != VERSION || !is_canonical || !is_complete {
+            return None;
+        }
+        Some(Self { bytes, header_len, key })
     }
 
     /// Decrypts the token. Returns `None` if the token was altered, or sealed with another key or
@@ -165,12 +168,14 @@ impl Token {
         let (nonce, rest) = self.bytes[self.header_len..].split_at_mut(NONCE_BYTES);
         let nonce: [u8; NONCE_BYTES] =
             (*nonce).try_into().expect("the slice has NONCE_BYTES bytes");
+
         let plaintext_len = rest.len() - TAG_BYTES;
         let mut plaintext = Zeroizing::new(vec![0; plaintext_len]);
         let nonce = Nonce::from(nonce);
         #[cfg(test)]
         tests::count_decrypted(rest.len());
         XChaCha20Poly1305::open(key, &nonce, rest, Some(&associated_data), &mut plaintext).ok()?;
+
         let (opened, rest) = postcard::take_from_bytes(&plaintext).ok()?;
         rest.is_empty().then_some(opened)
     }
@@ -182,6 +187,7 @@ impl Token {
 pub(crate) fn fuzz_token(text: &str) -> bool {
     let Some(token) = Token::parse(text) else { return false };
     assert_eq!(encode_base64(&token.bytes), text);
+
     // The key and the cluster id are arbitrary. A fuzzer cannot forge the authentication tag.
     let key = SecretKey::try_from(&[7; 32][..]).expect("a ChaCha20 key has 32 bytes");
     let opened = token
@@ -249,7 +255,7 @@ mod tests {
         TokenMetadata { issued: 3_600_000, lifetime_s: 43_200, subject: None };
 
     fn seal_state(state: &Vec<u8>) -> String {
-        seal((1, &key(1)), &context(), METADATA, state, [7; NONCE_BYTES]).unwrap()
+        seal(1, &key(1), &context(), METADATA, state, [7; NONCE_BYTES]).unwrap()
     }
 
     fn open_token(
@@ -304,22 +310,21 @@ mod tests {
         // Issued after half a year of log time, with a lifetime of one month.
         let metadata = TokenMetadata { issued: 15_768_000_000, lifetime_s: 2_592_000, subject };
         let (state, nonce) = (vec![1_u8; 512], [7; NONCE_BYTES]);
-        let text = seal((100, &key(1)), &context(), metadata, &state, nonce).unwrap();
+        let text = seal(100, &key(1), &context(), metadata, &state, nonce).unwrap();
         assert!(text.len() <= 770, "{}", text.len());
         assert!(seal_state(&state).len() <= 760, "{}", seal_state(&state).len());
     }
 
     #[test]
     fn empty_state_round_trips() {
-        let text = seal((1, &key(1)), &context(), METADATA, &(), [7; NONCE_BYTES]).unwrap();
+        let text = seal(1, &key(1), &context(), METADATA, &(), [7; NONCE_BYTES]).unwrap();
         let opened = Token::parse(&text).unwrap().open::<()>(&key(1), &context());
         assert_eq!(opened, Some((METADATA, ())));
     }
 
     #[test]
     fn trailing_plaintext_is_rejected() {
-        let text =
-            seal((1, &key(1)), &context(), METADATA, &(7_u8, 8_u8), [7; NONCE_BYTES]).unwrap();
+        let text = seal(1, &key(1), &context(), METADATA, &(7_u8, 8_u8), [7; NONCE_BYTES]).unwrap();
         let prefix = Token::parse(&text).unwrap().open::<u8>(&key(1), &context());
         assert_eq!(prefix, None);
     }

@@ -19,6 +19,8 @@ use tokio::time::Instant;
 const WALL_TIME_AT_START: Duration = Duration::from_secs(1_800_000_000);
 /// After this time all members panic, so that a test that waits for them fails instead of hanging.
 const TEST_DURATION_MAX: Duration = Duration::from_secs(30 * 60);
+/// The number of random bits in the initial offset of a machine's clock, in milliseconds.
+const CLOCK_OFFSET_BITS: u32 = 24;
 
 // Each test has its own thread. Its clusters share the wall clock, and differ in their entropy.
 thread_local! {
@@ -56,13 +58,17 @@ impl Machine {
             super::admit_alone();
         }
 
-        let serial = MACHINE_COUNT.replace(MACHINE_COUNT.get() + 1) + 1;
-        let seed: u64 = std::env::var("TEST_SEED").map_or(0, |it| it.parse().expect("a number"));
+        let serial = MACHINE_COUNT.get() + 1;
+        MACHINE_COUNT.set(serial);
+
+        let seed: u64 =
+            std::env::var("TEST_SEED").map_or(0, |text| text.parse().expect("a number"));
         let entropy = Arc::new(SeededEntropy(Mutex::new(seed << 32 | serial)));
         let disk = SimDisk::new(entropy.draw(), SimDisk::inline_runner());
+
         // The monotonic clocks of two machines are unrelated.
-        let offset_ms = AtomicU64::new(entropy.draw() >> 40);
-        let clock = Arc::new(VirtualClock { start: TEST_START.with(|it| *it), offset_ms });
+        let offset_ms = AtomicU64::new(entropy.draw() >> (u64::BITS - CLOCK_OFFSET_BITS));
+        let clock = Arc::new(VirtualClock { start: TEST_START.with(|start| *start), offset_ms });
         Self { serial, is_founder: false, medium, disk, clock, entropy, directory: OnceLock::new() }
     }
 
@@ -140,6 +146,7 @@ impl Disk for ZeroLatencyDisk {
         // Tokio does not know the disk's threads, but its paused clock waits for a blocking task.
         let (running, finished) = mpsc::channel::<()>();
         self.runtime.spawn_blocking(move || finished.recv());
+
         let done = move |result| {
             done(result);
             drop(running);

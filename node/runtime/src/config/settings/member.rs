@@ -29,10 +29,11 @@ impl Config {
         Settings::load(directory.as_ref(), |settings| {
             let default_priority = u64::from(Raft::DEFAULT_PRIORITY);
             let builder_keys = [
-                ("priority", settings.priority.is_some_and(|it| it != default_priority)),
+                ("priority", settings.priority.is_some_and(|value| value != default_priority)),
                 ("adaptive_timeouts", settings.adaptive_timeouts == Some(false)),
                 ("proxy", settings.read_proxy()?.is_some()),
             ];
+
             let hint = "read the directory with `NodeBuilder::from_dir`";
             match builder_keys.into_iter().find(|(_, is_set)| *is_set) {
                 Some((key, _)) => Err(FileError::new(key, "is not a field of `Config`", hint)),
@@ -59,14 +60,17 @@ impl Settings {
         let settings = Self::parse(&read(&path)?, directory, &<_>::default(), &<_>::default());
         let result = settings.and_then(|mut settings| {
             // The library has always read an empty `data_dir` as the member's directory.
-            if settings.data_dir.as_ref().is_some_and(|it| it.as_os_str().is_empty()) {
+            if settings.data_dir.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
                 settings.data_dir = Some(directory.into());
             }
             convert(&settings)
         });
+
         result.map_err(|mut error| {
-            // Such a program lacks the flags that the hint offers.
-            error.mend.truncate(error.mend.find(" (or --").unwrap_or(usize::MAX));
+            // Such a program lacks the flags that the hint (`mend`) offers.
+            if let Some(flags_start) = error.mend.find(" (or --") {
+                error.mend.truncate(flags_start);
+            }
             if error.file.is_some() { error } else { error.in_file(&path) }
         })
     }
@@ -78,17 +82,19 @@ impl Settings {
         let node = self.node.ok_or_else(|| missing_setting("node", "node = ID"))?;
         let base = Config::new(cluster, node, self.read_topology()?, self.read_security()?);
         let listen = with_default_port("listen", self.listen.as_deref(), MEMBER_PORT)?;
-        let (ms, seconds) = (Duration::from_millis, Duration::from_secs);
-        let ticks = |count| count_ticks(ms(count), base.tick);
-        let (retention, relay_rate) = (self.idempotency_retention_s, self.relay_bytes_per_second);
+
+        let ticks = |ms| count_ticks(Duration::from_millis(ms), base.tick);
+        let request_timeout = self.request_timeout_ms.map(Duration::from_millis);
+        let retention = self.idempotency_retention_s.map(Duration::from_secs);
+        let relay_rate = self.relay_bytes_per_second;
         Ok(Config {
             storage: self.choose_storage()?,
             listen: listen.map(Listen::Address),
             allow_memory_majority: self.allow_memory_majority,
             election_ticks: self.choose_election_timeout_ms().map_or(base.election_ticks, ticks),
             heartbeat_ticks: self.heartbeat_ms.map_or(base.heartbeat_ticks, ticks),
-            request_timeout: self.request_timeout_ms.map_or(base.request_timeout, ms),
-            idempotency_retention: retention.map_or(base.idempotency_retention, seconds),
+            request_timeout: request_timeout.unwrap_or(base.request_timeout),
+            idempotency_retention: retention.unwrap_or(base.idempotency_retention),
             snapshot_entries: self.snapshot_entries.unwrap_or(base.snapshot_entries),
             snapshot_log_bytes: self.snapshot_log_bytes.unwrap_or(base.snapshot_log_bytes),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
@@ -121,9 +127,11 @@ impl Settings {
                 ));
             }
         };
+
         if path.as_os_str().is_empty() {
             return Err(FileError::new("data_dir", "is empty", "specify a directory"));
         }
+
         // If `data_dir` comes from an environment file with CRLF line endings, the path ends with a
         // carriage return, and the member would start without its data in a new directory. Accept
         // such a path only if the directory already exists.
@@ -165,6 +173,7 @@ impl Settings {
             links: self.links.clone(),
         };
         let has_entries = inline != Topology::default();
+
         match &self.topology {
             Some(_) if has_entries => {
                 let problem = "names a file, but [[islands]], [[members]] or [[links]] are also \
@@ -187,7 +196,8 @@ const INSECURE_HINT: &str = "add insecure = true to accept that anyone who can r
 /// Builds the error for a missing required setting, with a hint that names its TOML key, flag and
 /// variable.
 pub fn missing_setting(key: &str, example: &str) -> FileError {
-    let (flag, variable) = (key.replace('_', "-"), env_var_name(key));
+    let flag = key.replace('_', "-");
+    let variable = env_var_name(key);
     FileError::new(key, "is missing", format!("add {example} (or --{flag}, or {variable})"))
 }
 

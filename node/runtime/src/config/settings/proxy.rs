@@ -18,12 +18,15 @@ impl ProxyOverrides {
         let Some(url) = self.proxy.as_ref().filter(|url| !url.trim().is_empty()) else {
             return Ok(None);
         };
+
         let invalid = |key| move |error| FileError::new(key, format!("{error}"), "");
         let proxy = Proxy::new(url).map_err(invalid("proxy"))?;
         let exceptions = self.no_proxy.as_deref().unwrap_or_default();
         let proxy = proxy.no_proxy(exceptions).map_err(invalid("no_proxy"))?;
+
         let Some(path) = &self.proxy_credentials else { return Ok(Some((proxy, None))) };
         let text = read_private_file("proxy_credentials", path, CREDENTIALS_HINT)?;
+
         // Spaces and `#` may be part of a password, so only line endings are removed.
         let line = text.trim_matches(['\r', '\n']);
         let Some((user, password)) = line.split_once(':').filter(|_| !line.contains(['\r', '\n']))
@@ -39,10 +42,12 @@ impl ProxyOverrides {
 impl Settings {
     /// Returns the proxy, if one is set.
     pub fn read_proxy(&self) -> Result<Option<Proxy>, FileError> {
-        let (proxy, no_proxy) = (self.proxy.clone(), self.no_proxy.clone());
-        let proxy_credentials = self.proxy_credentials.clone();
-        let loaded = ProxyOverrides { proxy, proxy_credentials, no_proxy }.load()?;
-        Ok(loaded.map(|(proxy, _)| proxy))
+        let overrides = ProxyOverrides {
+            proxy: self.proxy.clone(),
+            proxy_credentials: self.proxy_credentials.clone(),
+            no_proxy: self.no_proxy.clone(),
+        };
+        Ok(overrides.load()?.map(|(proxy, _)| proxy))
     }
 }
 
@@ -56,6 +61,7 @@ pub(super) fn deserialize_list<'de, D: Deserializer<'de>>(
         Text(String),
         Entries(Vec<String>),
     }
+
     Ok(Some(match List::deserialize(deserializer)? {
         List::Text(text) => text,
         List::Entries(entries) => entries.join(","),

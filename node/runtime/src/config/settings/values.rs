@@ -72,10 +72,15 @@ pub enum ThreadLayout {
 }
 
 impl ThreadLayout {
+    /// The highest number of cores at which `Auto` selects `Shared`.
+    const SHARED_CORES_MAX: usize = 2;
+
     /// Returns whether HTTP runs on the member's thread.
     pub fn is_shared(self) -> bool {
         match self {
-            Self::Auto => thread::available_parallelism().map_or(1, usize::from) <= 2,
+            Self::Auto => {
+                thread::available_parallelism().map_or(1, usize::from) <= Self::SHARED_CORES_MAX
+            }
             Self::Shared => true,
             Self::Separate => false,
         }

@@ -32,6 +32,7 @@ impl Node<Store> {
                 self.change_keys_fenced(fence, &transaction.change, options).await?;
             return Ok(Applied { reply: reply.into(), index });
         }
+
         self.propose_edit(Edit::Transaction(Cow::Borrowed(transaction)), fence, options).await
     }
 
@@ -83,6 +84,8 @@ impl Node<Store> {
         expiry.saturating_sub(now).max(Duration::from_millis(1))
     }
 
+    /// Proposes `edit` once the members have confirmed their support. With a `fence`, the edit is
+    /// applied only while that claim (a lease on a key) is valid.
     async fn propose_edit<R: DeserializeOwned>(
         &self,
         edit: Edit<'_>,
@@ -90,12 +93,15 @@ impl Node<Store> {
         options: ProposeOptions,
     ) -> Result<Applied<R>, Error> {
         if fence.as_ref().is_some_and(|fence| !is_valid_key(&fence.key)) {
+            // No claim can exist for an invalid key.
             return Err(Error::ClaimOver);
         }
+
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
         let supported = self.require(Capability::Extension(edit.extension()), &deadline).await?;
+
         let command = edit.encode();
         let dedup = self.dedup_for_key(options.key, &command)?;
-        self.propose_extension(supported, command, (fence, dedup), &deadline).await
+        self.propose_extension(supported, command, fence, dedup, &deadline).await
     }
 }
