@@ -67,10 +67,8 @@ pub fn compress(uncompressed: &[u8]) -> io::Result<Vec<u8>> {
 pub fn decompress(compressed: &[u8], length: u64) -> Result<Vec<u8>, String> {
     read(compressed, length, |reader| {
         let mut uncompressed = Vec::new();
-        reader
-            .read_to_end(&mut uncompressed)
-            .map(|_| uncompressed)
-            .map_err(|error| error.to_string())
+        reader.read_to_end(&mut uncompressed).map_err(|error| error.to_string())?;
+        Ok(uncompressed)
     })
 }
 
@@ -85,20 +83,24 @@ pub fn read<T>(
     if length / RATIO_MAX > compressed.len() as u64 {
         return Err(format!("{} bytes can't expand to {length} bytes", compressed.len()));
     }
+
     let inner = selected::decoder(compressed).map_err(|error| error.to_string())?;
     // Allow one extra byte, to detect a stream that is too long.
     let limit = length.saturating_add(1);
     let mut uncompressed = UntilError { inner, error: None }.take(limit);
     let result = consume(&mut BufReader::with_capacity(BLOCK_BYTES, &mut uncompressed));
+
     // Drain the stream. The number of bytes decompressed is then the used part of `limit`.
     io::copy(&mut uncompressed, &mut io::sink()).map_err(|error| error.to_string())?;
-    match (limit - uncompressed.limit(), uncompressed.into_inner().error) {
-        (_, Some(error)) => Err(error.to_string()),
-        (actual, None) if actual != length => {
-            Err(format!("decompressed to {actual} bytes, expected {length}"))
-        }
-        _ => result,
+    let actual = limit - uncompressed.limit();
+
+    if let Some(error) = uncompressed.into_inner().error {
+        return Err(error.to_string());
     }
+    if actual != length {
+        return Err(format!("decompressed to {actual} bytes, expected {length}"));
+    }
+    result
 }
 
 /// A reader that signals end of file at the first error and stores the error, because postcard
@@ -165,10 +167,8 @@ mod by_rust {
         /// Compresses up to one block as a separate frame, and verifies the frame.
         fn write(&mut self, uncompressed: &[u8]) -> io::Result<usize> {
             let uncompressed = &uncompressed[..uncompressed.len().min(super::BLOCK_BYTES)];
-            self.0.write_all(&verify_frame(
-                compress_to_vec(uncompressed, CompressionLevel::Fastest),
-                uncompressed,
-            ))?;
+            let frame = compress_to_vec(uncompressed, CompressionLevel::Fastest);
+            self.0.write_all(&verify_frame(frame, uncompressed))?;
             Ok(uncompressed.len())
         }
 

@@ -22,6 +22,7 @@ pub fn hash_parts(parts: &[&[u8]]) -> [u8; 32] {
         hasher.update(&length).expect("the hasher is not finalized");
         hasher.update(part).expect("the hasher is not finalized");
     }
+
     let hash = hasher.finalize().expect("the hasher is not finalized");
     hash.as_ref().try_into().expect("the hash has 32 bytes")
 }

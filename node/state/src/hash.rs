@@ -14,6 +14,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// The amounts that each kind of value adds to a hasher's `complexity`.
+mod complexity {
+    pub(super) const BYTE: u64 = 0;
+    /// A sequence, a set or a byte string.
+    pub(super) const COLLECTION: u64 = 1;
+    /// Any other scalar, a string, or the tag of a variant.
+    pub(super) const SCALAR: u64 = 2;
+}
+
 /// Computes the hash of a state, which `Node::verify` compares between
 /// members. The hash detects accidents, and is not cryptographic.
 pub struct StateHasher {
@@ -48,8 +57,14 @@ struct Digest {
 impl StateHasher {
     #[doc(hidden)]
     pub fn new(is_cancelled: Arc<AtomicBool>) -> Self {
-        let (current, total, structs) = Default::default();
-        Self { current, total, structs, complexity: 0, order: Order::Unknown, is_cancelled }
+        Self {
+            current: Digest::default(),
+            total: Digest::default(),
+            structs: BTreeSet::new(),
+            complexity: 0,
+            order: Order::Unknown,
+            is_cancelled,
+        }
     }
 
     /// Adds one part of the state, such as a row or a key with its value. Serde passes a
@@ -61,6 +76,7 @@ impl StateHasher {
         if self.is_cancelled.load(Ordering::Relaxed) {
             return Err("the verification was cancelled".into());
         }
+
         let digest = self.digest_of(value)?;
         self.total = self.total.append(digest);
         Ok(())
@@ -77,7 +93,7 @@ impl StateHasher {
     #[doc(hidden)]
     pub fn add_snapshot(&mut self, snapshot: &impl Serialize) -> StateResult<()> {
         self.add(snapshot)?;
-        if self.complexity == 1 {
+        if self.complexity == complexity::COLLECTION {
             self.order = Order::Opaque;
         }
         Ok(())
@@ -101,10 +117,12 @@ impl StateHasher {
             Order::Canonical => exact,
             Order::Opaque => 0,
         };
+
         let mut structs = BTreeMap::<_, BTreeSet<_>>::new();
         for (name, fields) in self.structs {
             structs.entry(name.to_owned()).or_default().insert(fields);
         }
+
         Ok(StateHash {
             digest: Digest { exact: mix(system, exact), unordered: mix(system, unordered) },
             build: (env!("CARGO_PKG_VERSION").to_owned(), version),
@@ -112,6 +130,7 @@ impl StateHasher {
         })
     }
 
+    /// Returns the digest of `value` alone, and leaves that of the enclosing value unchanged.
     fn digest_of<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Digest, serializer::Error> {
         let outer = std::mem::take(&mut self.current);
         value.serialize(&mut *self)?;

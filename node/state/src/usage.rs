@@ -65,6 +65,7 @@ impl StoreUsage {
     /// Returns whether the size has reached 80% of the limit.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
-        self.percent().is_some_and(|percent| percent >= 80)
+        const NEARLY_FULL_PERCENT: u64 = 80;
+        self.percent().is_some_and(|percent| percent >= NEARLY_FULL_PERCENT)
     }
 }

@@ -10,6 +10,8 @@ use std::io::Read;
 
 /// The size of the first block of scratch space, in bytes. Later blocks add a quarter each.
 const BLOCK_BYTES_MIN: usize = 64 << 10;
+/// The scratch space grows by its size divided by this number.
+const GROWTH_DIVISOR: usize = 4;
 /// The number of blocks, which together exceed any address space.
 const BLOCKS_MAX: usize = 128;
 
@@ -19,7 +21,8 @@ pub fn read<T: DeserializeOwned>(
     reader: impl Read,
     length: u64,
 ) -> Result<postcard::Result<T>, String> {
-    let (mut blocks, refused_bytes) = ([const { None }; BLOCKS_MAX], Cell::new(None));
+    let mut blocks = [const { None }; BLOCKS_MAX];
+    let refused_bytes = Cell::new(None);
     let value = T::deserialize(&mut Deserializer::from_flavor(Stream {
         reader,
         length: usize::try_from(length).unwrap_or(usize::MAX),
@@ -29,6 +32,7 @@ pub fn read<T: DeserializeOwned>(
         reserved_bytes: 0,
         refused_bytes: &refused_bytes,
     }));
+
     // Check the flag first, because a decoder may have replaced the error with a default value.
     match refused_bytes.get() {
         Some(bytes) => Err(format!("cannot reserve {bytes} more bytes of memory")),
@@ -55,6 +59,7 @@ impl<R> Stream<'_, R> {
         if count > self.length { Err(Error::DeserializeUnexpectedEnd) } else { Ok(()) }
     }
 
+    /// Records a failed allocation, for which postcard has no error, and returns a substitute.
     fn out_of_memory(&self, bytes: usize) -> Error {
         self.refused_bytes.set(Some(bytes));
         Error::DeserializeUnexpectedEnd
@@ -74,14 +79,16 @@ impl<'de, R: Read + 'de> Flavor<'de> for Stream<'de, R> {
 
     #[inline]
     fn try_take_n(&mut self, count: usize) -> postcard::Result<&'de [u8]> {
+        // The decoder still borrows from the earlier blocks, so they can't be reused or moved.
         if count > self.free.len() {
             self.check_length(count)?;
-            let bytes = count.max(BLOCK_BYTES_MIN).max(self.reserved_bytes / 4);
+            let bytes = count.max(BLOCK_BYTES_MIN).max(self.reserved_bytes / GROWTH_DIVISOR);
             let block = self.blocks.next().zip(MmapMut::map_anon(bytes).ok());
             let (slot, block) = block.ok_or_else(|| self.out_of_memory(bytes))?;
             self.free = &mut slot.insert(block)[..];
             self.reserved_bytes += bytes;
         }
+
         let (taken, free) = std::mem::take(&mut self.free).split_at_mut(count);
         self.free = free;
         self.reader.read_exact(taken).map_err(|_| Error::DeserializeUnexpectedEnd)?;
@@ -99,6 +106,7 @@ impl<'de, R: Read + 'de> Flavor<'de> for Stream<'de, R> {
             self.temporary.try_reserve_exact(count).map_err(|_| self.out_of_memory(count))?;
             self.temporary.resize(count, 0);
         }
+
         let taken = &mut self.temporary[..count];
         self.reader.read_exact(taken).map_err(|_| Error::DeserializeUnexpectedEnd)?;
         Ok(taken)

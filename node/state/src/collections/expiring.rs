@@ -54,6 +54,7 @@ impl<K: Ord + Clone, V: Entry<K> + Clone> Expiring<K, V> {
         let entry = self.entries.get_mut(key)?;
         let old_deadline = entry.expires_at();
         let result = modify(entry, &mut self.bytes);
+
         if entry.expires_at() != old_deadline {
             self.expiry.remove(&(old_deadline, key.clone()));
             self.expiry.insert((entry.expires_at(), key.clone()), ());
@@ -76,8 +77,10 @@ impl<K: Ord + Clone, V: Entry<K> + Clone> Expiring<K, V> {
     /// Returns whether over 1,000 entries have expired by `now`. Removing that many takes about a
     /// millisecond or more.
     pub fn has_many_expired(&self, now: LogTime) -> bool {
+        const QUICK_REMOVALS_MAX: usize = 1_000;
         let expired = || self.expiry.keys().take_while(|(expires_at, _)| *expires_at <= now.0);
-        self.next_expiry().is_some_and(|first| first <= now) && expired().nth(1_000).is_some()
+        self.next_expiry().is_some_and(|first| first <= now)
+            && expired().nth(QUICK_REMOVALS_MAX).is_some()
     }
 
     /// Returns the log time at which the next entry expires.

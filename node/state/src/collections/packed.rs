@@ -76,9 +76,12 @@ impl PackedMap {
     pub fn prefetch(&self, keys: &[&[u8]]) -> Vec<&[u8]> {
         let boundaries: Vec<_> = keys.iter().map(|key| Boundary::from_key(key)).collect();
         let floors = self.blocks.floors(&boundaries);
-        let blocks =
-            floors.iter().map(|floor| &floor.expect("the first block covers the empty key").1);
+        let blocks = floors.iter().map(|floor| {
+            let (_, block) = floor.expect("the first block covers the empty key");
+            block
+        });
         prefetch(blocks.clone().map(Block::keys));
+
         let values = blocks.zip(keys).filter_map(|(block, key)| block.value(&block.find(key)));
         let values: Vec<_> = values.collect();
         prefetch(values.iter().copied());
@@ -116,6 +119,7 @@ impl PackedMap {
             .blocks
             .floor(&Boundary::from_key(key))
             .expect("the first block covers the empty key");
+
         let skipped_rows = block
             .iter()
             .take_while(|(key, _)| !RangeBounds::<[u8]>::contains(&(from, Unbounded), *key))
@@ -142,10 +146,15 @@ impl PackedMap {
         let search_key = Boundary::from_key(key);
         let (boundary, block) =
             self.blocks.floor_mut(&search_key).expect("the first block covers the empty key");
-        let (span, expiry_of) = (block.find(key), self.deadlines.expiry_of);
+
+        let span = block.find(key);
+        let expiry_of = self.deadlines.expiry_of;
         let old_expiry = block.value(&span).map_or(NEVER, expiry_of);
         let old = block.value(&span).map(inspect);
-        self.len += usize::from(old.is_none());
+        if old.is_none() {
+            self.len += 1;
+        }
+
         // If the row goes into a separate block or the block splits, `parts` holds the resulting
         // blocks.
         let parts = if old.is_none() && block.rows() == 1 && !SPLIT_SIZE.fits(block) {
@@ -165,6 +174,7 @@ impl PackedMap {
             self.deadlines.unindex_block(boundary, block);
             Packer::pack(block.iter())
         };
+
         // The first part keeps the old boundary (lowest key), and so replaces the old block.
         let mut first = Some(boundary.clone());
         for mut part in parts {
@@ -181,21 +191,27 @@ impl PackedMap {
         let (boundary, block) = self.blocks.floor_mut(&Boundary::from_key(key))?;
         let span = block.find(key);
         let value = block.value(&span)?;
-        let (old_expiry, old) = ((self.deadlines.expiry_of)(value), inspect(value));
+        let old_expiry = (self.deadlines.expiry_of)(value);
+        let old = inspect(value);
+
         block.replace(&span, None);
         // The removed row no longer expires, which `NEVER` expresses in the expiry index.
         self.deadlines.update(boundary, block, old_expiry, NEVER);
         self.len -= 1;
+
         // The first block, whose boundary (lowest key) is the empty key, is never removed.
         if MERGE_SIZE.fits(block) && *boundary != Boundary::default() {
             self.deadlines.unindex_block(boundary, block);
             let boundary = boundary.clone();
             let (_, sparse) =
                 self.blocks.remove_present(&boundary).expect("the block was just found");
+
             // With the block gone, `insert` puts each row into the preceding block, and counts the
             // row in `len` again.
             self.len -= sparse.rows() as usize;
-            sparse.iter().for_each(|(key, value)| self.insert(key, value));
+            for (key, value) in sparse.iter() {
+                self.insert(key, value);
+            }
         }
         Some(old)
     }
@@ -211,14 +227,19 @@ impl PackedMap {
     ) -> Self {
         // For each row of a block, `changes` holds the range of the new prefix in `prefixes`, and
         // the length of the old prefix.
-        let (mut prefixes, mut changes, mut packer) = (Vec::new(), Vec::new(), Packer::default());
+        let mut prefixes = Vec::new();
+        let mut changes = Vec::new();
+        let mut packer = Packer::default();
+
         self.blocks.for_each_mut(|block| {
             prefixes.clear();
             changes.clear();
             for row in block.prefetch().iter() {
-                let (from, old_len) = (prefixes.len(), rewrite(row, &mut prefixes));
+                let from = prefixes.len();
+                let old_len = rewrite(row, &mut prefixes);
                 changes.push((from..prefixes.len(), old_len));
             }
+
             let new_prefixes =
                 changes.iter().map(|(range, old_len)| (&prefixes[range.clone()], *old_len));
             // If no prefix changes its length, overwrite in place. Otherwise rebuild the block.
@@ -232,6 +253,7 @@ impl PackedMap {
             }
             block.expiry = block.earliest_expiry(expiry_of);
         });
+
         Self { deadlines: Deadlines::from_blocks(&self.blocks, expiry_of), ..self }
     }
 }
@@ -252,30 +274,39 @@ impl BlockSize {
 }
 
 impl Boundary {
+    /// The number of a key's bytes that fit into `head`, beside their count.
+    const HEAD_BYTES_MAX: usize = 23;
+
     /// Packs the first 23 bytes of `key` and their count into three big-endian words, which compare
     /// like the bytes. The remaining bytes go into `tail`.
     #[inline]
     fn from_key(key: &[u8]) -> Self {
-        let (head, tail) = key.split_at(key.len().min(23));
+        let (head, tail) = key.split_at(key.len().min(Self::HEAD_BYTES_MAX));
         let mut words = [[0; 8]; 3];
         words.as_flattened_mut()[..head.len()].copy_from_slice(head);
         let [first, second, third] = words.map(u64::from_be_bytes);
+
         // Byte 24 is still zero, so the count fits there. The count distinguishes padding from zero
         // bytes in the key.
         Self { head: (first, second, third | head.len() as u64), tail: tail.into() }
     }
 
     fn from_block(block: &Block) -> Self {
-        Self::from_key(block.iter().next().expect("the block is not empty").0)
+        let (lowest_key, _) = block.iter().next().expect("the block is not empty");
+        Self::from_key(lowest_key)
     }
 }
 
 /// Reads five evenly spaced bytes of each slice, which loads a short slice fully into the CPU
 /// cache.
 fn prefetch<'a>(parts: impl Iterator<Item = &'a [u8]>) {
+    const INTERVALS: usize = 4;
+
     // The OR of the bytes is meaningless: `black_box` only keeps the reads from being optimized
     // away.
-    let sample = |part: &[u8]| (0..=4).fold(0, |bits, nth| bits | part[(part.len() - 1) * nth / 4]);
+    let sample = |part: &[u8]| {
+        (0..=INTERVALS).fold(0, |bits, nth| bits | part[(part.len() - 1) * nth / INTERVALS])
+    };
     std::hint::black_box(
         parts.filter(|part| !part.is_empty()).fold(0, |bits, part| bits | sample(part)),
     );
@@ -343,10 +374,14 @@ impl Deadlines {
     /// Sets the block's earliest expiry time and updates the block's index entry.
     fn set(&mut self, boundary: &Boundary, block: &mut Block, expiry: u64) {
         let old_expiry = std::mem::replace(&mut block.expiry, expiry);
-        if old_expiry != expiry && old_expiry != NEVER {
+        if old_expiry == expiry {
+            return;
+        }
+
+        if old_expiry != NEVER {
             self.order.remove_present(&(old_expiry, boundary.clone()));
         }
-        if old_expiry != expiry && expiry != NEVER {
+        if expiry != NEVER {
             self.order.insert((expiry, boundary.clone()), ());
         }
     }
@@ -379,9 +414,11 @@ impl Builder {
     /// Adds a row. A row that is out of key order is set aside until `finish`.
     pub fn push(&mut self, key: &[u8], value: &[u8]) {
         if self.packer.rows().next_back().is_some_and(|(last, _)| last >= key) {
-            return self.unsorted.push((key.to_vec(), value.to_vec()));
+            self.unsorted.push((key.to_vec(), value.to_vec()));
+            return;
         }
-        self.packer.add((key, value));
+
+        self.packer.add(key, value);
         self.len += 1;
     }
 
@@ -393,10 +430,14 @@ impl Builder {
         let blocks = blocks
             .map(|block| (first.take().unwrap_or_else(|| Boundary::from_block(&block)), block))
             .collect();
+
         // The closure reports every row as never expiring.
         let deadlines = Deadlines::from_blocks(&blocks, |_| NEVER);
         let mut map = PackedMap { blocks, deadlines, len: self.len };
-        self.unsorted.iter().for_each(|(key, value)| map.insert(key, value));
+
+        for (key, value) in &self.unsorted {
+            map.insert(key, value);
+        }
         map
     }
 }
@@ -405,18 +446,21 @@ impl Packer {
     /// Packs sorted rows into blocks.
     fn pack<'a>(rows: impl Iterator<Item = Pair<'a>>) -> Vec<Block> {
         let mut packer = Self::default();
-        rows.for_each(|row| packer.add(row));
+        for (key, value) in rows {
+            packer.add(key, value);
+        }
         packer.finish()
     }
 
     /// Adds a row, and starts a new block first if the current block has reached [`FILL_SIZE`].
-    fn add(&mut self, row @ (key, value): Pair<'_>) {
+    fn add(&mut self, key: &[u8], value: &[u8]) {
         let is_filled = self.rows.len() == FILL_SIZE.rows as usize
-            || self.used + row_bytes(row) > FILL_SIZE.bytes;
+            || self.used + row_bytes(key, value) > FILL_SIZE.bytes;
         if is_filled && !self.rows.is_empty() {
             let block = self.take_block();
             self.blocks.push(block);
         }
+
         // `push` takes the value in two pieces. Here the second piece is empty.
         self.push(key, [value, &[]]);
     }
@@ -434,8 +478,10 @@ impl Packer {
         for part in [key, value[0], value[1]] {
             self.bytes.extend_from_slice(part);
         }
-        self.rows.push([start, start + key.len(), self.bytes.len()]);
-        self.used += row_bytes(self.bytes[start..].split_at(key.len()));
+
+        let value_start = start + key.len();
+        self.rows.push([start, value_start, self.bytes.len()]);
+        self.used += row_bytes(key, &self.bytes[value_start..]);
     }
 
     /// Returns the current rows as a block, and starts a new empty block.
@@ -455,7 +501,9 @@ impl Packer {
 impl<K: AsRef<[u8]>, V: AsRef<[u8]>> FromIterator<(K, V)> for PackedMap {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(rows: I) -> Self {
         let mut builder = Builder::default();
-        rows.into_iter().for_each(|(key, value)| builder.push(key.as_ref(), value.as_ref()));
+        for (key, value) in rows {
+            builder.push(key.as_ref(), value.as_ref());
+        }
         builder.finish()
     }
 }
@@ -489,7 +537,10 @@ mod tests {
             assert!(block.rows() == 1 || SPLIT_SIZE.fits(block));
             assert_eq!(block.expiry, block.earliest_expiry(map.deadlines.expiry_of));
             assert!(block.rows() > 0 || *boundary == Boundary::default());
-            assert_eq!(block.used(), block.iter().map(row_bytes).sum::<usize>());
+            assert_eq!(
+                block.used(),
+                block.iter().map(|(key, value)| row_bytes(key, value)).sum::<usize>()
+            );
             assert!(block.iter().all(|(key, value)| map.get(key).unwrap().bytes == value));
         }
     }

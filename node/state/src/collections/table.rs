@@ -103,7 +103,7 @@ impl<K: Ord, V> Table<K, V> {
 
     /// Iterates over all keys in order.
     pub fn iter(&self) -> impl Iterator<Item = TableEntry<'_, K, V>> {
-        self.rows.iter().map(to_entry)
+        self.rows.iter().map(|(key, row)| to_entry(key, row))
     }
 
     /// Iterates in order over the keys within these bounds.
@@ -114,7 +114,7 @@ impl<K: Ord, V> Table<K, V> {
     where
         K: Borrow<Q>,
     {
-        let rows = self.rows.range(keys.start_bound()).map(to_entry);
+        let rows = self.rows.range(keys.start_bound()).map(|(key, row)| to_entry(key, row));
         rows.take_while(move |row| match keys.end_bound() {
             Included(end) => row.key.borrow() <= end,
             Excluded(end) => row.key.borrow() < end,
@@ -129,11 +129,14 @@ impl<K: Ord, V> Table<K, V> {
     /// because the table has not reached `since`. In that case, read everything with
     /// [`iter`](Self::iter) and continue from [`revision`](Self::revision).
     pub fn changes(&self, since: u64) -> Option<impl Iterator<Item = TableEntry<'_, K, V>>> {
-        let is_known = (self.tombstones.evicted_up_to()..=self.revision).contains(&since);
+        if !(self.tombstones.evicted_up_to()..=self.revision).contains(&since) {
+            return None;
+        }
+
         // `None` sorts before every key, so the range starts at the first key of revision
         // `since + 1`.
         let next = (since.saturating_add(1), None);
-        let changes = is_known.then(|| self.changes.range(Excluded(&next)))?;
+        let changes = self.changes.range(Excluded(&next));
         let changes = changes.filter_map(|((revision, key), ())| Some((*revision, key.as_ref()?)));
         Some(changes.map(|(revision, key)| TableEntry { key, revision, value: self.get(key) }))
     }
@@ -161,8 +164,8 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     where
         K: Borrow<Q>,
     {
-        let key = self.rows.get_key_value(key)?.0.clone();
-        Some(self.change([(key, None)]))
+        let (key, _) = self.rows.get_key_value(key)?;
+        Some(self.change([(key.clone(), None)]))
     }
 
     /// Writes and removes several keys under one revision, and returns that revision. A value of
@@ -200,6 +203,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     /// [`changes`](Self::changes) returns `None` for every revision below the table's new revision.
     pub fn raise_revision(&mut self, floor: u64) {
         self.revision = self.revision.max(floor);
+
         let removed = std::mem::replace(&mut self.tombstones, Tombstones::empty_at(self.revision));
         for (revision, key) in removed.order().keys() {
             self.changes.remove_present(&(*revision, Some(key.clone())));
@@ -233,6 +237,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
             Some(previous) => Some(previous.revision),
             None => self.tombstones.remove(&key),
         };
+
         if let Some(previous) = previous {
             self.changes.remove_present(&(previous, Some(key.clone())));
         }
@@ -245,6 +250,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         let Some((_, previous)) = self.rows.remove(&key) else { return false };
         self.expiry.remove(&key);
         self.changes.remove_present(&(previous.revision, Some(key.clone())));
+
         bug!(RemovalForgotten => return true);
         self.changes.insert((revision, Some(key.clone())), ());
         // Adding a tombstone may evict the oldest ones. The closure removes those from the revision
@@ -256,7 +262,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     }
 }
 
-fn to_entry<'a, K, V>((key, row): (&'a K, &'a Row<V>)) -> TableEntry<'a, K, V> {
+fn to_entry<'a, K, V>(key: &'a K, row: &'a Row<V>) -> TableEntry<'a, K, V> {
     TableEntry { key, revision: row.revision, value: Some(&row.value) }
 }
 
@@ -264,7 +270,8 @@ fn to_entry<'a, K, V>((key, row): (&'a K, &'a Row<V>)) -> TableEntry<'a, K, V> {
 /// early.
 #[inline]
 pub fn expiry_ms(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+    const NANOS_PER_MILLI: u128 = 1_000_000;
+    u64::try_from(time.as_nanos().div_ceil(NANOS_PER_MILLI)).unwrap_or(u64::MAX)
 }
 
 /// Returns the size of `value` when encoded with postcard.
@@ -401,6 +408,7 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
     pub fn add(&mut self, key: K, revision: u64, mut on_evict: impl FnMut(u64, K)) {
         self.bytes += encoded_size(&key);
         self.keys.insert(key, revision);
+
         while limit::is_exceeded("tombstones_max", self.keys.len(), TOMBSTONES_MAX)
             || limit::is_exceeded("tombstone_bytes_max", self.bytes, TOMBSTONE_BYTES_MAX)
         {
@@ -415,7 +423,9 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
     /// Removes the tombstone of a key that is written again. Returns the revision of the key's
     /// removal.
     pub fn remove(&mut self, key: &K) -> Option<u64> {
-        self.keys.remove(key).inspect(|_| self.bytes -= encoded_size(key))
+        let revision = self.keys.remove(key)?;
+        self.bytes -= encoded_size(key);
+        Some(revision)
     }
 }
 
@@ -531,7 +541,8 @@ struct StoredTable<K, V> {
 impl<K: Ord + Clone, V> Table<K, V> {
     /// Returns the tombstones and expiry times for a snapshot.
     fn lifetimes(&self) -> Lifetimes<K> {
-        let (removed, due) = (self.tombstones.keys().clone(), self.expiry.numbers().clone());
+        let removed = self.tombstones.keys().clone();
+        let due = self.expiry.numbers().clone();
         Lifetimes { forgotten: self.tombstones.evicted_up_to(), removed, due }
     }
 }
@@ -544,6 +555,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         Self { rows, changes, tombstones, expiry: NumberIndex::from(lifetimes.due), revision }
     }
 
+    /// Builds the index of all written and removed keys by the revision of their latest change.
     fn index_changes(rows: &Tree<K, Row<V>>, removed: &Tree<K, u64>) -> Tree<(u64, Option<K>), ()> {
         bug!(IndexNotRebuilt => return Tree::default());
         let written = rows.iter().map(|(key, row)| (row.revision, Some(key.clone())));
@@ -554,8 +566,13 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
 
 impl<K: Ord + Clone + Serialize, V: Serialize> Serialize for Table<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (revision, rows, rest) = (self.revision, &self.rows, self.lifetimes());
-        StoredTableRef { version: VERSION, revision, rows, rest }.serialize(serializer)
+        let stored = StoredTableRef {
+            version: VERSION,
+            revision: self.revision,
+            rows: &self.rows,
+            rest: self.lifetimes(),
+        };
+        stored.serialize(serializer)
     }
 }
 
@@ -566,6 +583,7 @@ where
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let StoredTable { version, revision, rows, rest } = StoredTable::deserialize(deserializer)?;
+
         if version != VERSION {
             let message = format!("a table of version {version}, and this build reads {VERSION}");
             return Err(D::Error::custom(message));
@@ -573,6 +591,7 @@ where
         if rest.removed.keys().any(|key| rows.contains_key(key)) {
             return Err(D::Error::custom("a key of a table is both present and removed"));
         }
+
         Ok(Self::from_snapshot(revision, rows, rest))
     }
 }

@@ -2,6 +2,8 @@
 //! shared node is copied before it is modified. Freezing the state for a snapshot therefore takes
 //! constant time, regardless of the state's size.
 
+mod floors;
+
 use holm_raft_core::limit;
 use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap;
@@ -122,7 +124,10 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
             let left = std::mem::take(&mut self.root);
             self.root = Arc::new(Subtree::Branch(vec![(key.clone(), left), (key, right)]));
         }
-        self.len += usize::from(previous.is_none());
+
+        if previous.is_none() {
+            self.len += 1;
+        }
         previous
     }
 
@@ -178,6 +183,7 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         if self.len == 0 {
             *self = Self::default();
         }
+
         // Remove tree levels whose root has only one child.
         while let Some(child) = self.root.only_child() {
             self.root = child;
@@ -190,9 +196,13 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         let mut nodes = vec![&mut self.root];
         while let Some(node) = nodes.pop() {
             match Arc::make_mut(node) {
-                Subtree::Leaf(rows) => rows.iter_mut().for_each(|(_, value)| modify(value)),
+                Subtree::Leaf(rows) => {
+                    for (_, value) in rows {
+                        modify(value);
+                    }
+                }
                 Subtree::Branch(children) => {
-                    nodes.extend(children.iter_mut().rev().map(|child_entry| &mut child_entry.1))
+                    nodes.extend(children.iter_mut().rev().map(|(_, child)| child));
                 }
             }
         }
@@ -206,6 +216,22 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Subtree<K, V> {
+    /// Groups nodes of equal depth into branches, one level per pass, and returns the root.
+    fn build_root(mut nodes: Vec<Child<K, V>>) -> Arc<Self> {
+        while nodes.len() > 1 {
+            let mut remaining = nodes.into_iter();
+            let branches = std::iter::from_fn(|| {
+                let children: Vec<_> = remaining.by_ref().take(branch_children_max()).collect();
+                let (lowest_key, _) = children.first()?;
+                Some((lowest_key.clone(), Arc::new(Self::Branch(children))))
+            });
+            nodes = branches.collect();
+        }
+
+        let (_, root) = nodes.pop().expect("there is at least one leaf");
+        root
+    }
+
     /// Inserts a row into the subtree. Returns the key's previous value, and the new right sibling
     /// if the node had to be split.
     fn insert(node: &mut Arc<Self>, key: K, value: V) -> (Option<V>, Option<Child<K, V>>) {
@@ -221,6 +247,7 @@ impl<K: Ord + Clone, V: Clone> Subtree<K, V> {
             Self::Branch(children) => {
                 let position = child_position(children, &key);
                 let (previous, split) = Self::insert(&mut children[position].1, key, value);
+
                 let right = split.and_then(|new| {
                     insert_or_split(children, position + 1, new, branch_children_max())
                 });
@@ -241,6 +268,7 @@ impl<K: Ord + Clone, V: Clone> Subtree<K, V> {
             Self::Branch(children) => {
                 let position = child_position(children, key);
                 let removed = Self::remove(&mut children[position].1, key);
+
                 if children[position].1.len() == 0 {
                     children.remove(position);
                 } else {
@@ -314,6 +342,7 @@ fn find<K: Borrow<Q>, V, Q: Ord + ?Sized>(rows: &[(K, V)], key: &Q) -> Result<us
     while end > STRIDE && rows[end - STRIDE].0.borrow() > key {
         end -= STRIDE;
     }
+
     for (position, (row_key, _)) in rows[..end].iter().enumerate().rev() {
         match row_key.borrow().cmp(key) {
             Ordering::Greater => {}
@@ -326,13 +355,19 @@ fn find<K: Borrow<Q>, V, Q: Ord + ?Sized>(rows: &[(K, V)], key: &Q) -> Result<us
 
 /// Returns the position of the last row whose key is not greater than `key`.
 fn floor_position<K: Borrow<Q>, V, Q: Ord + ?Sized>(rows: &[(K, V)], key: &Q) -> Option<usize> {
-    find(rows, key).map_or_else(|position| position.checked_sub(1), Some)
+    match find(rows, key) {
+        Ok(position) => Some(position),
+        Err(insertion_point) => insertion_point.checked_sub(1),
+    }
 }
 
 /// Returns the position of the child whose range contains `key`.
 fn child_position<K: Borrow<Q>, C, Q: Ord + ?Sized>(children: &[(K, C)], key: &Q) -> usize {
     // The first child's key is unused, so search only the other children.
-    find(&children[1..], key).map_or_else(|position| position, |position| position + 1)
+    match find(&children[1..], key) {
+        Ok(position) => position + 1,
+        Err(insertion_point) => insertion_point,
+    }
 }
 
 /// Inserts `item` at `position`. If the node is already full, splits it and returns the right half.
@@ -349,6 +384,7 @@ fn insert_or_split<T>(
         items.insert(position, item);
         return None;
     }
+
     let mut right = Vec::with_capacity(len_max);
     if position == len_max {
         right.push(item);
@@ -372,6 +408,7 @@ fn merge_if_small<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, pos
     // first child.
     let left = position.saturating_sub(1);
     let is_small = children[position].1.len() <= len_max / 2;
+
     if is_small
         && let Some((_, right)) = children.get(left + 1)
         && children[left].1.len() + right.len() < len_max
@@ -417,7 +454,9 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Tree<K, V> {
     /// Builds the tree bottom-up. Rows that arrive in key order, as from a snapshot, fill leaves
     /// without a search. The other rows are inserted afterwards.
     fn from_iter<I: IntoIterator<Item = (K, V)>>(rows: I) -> Self {
-        let (mut leaves, mut leaf, mut len) = (Vec::new(), Vec::with_capacity(LEAF_ROWS_MAX), 0);
+        let mut leaves = Vec::new();
+        let mut leaf = Vec::with_capacity(LEAF_ROWS_MAX);
+        let mut len = 0;
         let mut unsorted = Vec::new();
         for (key, value) in rows {
             if leaf.last().is_some_and(|(last, _)| *last >= key) {
@@ -430,24 +469,15 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Tree<K, V> {
             leaf.push((key, value));
             len += 1;
         }
+
         let Some((first, _)) = leaf.first() else { return Self::default() };
         let mut nodes: Vec<Child<K, V>> = Vec::with_capacity(leaves.len() + 1);
         let last = (first.clone(), Arc::new(Subtree::Leaf(leaf)));
         let leaves =
             leaves.into_iter().map(|leaf| (leaf[0].0.clone(), Arc::new(Subtree::Leaf(leaf))));
         nodes.extend(leaves.chain([last]));
-        // Group the nodes into branches, one level per pass, until only the root remains.
-        while nodes.len() > 1 {
-            let mut remaining = nodes.into_iter();
-            let branches = std::iter::from_fn(|| {
-                let children: Vec<_> = remaining.by_ref().take(branch_children_max()).collect();
-                let first = children.first()?.0.clone();
-                Some((first, Arc::new(Subtree::Branch(children))))
-            });
-            nodes = branches.collect();
-        }
-        let (_, root) = nodes.pop().expect("there is at least one leaf");
-        let mut tree = Self { root, len };
+
+        let mut tree = Self { root: Subtree::build_root(nodes), len };
         for (key, value) in unsorted {
             tree.insert(key, value);
         }
@@ -462,62 +492,6 @@ impl<K: Ord + Clone> Tree<K, ()> {
         keys.sort_unstable();
         keys.into_iter().map(|key| (key, ())).collect()
     }
-}
-
-impl<K: Ord, V> Tree<K, V> {
-    /// Returns the [`floor`](Self::floor) of each key: the row with the greatest key that is not
-    /// above it. In a large tree, each step of a search stalls on a cache miss. All searches
-    /// therefore descend one level at a time together, so that the CPU waits for their cache misses
-    /// in parallel.
-    pub fn floors(&self, keys: &[K]) -> Vec<Option<&(K, V)>> {
-        // Each search is (key, node, end), where the node's items from `end` on are greater than
-        // the key.
-        let mut searches: Vec<_> = keys.iter().map(|key| (key, &*self.root, 0)).collect();
-        let mut found = Vec::with_capacity(keys.len());
-        // All leaves have the same depth, so all searches finish in the same pass.
-        while found.len() < keys.len() {
-            for (_, node, end) in &mut searches {
-                *end = node.len();
-            }
-            // Coarse pass: skip whole groups of `STRIDE` items that are greater than the key.
-            for (key, node, end) in &mut searches {
-                *end -= match node {
-                    Subtree::Leaf(rows) => count_in_greater_strides(rows, key),
-                    Subtree::Branch(children) => count_in_greater_strides(&children[1..], key),
-                };
-            }
-            // Fine pass: find the item within the last group, then descend or record the result.
-            for (key, node, end) in &mut searches {
-                match node {
-                    Subtree::Leaf(rows) => {
-                        found.push(
-                            rows[..*end - count_greater_in_last_stride(&rows[..*end], key)].last(),
-                        );
-                    }
-                    Subtree::Branch(children) => {
-                        // Descend into the last child whose lowest key is not greater than the key.
-                        // The first child's key is unused, so that child is the fallback.
-                        *node = &children
-                            [*end - 1 - count_greater_in_last_stride(&children[1..*end], key)]
-                        .1;
-                    }
-                }
-            }
-        }
-        found
-    }
-}
-
-/// Splits the sorted `items` into groups of `STRIDE`, starting from the end, and counts the items
-/// in the groups that are entirely greater than `key`. Checks every group, because an early exit
-/// would cost a branch misprediction.
-fn count_in_greater_strides<K: Ord, V>(items: &[(K, V)], key: &K) -> usize {
-    STRIDE * items.rchunks_exact(STRIDE).filter(|stride| stride[0].0 > *key).count()
-}
-
-/// Counts how many of the last `STRIDE` items are greater than `key`.
-fn count_greater_in_last_stride<K: Ord, V>(items: &[(K, V)], key: &K) -> usize {
-    items.iter().rev().take(STRIDE).filter(|item| item.0 > *key).count()
 }
 
 impl<K, V> Tree<K, V> {
@@ -553,7 +527,8 @@ impl<K, V> Tree<K, V> {
     /// Iterates over the rows in key order, starting at the first key for which `is_before` is
     /// false.
     pub fn skip(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
-        let (mut ancestors, mut node) = (Vec::new(), &self.root);
+        let mut ancestors = Vec::new();
+        let mut node = &self.root;
         loop {
             match &**node {
                 Subtree::Leaf(rows) => {
@@ -605,9 +580,12 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
             if let Some((key, value)) = self.leaf.next() {
                 return Some((key, value));
             }
+
             match self.ancestors.last_mut()?.next() {
                 Some((_, node)) => self.descend(node),
-                None => drop(self.ancestors.pop()),
+                None => {
+                    self.ancestors.pop();
+                }
             }
         }
     }

@@ -80,38 +80,45 @@ pub struct Ledger {
 impl Ledger {
     /// Creates the ledger of an empty database.
     pub fn new(owner: Owner) -> Self {
-        let (stored_replies, new_replies, needed, free) = Default::default();
-        let (stored, version, serial, key_count) = (EntryId::ZERO, 0, 0, 0);
         Self {
             owner,
-            stored,
-            version,
-            serial,
-            stored_replies,
-            new_replies,
-            needed,
-            free,
-            key_count,
+            stored: EntryId::ZERO,
+            version: 0,
+            serial: 0,
+            stored_replies: BTreeMap::new(),
+            new_replies: Vec::new(),
+            needed: BTreeSet::new(),
+            free: BTreeSet::new(),
+            key_count: 0,
         }
     }
 
-    /// Resumes from the receipts of a database. Fails if the database belongs to another member.
+    /// Resumes from the receipts of a database: the records, one per transaction, of its last log
+    /// entry and its replies. Fails if the database belongs to another member.
     pub fn resume(&mut self, receipts: Vec<Vec<u8>>) -> Result<(), String> {
         let mut owner = self.owner.clone();
         for receipt in receipts {
             let receipt = decode(&receipt)?;
-            let (term, index) = (Term(receipt.last.0), Index(receipt.last.1));
+            let (term, index) = receipt.last;
+            let last = EntryId::new(Term(term), Index(index));
+
+            // A snapshot may have brought the receipts of another member, which are obsolete.
             if receipt.owner == self.owner && !receipt.replies.is_empty() {
-                self.needed.insert((index, receipt.key));
+                self.needed.insert((last.index, receipt.key));
                 self.stored_replies.extend(receipt.replies);
             }
             self.free.insert(receipt.key);
             self.key_count = self.key_count.max(receipt.key + 1);
+
+            // The newest receipt describes the database.
             if receipt.serial > self.serial {
-                (self.serial, self.version) = (receipt.serial, receipt.version);
-                (self.stored, owner) = (EntryId::new(term, index), receipt.owner);
+                self.serial = receipt.serial;
+                self.version = receipt.version;
+                self.stored = last;
+                owner = receipt.owner;
             }
         }
+
         if owner != self.owner {
             return Err(format!(
                 "the database belongs to {owner}, but the storage to {}; open the member with its \
@@ -119,6 +126,7 @@ impl Ledger {
                 self.owner
             ));
         }
+
         for (_, key) in &self.needed {
             self.free.remove(key);
         }
@@ -128,6 +136,8 @@ impl Ledger {
     /// Starts again after a snapshot was loaded. All of the database's `receipts` are obsolete.
     pub fn reset(&mut self, receipts: Vec<Vec<u8>>) -> Result<(), String> {
         *self = Self::new(self.owner.clone());
+
+        // New receipts must still have higher serial numbers than the obsolete ones.
         for receipt in receipts {
             self.serial = self.serial.max(decode(&receipt)?.serial);
         }
@@ -145,11 +155,13 @@ impl Ledger {
         self.new_replies.push((index.0, Bytes::copy_from_slice(reply)));
     }
 
-    /// Ends the transaction at the entry `last`, and returns its receipt with the receipt's key.
+    /// Ends the transaction at the entry `last`. Returns its receipt, the encoded record of that
+    /// entry and of the cached replies, with the key under which the database must store it.
     pub fn next_receipt(&mut self, last: EntryId, version: u32) -> (u32, Vec<u8>) {
         let key = self.free_key();
         self.key_count = self.key_count.max(key + 1);
         let replies = std::mem::take(&mut self.new_replies);
+
         // A receipt without replies is needed only until the next one is committed.
         if replies.is_empty() {
             self.free.insert(key);
@@ -157,13 +169,19 @@ impl Ledger {
             self.free.remove(&key);
             self.needed.insert((last.index, key));
         }
+
         self.stored_replies.clear();
-        (self.stored, self.version, self.serial) = (last, version, self.serial + 1);
-        let (owner, last) = (self.owner.clone(), (last.term.0, last.index.0));
+        self.stored = last;
+        self.version = version;
+        self.serial += 1;
+
+        let owner = self.owner.clone();
+        let last = (last.term.0, last.index.0);
         let receipt = Receipt { key, serial: self.serial, owner, last, version, replies };
         (key, codec::encode(&receipt, vec![VERSION]).expect("a receipt is always serializable"))
     }
 
+    /// Returns the lowest key whose receipt is obsolete, or else a new key.
     fn free_key(&mut self) -> u32 {
         bug!(ReceiptsReleasedEarly => self.release_through(self.stored.index));
         self.free.first().copied().unwrap_or(self.key_count)
@@ -182,11 +200,13 @@ fn decode(receipt: &[u8]) -> Result<Receipt, String> {
         Some((&VERSION, rest)) => codec::decode(rest),
         _ => Err("unknown format".to_owned()),
     };
+
     // Receipts have no checksum. Both numbers count up from 0, and must be able to grow.
     let decoded = decoded.and_then(|receipt: Receipt| {
         let is_plausible = receipt.key <= u32::MAX / 2 && receipt.serial <= u64::MAX / 2;
-        is_plausible.then_some(receipt).ok_or_else(|| "a number is too large".to_owned())
+        if is_plausible { Ok(receipt) } else { Err("a number is too large".to_owned()) }
     });
+
     decoded.map_err(|reason| {
         format!(
             "a receipt in the database can't be decoded ({reason}); `receipts` must return the \

@@ -13,6 +13,8 @@ use xxhash_rust::xxh64::Xxh64;
 const NAME_PREFIX: &str = "spool-";
 /// The size of the first file, in bytes. Each later file adds a quarter to the total.
 const FILE_BYTES_MIN: u64 = if cfg!(madsim) { 256 } else { 1 << 20 };
+/// The size of a later file is the length so far, divided by this number.
+const GROWTH_DIVISOR: u64 = 4;
 /// The number of bytes between two syncs. A sync of the log waits for earlier writes to the device,
 /// so they must not pile up.
 const SYNC_STEP_BYTES: u64 = 4 << 20;
@@ -39,11 +41,15 @@ impl Spool {
     /// checksum would then cover the corruption.
     pub fn finish(mut self) -> io::Result<Vec<Bytes>> {
         self.seal()?;
+
         let mut stored = Xxh64::new(0);
-        self.parts.iter().for_each(|part| stored.update(part));
+        for part in &self.parts {
+            stored.update(part);
+        }
         if stored.digest() != self.hasher.digest() {
             return Err(io::Error::other("a temporary file is corrupt; check the disk"));
         }
+
         Ok(std::mem::take(&mut self.parts))
     }
 
@@ -51,6 +57,7 @@ impl Spool {
     pub fn persist(mut self, prefix: &str) -> io::Result<String> {
         let name = format!("{prefix}-{}", self.length);
         self.seal()?;
+
         if self.length > 0 {
             let file = self.disk.create_to_fill(&self.name, self.length)?;
             file.write(0, &self.parts.iter().map(|part| &part[..]).collect::<Vec<_>>())?;
@@ -60,6 +67,7 @@ impl Spool {
         self.disk.sync_directory().map(|()| name)
     }
 
+    /// Maps the file that is being filled, if any, into `parts`, and removes its name.
     fn seal(&mut self) -> io::Result<()> {
         let Some((file, used)) = &self.current else { return Ok(()) };
         self.parts.push(file.read(0, usize::try_from(*used).map_err(io::Error::other)?)?);
@@ -73,16 +81,18 @@ impl Write for Spool {
         let (file, used) = match &mut self.current {
             Some(current) => current,
             None => {
-                let size = FILE_BYTES_MIN.max(self.length / 4);
+                let size = FILE_BYTES_MIN.max(self.length / GROWTH_DIVISOR);
                 self.current.insert((self.disk.create_to_fill(&self.name, size)?, 0))
             }
         };
+
         let count = bytes.len().min(usize::try_from(file.len() - *used).unwrap_or(usize::MAX));
         file.write(*used, &[&bytes[..count]])?;
         self.hasher.update(&bytes[..count]);
         let steps = self.length / SYNC_STEP_BYTES;
         *used += count as u64;
         self.length += count as u64;
+
         if self.length / SYNC_STEP_BYTES > steps {
             file.sync()?;
         }
@@ -108,8 +118,12 @@ impl Drop for Spool {
 
 /// Removes the files that a crash has left over. No spool may be open.
 pub fn remove_leftovers(disk: &dyn Disk) -> io::Result<()> {
-    let names = disk.list()?;
-    names.iter().filter(|name| name.starts_with(NAME_PREFIX)).try_for_each(|name| disk.remove(name))
+    for name in disk.list()? {
+        if name.starts_with(NAME_PREFIX) {
+            disk.remove(&name)?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The serde `Serializer` of a [`StateHasher`]. As in postcard, names, units and the nesting of
 //! structs leave no trace, so two builds with the same encoding get the same hash.
 
-use super::{Digest, StateHasher, mix};
+use super::{Digest, StateHasher, complexity, mix};
 use serde::ser::{self, Serialize, Serializer};
 use std::any::type_name;
 use xxhash_rust::xxh64::xxh64;
@@ -28,6 +28,7 @@ impl StateHasher {
         Ok(())
     }
 
+    /// Mixes in a string of bytes that counts `complexity`.
     #[inline]
     fn bytes(&mut self, bytes: &[u8], complexity: u64) -> Done {
         let add = |sum: u64, byte: &u8| sum.wrapping_add(mix(1, u64::from(*byte)));
@@ -37,9 +38,10 @@ impl StateHasher {
         Ok(())
     }
 
+    /// Starts a collection whose elements are combined with `add`.
     #[inline]
     fn collection(&mut self, add: fn(Digest, Digest) -> Digest) -> Collection<'_> {
-        self.complexity += 1;
+        self.complexity += complexity::COLLECTION;
         Collection { hasher: self, add, key: Digest::default(), elements: Digest::default() }
     }
 }
@@ -49,7 +51,7 @@ macro_rules! scalars {
     ($($method:ident($type:ty) => $convert:expr;)*) => {$(
         #[inline]
         fn $method(self, value: $type) -> Done {
-            self.word($convert(value), 2)
+            self.word($convert(value), complexity::SCALAR)
         }
     )*};
 }
@@ -97,22 +99,22 @@ impl<'a> Serializer for &'a mut StateHasher {
 
     #[inline]
     fn serialize_u8(self, value: u8) -> Done {
-        self.word(value.into(), 0)
+        self.word(value.into(), complexity::BYTE)
     }
 
     #[inline]
     fn serialize_str(self, value: &str) -> Done {
-        self.bytes(value.as_bytes(), 2)
+        self.bytes(value.as_bytes(), complexity::SCALAR)
     }
 
     #[inline]
     fn serialize_bytes(self, value: &[u8]) -> Done {
-        self.bytes(value, 1)
+        self.bytes(value, complexity::COLLECTION)
     }
 
     #[inline]
     fn serialize_none(self) -> Done {
-        self.word(0, 2)
+        self.word(0, complexity::SCALAR)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Done {
@@ -131,7 +133,7 @@ impl<'a> Serializer for &'a mut StateHasher {
 
     #[inline]
     fn serialize_unit_variant(self, _: &str, variant: u32, _: &str) -> Done {
-        self.word(variant.into(), 2)
+        self.word(variant.into(), complexity::SCALAR)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Done {
@@ -145,7 +147,7 @@ impl<'a> Serializer for &'a mut StateHasher {
         _: &str,
         value: &T,
     ) -> Done {
-        self.word(variant.into(), 2)?;
+        self.word(variant.into(), complexity::SCALAR)?;
         value.serialize(self)
     }
 
@@ -156,16 +158,20 @@ impl<'a> Serializer for &'a mut StateHasher {
 
     /// Serde passes a set as a sequence, so only the name of its type reveals a hash set.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Done {
-        let is_set = type_name::<I>().split('<').next().is_some_and(|it| it.ends_with("HashSet"));
+        let type_path = type_name::<I>().split('<').next();
+        let is_set = type_path.is_some_and(|path| path.ends_with("HashSet"));
+
         let mut collection = self.collection(if is_set { Digest::insert } else { Digest::append });
-        elements.into_iter().try_for_each(|element| collection.add(&element))?;
+        for element in elements {
+            collection.add(&element)?;
+        }
         collection.finish()
     }
 
     #[inline]
     fn serialize_map(self, _: Option<usize>) -> Result<Collection<'a>, Error> {
-        // A map is never a mere run of bytes.
-        self.complexity += 1;
+        // A map is never a mere run of bytes, so it counts twice.
+        self.complexity += complexity::COLLECTION;
         Ok(self.collection(Digest::insert))
     }
 
@@ -186,13 +192,25 @@ impl<'a> Serializer for &'a mut StateHasher {
     }
 
     #[inline]
-    fn serialize_tuple_variant(self, _: &str, at: u32, _: &str, _: usize) -> Result<Self, Error> {
-        self.word(at.into(), 2).map(|()| self)
+    fn serialize_tuple_variant(
+        self,
+        _: &str,
+        variant: u32,
+        _: &str,
+        _: usize,
+    ) -> Result<Self, Error> {
+        self.word(variant.into(), complexity::SCALAR).map(|()| self)
     }
 
     #[inline]
-    fn serialize_struct_variant(self, _: &str, at: u32, _: &str, _: usize) -> Result<Self, Error> {
-        self.word(at.into(), 2).map(|()| self)
+    fn serialize_struct_variant(
+        self,
+        _: &str,
+        variant: u32,
+        _: &str,
+        _: usize,
+    ) -> Result<Self, Error> {
+        self.word(variant.into(), complexity::SCALAR).map(|()| self)
     }
 }
 
@@ -234,7 +252,8 @@ pub struct Collection<'a> {
 
 impl Collection<'_> {
     fn add<T: Serialize + ?Sized>(&mut self, element: &T) -> Done {
-        self.elements = (self.add)(self.elements, self.key.then(self.hasher.digest_of(element)?));
+        let entry = self.key.then(self.hasher.digest_of(element)?);
+        self.elements = (self.add)(self.elements, entry);
         Ok(())
     }
 
@@ -264,7 +283,8 @@ impl ser::SerializeMap for Collection<'_> {
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Done {
-        self.hasher.digest_of(key).map(|key| self.key = key)
+        self.key = self.hasher.digest_of(key)?;
+        Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Done {

@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 /// Allocation sizes are multiples of this step, so that most changes need no reallocation.
 const STEP_BYTES: usize = 128;
+/// The number of a key's first bytes that are compared as one integer.
+const PREFIX_BYTES: usize = size_of::<u128>();
 
 /// A key and its value.
 pub(crate) type Pair<'a> = (&'a [u8], &'a [u8]);
@@ -40,16 +42,20 @@ impl Block {
     /// Builds a block from rows that are sorted by key. Row headers (two lengths and the key) fill
     /// the buffer from the front, and values fill it from the back.
     pub(super) fn from_rows<'a>(rows: impl Iterator<Item = Pair<'a>> + Clone) -> Self {
-        let used: usize = rows.clone().map(row_bytes).sum();
+        let used: usize = rows.clone().map(|(key, value)| row_bytes(key, value)).sum();
         let mut bytes = allocate(used);
         let buffer = Arc::make_mut(&mut bytes);
-        let (mut keys_end, mut values_start, mut count) = (0, buffer.len(), 0);
-        for row @ (_, value) in rows {
-            keys_end = write_header(buffer, keys_end, row);
+
+        let mut keys_end = 0;
+        let mut values_start = buffer.len();
+        let mut count = 0;
+        for (key, value) in rows {
+            keys_end = write_header(buffer, keys_end, key, value);
             values_start -= value.len();
             buffer[values_start..][..value.len()].copy_from_slice(value);
             count += 1;
         }
+
         Self {
             bytes,
             keys_end: to_u32(keys_end),
@@ -96,7 +102,10 @@ impl Block {
     /// Iterates over the rows in key order.
     #[inline]
     pub(super) fn iter(&self) -> impl Iterator<Item = Pair<'_>> + Clone {
-        let (keys, mut offset, mut values_start) = (self.keys(), 0, self.bytes.len());
+        let keys = self.keys();
+        let mut offset = 0;
+        let mut values_start = self.bytes.len();
+
         (0..self.rows).map(move |_| {
             let (key, value_len) = read_header(keys, &mut offset);
             values_start -= value_len;
@@ -109,18 +118,27 @@ impl Block {
     pub(super) fn find(&self, key: &[u8]) -> Span {
         // Row headers are stored forwards from the start of the buffer, and values backwards from
         // the end.
-        let (keys, mut offset, mut values_start) = (self.keys(), 0, self.bytes.len());
+        let keys = self.keys();
+        let mut offset = 0;
+        let mut values_start = self.bytes.len();
+
         let search_prefix = prefix(key, key.len());
         while offset < keys.len() {
             let mut next = offset;
             let (row_key, value_len) = read_header(keys, &mut next);
+
             // Pass the rest of the buffer rather than the key alone, so that `prefix` can load 16
             // bytes at once and mask the excess.
             let row_prefix = prefix(&self.bytes[next - row_key.len()..], row_key.len());
             // The prefixes are the first 16 bytes of each key as an integer, which compares
             // quickly.
-            match if row_prefix < search_prefix { Ordering::Less } else { row_key.cmp(key) } {
-                Ordering::Less => (offset, values_start) = (next, values_start - value_len),
+            let order = if row_prefix < search_prefix { Ordering::Less } else { row_key.cmp(key) };
+
+            match order {
+                Ordering::Less => {
+                    offset = next;
+                    values_start -= value_len;
+                }
                 Ordering::Equal => {
                     return Span {
                         header: offset..next,
@@ -130,6 +148,7 @@ impl Block {
                 Ordering::Greater => break,
             }
         }
+
         Span { header: offset..offset, value: values_start..values_start }
     }
 
@@ -156,7 +175,8 @@ impl Block {
             Arc::make_mut(&mut self.bytes).split_at_mut(self.keys_end as usize);
         let mut offset = 0;
         for prefix in prefixes {
-            let from = values.len() - read_header(keys, &mut offset).1;
+            let (_, value_len) = read_header(keys, &mut offset);
+            let from = values.len() - value_len;
             let value = values.split_off_mut(from..).expect("the value lies within the block");
             value[..prefix.len()].copy_from_slice(prefix);
         }
@@ -171,15 +191,18 @@ impl Block {
     /// that gap.
     pub(super) fn replace(&mut self, span: &Span, row: Option<Pair<'_>>) {
         let value = row.map_or(&[][..], |(_, value)| value);
+
         // An overwrite with a value of the same length changes neither the header nor the layout.
         if row.is_some()
             && !span.header.is_empty()
             && span.value.len() == value.len()
             && let Some(buffer) = Arc::get_mut(&mut self.bytes)
         {
-            return buffer[span.value.clone()].copy_from_slice(value);
+            buffer[span.value.clone()].copy_from_slice(value);
+            return;
         }
-        let added = row.map_or(0, row_bytes);
+
+        let added = row.map_or(0, |(key, value)| row_bytes(key, value));
         let used = self.used() + added - span.header.len() - span.value.len();
         // The old ranges of the rows after `span`.
         let later_headers = span.header.end..self.keys_end as usize;
@@ -190,9 +213,13 @@ impl Block {
         let keys_end = header_end + later_headers.len();
 
         let fits = (used..used + 2 * STEP_BYTES).contains(&self.bytes.len());
-        let old_buffer = (!fits || Arc::strong_count(&self.bytes) > 1)
-            .then(|| std::mem::replace(&mut self.bytes, allocate(used)));
+        let old_buffer = if !fits || Arc::strong_count(&self.bytes) > 1 {
+            Some(std::mem::replace(&mut self.bytes, allocate(used)))
+        } else {
+            None
+        };
         let buffer = Arc::make_mut(&mut self.bytes);
+
         // In the new layout, all values start at `values_start`, and this row's value at
         // `value_start`.
         let values_start = keys_end + buffer.len() - used;
@@ -208,10 +235,12 @@ impl Block {
             buffer.copy_within(later_headers, header_end);
             buffer.copy_within(later_values, values_start);
         }
-        if let Some(row) = row {
-            write_header(buffer, span.header.start, row);
+
+        if let Some((key, _)) = row {
+            write_header(buffer, span.header.start, key, value);
             buffer[value_start..value_end].copy_from_slice(value);
         }
+
         self.keys_end = to_u32(keys_end);
         self.gap = gap_len(keys_end..values_start);
         // Count the new row, if any, and discount the old row, if any.
@@ -246,30 +275,32 @@ fn gap_len(between: Range<usize>) -> u16 {
 #[inline(always)]
 fn prefix(bytes: &[u8], len: usize) -> u128 {
     // `MASKS[n]` keeps the first `n` bytes of a big-endian integer.
-    const MASKS: [u128; 17] = {
-        let (mut masks, mut len) = ([u128::MAX; 17], 0);
-        while len < 16 {
+    const MASKS: [u128; PREFIX_BYTES + 1] = {
+        let mut masks = [u128::MAX; PREFIX_BYTES + 1];
+        let mut len = 0;
+        while len < PREFIX_BYTES {
             masks[len] = !(u128::MAX >> (8 * len));
             len += 1;
         }
         masks
     };
+
     let head = bytes.first_chunk().map_or_else(|| padded(bytes), |head| u128::from_be_bytes(*head));
-    head & MASKS[len.min(16)]
+    head & MASKS[len.min(PREFIX_BYTES)]
 }
 
 /// Returns fewer than 16 `bytes` as a zero-padded big-endian integer. If this function were
 /// inlined, `prefix` would load every key byte by byte.
 #[inline(never)]
 fn padded(bytes: &[u8]) -> u128 {
-    let mut head = [0; 16];
+    let mut head = [0; PREFIX_BYTES];
     head[..bytes.len()].copy_from_slice(bytes);
     u128::from_be_bytes(head)
 }
 
 /// Returns the bytes that a row occupies in a block: the key, the value, and their varint lengths.
 #[inline]
-pub(super) const fn row_bytes((key, value): Pair<'_>) -> usize {
+pub(super) const fn row_bytes(key: &[u8], value: &[u8]) -> usize {
     const fn with_length(bytes: &[u8]) -> usize {
         varint::len(bytes.len() as u64) + bytes.len()
     }
@@ -278,13 +309,14 @@ pub(super) const fn row_bytes((key, value): Pair<'_>) -> usize {
 
 /// Writes a row's header (key length, value length, key) at `offset`. Returns the offset after the
 /// header.
-fn write_header(buffer: &mut [u8], mut offset: usize, (key, value): Pair<'_>) -> usize {
+fn write_header(buffer: &mut [u8], mut offset: usize, key: &[u8], value: &[u8]) -> usize {
     for length in [key.len(), value.len()] {
         varint::write(length as u64, |byte| {
             buffer[offset] = byte;
             offset += 1;
         });
     }
+
     buffer[offset..][..key.len()].copy_from_slice(key);
     offset + key.len()
 }
@@ -293,7 +325,8 @@ fn write_header(buffer: &mut [u8], mut offset: usize, (key, value): Pair<'_>) ->
 /// value.
 #[inline(always)]
 fn read_header<'a>(keys: &'a [u8], offset: &mut usize) -> (&'a [u8], usize) {
-    let (key_len, value_len) = (varint::read_len(keys, offset), varint::read_len(keys, offset));
+    let key_len = varint::read_len(keys, offset);
+    let value_len = varint::read_len(keys, offset);
     *offset += key_len;
     (&keys[*offset - key_len..*offset], value_len)
 }
