@@ -73,10 +73,12 @@ impl Side {
         Ok(Self { node: Node::open(config, Warehouse::default()).await?, key: KeyPair::random() })
     }
 
+    /// Proposes a change of the couriers' state, and returns its reply.
     async fn step(&self, step: Step<u32, Order, bool>) -> Result<StepReply, Error> {
         Ok(self.node.propose(Command::Courier(Box::new(step))).await?.reply?)
     }
 
+    /// Adds a courier to the other side. `terms` states which keys it shares and accepts.
     async fn add(&self, name: &str, terms: Policy) -> Result<StepReply, Error> {
         let random = self.node.random();
         self.step(Step::Add { name: name.into(), terms, drawn: random, replace: false }).await
@@ -90,6 +92,7 @@ impl Side {
             .node
             .read(move |warehouse| warehouse.couriers.contents(name, &warehouse.stock, epoch));
         let mut contents = contents.await??;
+
         self.step(contents.checkpoint(self.node.random())).await?;
         Writer::new(medium, name, &self.key).write_all(contents.chunks(SystemTime::now())?)?;
         Ok(())
@@ -107,8 +110,11 @@ impl Side {
                 other => Err(Error::from(format!("unexpected: {other:?}"))),
             }
         };
+
         let (bundles, errors) = courier::find(medium)?;
-        errors.iter().for_each(|error| eprintln!("{error}"));
+        for error in &errors {
+            eprintln!("{error}");
+        }
         for bundle in bundles.iter().filter(|bundle| bundle.label().to == self.key.public()) {
             bundle.import_checked(&self.key, NewOrigin::Refuse, propose).await?;
         }
@@ -119,22 +125,28 @@ impl Side {
 /// Runs the example. Returns the ship's final view: the number of pumps in the depot, and the
 /// outcomes of both orders.
 async fn run() -> Result<(Option<u32>, [Outcome<bool>; 2]), Error> {
-    let (depot, ship, directory) =
-        (Side::start().await?, Side::start().await?, tempfile::tempdir()?);
+    let depot = Side::start().await?;
+    let ship = Side::start().await?;
+    let directory = tempfile::tempdir()?;
     let mut medium = Directory(directory.path().to_owned());
-    let (gives, accepts) = (vec!["parts/".into()], vec!["parts/".into()]);
+
+    let gives = vec!["parts/".into()];
+    let accepts = vec!["parts/".into()];
     depot.add("ship", Policy { gives, accepts, ..Policy::new(ship.key.public()) }).await?;
     ship.add("depot", Policy::new(depot.key.public())).await?;
     depot.node.propose(Command::Count("parts/pump".into(), 10)).await?;
 
     for quantity in [3, 99] {
-        let (epoch, request) = (ship.node.epoch().await?, ("parts/pump".into(), quantity));
+        let epoch = ship.node.epoch().await?;
+        let request = ("parts/pump".into(), quantity);
         let id = ship.node.random();
         ship.step(Step::RequestWithId { name: "depot".into(), epoch, id, request }).await?;
+
         // The first order is in both bundles, and the first bundle is imported twice.
         ship.export_bundle("depot", &mut medium).await?;
         depot.import_bundles(&medium).await?;
     }
+
     depot.export_bundle("ship", &mut medium).await?;
     ship.import_bundles(&medium).await?;
 

@@ -21,14 +21,22 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-/// The approvals in this member's memory, by name, each with the token of the claim under which it
-/// was started. If the current claim has another token, the approval is stale, because another
-/// member may have held the name in between.
-type Approvals = Arc<Mutex<BTreeMap<String, (u64, watch::Sender<&'static str>)>>>;
+/// An approval in one member's memory.
+struct Approval {
+    /// The token of the claim under which the approval was started. If the current claim has
+    /// another token, the approval is stale, because another member may have held the name in
+    /// between.
+    claim_token: u64,
+    state: watch::Sender<&'static str>,
+}
+
+/// This member's approvals, by name.
+type Approvals = Arc<Mutex<BTreeMap<String, Approval>>>;
 type RoutedPoint = Extension<Point<Store>>;
 type HandlerResult = Result<String, (StatusCode, &'static str)>;
 
 const NOT_FOUND: (StatusCode, &str) = (StatusCode::NOT_FOUND, "no such approval\n");
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn app(approvals: Approvals) -> Router {
     Router::new()
@@ -38,6 +46,7 @@ fn app(approvals: Approvals) -> Router {
         .with_state(approvals)
 }
 
+/// Returns the fencing token of the claim under which a request is served, or 0 without a claim.
 fn token(point: &Point<Store>) -> u64 {
     point.claim.as_ref().map_or(0, |claim| claim.token())
 }
@@ -47,7 +56,7 @@ async fn begin(
     Path(name): Path<String>,
     Extension(point): RoutedPoint,
 ) -> (StatusCode, &'static str) {
-    let approval = (token(&point), watch::Sender::new("waiting"));
+    let approval = Approval { claim_token: token(&point), state: watch::Sender::new("waiting") };
     approvals.lock().expect("the lock is not poisoned").insert(name, approval);
     (StatusCode::OK, "begun\n")
 }
@@ -68,9 +77,11 @@ async fn confirm(
     Path(name): Path<String>,
     Extension(point): RoutedPoint,
 ) -> HandlerResult {
+    // Subscribing fails if the approval is stale.
     subscribe(&approvals, &name, &point)?;
+
     let approvals = approvals.lock().expect("the lock is not poisoned");
-    approvals.get(&name).ok_or(NOT_FOUND)?.1.send_replace("approved");
+    approvals.get(&name).ok_or(NOT_FOUND)?.state.send_replace("approved");
     Ok("confirmed\n".into())
 }
 
@@ -82,8 +93,8 @@ fn subscribe(
     point: &Point<Store>,
 ) -> Result<watch::Receiver<&'static str>, (StatusCode, &'static str)> {
     let approvals = approvals.lock().expect("the lock is not poisoned");
-    let approval = approvals.get(name).filter(|(claim_token, _)| *claim_token == token(point));
-    approval.map(|(_, state)| state.subscribe()).ok_or(NOT_FOUND)
+    let approval = approvals.get(name).filter(|approval| approval.claim_token == token(point));
+    approval.map(|approval| approval.state.subscribe()).ok_or(NOT_FOUND)
 }
 
 /// Starts three members, each serving the application behind [`Points`]. Returns their HTTP
@@ -93,6 +104,7 @@ async fn start() -> Result<Vec<Endpoint>, Box<dyn Error>> {
     for config in Config::local_cluster(3).await? {
         nodes.push(Node::open(config, Store::default()).await?);
     }
+
     let mut endpoints = Vec::new();
     for node in nodes {
         // After a linearizable read, the member knows the cluster's configuration.
@@ -100,6 +112,7 @@ async fn start() -> Result<Vec<Endpoint>, Box<dyn Error>> {
         let keys = vec![KeyFrom::Path("/approvals/".into())];
         let options = Options { keys, ..Options::default() };
         let points = Points::new(node, options, app(Approvals::default())).await;
+
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         endpoints.push(Endpoint::parse(&listener.local_addr()?.to_string())?);
         tokio::spawn(async { axum::serve(listener, points.into_router()).await });
@@ -117,7 +130,7 @@ async fn send_request(
     let request = ClientRequest { method: method.parse()?, ..ClientRequest::get(path) };
     let endpoint = [endpoint.clone()];
     let ClientResponse { status, body, .. } =
-        Client::new().send_with_retries(&endpoint, &request, Duration::from_secs(10)).await?;
+        Client::new().send_with_retries(&endpoint, &request, TIMEOUT).await?;
     Ok((status, String::from_utf8(body.to_vec())?.trim_end().to_owned()))
 }
 
@@ -126,12 +139,14 @@ async fn run() -> Result<Vec<String>, Box<dyn Error>> {
     let members = start().await?;
     let path = "/approvals/7f3a";
     let started = send_request(&members[0], "POST", path).await?;
+
     let confirm = format!("{path}/confirm");
     // The browser waits at member 2 while the emailed link is opened at member 3.
     let (outcome, confirmed) = tokio::try_join!(
         send_request(&members[1], "GET", path),
         send_request(&members[2], "POST", &confirm)
     )?;
+
     let unknown = send_request(&members[2], "GET", "/approvals/none").await?;
     let responses =
         [("begin", started), ("wait", outcome), ("confirm", confirmed), ("none", unknown)];

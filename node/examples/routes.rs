@@ -60,12 +60,14 @@ impl Proxy {
     /// Opens a member, and starts a proxy that follows the member's routing table.
     async fn start(config: Config) -> Result<Self, Box<dyn Error>> {
         let node = Node::open(config, Routes::default()).await?;
+
         let mut last_revision = 0;
         let mut changes = node.watch(move |Routes(table): &Routes| {
             let previous_revision = std::mem::replace(&mut last_revision, table.revision());
             let routes = table.iter().filter_map(|row| Some((row.key.clone(), row.value?.clone())));
             (previous_revision != last_revision).then(|| routes.collect::<RouteMap>())
         })?;
+
         let (routes_sender, routes_receiver) = watch::channel(RouteMap::new());
         tokio::spawn(async move {
             // The stream ends when the member stops.
@@ -73,6 +75,7 @@ impl Proxy {
                 routes_sender.send_replace(routes);
             }
         });
+
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = Endpoint::parse(&listener.local_addr()?.to_string())?;
         let app = Router::new().fallback(forward).with_state(routes_receiver.clone());
@@ -94,6 +97,7 @@ async fn forward(
     State(routes_receiver): State<watch::Receiver<RouteMap>>,
     request: Request,
 ) -> Result<Vec<u8>, StatusCode> {
+    // A longer prefix of the path sorts after a shorter one, so search from the end.
     let path = request.uri().path();
     let matching_server =
         |(prefix, server): (&String, &String)| path.starts_with(prefix).then(|| server.clone());
@@ -103,6 +107,7 @@ async fn forward(
         .rev()
         .find_map(matching_server)
         .ok_or(StatusCode::NOT_FOUND)?;
+
     let server = Endpoint::parse(&server).map_err(|_| StatusCode::BAD_GATEWAY)?;
     let response = Client::new().send(&server, &ClientRequest::get(path), TIMEOUT).await;
     response.map(|response| response.body.to_vec()).map_err(|_| StatusCode::BAD_GATEWAY)
@@ -119,21 +124,25 @@ async fn server(name: &'static str) -> Result<String, Box<dyn Error>> {
 
 /// Runs the example, and returns the responses of the proxies.
 async fn run() -> Result<Vec<String>, Box<dyn Error>> {
-    let (shop, blog) = (server("the shop").await?, server("the blog").await?);
+    let shop = server("the shop").await?;
+    let blog = server("the blog").await?;
     let mut proxies = Vec::new();
     for config in Config::local_cluster(3).await? {
         proxies.push(Proxy::start(config).await?);
     }
+
     proxies[0].node.propose(("/".into(), Some(shop))).await?;
     let mut responses = Vec::new();
     for proxy in &mut proxies {
         responses.push(proxy.request(1, "/blog/1").await?);
     }
+
     // Simulate a crash of the leader by dropping its last handle.
     let leader = proxies[0].node.status().borrow().leader;
     let is_leader = |proxy: &Proxy| Some(proxy.node.status().borrow().node) == leader;
     let position = proxies.iter().position(is_leader).ok_or("there is no leader")?;
     drop(proxies.remove(position));
+
     let client = proxies[0].node.client();
     client.propose_within(TIMEOUT, ("/blog/".into(), Some(blog))).await?;
     for proxy in &mut proxies {

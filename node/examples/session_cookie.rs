@@ -39,8 +39,7 @@ async fn set(member: State<u64>, Path(value): Path<String>, session: Session<Vis
 /// `GET /`: shows the value in the session.
 async fn read(member: State<u64>, session: Session<Visit>) -> String {
     match session.state() {
-        Some(visit) => {
-            let (value, changes) = (visit.foo, visit.changes);
+        Some(Visit { foo: value, changes }) => {
             format!("member {} reads foo = {value} after {changes} changes\n", member.0)
         }
         None => format!("member {} reads no foo\n", member.0),
@@ -69,15 +68,17 @@ struct Member {
 async fn open(members: u64, entropy: &dyn Entropy) -> Result<Vec<Member>, Box<dyn Error>> {
     // All members need the same secret, which encrypts the session keys.
     let secret = Secret::generate(&mut |out| {
-        for part in out.chunks_mut(8) {
+        for part in out.chunks_mut(size_of::<u64>()) {
             part.copy_from_slice(&entropy.draw().to_le_bytes()[..part.len()]);
         }
     });
+
     let mut nodes = Vec::new();
     for mut config in Config::local_cluster(members).await? {
         config.session_secrets = Some(KeyRing::from_secret(secret.clone()));
         nodes.push(Node::open(config, Store::default()).await?);
     }
+
     let mut started = Vec::new();
     for node in nodes {
         let app = app(&node).await?;
@@ -95,12 +96,14 @@ async fn open(members: u64, entropy: &dyn Entropy) -> Result<Vec<Member>, Box<dy
 async fn main() -> Result<(), Box<dyn Error>> {
     let env = holm::env::Environment::in_memory();
     let members = open(3, &*env.entropy).await?;
+
     let port = |index: usize| members[index].address.port();
     println!("A cookie that one member sets is read and changed by the others:");
     println!("  curl -b jar -c jar http://localhost:{}/set/bar", port(0));
     println!("  curl -b jar -c jar http://localhost:{}/", port(1));
     println!("  curl -b jar -c jar http://localhost:{}/set/baz", port(2));
     println!("Interrupt to stop.");
+
     tokio::signal::ctrl_c().await?;
     for member in members {
         member.serving.abort();

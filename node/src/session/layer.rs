@@ -51,7 +51,8 @@ impl<I, S: StateMachine, T> Layer<I> for SessionLayer<S, T> {
     type Service = SessionService<I, S, T>;
 
     fn layer(&self, inner: I) -> Self::Service {
-        let (sealer, opener) = (self.sessions.sealer(), self.sessions.opener());
+        let sealer = self.sessions.sealer();
+        let opener = self.sessions.opener();
         SessionService { inner, sealer, opener, state_type: PhantomData }
     }
 }
@@ -66,7 +67,8 @@ pub struct SessionService<I, S: StateMachine, T> {
 
 impl<I: Clone, S: StateMachine, T> Clone for SessionService<I, S, T> {
     fn clone(&self) -> Self {
-        let (sealer, opener) = (self.sealer.clone(), self.opener.clone());
+        let sealer = self.sealer.clone();
+        let opener = self.opener.clone();
         Self { inner: self.inner.clone(), sealer, opener, state_type: PhantomData }
     }
 }
@@ -95,7 +97,9 @@ where
         // Use the instance that `poll_ready` was called on, and leave its clone behind.
         let inner_clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, inner_clone);
-        let (sealer, opener) = (self.sealer.clone(), self.opener.clone());
+        let sealer = self.sealer.clone();
+        let opener = self.opener.clone();
+
         Box::pin(async move {
             let cookie = &sealer.shared().cookie;
             let cookies = request.headers().get_all(COOKIE).iter();
@@ -106,9 +110,11 @@ where
                 Some(token) => opener.open::<T>(&token).await.ok(),
                 None => None,
             };
+
             let session = Session::new(sealer, opened);
             request.extensions_mut().insert(session.clone());
             let mut response = inner.call(request).await?;
+
             if let Some(header) = session.set_cookie_header() {
                 response.headers_mut().append(SET_COOKIE, header);
                 forbid_shared_caching(response.headers_mut());
@@ -127,6 +133,7 @@ fn forbid_shared_caching(headers: &mut HeaderMap) {
     let is_retained = |directive: &&str| {
         !["", "public", "private"].iter().any(|removed| directive.eq_ignore_ascii_case(removed))
     };
+
     let directives: Vec<&str> =
         ["private"].into_iter().chain(existing.filter(is_retained)).collect();
     if let Ok(value) = HeaderValue::try_from(directives.join(", ")) {
@@ -182,8 +189,8 @@ impl<T: SessionData> Session<T> {
                 let change =
                     if needs_reseal { CookieChange::Reseal } else { CookieChange::Unchanged };
                 let origin = opened.origin;
-                let (state, subject) = (Some(opened.state), origin.metadata.subject);
-                SessionState { state, subject, origin: Some(origin), change }
+                let subject = origin.metadata.subject;
+                SessionState { state: Some(opened.state), subject, origin: Some(origin), change }
             }
         };
         Self { sealer, inner: Arc::new(Mutex::new(inner)) }
@@ -231,6 +238,7 @@ impl<T: SessionData> Session<T> {
     ) -> Result<(), SealError> {
         let encoded = Zeroizing::new(codec::encode(&state, Vec::new()).map_err(SealError::Encode)?);
         codec::check::<T>(&encoded).map_err(SealError::Encode)?;
+
         let token = self.sealer.seal_with(self.sealer.shared().new_metadata(subject), &state)?;
         *self.lock() =
             SessionState { state: Some(state), subject, origin, change: CookieChange::Set(token) };
@@ -249,11 +257,13 @@ impl<T: SessionData> Session<T> {
     fn set_cookie_header(&self) -> Option<HeaderValue> {
         let inner = self.lock();
         let shared = self.sealer.shared();
+
         // The session was revoked during the request. The client may already have a new cookie from
         // another login, which must not be overwritten.
         if inner.origin.is_some_and(|origin| shared.is_revoked(&origin)) {
             return None;
         }
+
         let text = match &inner.change {
             CookieChange::Unchanged => return None,
             CookieChange::Set(token) => shared.cookie.set(token, shared.lifetime_s()),

@@ -26,6 +26,7 @@ pub fn version(_: TokenStream) -> TokenStream {
         Some(hash) => Some(Commit { hash, is_modified: false, sources: Vec::new() }),
         None => Commit::detect(&package),
     };
+
     // Generate unused constants that read the environment variable and the git files. Cargo tracks
     // both as inputs, and so rebuilds the binary when the commit changes. The constants add nothing
     // to the binary.
@@ -33,6 +34,7 @@ pub fn version(_: TokenStream) -> TokenStream {
     for path in commit.iter().flat_map(|commit| &commit.sources).filter_map(|path| path.to_str()) {
         code += &format!("const _: &[u8] = include_bytes!({path:?});");
     }
+
     let suffix = commit.map(|commit| commit.suffix()).unwrap_or_default();
     let code = format!("{{ {code} concat!(env!(\"CARGO_PKG_VERSION\"), {suffix:?}) }}");
     code.parse().expect("the code is valid")
@@ -58,7 +60,11 @@ impl Commit {
     /// Parses the commit from the `.cargo_vcs_info.json` file that `cargo package` adds.
     fn from_vcs_info(info: &str) -> Option<Self> {
         let info: String = info.split_whitespace().collect();
-        let field = |name| info.split_once(&format!("\"{name}\":\""))?.1.split('"').next();
+        let field = |name| {
+            let (_, after_name) = info.split_once(&format!("\"{name}\":\""))?;
+            after_name.split('"').next()
+        };
+
         let hash = field("sha1").filter(|_| field("path_in_vcs") == Some(PACKAGE_PATH))?.to_owned();
         Some(Self { hash, is_modified: info.contains("\"dirty\":true"), sources: Vec::new() })
     }
@@ -71,8 +77,10 @@ impl Commit {
         if manifest != format!("{PACKAGE_PATH}/Cargo.toml") {
             return None;
         }
+
         let hash = git(&["rev-parse", "--verify", "HEAD"])?;
         let is_modified = !git(&["status", "--porcelain", "--untracked-files=no"])?.is_empty();
+
         let file = |name: &str| {
             Some(package.join(git(&["rev-parse", "--git-path", name])?))
                 .filter(|path| path.is_file())
@@ -88,6 +96,7 @@ impl Commit {
         Some(Self { hash, is_modified, sources })
     }
 
+    /// Returns the text that follows the version number, such as ` (0123456789ab, modified)`.
     fn suffix(&self) -> String {
         let hash: String = self.hash.chars().take(HASH_DIGITS).collect();
         format!(" ({hash}{})", if self.is_modified { ", modified" } else { "" })
@@ -102,6 +111,7 @@ fn git(directory: &Path, arguments: &[&str]) -> Option<String> {
     for name in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR"] {
         git.env_remove(name);
     }
+
     let output =
         git.arg("--no-optional-locks").args(arguments).current_dir(directory).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;

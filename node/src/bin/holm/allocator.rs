@@ -23,11 +23,13 @@ pub(crate) fn fit_into_resource_limits() {
     if [Resource::As, Resource::Data].into_iter().all(|limit| getrlimit(limit).current.is_none()) {
         return;
     }
+
     let missing: Vec<_> =
         SETTINGS.into_iter().filter(|(name, _)| env::var_os(name).is_none()).collect();
     let mut arguments = env::args_os();
     if !missing.is_empty()
-        && let (Ok(program), Some(name)) = (env::current_exe(), arguments.next())
+        && let Ok(program) = env::current_exe()
+        && let Some(name) = arguments.next()
     {
         // `exec` returns only if it fails. The program then continues with the defaults.
         let _ = std::process::Command::new(program).arg0(name).args(arguments).envs(missing).exec();
