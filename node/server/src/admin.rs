@@ -93,13 +93,16 @@ impl Admin {
         let listener = self.bind().await?;
         self.announce(node, &listener);
         let routes = Routes::Admin(http::admin_router(Arc::clone(&self.gate), node));
+
         let (stop_sender, stop) = watch::channel(false);
         let stopped = async {
             let reason = node.stopped().await;
             stop_sender.send_replace(true);
             reason
         };
-        Ok(tokio::join!(stopped, self.server(routes, stop, DRAIN_TIMEOUT).serve(listener)).0)
+        let server = self.server(routes, stop, DRAIN_TIMEOUT);
+        let (reason, ()) = tokio::join!(stopped, server.serve(listener));
+        Ok(reason)
     }
 
     /// Returns the routes for your own axum server. Mount them with
@@ -115,12 +118,14 @@ impl Admin {
             let hint = "use `Admin::serve`, or remove it and check the certificates in your server";
             return Err(FileError::new("tls_client_ca", "a router can't enforce it", hint));
         }
+
         if !self.gate.requires_token() && !self.is_auth_off {
             let problem = "anyone who can reach the router would control the cluster";
             let hint = "add [[tokens]] (`holm token new` generates one); or add auth = \"off\" if \
                         your server authenticates its clients";
             return Err(FileError::new("auth", problem, hint));
         }
+
         let routes = http::admin_router(Arc::clone(&self.gate), node);
         Ok(Router::new().fallback_service(routes.map_request(|mut request: Request| {
             // axum would add the outer router's prefix to the route that selects the role.
@@ -142,13 +147,18 @@ impl Admin {
         directory: impl AsRef<Path>,
     ) -> Result<(), FileError> {
         let reload = |settings: &Settings| self.reload_serving(read_serving(settings, &self.http)?);
-        Settings::load(directory.as_ref(), reload).and(self.reload_secrets(node).await)
+        let serving_result = Settings::load(directory.as_ref(), reload);
+
+        // The secrets are reloaded even if the HTTP settings are invalid.
+        let secrets_result = self.reload_secrets(node).await;
+        serving_result.and(secrets_result)
     }
 
     fn from_settings(settings: &Settings) -> Result<Self, FileError> {
         let http = with_default_port("http", settings.http.as_deref(), HTTP_PORT)?;
         let http = http.unwrap_or_else(|| format!("127.0.0.1:{HTTP_PORT}"));
         let serving = read_serving(settings, &http)?;
+
         // The topology only supplies a host name, and opening the member reports its errors.
         Self::new(settings, http, serving, settings.read_topology().ok().as_ref())
     }
@@ -161,27 +171,38 @@ impl Admin {
         Serving { tokens, tls, guarded, limits, points }: Serving,
         topology: Option<&Topology>,
     ) -> Result<Self, FileError> {
-        let peer_address = topology.and_then(|it| it.member(settings.node?)?.address.clone());
+        let peer_address =
+            topology.and_then(|topology| topology.member(settings.node?)?.address.clone());
+        let addresses = peer_address.iter().chain([&http]);
         let known_hosts = KnownHosts {
-            configured: peer_address.iter().chain([&http]).map(|it| host(it).into()).collect(),
+            configured: addresses.map(|address| host(address).into()).collect(),
             hosts: points.and_then(|points| points.hosts),
             origins: origins(settings)?,
         };
-        let gate = Gate::new(tokens, guarded, limits);
-        let idle_timeout = settings.http_idle_timeout_ms.map(Duration::from_millis);
-        let gate = idle_timeout.into_iter().fold(gate, Gate::with_idle_timeout);
+
+        let mut gate = Gate::new(tokens, guarded, limits);
+        if let Some(timeout_ms) = settings.http_idle_timeout_ms {
+            gate = gate.with_idle_timeout(Duration::from_millis(timeout_ms));
+        }
+
         // Without `auth = "off"`, only a loopback listener may lack authentication.
         let is_auth_off = settings.auth.is_some();
-        let set_hosts =
-            if is_auth_off { Gate::with_known_hosts } else { Gate::require_known_hosts };
-        let gate = set_hosts(gate, known_hosts).with_bodies_bytes_max(memory::bodies_bytes_max());
-        let (tls, secrets) = (tls.map(watch::Sender::new), settings.secrets.clone());
-        Ok(Self { http, peer_address, gate: Arc::new(gate), guarded, is_auth_off, tls, secrets })
+        let gate = if is_auth_off {
+            gate.with_known_hosts(known_hosts)
+        } else {
+            gate.require_known_hosts(known_hosts)
+        };
+        let gate = Arc::new(gate.with_bodies_bytes_max(memory::bodies_bytes_max()));
+
+        let tls = tls.map(watch::Sender::new);
+        let secrets = settings.secrets.clone();
+        Ok(Self { http, peer_address, gate, guarded, is_auth_off, tls, secrets })
     }
 
     pub(crate) async fn bind(&self) -> io::Result<TcpListener> {
         let listener = TcpListener::bind(&self.http).await;
-        listener.map_err(|it| io::Error::new(it.kind(), bind_error("http", &self.http, &it)))
+        listener
+            .map_err(|error| io::Error::new(error.kind(), bind_error("http", &self.http, &error)))
     }
 
     /// Logs the listener's address, and advertises the web page to the other members.
@@ -192,6 +213,7 @@ impl Admin {
         if self.is_auth_off && !bound.ip().is_loopback() {
             tracing::warn!("{NO_AUTHENTICATION}");
         }
+
         // A listener on all interfaces has no host that a browser could use.
         let own = Some(&self.http).filter(|_| !bound.ip().is_unspecified());
         if let Some(address) = own.or(self.peer_address.as_ref()) {
@@ -218,9 +240,12 @@ impl Admin {
             tracing::info!("no secrets to reload, because no file of secrets is configured");
             return Ok(());
         };
+
         let ring = secrets::load_key_ring(path)?;
         let ids: Vec<_> = ring.ids().map(|id| id.to_string()).collect();
-        node.change_secrets(ring).await.map_err(|it| FileError::new("", it.to_string(), ""))?;
+        node.change_secrets(ring)
+            .await
+            .map_err(|error| FileError::new("", error.to_string(), ""))?;
         tracing::info!(ids = ids.join(" "), "the secrets were reloaded");
         Ok(())
     }
@@ -233,15 +258,20 @@ impl Admin {
             let problem = "enabling or disabling TLS or client certificates requires a restart";
             return Err(FileError::new("", problem, "restart the member, or revert the change"));
         }
+
         self.gate.reload_tokens(new.tokens).map_err(|problem| FileError::new("", problem, ""))?;
-        if let (Some(current), Some(tls)) = (&self.tls, new.tls) {
+        if let Some(current) = &self.tls
+            && let Some(tls) = new.tls
+        {
             current.send_replace(tls);
         }
+
         tracing::info!("tokens and certificates for HTTP were reloaded");
         Ok(())
     }
 }
 
+/// Returns the host of a `HOST:PORT` address.
 fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }

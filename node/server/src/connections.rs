@@ -1,6 +1,5 @@
-//! The HTTP server's accept loop. [`HttpServer`] accepts connections up to the configured limits,
-//! performs the TLS handshake if TLS is enabled, and serves each connection in its own task. A
-//! connection over a limit is closed, after a 503 response if possible.
+//! The HTTP server's connections. [`HttpServer`] performs the TLS handshake if TLS is enabled, and
+//! serves each connection in its own task.
 //!
 //! Each connection starts on the `fast_path` module, which serves simple reads and writes. At the
 //! first other request, hyper takes over the connection. A request head that is malformed or
@@ -10,6 +9,7 @@
 //! A response after which the member closes the connection always has `Connection: close`.
 
 mod abort;
+mod accept;
 #[cfg(all(test, debug_assertions))]
 mod counts;
 mod fast_path;
@@ -19,8 +19,7 @@ mod request_body;
 mod stream;
 
 use crate::http::{ClientInfo, Dispatcher, Gate, RepairRoutes, may_long_poll};
-use crate::limits;
-use crate::limits::{Descriptor, HEAD_BYTES_MAX, HEADERS_MAX, Slot, Slots, accounting_address};
+use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX, Slot};
 use crate::web::response::{LimitReached, Problem};
 use abort::{Abort, mark_last};
 use axum::body::{Body, Bytes, HttpBody};
@@ -34,9 +33,6 @@ use request_body::RequestBody;
 use rustls::ServerConfig;
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::hash::{BuildHasher, RandomState};
-use std::io::ErrorKind;
-use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -44,25 +40,22 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use stream::{Activity, TimedStream, Timeouts};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-/// The delay after a failed `accept`, for example when file descriptors are exhausted.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The maximum number of over-limit connections that are being sent a 503 response at a time.
-/// Further ones are closed without a response.
-const REJECTIONS_MAX: usize = 64;
 /// The time allowed for closing a connection, including sending an error response.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The size of the buffer into which a rejected connection is drained.
+const DRAIN_BUFFER_BYTES: usize = 1024;
 /// The maximum number of bytes drained from a rejected connection. Draining is needed because
 /// closing a socket with unread data sends a TCP reset, and the client would lose the response.
 const DRAIN_BYTES_MAX: u64 = 64 * 1024;
 /// The time for which the rest of a rejected request body is drained. Many clients send the whole
 /// body before they read the response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of connections that wait to be accepted. A further client loses a second.
-const BACKLOG_MAX: u16 = 1024;
+/// The time for which that draining may continue once the member is shutting down.
+const SHUTDOWN_LINGER_TIMEOUT: Duration = Duration::from_millis(125);
 /// The part of a response that TLS and the kernel each buffer outside the memory budget. A cgroup
 /// counts the kernel's buffers too.
 const UNSENT_BYTES_MAX: u16 = 32 * 1024;
@@ -80,18 +73,6 @@ pub(crate) struct HttpServer {
     pub(crate) drain_timeout: Duration,
 }
 
-/// The state of the accept loop.
-struct Acceptor {
-    server: HttpServer,
-    slots: Arc<Slots>,
-    rejections: Arc<Semaphore>,
-    /// Each connection task holds a clone, so the channel closes after the last connection.
-    open_guard: mpsc::Sender<Infallible>,
-    lowest_descriptor: usize,
-    count: u64,
-    id_hasher: RandomState,
-}
-
 /// The request handler: the full API of a running member, the administrative API of an embedded
 /// one, or the reduced API of a member that is repairing its log.
 #[derive(Clone)]
@@ -102,69 +83,10 @@ pub(crate) enum Routes {
 }
 
 impl HttpServer {
-    /// Accepts and serves connections until shutdown begins, then waits for the open connections to
-    /// close.
-    pub(crate) async fn serve(self, listener: TcpListener) {
-        let thread = std::thread::current();
-        tracing::debug!("accepting HTTP on thread {}", thread.name().unwrap_or_default());
-        // Both settings are optional. Connections inherit the second.
-        let _ = socket2::SockRef::from(&listener).listen(BACKLOG_MAX.into());
-        #[cfg(target_os = "linux")]
-        let _ = socket2::SockRef::from(&listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX.into());
-        let (open_guard, mut all_closed) = mpsc::channel(1);
-        let (mut stop, mut failures, mut has_warned) = (self.stop.clone(), 0_u64, false);
-        let mut acceptor = Acceptor {
-            slots: Slots::new(self.gate.limits()),
-            server: self,
-            rejections: Arc::new(Semaphore::new(REJECTIONS_MAX)),
-            open_guard,
-            lowest_descriptor: usize::MAX,
-            count: 0,
-            id_hasher: RandomState::new(),
-        };
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => break,
-                accepted = listener.accept() => accepted,
-            };
-            let (stream, peer) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) if error.kind() == ErrorKind::ConnectionAborted => continue,
-                Err(error) => {
-                    failures += 1;
-                    // Successes and failures may alternate, so the warnings must also thin out.
-                    if !has_warned && failures.is_power_of_two() {
-                        has_warned = true;
-                        tracing::warn!(
-                            "can't accept HTTP connections: {error}; check the limit of open files"
-                        );
-                    }
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                    continue;
-                }
-            };
-            if std::mem::take(&mut has_warned) {
-                tracing::info!("accepting HTTP connections again");
-            }
-            acceptor.admit(stream, peer.ip());
-        }
-        // Closing the listener would reset the queued connections, whose requests are already sent.
-        if let Ok(listener) = listener.into_std() {
-            let queued = std::iter::from_fn(|| listener.accept().ok());
-            for (stream, peer) in queued.take(BACKLOG_MAX.into()) {
-                let stream =
-                    stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream));
-                stream.into_iter().for_each(|stream| acceptor.admit(stream, peer.ip()));
-            }
-        }
-        drop(acceptor);
-        all_closed.recv().await;
-    }
-
     /// Performs the TLS handshake, if TLS is enabled, and then serves the connection.
     async fn handshake(mut self, stream: TcpStream, caller: ClientInfo, slot: Arc<Slot>) {
         let Some(tls) = &self.tls else { return self.serve_connection(stream, caller, slot).await };
+
         let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
         let handshake =
             tokio::time::timeout(self.gate.limits().header_timeout, acceptor.accept(stream));
@@ -172,9 +94,11 @@ impl HttpServer {
             accepted = handshake => accepted,
             _ = self.stop.wait_for(|stop| *stop) => return,
         };
+
         match accepted {
             Ok(Ok(mut stream)) => {
-                stream.get_mut().1.set_buffer_limit(Some(UNSENT_BYTES_MAX.into()));
+                let (_, session) = stream.get_mut();
+                session.set_buffer_limit(Some(UNSENT_BYTES_MAX.into()));
                 self.serve_connection(stream, caller, slot).await;
             }
             Ok(Err(error)) => {
@@ -185,55 +109,9 @@ impl HttpServer {
     }
 }
 
-impl Acceptor {
-    /// Serves a new connection in its own task, or rejects the connection if a limit is reached.
-    fn admit(&mut self, stream: TcpStream, address: IpAddr) {
-        // Disable Nagle's algorithm, which could delay a small response until an ACK arrives.
-        // The call fails only on a broken connection, where the first read fails as well.
-        let _ = stream.set_nodelay(true);
-        let descriptor = limits::classify_descriptor(&stream, &mut self.lowest_descriptor);
-        if descriptor != Descriptor::Plentiful {
-            self.slots.evict(None);
-        }
-        // The error is the limit's name and the 503 response.
-        let slot = match descriptor {
-            Descriptor::Reserved => Err(("http_connections_max", descriptors_exhausted())),
-            descriptor => (self.slots.acquire(accounting_address(address), descriptor))
-                .map_err(|limit| (limit, limit_reached(limit))),
-        };
-        match slot {
-            Ok(slot) => {
-                let (server, open_guard) = (self.server.clone(), self.open_guard.clone());
-                self.count += 1;
-                // The id is randomized so that it does not collide with those of other members or
-                // earlier processes.
-                let connection = self.id_hasher.hash_one(self.count);
-                let own_slot = Arc::clone(&slot);
-                let task = tokio::task::spawn(async move {
-                    server.handshake(stream, ClientInfo { address, connection }, own_slot).await;
-                    drop(open_guard);
-                });
-                slot.task.get_or_init(|| task.abort_handle());
-            }
-            Err((limit, problem)) => {
-                self.server.gate.count_rejection(limit);
-                let permit = Arc::clone(&self.rejections).try_acquire_owned();
-                // A TLS client could not read a plaintext response, so its connection is just
-                // closed.
-                if let (Ok(permit), None) = (permit, &self.server.tls) {
-                    tokio::task::spawn(async move {
-                        close(stream, Some(problem)).await;
-                        drop(permit);
-                    });
-                }
-            }
-        }
-    }
-}
-
 /// Completes when the server is told to stop, or its owner is dropped.
 async fn stopping(stop: &mut watch::Receiver<bool>) {
-    drop(stop.wait_for(|stop| *stop).await);
+    let _ = stop.wait_for(|stop| *stop).await;
 }
 
 /// Returns whether [`stopping`] has completed or would complete.
@@ -249,31 +127,18 @@ async fn close<I: AsyncRead + AsyncWrite + Unpin>(mut io: I, rejection: Option<P
             io.write_all(&problem.to_raw_response()).await?;
         }
         io.shutdown().await?;
+
+        // Closing a socket with unread data sends a TCP reset, which would lose the response.
         if rejection.is_some() {
-            let mut buffer = [0; 1024];
+            let mut buffer = [0; DRAIN_BUFFER_BYTES];
             let mut io = io.take(DRAIN_BYTES_MAX);
             while io.read(&mut buffer).await? > 0 {}
         }
         std::io::Result::Ok(())
     };
+
     // Errors are ignored, because the client may already have disconnected.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;
-}
-
-/// Builds the 503 response for a connection that would use one of the file descriptors reserved for
-/// the log and peer links.
-fn descriptors_exhausted() -> Problem {
-    let detail = "the member has no file descriptor available for another connection";
-    let hint = "close other connections, try again later, or raise the member's limit of open \
-                files (ulimit -n, or LimitNOFILE= of a systemd unit)";
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail, hint)
-        .with_limit("http_connections_max")
-}
-
-fn limit_reached(limit: &'static str) -> Problem {
-    let detail = format!("the connection limit {limit} is reached");
-    let hint = format!("close other connections, try again later, or raise {limit}");
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail, hint).with_limit(limit)
 }
 
 impl HttpServer {
@@ -290,13 +155,15 @@ impl HttpServer {
             write: limits.body_timeout,
         };
         let mut stream = TimedStream::new(io, Arc::clone(&state), timeouts);
-        let mut error = None;
+
         // The fast path serves simple reads and writes. At the first other request, it returns the
         // bytes that it has not processed, and hyper takes over.
+        let mut error = None;
         if let Some(unread) = self.serve_fast_path(&mut stream, caller, &slot).await {
             stream.unread = unread.into();
             (stream, error) = Box::pin(self.serve_with_hyper(stream, caller, &slot)).await;
         }
+
         let problem = state.closing_error(error.as_ref());
         if let Some(limit) = problem.as_ref().and_then(Problem::limit) {
             self.gate.count_rejection(limit);
@@ -304,18 +171,26 @@ impl HttpServer {
         if state.write_timed_out.load(Relaxed) {
             self.gate.count_rejection("http_body_timeout_ms");
         }
+
         close(&mut stream.io, problem).await;
         if state.has_unread_body.load(Relaxed) {
-            let mut sink = tokio::io::sink();
-            let drain = tokio::io::copy(&mut stream.io, &mut sink);
-            let shutdown = async {
-                stopping(&mut self.stop).await;
-                tokio::time::sleep(CLOSE_TIMEOUT / 4).await;
-            };
-            tokio::select! {
-                _ = tokio::time::timeout(LINGER_TIMEOUT, drain) => {}
-                () = shutdown => {}
-            }
+            self.linger(&mut stream.io).await;
+        }
+    }
+
+    /// Discards the rest of a rejected request's body for a limited time, because many clients send
+    /// the whole body before they read the response.
+    async fn linger(&mut self, io: &mut (impl AsyncRead + Unpin)) {
+        let mut sink = tokio::io::sink();
+        let drain = tokio::io::copy(io, &mut sink);
+        let shutdown = async {
+            stopping(&mut self.stop).await;
+            tokio::time::sleep(SHUTDOWN_LINGER_TIMEOUT).await;
+        };
+
+        tokio::select! {
+            _ = tokio::time::timeout(LINGER_TIMEOUT, drain) => {}
+            () = shutdown => {}
         }
     }
 
@@ -334,15 +209,21 @@ impl HttpServer {
         let requests_before = state.requests.load(Relaxed);
         let service = service_fn(|request| Box::pin(self.respond(request, caller, slot, &state)));
         let mut connection = hyper_builder().serve_connection(TokioIo::new(stream), service);
-        let (mut stop, mut drain) = (self.stop.clone(), self.stop.clone());
+
+        // A request in flight gets a deadline once shutdown begins or the client closes its side.
+        let mut drain = self.stop.clone();
         let input_closed = async {
             state.input_closed.notified().await;
             slot.close_input();
         };
         let mut abort = pin!(Abort::wait(stopping(&mut drain), self.drain_timeout, input_closed));
-        let mut is_draining = false;
+
+        // The `async` block delays the timer's start until its first poll, when draining begins.
         let grace = self.drain_timeout + 2 * CLOSE_TIMEOUT;
         let mut overdue = pin!(async { tokio::time::sleep(grace).await });
+
+        let mut stop = self.stop.clone();
+        let mut is_draining = false;
         let result = loop {
             tokio::select! {
                 biased;
@@ -365,6 +246,7 @@ impl HttpServer {
                 }
             }
         };
+
         (connection.into_parts().io.into_inner(), result.err())
     }
 
@@ -382,8 +264,10 @@ impl HttpServer {
         if may_long_poll(&request) {
             request.extensions_mut().insert(Arc::clone(slot));
         }
-        let (method, state, stop) =
-            (request.method().clone(), Arc::clone(state), self.stop.clone());
+
+        let method = request.method().clone();
+        let state = Arc::clone(state);
+        let stop = self.stop.clone();
         let mut handler = match &self.http {
             Routes::Member(http) => http.dispatch(request),
             Routes::Admin(router) => {
@@ -392,6 +276,7 @@ impl HttpServer {
             }
             Routes::Repairing(http) => Box::pin(std::future::ready(http.respond(&request))),
         };
+
         async move {
             let mut response = poll_fn(|cx| match (handler.as_mut().poll(cx), state.abort.get()) {
                 (Poll::Pending, Some(abort)) => Poll::Ready(abort.response(&method)),
@@ -399,11 +284,14 @@ impl HttpServer {
             })
             .await;
             drop(handler);
+
+            // The connection can be reused only after the request's whole body has been read.
             let is_body_read = match body {
                 Some(body) => body.finish().await,
                 None => true,
             };
             state.has_unread_body.store(!is_body_read, Relaxed);
+
             // A rejected watcher must not keep one of the connections that are left for writes.
             let is_excess_watcher = matches!(
                 response.extensions().get(),
@@ -423,12 +311,14 @@ impl Activity {
     /// too large, too slow or malformed. `hyper_error_status` is the status of hyper's own error
     /// response, which was suppressed, or 0 if there was none.
     fn closing_error(&self, error: Option<&hyper::Error>) -> Option<Problem> {
+        const NO_RESPONSE: u16 = 0;
+        const HEADERS_TOO_LARGE: u16 = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE.as_u16();
+        const URI_TOO_LONG: u16 = StatusCode::URI_TOO_LONG.as_u16();
+
         match self.hyper_error_status.load(Relaxed) {
-            // 431: the headers are too large. 414: the URI is too long.
-            431 | 414 => Some(head_too_large()),
-            0 if self.head_timed_out.load(Relaxed) => Some(head_too_slow()),
-            // hyper sent no error response and saw no parse error, so there is nothing to report.
-            0 if !error.is_some_and(hyper::Error::is_parse) => None,
+            HEADERS_TOO_LARGE | URI_TOO_LONG => Some(head_too_large()),
+            NO_RESPONSE if self.head_timed_out.load(Relaxed) => Some(head_too_slow()),
+            NO_RESPONSE if !error.is_some_and(hyper::Error::is_parse) => None,
             _ => Some(malformed(error)),
         }
     }
@@ -509,7 +399,7 @@ mod tests {
     use super::stream::{TimedStream, Timeouts};
     use super::*;
     use crate::http::Guarded;
-    use crate::limits::Limits;
+    use crate::limits::{Descriptor, Limits, Slots};
     use holm_runtime::config::Start;
     use holm_runtime::handle::Node;
     use holm_runtime::store::Store;

@@ -5,6 +5,8 @@ use holm_runtime::config::text;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 
+const BYTE_ORDER_MARK: u16 = 0xfeff;
+
 /// Parses a JSON document in any of the supported encodings.
 pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let text = to_utf8(bytes).map_err(|problem| format!("the JSON {problem}"))?;
@@ -29,6 +31,7 @@ fn without_value(message: &str) -> String {
 /// Returns a message that names the likely encoding, and continues a sentence about the input.
 pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     let invalid = |problem: &str| format!("{problem}; {}", text::ENCODING_HINT);
+
     // JSON begins with an ASCII character, so the position of the zero bytes shows the encoding.
     let from_bytes = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] | [_, 0, 0, 0, ..] => {
@@ -41,8 +44,9 @@ pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
             return text::decode(bytes).map(Cow::Borrowed).map_err(|(_, problem)| invalid(problem));
         }
     };
+
     let (units, rest) = bytes.as_chunks();
-    let units = units.iter().copied().map(from_bytes).skip_while(|unit| *unit == 0xfeff);
+    let units = units.iter().copied().map(from_bytes).skip_while(|unit| *unit == BYTE_ORDER_MARK);
     match char::decode_utf16(units).collect() {
         Ok(text) if rest.is_empty() => Ok(Cow::Owned(text)),
         _ => Err(invalid("is truncated or invalid UTF-16")),

@@ -100,9 +100,11 @@ impl ServeConfig {
     /// certificate files.
     fn from_settings(settings: &Settings) -> Result<Self, FileError> {
         let topology = settings.read_topology()?;
+
         let cluster = settings.cluster.clone();
         let cluster = cluster.ok_or_else(|| missing_setting("cluster", "cluster = \"NAME\""))?;
         check_cluster_name(&cluster)?;
+
         let security = settings.read_security()?;
         let http = with_default_port(
             "http",
@@ -110,6 +112,7 @@ impl ServeConfig {
             holm_runtime::config::setup::HTTP_PORT,
         )?
         .ok_or_else(|| missing_setting("http", "http = \"127.0.0.1:7680\""))?;
+
         let config = Self {
             cluster,
             node: settings.node.ok_or_else(|| missing_setting("node", "node = ID"))?,
@@ -137,6 +140,7 @@ impl ServeConfig {
             segment_bytes: settings.segment_bytes,
             verify_log: settings.verify_log.unwrap_or_default(),
         };
+
         config.check_consistency()?;
         config.check_against_topology()?;
         Ok(config)
@@ -147,6 +151,7 @@ impl ServeConfig {
     fn check_consistency(&self) -> Result<(), FileError> {
         // This placeholder configuration only supplies the library's defaults.
         let default = Config::new("", self.node, Topology::default(), Security::Insecure);
+
         let queue = self.relay_queue_bytes.unwrap_or(default.relay_queue_bytes_max);
         let frame = self.frame_bytes_max.unwrap_or(default.frame_bytes_max);
         if queue < frame {
@@ -154,6 +159,7 @@ impl ServeConfig {
             let hint = "raise it, or lower frame_bytes_max";
             return Err(FileError::new("relay_queue_bytes", problem, hint));
         }
+
         let election = self.election_timeout.unwrap_or(default.tick * default.election_ticks);
         let heartbeat = self.heartbeat.unwrap_or(default.tick * default.heartbeat_ticks);
         if heartbeat.saturating_mul(2) > election {
@@ -174,6 +180,7 @@ impl ServeConfig {
             return Err(FileError::new("node", problem, hint));
         };
         self.security.check(&self.topology, self.node).map_err(key_error)?;
+
         match (&self.listen, &member.address) {
             (None, Some(address)) => {
                 let problem = format!(
@@ -207,6 +214,7 @@ pub fn load(
         let options = HttpOptions::from_settings(&settings, &config)?;
         Ok((config, options))
     });
+
     // Attribute the error to the configuration file, unless it already names another file.
     result.map_err(|error| if error.file.is_some() { error } else { error.in_file(path) })
 }

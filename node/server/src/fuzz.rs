@@ -25,7 +25,9 @@ pub fn fuzz_inputs(data: &[u8]) -> bool {
         b'F' => file::fuzz_settings(text),
         b'G' => memory::fuzz_cgroups(text),
         b'K' => match text.parse::<Token>() {
-            Ok(token) => round_trip(&token.hash().to_string(), |it| it.parse::<TokenHash>().ok()),
+            Ok(token) => {
+                round_trip(&token.hash().to_string(), |text| text.parse::<TokenHash>().ok())
+            }
             Err(_) => round_trip(text, |text| text.parse::<TokenHash>().ok()),
         },
         b'O' => print_text(data),
@@ -47,22 +49,25 @@ pub fn round_trip<T: Debug + Display + PartialEq>(
 
 /// Checks that a duration or size equals its value in the base unit, and ignores padding.
 fn parse_quantity(text: &str) -> bool {
-    let parsers = [units::parse_ms, units::parse_s, units::parse_size];
-    let accepted = parsers.into_iter().filter(|parse| {
-        let Ok(number) = parse(text) else { return false };
+    let mut is_accepted = false;
+    for parse in [units::parse_ms, units::parse_s, units::parse_size] {
+        let Ok(number) = parse(text) else { continue };
         assert_eq!(parse(&number.to_string()), Ok(number));
         assert_eq!(parse(&format!(" {text}\r\n")), Ok(number));
-        true
-    });
-    accepted.count() > 0
+        is_accepted = true;
+    }
+    is_accepted
 }
 
 /// Checks that a text has the same content in UTF-16, and is printed without control characters.
 fn print_text(data: &[u8]) -> bool {
     let Ok(text) = encoding::to_utf8(data) else { return false };
+
+    // The encoding is detected from the byte order mark and a first character in ASCII.
     let marked = format!("\u{feff}a{text}");
     let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(encoding::to_utf8(&utf16).as_deref(), Ok(&*format!("a{text}")));
+
     assert!(!terminal::escape(&terminal::hide_secrets(&text)).contains(char::is_control));
     true
 }

@@ -9,6 +9,7 @@ mod dispatch;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
 mod gate;
+mod history;
 mod idempotency;
 mod input;
 mod metrics;
@@ -84,7 +85,7 @@ pub fn router_behind(gate: Arc<Gate>, node: Node<Store>) -> Router {
 /// Returns the routes that do not depend on the state machine, and starts sampling for the charts.
 pub(crate) fn admin_router<S: StateMachine>(gate: Arc<Gate>, node: &Node<S>) -> Router {
     let app = Arc::new(Context::without_store(gate, node.clone()));
-    page::start_recording(&app);
+    history::start_recording(&app);
     assemble_router(app, cluster::routes())
 }
 
@@ -103,9 +104,12 @@ pub(crate) struct Context<S: StateMachine = Store> {
     metrics: Arc<HttpMetrics>,
     gate: Arc<Gate>,
     claims: Arc<ClaimCache<S>>,
-    shares: Arc<quotas::Quotas>,
-    waits: Arc<store::long_polls::LongPolls>,
-    history: page::History,
+    /// The clients' quotas for idempotency keys.
+    quotas: Arc<quotas::Quotas>,
+    long_polls: Arc<store::long_polls::LongPolls>,
+    /// The samples for the web page's charts.
+    history: history::History,
+    /// The URLs of the other members' web pages.
     pages: Arc<page::PeerPages>,
 }
 
@@ -147,24 +151,28 @@ impl Context {
 }
 
 impl<S: StateMachine> Context<S> {
-    /// Creates the state that all handlers share. `shares` holds the clients' quotas for
-    /// idempotency keys, `waits` the long polls, `history` the samples for the web page's charts,
-    /// and `pages` the URLs of the other members' web pages.
+    /// Creates the handlers' shared state for a member that serves only the administrative routes.
     fn without_store(gate: Arc<Gate>, node: Node<S>) -> Self {
-        let node = Arc::new(node);
-        let (metrics, claims) = (Arc::default(), Arc::default());
-        let (shares, waits) = (Arc::default(), Arc::default());
-        let (history, pages) = (page::History::default(), Arc::default());
-        Self { node, store: None, metrics, gate, claims, shares, waits, history, pages }
+        Self {
+            node: Arc::new(node),
+            store: None,
+            metrics: Arc::default(),
+            gate,
+            claims: Arc::default(),
+            quotas: Arc::default(),
+            long_polls: Arc::default(),
+            history: history::History::default(),
+            pages: Arc::default(),
+        }
     }
 
     /// Returns a node handle that uses the request's `timeout`, or the default handle if the
     /// request has none.
     fn node_with_timeout(&self, timeout: Option<Duration>) -> Arc<Node<S>> {
-        timeout.map_or_else(
-            || Arc::clone(&self.node),
-            |time| Arc::new(self.node.with_request_timeout(time)),
-        )
+        match timeout {
+            Some(timeout) => Arc::new(self.node.with_request_timeout(timeout)),
+            None => Arc::clone(&self.node),
+        }
     }
 
     /// Reads the store with a client's read options.
@@ -189,8 +197,8 @@ impl<S: StateMachine> Context<S> {
     ) {
         let (name, no_store) = NO_STORE;
         response.headers_mut().entry(name).or_insert(no_store);
+
         self.metrics.record(route, method, response.status(), elapsed);
-        // If the response is a rejection by a limit, count the rejection under that limit's name.
         if let Some(LimitReached(limit)) = response.extensions().get() {
             self.gate.count_rejection(limit);
         }
@@ -206,9 +214,12 @@ fn assemble_router<S: StateMachine>(
     app: App<S>,
     routes: Vec<(&str, MethodRouter<App<S>>)>,
 ) -> Router {
-    routes
-        .into_iter()
-        .fold(Router::new(), |router, (path, route)| router.route(router_pattern(path), route))
+    let mut router = Router::new();
+    for (path, route) in routes {
+        router = router.route(router_pattern(path), route);
+    }
+
+    router
         .fallback(fallback::<S>)
         .method_not_allowed_fallback(method_not_allowed)
         .layer(DefaultBodyLimit::max(VALUE_BYTES_MAX))
@@ -227,15 +238,19 @@ async fn metrics_middleware<S: StateMachine>(
     let method = request.method().clone();
     let started = Instant::now();
     let mut response = next.run(request).await;
+
     let route = matched.as_ref().map_or("unknown", route_label);
     app.record_response(route, &method, &mut response, started.elapsed());
     response
 }
 
+/// Handles a request that matches no route. The status is 501 for a route of the key-value store on
+/// a member without that store, and 404 otherwise.
 async fn fallback<S: StateMachine>(State(app): State<App<S>>, request: Request) -> Problem {
     if app.store.is_some() || !store::owns_path(request.uri().path()) {
         return unknown_route(request).await;
     }
+
     // With 404, a client would conclude that a key does not exist.
     let detail =
         "this member is a program that embeds Holm, and serves no keys, counters or couriers";
@@ -243,6 +258,7 @@ async fn fallback<S: StateMachine>(State(app): State<App<S>>, request: Request) 
     Problem::new(StatusCode::NOT_IMPLEMENTED, "no store", detail, hint)
 }
 
+/// Builds the 404 response, with a specific hint for a path such as `/v1/kv/` that lacks its name.
 async fn unknown_route(request: Request) -> Problem {
     let path = request.uri().path();
     let lacks_name =
@@ -257,9 +273,8 @@ async fn unknown_route(request: Request) -> Problem {
 
 /// Builds the 405 response, with a hint that lists the route's methods from the OpenAPI document.
 async fn method_not_allowed(matched: Option<MatchedPath>, request: Request) -> Problem {
-    let (method, path) = (request.method(), request.uri().path());
+    let detail = format!("{} is not allowed for {}", request.method(), request.uri().path());
     let methods = document().methods(matched.as_ref().map(route_label));
-    let detail = format!("{method} is not allowed for {path}");
     let hint = format!("use {}", methods.as_deref().unwrap_or("GET"));
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed", detail, hint)
 }

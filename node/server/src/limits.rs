@@ -125,6 +125,7 @@ impl RateLimiter {
     pub(crate) fn try_acquire(&self, limits: &Limits, address: IpAddr, now: Instant) -> bool {
         const BURST: Duration = Duration::from_secs(1);
         let Some(rate) = limits.rate_of(address) else { return true };
+
         let mut rates = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut address = accounting_address(address);
         if rates.len() >= RATE_ADDRESSES_MAX && !rates.contains_key(&address) {
@@ -135,6 +136,7 @@ impl RateLimiter {
                 address = Ipv6Addr::UNSPECIFIED.into();
             }
         }
+
         let virtual_time = rates.entry(address).or_insert(now);
         let next = (*virtual_time).max(now) + BURST / rate;
         let is_allowed = next <= now + BURST;
@@ -157,6 +159,7 @@ const RESERVED_DESCRIPTORS: u64 = 256;
 pub fn raise_open_files_limit() {
     /// The highest soft limit that macOS accepts, even if the hard limit is infinite.
     const OPEN_MAX: u64 = 10_240;
+
     let limit = getrlimit(Resource::Nofile);
     let or_unlimited = |limit: Option<u64>| limit.unwrap_or(u64::MAX);
     let highest = if cfg!(target_vendor = "apple") {
@@ -167,6 +170,7 @@ pub fn raise_open_files_limit() {
     if or_unlimited(limit.current) >= or_unlimited(highest) {
         return;
     }
+
     let raised = Rlimit { current: highest, maximum: limit.maximum };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
         tracing::warn!("can't raise the limit of open files: {error}");
@@ -192,12 +196,16 @@ pub(crate) enum Descriptor {
 #[cfg(unix)]
 pub(crate) fn classify_descriptor(connection: &TcpStream, lowest: &mut usize) -> Descriptor {
     use std::os::fd::AsRawFd;
+
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+
     // Reserve the highest descriptors, but never more than half of them.
     let reserved_start = limit - RESERVED_DESCRIPTORS.min(limit / 2);
     let reserved_start = usize::try_from(reserved_start).unwrap_or(usize::MAX);
+
     let descriptor = usize::try_from(connection.as_raw_fd()).unwrap_or(usize::MAX);
     *lowest = descriptor.min(*lowest);
+
     if descriptor >= reserved_start {
         Descriptor::Reserved
     } else if descriptor - *lowest >= slots::long_poll_share(reserved_start - *lowest) {

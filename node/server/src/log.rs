@@ -93,6 +93,7 @@ impl Log {
                 text.push_str(&trace.to_string());
             }
             log.add_text(&text);
+
             // Flush now, because the panic may terminate the process.
             log.flush();
         }));
@@ -108,6 +109,7 @@ impl Log {
     /// Queues a line, or drops and counts the line if the queue is full.
     fn add(&self, line: &[u8]) {
         let mut queue = self.queue();
+
         // After one dropped line, keep dropping until the writer empties the queue, so that the
         // output has a single gap.
         if queue.dropped > 0 || queue.lines.len() + line.len() > QUEUE_BYTES_MAX {
@@ -152,12 +154,17 @@ impl Log {
                 let woken = self.0.changed.wait(queue);
                 queue = woken.unwrap_or_else(PoisonError::into_inner);
             }
+
+            // The lock is released during the write, so that logging never waits for `out`.
             queue.is_writing = true;
-            let (lines, dropped) = (take(&mut queue.lines), take(&mut queue.dropped));
+            let lines = take(&mut queue.lines);
+            let dropped = take(&mut queue.dropped);
             drop(queue);
+
             let unwritten = self.write_all(&mut out, &lines);
             DROPPED.fetch_add(unwritten, Ordering::Relaxed);
             unreported += dropped + unwritten;
+
             // Write the notice only if `out` has just accepted all lines. `write_all` returns the
             // number of lines lost.
             if unreported > 0 && unwritten == 0 {
@@ -168,6 +175,7 @@ impl Log {
                     unreported = 0;
                 }
             }
+
             queue = self.queue();
             queue.is_writing = false;
             self.0.changed.notify_all();

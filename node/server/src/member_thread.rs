@@ -21,6 +21,7 @@ impl MemberThread {
     pub(crate) fn start() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
+
         let (shutdown_sender, shutdown) = oneshot::channel::<()>();
         let thread = thread::Builder::new().name("holm-member".to_owned()).spawn(move || {
             // Run the tasks until the shutdown sender is dropped.

@@ -16,6 +16,17 @@ use std::path::{Path, PathBuf};
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// The stack size of a thread.
 const STACK_BYTES: u64 = 2 << 20;
+/// The number of thread stacks that are assumed in addition to one per core.
+const EXTRA_THREADS: u64 = 16;
+/// The address space that a 32-bit process is assumed to have.
+const ADDRESS_SPACE_32_BIT_BYTES: u64 = 2 << 30;
+/// The log's first and last segment are partly used, and one segment is spare.
+const EXTRA_SEGMENTS: u64 = 3;
+/// The number of intervals between snapshots for which the log is kept.
+const RETAINED_LOG_INTERVALS: u64 = 2;
+/// The additional peak memory with in-memory storage, in percent of the store's size.
+const MEMORY_STORAGE_PERCENT: u64 = 600;
+const KIBIBYTE: u64 = 1024;
 /// The address space for the program's code, and for the unused end of the allocator's last arena.
 const PROGRAM_BYTES: u64 = 64 << 20;
 /// The default limit is at least the memory divided by this number.
@@ -54,6 +65,7 @@ pub(crate) fn store_limit(configured: Option<u64>, config: &Config) -> u64 {
     if config.is_witness() {
         return u64::MAX;
     }
+
     let limit = |bound: MemoryBound| (bound.store_bytes_max(config, cores()), bound);
     let default = memory_bounds().into_iter().map(limit).min_by_key(|(limit, _)| *limit);
     let Some((default, MemoryBound { kind, bytes })) = default else {
@@ -62,7 +74,9 @@ pub(crate) fn store_limit(configured: Option<u64>, config: &Config) -> u64 {
             u64::MAX
         });
     };
-    let (safe, memory) = (ByteSize(default), format!("{} of {}", ByteSize(bytes), kind.name()));
+
+    let safe = ByteSize(default);
+    let memory = format!("{} of {}", ByteSize(bytes), kind.name());
     match configured.map(ByteSize) {
         None => tracing::info!("the store may grow to {safe}, given {memory}"),
         Some(limit) if limit <= safe => tracing::info!("the store may grow to {limit}"),
@@ -79,6 +93,11 @@ pub(crate) fn bodies_bytes_max() -> usize {
     let memory = memory_bounds().iter().map(|bound| bound.bytes).min().unwrap_or(u64::MAX);
     let budget = usize::try_from(memory / BODIES_DIVISOR).unwrap_or(usize::MAX);
     budget.clamp(BODIES_BYTES_MIN, BODIES_BYTES_MAX)
+}
+
+/// Returns the space that the log needs beside an empty store, in memory or on disk.
+pub(crate) const fn log_bytes(config: &Config) -> u64 {
+    EXTRA_SEGMENTS * config.segment_bytes + RETAINED_LOG_INTERVALS * config.snapshot_log_bytes
 }
 
 impl Kind {
@@ -101,8 +120,8 @@ impl MemoryBound {
     const fn fixed_bytes(self, cores: u64) -> u64 {
         match self.kind {
             Kind::Physical | Kind::Cgroup => 0,
-            Kind::Data => (16 + cores) * STACK_BYTES,
-            Kind::AddressSpace => (16 + cores) * STACK_BYTES + PROGRAM_BYTES,
+            Kind::Data => (EXTRA_THREADS + cores) * STACK_BYTES,
+            Kind::AddressSpace => (EXTRA_THREADS + cores) * STACK_BYTES + PROGRAM_BYTES,
         }
     }
 
@@ -121,12 +140,15 @@ impl MemoryBound {
             Kind::Data => 300,
             Kind::AddressSpace => 500,
         };
+
         let mut fixed_bytes = self.fixed_bytes(cores);
         if config.storage == Storage::Memory {
             // The log, its spare segments and the snapshots are in memory too.
-            fixed_bytes += 3 * config.segment_bytes + 2 * config.snapshot_log_bytes;
-            peak_percent += 600;
+            fixed_bytes += log_bytes(config);
+            peak_percent += MEMORY_STORAGE_PERCENT;
         }
+
+        // Requests in flight, caches and buffers get up to three eighths of the memory.
         let reserve_bytes = fixed_bytes + RESERVE_BYTES_MAX.min(self.bytes / 8 * 3);
         let limit = self.bytes.saturating_sub(reserve_bytes) / peak_percent * 100;
         limit.max(self.bytes / MEMORY_DIVISOR_MAX)
@@ -137,14 +159,18 @@ impl MemoryBound {
 fn memory_bounds() -> Vec<MemoryBound> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let cgroup = cgroup_bytes(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
+
     // Without `/proc`, a container still has its own group at the usual mount point.
     let cgroup = cgroup.or_else(|| cgroup_bytes("0::/\n1:memory:/", USUAL_CGROUP_MOUNTS));
+
     // In an LXC container, this file has the container's memory, and `sysinfo` the host's.
-    let physical = field(&read("/proc/meminfo"), "MemTotal:").map(|kibibytes| kibibytes << 10);
-    let address_space = (usize::BITS == 32).then_some(2 << 30);
+    let physical = field(&read("/proc/meminfo"), "MemTotal:").map(|total| total * KIBIBYTE);
+
+    let address_space = (usize::BITS == 32).then_some(ADDRESS_SPACE_32_BIT_BYTES);
     let bounds =
         [(Kind::Physical, physical), (Kind::Cgroup, cgroup), (Kind::AddressSpace, address_space)]
             .into_iter();
+
     #[cfg(target_os = "linux")]
     let bounds = {
         use rustix::process::{Resource, getrlimit};
@@ -154,6 +180,7 @@ fn memory_bounds() -> Vec<MemoryBound> {
         let bounds = bounds.chain([(Kind::Physical, physical.try_into().ok())]);
         bounds.chain(limits.map(|(kind, resource)| (kind, getrlimit(resource).current)))
     };
+
     bounds.filter_map(|(kind, bytes)| Some(MemoryBound { kind, bytes: bytes? })).collect()
 }
 
@@ -168,11 +195,16 @@ fn cgroup_bytes(groups: &str, mounts: &str) -> Option<u64> {
     let directories = mounts.lines().filter_map(|mount| cgroup_directories(groups, mount));
     let limits = directories.flatten().flat_map(|directory| {
         let read = |name| fs::read_to_string(directory.join(name)).unwrap_or_default();
+        let read_number = |name| read(name).trim().parse().ok();
+
         // Version 2 writes `max` for no limit, and throttles a group above `memory.high`. Version 1
         // also reports the limits of ancestors that a container can't see.
-        let [max, high, version_1] = ["memory.max", "memory.high", "memory.limit_in_bytes"]
-            .map(|name| read(name).trim().parse().ok());
-        [max, high, version_1, field(&read("memory.stat"), "hierarchical_memory_limit")]
+        [
+            read_number("memory.max"),
+            read_number("memory.high"),
+            read_number("memory.limit_in_bytes"),
+            field(&read("memory.stat"), "hierarchical_memory_limit"),
+        ]
     });
     limits.flatten().min()
 }
@@ -187,15 +219,23 @@ fn cgroup_directories(groups: &str, mount: &str) -> Option<Vec<PathBuf>> {
         ["cgroup", _, options] if has_memory(options) => false,
         _ => return None,
     };
+
     // Each line of `groups` is `ID:CONTROLLERS:PATH`. Version 2 lists no controllers.
     let group = groups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        (if is_version_2 { controllers.is_empty() } else { has_memory(controllers) })
-            .then_some(path)
+        let (_id, rest) = line.split_once(':')?;
+        let (controllers, path) = rest.split_once(':')?;
+        let is_same_hierarchy =
+            if is_version_2 { controllers.is_empty() } else { has_memory(controllers) };
+        is_same_hierarchy.then_some(path)
     })?;
+
+    // The paths follow the ids of the mount, its parent and its device, and escape spaces in octal.
+    const ID_FIELDS: usize = 3;
+    let mut paths = paths.split(' ').skip(ID_FIELDS).map(|path| path.replace("\\040", " "));
+    let root = paths.next()?;
+    let mount_point = paths.next()?;
+
     // In a container, the mount's root is the container's group instead of the hierarchy's root.
-    let mut paths = paths.split(' ').skip(3).map(|path| path.replace("\\040", " "));
-    let (root, mount_point) = (paths.next()?, paths.next()?);
     let group = Path::new(group).strip_prefix(root).unwrap_or(Path::new(""));
     Some(group.ancestors().map(|group| Path::new(&mount_point).join(group)).collect())
 }
@@ -206,8 +246,12 @@ fn cgroup_directories(groups: &str, mount: &str) -> Option<Vec<PathBuf>> {
 pub(crate) fn fuzz_cgroups(text: &str) -> bool {
     let (mount, groups) = text.split_once('\n').unwrap_or_default();
     let directories = cgroup_directories(groups, mount);
-    directories.inspect(|directories| assert!(!directories.is_empty())).is_some()
-        | field(text, "MemTotal:").is_some()
+    if let Some(directories) = &directories {
+        assert!(!directories.is_empty());
+    }
+
+    let total = field(text, "MemTotal:");
+    directories.is_some() || total.is_some()
 }
 
 #[cfg(test)]

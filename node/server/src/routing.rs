@@ -21,8 +21,9 @@ pub use points::{FORWARDED_BY, Point, Points, SERVED_BY};
 /// member's host name has a single spelling. Returns whether `data` was valid as any of these.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn fuzz_points(data: &[u8]) -> bool {
-    let (message, key) = (wire::fuzz(data), key::fuzz(data));
-    message || key
+    let is_message = wire::fuzz(data);
+    let is_key = key::fuzz(data);
+    is_message || is_key
 }
 
 /// Options that determine which member serves an HTTP request.

@@ -1,12 +1,12 @@
 //! The member process of `holm serve`: [`serve`] opens the node and serves HTTP until a signal
-//! arrives or the node stops.
-//!
-//! [`check`] implements `holm serve --check`. It performs the startup checks that precede contact
-//! with other members, without modifying the data directory. The check is safe while a member runs
-//! in that directory.
+//! arrives or the node stops. [`check`] only verifies that the member could start.
 //!
 //! On SIGHUP, the member re-reads the shared secrets, the HTTP tokens and the TLS certificates. If
 //! a file is invalid, the previous settings stay in effect and an error is logged.
+
+mod preflight;
+
+pub use preflight::check;
 
 use crate::admin::{Admin, bind_error};
 use crate::connections::{HttpServer, Routes};
@@ -19,17 +19,13 @@ use crate::systemd;
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::{FileError, Topology};
 use holm_runtime::config;
-use holm_runtime::config::environment::Environment;
 use holm_runtime::config::stop::Stop;
-use holm_runtime::config::{Config, Listen, Start, VerifyLog};
+use holm_runtime::config::{Config, Listen, Start};
 use holm_runtime::handle::{Node, NodeBuilder};
-use holm_runtime::storage::open;
 use holm_runtime::storage::open::{JOIN_HINT, OpenError};
 use holm_runtime::store::Store;
-use holm_wal::ReadOnlyDisk;
 use rustix::io::Errno;
 use std::convert::Infallible;
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
@@ -37,6 +33,9 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
+
+/// The interval at which the membership is compared with the topology file.
+const TOPOLOGY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why a member failed to start or stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
@@ -85,13 +84,16 @@ pub fn serve(
     bootstrap: Bootstrap,
     control: Control,
 ) -> Result<(), ServeError> {
+    let (config, http_options) = config;
     let member: std::pin::Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(run_member(config, load_config, bootstrap, control));
+        Box::pin(run_member(config, http_options, load_config, bootstrap, control));
     runtime.block_on(member)
 }
 
+/// Starts the member and its HTTP server, and shuts both down on request or when the node stops.
 async fn run_member(
-    (config, http_options): (ServeConfig, HttpOptions),
+    config: ServeConfig,
+    http_options: HttpOptions,
     load_config: impl Fn() -> Result<ServeConfig, FileError>,
     bootstrap: Bootstrap,
     Control { stop, reload: reload_signal }: Control,
@@ -99,26 +101,31 @@ async fn run_member(
     let member_id = config.node;
     let admin = &http_options.admin;
     let http = admin.bind().await.map_err(|error| ServeError::Start(error.to_string()))?;
-    // `points` holds the options for routing requests between members, if routing is enabled.
-    let (peer_address, points) = (config.listen.clone(), config.serving.points.clone());
     let thread = MemberThread::start();
     let thread = thread
         .map_err(|error| ServeError::Start(format!("can't start the member thread: {error}")))?;
+
+    let peer_address = config.listen.clone();
+    let routing = config.serving.points.clone();
     let mut config = config.into_config(bootstrap.start());
-    let (if_empty, topology) = (bootstrap == Bootstrap::IfEmpty, config.topology.clone());
+    let topology = config.topology.clone();
+    let storage = config.storage.clone();
+
     // Reserve two election timeouts of the shutdown for the leadership transfer.
     let drain_timeout = drain_timeout(config.tick * config.election_ticks.saturating_mul(2));
+
     let store_limit = StoreLimit::new(http_options.store_bytes_max, &mut config);
-    let (layout, storage) = (http_options.thread_layout, config.storage.clone());
+    let if_empty = bootstrap == Bootstrap::IfEmpty;
     let builder = http_options.node_builder(config).store_bytes_max(store_limit.bytes_max);
     let builder = builder.form_if_new(if_empty).join_if_formed(if_empty);
-    let node_or_stopped = open(&thread, builder, &storage, (&http, admin), stop.clone()).await?;
+    let node_or_stopped = open(&thread, builder, &storage, &http, admin, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     log_addresses(&node, peer_address.as_deref());
     admin.announce(&node, &http);
+
     // `with_history` starts recording samples for the charts on the web page.
     let http_routes = Dispatcher::new(Arc::clone(&admin.gate), node.clone()).with_history();
-    let http_routes = match points.filter(|_| !node.is_witness()) {
+    let http_routes = match routing.filter(|_| !node.is_witness()) {
         Some(options) => http_routes.with_forwarding(node.clone(), options).await,
         None => http_routes,
     };
@@ -128,16 +135,17 @@ async fn run_member(
     // Run until all connections have closed after a shutdown request, the time for draining them
     // expires, or the node stops. The other branches never complete.
     let result = tokio::select! {
-        served = serve_http(server, http, &thread, layout) => served,
+        served = serve_http(server, http, &thread, http_options.thread_layout) => served,
         () = drain_requests(stop, &http_routes, drain_timeout) => {
             tracing::warn!("some requests did not finish within {drain_timeout:?}; aborting them");
             Ok(())
         }
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
         never = store_limit.enforce(&node) => match never {},
-        never = reload_on_signal((admin, &node), load_config, &reload_signal) => match never {},
+        never = reload_on_signal(admin, &node, load_config, &reload_signal) => match never {},
         never = warn_of_unlisted_member(&node, &topology), if if_empty => match never {},
     };
+
     node.shutdown().await;
     if result.is_ok() {
         tracing::info!("member {member_id} has stopped");
@@ -148,13 +156,16 @@ async fn run_member(
 /// Warns once the cluster has a member that `topology` lacks. A bootstrap waits only for the listed
 /// members, so such a member could not prevent a second cluster.
 async fn warn_of_unlisted_member(node: &Node<Store>, topology: &Topology) -> Infallible {
-    let (status, is_unlisted) = (node.status(), |id: &u64| topology.member(*id).is_none());
+    let status = node.status();
+    let is_unlisted = |id: &u64| topology.member(*id).is_none();
     let id = loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        if let Some(id) = status.borrow().members.iter().map(|it| it.node).find(is_unlisted) {
+        tokio::time::sleep(TOPOLOGY_CHECK_INTERVAL).await;
+        if let Some(id) = status.borrow().members.iter().map(|member| member.node).find(is_unlisted)
+        {
             break id;
         }
     };
+
     tracing::warn!(
         "the topology file lacks member {id}, so the listed members would form a second cluster if \
          all of them lost their data; add member {id} to the file, or remove --bootstrap-if-empty"
@@ -167,6 +178,7 @@ fn log_addresses(node: &Node<Store>, peer_address: Option<&str>) {
     if node.is_witness() {
         tracing::info!("member {member_id} is the witness: it relays and votes, and holds no data");
     }
+
     match peer_address {
         Some(address) => tracing::info!("member {member_id} is listening for members on {address}"),
         None => tracing::info!("member {member_id} only dials: it does not listen for members"),
@@ -179,7 +191,8 @@ async fn open(
     thread: &MemberThread,
     builder: NodeBuilder<Store>,
     storage: &config::Storage,
-    interface: (&TcpListener, &Admin),
+    http: &TcpListener,
+    admin: &Admin,
     mut stop: watch::Receiver<bool>,
 ) -> Result<Option<Node<Store>>, ServeError> {
     let (progress, status) = watch::channel(Status::default());
@@ -189,8 +202,9 @@ async fn open(
         _ = stop.wait_for(|stop| *stop) => return Ok(None),
         // This branch is disabled if no repair is needed or the listener can't be cloned. Otherwise
         // it never completes.
-        Some(never) = serve_during_repair(interface, status.clone()) => match never {},
+        Some(never) = serve_during_repair(http, admin, status.clone()) => match never {},
     };
+
     // If startup failed because of corruption, the status has the reason, which takes precedence
     // over the returned error.
     let corruption = status.borrow().stopped.clone().map(OpenError::Corrupt);
@@ -201,11 +215,13 @@ async fn open(
 /// Serves the health and status routes while the member waits for a log repair. Dropping the future
 /// closes the connections, so that clients reconnect to the running member.
 async fn serve_during_repair(
-    (http, admin): (&TcpListener, &Admin),
+    http: &TcpListener,
+    admin: &Admin,
     mut status: watch::Receiver<Status>,
 ) -> Option<Infallible> {
     // A startup status is published only if the log is corrupt, so wait for the first one.
     status.changed().await.ok()?;
+
     let listener = socket2::SockRef::from(http).try_clone().ok()?;
     let listener = TcpListener::from_std(listener.into()).ok()?;
     let http = Routes::Repairing(RepairRoutes { gate: Arc::clone(&admin.gate), status });
@@ -262,6 +278,7 @@ fn data_dir_hint(error: &io::Error) -> &'static str {
     if error.raw_os_error() == Some(Errno::MFILE.raw_os_error()) {
         return "; raise the limit of open files (ulimit -n, or LimitNOFILE= of a systemd unit)";
     }
+
     match error.kind() {
         ErrorKind::PermissionDenied => {
             "; give the user that runs holm write permission, or choose another data_dir"
@@ -292,10 +309,13 @@ async fn serve_http(
         server.serve(http).await;
         return Ok(());
     }
+
     let mut server = server;
     if let Routes::Member(routes) = server.http {
         server.http = Routes::Member(routes.with_slow_runtime(Handle::current()));
     }
+
+    // Converting the listener registers it with the runtime of the member's thread.
     let serve_future = async move {
         let http = TcpListener::from_std(http.into_std()?)?;
         server.serve(http).await;
@@ -321,12 +341,14 @@ impl ServeConfig {
             Storage::Directory(path) => config::Storage::Disk(path),
         };
         config.allow_memory_majority = self.allow_memory_majority;
+
         let ticks = |duration| config::settings::count_ticks(duration, config.tick);
         config.election_ticks = self.election_timeout.map_or(config.election_ticks, ticks);
         config.heartbeat_ticks = self.heartbeat.map_or(config.heartbeat_ticks, ticks);
         config.request_timeout = self.request_timeout.unwrap_or(config.request_timeout);
         config.idempotency_retention =
             self.idempotency_retention.unwrap_or(config.idempotency_retention);
+
         config.snapshot_entries = self.snapshot_entries.unwrap_or(config.snapshot_entries);
         config.snapshot_log_bytes = self.snapshot_log_bytes.unwrap_or(config.snapshot_log_bytes);
         config.snapshot_bytes_per_second = self.snapshot_bytes_per_second;
@@ -334,6 +356,7 @@ impl ServeConfig {
             self.relay_bytes_per_second.unwrap_or(config.relay_bytes_per_second);
         config.relay_queue_bytes_max =
             self.relay_queue_bytes.unwrap_or(config.relay_queue_bytes_max);
+
         config.frame_bytes_max = self.frame_bytes_max.unwrap_or(config.frame_bytes_max);
         config.segment_bytes = self.segment_bytes.unwrap_or(config.segment_bytes);
         config.verify_log = self.verify_log;
@@ -349,107 +372,21 @@ async fn drain_requests(mut stop: watch::Receiver<bool>, http: &Dispatcher, time
     tokio::time::sleep(timeout + ABORT_TIMEOUT).await;
 }
 
-/// The number of times the storage is read before corruption is reported. Retries are needed
-/// because a running member may delete a file between listing and reading.
-const ATTEMPTS: usize = 3;
-
-/// Checks that a member with this configuration can start, and returns a one-line summary of its
-/// data directory.
-pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeError> {
-    let (node, cluster) = (config.node, config.cluster.clone());
-    // Always verify the whole log. A real start may verify only the tail, but the member would then
-    // stop later, when it reads the corrupt part.
-    let config = Config { verify_log: VerifyLog::All, ..config.into_config(bootstrap.start()) };
-    // Start from an empty in-memory disk, which stands in for a data directory that does not exist.
-    let mut env = Environment::in_memory();
-    let log_summary = match &config.storage {
-        config::Storage::Memory => "it uses in-memory storage".to_owned(),
-        config::Storage::Disk(path) => {
-            if path.exists() {
-                // Open the files for writing too, because a real start needs write permission.
-                env.disk =
-                    Arc::new(ReadOnlyDisk::new(path, File::options().read(true).write(true)));
-            }
-            let existing_ancestor =
-                path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
-            let permission_check = if existing_ancestor.is_dir() {
-                check_permissions(existing_ancestor, &path.join("lock"))
-            } else {
-                Err(ErrorKind::NotADirectory.into())
-            };
-            permission_check.map_err(|error| ServeError::unusable_data_dir(path, &error))?;
-            format!("its log in {} is intact", path.display())
-        }
-    };
-    // Retry on apparent corruption, because a running member may delete a file between the listing
-    // and the read.
-    let mut attempts = 1;
-    let report = loop {
-        match open::check_storage(&config, &env, Store::default()) {
-            Err(OpenError::Log(_) | OpenError::Corrupt(_)) if attempts < ATTEMPTS => attempts += 1,
-            Ok(attempt_report)
-                if !attempt_report.corrupt_snapshots.is_empty() && attempts < ATTEMPTS =>
-            {
-                attempts += 1
-            }
-            result => {
-                break result
-                    .map_err(|error| ServeError::from_open_error(error, &config.storage))?;
-            }
-        }
-    };
-    // `report.last` is the index of the last log entry, or `None` if there is no log.
-    let log_summary = match (report.last, &config.storage) {
-        (Some(last), _) => format!("{log_summary}, up to entry {last}"),
-        (None, config::Storage::Memory) => log_summary,
-        (None, config::Storage::Disk(path)) => format!("it has no log yet in {}", path.display()),
-    };
-    let file_summary = match report.corrupt_snapshots.join(", ") {
-        none if none.is_empty() => "its files are intact".to_owned(),
-        names => format!("the next start replaces the corrupt {names}"),
-    };
-    let verdict = report.other_program.map_or("can start".into(), |machine| {
-        format!("runs {machine}, which only its own program can start or check")
-    });
-    let warnings = crate::terminal::format_warnings(&report.warnings);
-    Ok(format!(
-        "member {node} of cluster {cluster} {verdict}: {file_summary}, and {log_summary}\n{warnings}"
-    ))
-}
-
-/// Fails if the current user may not create files in `directory` or open an existing lock file for
-/// writing.
-#[cfg(unix)]
-fn check_permissions(directory: &Path, lock: &Path) -> io::Result<()> {
-    use rustix::fs::{Access, access};
-    use rustix::io::Errno;
-    access(directory, Access::WRITE_OK | Access::EXEC_OK)?;
-    // The lock file is not writable if the member previously ran as another user.
-    match access(lock, Access::WRITE_OK) {
-        Err(Errno::ACCESS) => Err(ErrorKind::PermissionDenied.into()),
-        _ => Ok(()),
-    }
-}
-
-/// Always succeeds: Windows reveals missing permissions only when a file is created, and the check
-/// must not create files.
-#[cfg(windows)]
-fn check_permissions(_dir: &Path, _lock: &Path) -> io::Result<()> {
-    Ok(())
-}
-
 /// Reloads the secrets, tokens and certificates each time `signal` is notified, and logs errors.
 async fn reload_on_signal(
-    (admin, node): (&Admin, &Node<Store>),
+    admin: &Admin,
+    node: &Node<Store>,
     load: impl Fn() -> Result<ServeConfig, FileError>,
     signal: &Notify,
 ) -> Infallible {
     let outcome = "were not reloaded, the previous ones stay in effect";
     loop {
         signal.notified().await;
+
         if let Err(error) = admin.reload_secrets(node).await {
             tracing::error!("the secrets {outcome}: {error}");
         }
+
         if let Err(error) = load().and_then(|config| admin.reload_serving(config.serving)) {
             tracing::error!("tokens and certificates for HTTP {outcome}: {error}");
         }

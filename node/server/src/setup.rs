@@ -28,6 +28,7 @@ pub fn write_new(path: &Path, bytes: &[u8]) -> Result<(), String> {
         file.write_all(bytes)?;
         persist(file, path)
     };
+
     write_file().map_err(|error| {
         let path = path.display();
         match error.kind() {

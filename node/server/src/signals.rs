@@ -142,12 +142,14 @@ impl Control {
             let _runtime_guard = runtime.enter();
             Signals::listen()?
         };
+
         let (stop_sender, stop) = watch::channel(false);
         let reload = Arc::new(Notify::new());
         let reload_sender = Arc::clone(&reload);
         thread::Builder::new().name("holm-signals".into()).spawn(move || {
             runtime.block_on(handle_signals(signals, stop_trigger, &stop_sender, &reload_sender));
             log.flush_with_timeout();
+
             // Exiting here is as safe as a crash: no acknowledged write is lost.
             std::process::exit(0);
         })?;
@@ -172,8 +174,10 @@ async fn handle_signals(
         () = stop_signal => {}
         () = stop_trigger => {}
     }
+
     tracing::info!("stopping");
     stop_sender.send_replace(true);
+
     let start = Instant::now();
     let second_signal = async {
         // Ignore reload signals, and duplicates of the first stop signal.

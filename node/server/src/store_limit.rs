@@ -32,20 +32,40 @@ impl StoreLimit {
     /// Sets the limit of `node` at the first poll, and keeps it up to date.
     pub(crate) async fn enforce(mut self, node: &Node<Store>) -> Infallible {
         while !node.is_witness() {
-            let memory = self.memory.as_mut().and_then(|it| it.sample(node.store_usage().bytes));
-            let shortages = [
-                self.disk.as_ref().and_then(|it| it.limit).map(|it| (it, LimitCause::DiskSpace)),
-                memory.map(|it| (it, LimitCause::MemoryPressure)),
-            ];
-            let lower = shortages.into_iter().flatten().filter(|(it, _)| *it < self.bytes_max);
-            let lowest = lower.min_by_key(|(bytes, _)| *bytes);
-            let (bytes, cause) = lowest.unwrap_or((self.bytes_max, LimitCause::StoreBytesMax));
+            let (bytes, cause) = self.lowest_limit(node);
             node.set_store_bytes_max(bytes, cause);
+
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             if let Some(disk) = &mut self.disk {
                 disk.sample().await;
             }
         }
+
+        // A witness has no store to limit.
         std::future::pending().await
+    }
+
+    /// Samples the memory in use. Returns the lowest of the configured limit and of what the disk
+    /// and the memory allow, in bytes, with its cause.
+    fn lowest_limit(&mut self, node: &Node<Store>) -> (u64, LimitCause) {
+        let memory_limit =
+            self.memory.as_mut().and_then(|memory| memory.sample(node.store_usage().bytes));
+        let disk_limit = self.disk.as_ref().and_then(|disk| disk.limit);
+
+        let mut bytes = self.bytes_max;
+        let mut cause = LimitCause::StoreBytesMax;
+        if let Some(limit) = disk_limit
+            && limit < bytes
+        {
+            bytes = limit;
+            cause = LimitCause::DiskSpace;
+        }
+        if let Some(limit) = memory_limit
+            && limit < bytes
+        {
+            bytes = limit;
+            cause = LimitCause::MemoryPressure;
+        }
+        (bytes, cause)
     }
 }

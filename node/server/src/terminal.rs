@@ -9,6 +9,8 @@ use unicode_width::UnicodeWidthStr;
 const SECRET_PREFIXES: [&str; 3] = ["holm-token-", "holm-secret-", "holm-private-"];
 /// A shorter run of hexadecimal digits after one of [`SECRET_PREFIXES`] is taken for a file name.
 const SECRET_DIGITS_MIN: usize = 8;
+/// The number of spaces between two columns of a table.
+const COLUMN_GAP: usize = 2;
 
 /// Returns whether a terminal would interpret or hide `character`: a control character, a line
 /// separator, a bidirectional control or a zero-width space.
@@ -38,11 +40,13 @@ pub fn escape_lines(text: &str) -> Cow<'_, str> {
     escape_except(text, &['\n', '\t'])
 }
 
+/// Escapes the unprintable characters of `text`, apart from those in `kept`.
 fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     let needs_escape = |character| is_unprintable(character) && !kept.contains(&character);
     if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
+
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         match character {
@@ -60,6 +64,7 @@ pub fn align_columns(rows: &[Vec<String>]) -> Vec<String> {
     let columns = rows.first().map_or(0, Vec::len);
     let width = |column: usize| rows.iter().map(|row| escape(&row[column]).width()).max();
     let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
+
     let line = |row: &Vec<String>| {
         let mut line = String::new();
         let mut padding = 0;
@@ -69,7 +74,7 @@ pub fn align_columns(rows: &[Vec<String>]) -> Vec<String> {
                 line.extend(std::iter::repeat_n(' ', std::mem::take(&mut padding)));
             }
             line.push_str(&cell);
-            padding += width - cell.width() + 2;
+            padding += width - cell.width() + COLUMN_GAP;
         }
         line
     };
@@ -102,6 +107,8 @@ pub fn hide_secrets(message: &str) -> String {
             (digits >= SECRET_DIGITS_MIN).then_some(word)
         });
     }
+
+    // The credentials of a URL are between `://` and the last `@`.
     hide_after(&message, "://", |rest| rest.split(char::is_whitespace).next()?.rfind('@'))
 }
 
@@ -111,9 +118,14 @@ fn hide_after(message: &str, marker: &str, length: impl Fn(&str) -> Option<usize
     let mut hidden = String::new();
     let mut rest = message;
     while let Some((before, after)) = rest.split_once(marker) {
-        let length = length(after);
-        hidden.extend([before, marker, length.map_or("", |_| "…")]);
-        rest = &after[length.unwrap_or(0)..];
+        hidden.push_str(before);
+        hidden.push_str(marker);
+        rest = after;
+
+        if let Some(length) = length(after) {
+            hidden.push('…');
+            rest = &after[length..];
+        }
     }
     hidden + rest
 }

@@ -33,7 +33,9 @@ pub(crate) fn server_config(
     key: &Path,
     client_ca: Option<&Path>,
 ) -> Result<Arc<ServerConfig>, FileError> {
-    let chain_and_key = (read_certificates(labels.cert, cert)?, read_private_key(labels.key, key)?);
+    let chain = read_certificates(labels.cert, cert)?;
+    let private_key = read_private_key(labels.key, key)?;
+
     let builder = ServerConfig::builder_with_provider(provider());
     let builder = builder.with_protocol_versions(&[&TLS13]).expect("ring has what TLS 1.3 needs");
     let builder = match client_ca {
@@ -46,7 +48,8 @@ pub(crate) fn server_config(
             )
         }
     };
-    let config = builder.with_single_cert(chain_and_key.0, chain_and_key.1);
+
+    let config = builder.with_single_cert(chain, private_key);
     let mut config = config.map_err(|error| invalid_file(labels.cert, cert, &error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
@@ -61,6 +64,7 @@ pub fn client_config(
 ) -> Result<ClientConfig, FileError> {
     let builder = client_builder(read_roots(labels.ca, ca)?);
     let Some((cert, key)) = identity else { return Ok(builder.with_no_client_auth()) };
+
     let config = builder.with_client_auth_cert(
         read_certificates(labels.cert, cert)?,
         read_private_key(labels.key, key)?,
@@ -89,6 +93,7 @@ fn read_certificates(name: &str, path: &Path) -> Result<Vec<CertificateDer<'stat
     let bytes = std::fs::File::open(path);
     let bytes = bytes.and_then(|file| text::read_at_most(&file, text::FILE_BYTES_MAX));
     let bytes = bytes.map_err(|error| invalid_file(name, path, &error))?;
+
     // Reject UTF-16, which `decode` reports without a line number (`None`). Other invalid UTF-8 is
     // tolerated, because the text between certificates may use any ASCII superset.
     if let Err((None, problem)) = text::decode(&bytes) {
@@ -98,6 +103,7 @@ fn read_certificates(name: &str, path: &Path) -> Result<Vec<CertificateDer<'stat
             text::ENCODING_HINT,
         ));
     }
+
     // Skip a UTF-8 byte-order mark.
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
     let certificates = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();

@@ -28,13 +28,18 @@ impl Abort {
         drain_timeout: Duration,
         input_closed: impl Future<Output = ()>,
     ) -> Self {
+        let drain_expired = async {
+            stopping.await;
+            sleep(drain_timeout).await;
+        };
         let half_closed = async {
             input_closed.await;
             sleep(HALF_CLOSED_TIMEOUT).await;
         };
+
         tokio::select! {
             biased;
-            () = async { stopping.await; sleep(drain_timeout).await } => Self::Shutdown,
+            () = drain_expired => Self::Shutdown,
             () = half_closed => Self::InputClosed,
         }
     }
@@ -48,12 +53,15 @@ impl Abort {
                 "keep the connection open until the response arrives",
             ),
         };
+
+        // An aborted write may still take effect.
         let problem = if method.is_safe() {
             Problem::unavailable(detail, hint)
         } else {
             let hint = "repeat the request with the same Idempotency-Key; without one, read first";
             Problem::new(StatusCode::GATEWAY_TIMEOUT, "unknown outcome", detail, hint)
         };
+
         let mut response = problem.into_response();
         mark_last(&mut response);
         response

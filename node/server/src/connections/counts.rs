@@ -16,20 +16,47 @@ use tokio::time::{Instant, sleep};
 
 const HEADER: &str = "case,allocations,messages,disk operations\n";
 const REPETITIONS: u32 = 200;
+const MEMBERS: u64 = 3;
+/// The number of entries in a log append, and of puts in a batch.
+const BATCH: usize = 64;
+const RESPONSE_BYTES_MAX: usize = 4_096;
 
-/// Returns the counts of `HEADER` for one call of `work`, and then its duration in seconds.
-fn count(runtime: &Runtime, cluster: &Cluster<Store>, mut work: impl AsyncFnMut()) -> [f64; 4] {
-    let totals = || {
-        let operations: u64 = (1..=3).map(|id| cluster.disk(id).operations()).sum();
-        (cluster.network.packets(), operations, Instant::now())
-    };
+/// The mean cost of one repetition of some work.
+struct Cost {
+    /// One count for each numeric column of `HEADER`.
+    counts: [f64; 3],
+    seconds: f64,
+}
+
+/// Measures the cost of one call of `work`, after one call to warm up.
+fn count(runtime: &Runtime, cluster: &Cluster<Store>, mut work: impl AsyncFnMut()) -> Cost {
     runtime.block_on(work());
-    let before = totals();
-    let repeat = || (0..REPETITIONS).for_each(|_| runtime.block_on(work()));
-    let (allocations, after) = (allocation_counter::measure(repeat).count_total, totals());
-    let (messages, operations) = ((after.0 - before.0) as f64, (after.1 - before.1) as f64);
-    let totals = [allocations as f64, messages, operations, (after.2 - before.2).as_secs_f64()];
-    totals.map(|total| total / f64::from(REPETITIONS))
+
+    let operations = || (1..=MEMBERS).map(|id| cluster.disk(id).operations()).sum::<u64>();
+    let operations_before = operations();
+    let messages_before = cluster.network.packets();
+    let started = Instant::now();
+
+    let allocations = count_allocations(|| runtime.block_on(work()));
+    let messages = cluster.network.packets() - messages_before;
+    Cost {
+        counts: [allocations, messages, operations() - operations_before].map(per_repetition),
+        seconds: started.elapsed().as_secs_f64() / f64::from(REPETITIONS),
+    }
+}
+
+/// Repeats `work`, and returns the total number of allocations.
+fn count_allocations(mut work: impl FnMut()) -> u64 {
+    let repeat = || {
+        for _ in 0..REPETITIONS {
+            work();
+        }
+    };
+    allocation_counter::measure(repeat).count_total
+}
+
+fn per_repetition(total: u64) -> f64 {
+    total as f64 / f64::from(REPETITIONS)
 }
 
 /// Counts a synced append of 64 entries.
@@ -37,32 +64,40 @@ fn count_log_append() -> [f64; 3] {
     let disk = SimDisk::new(1, SimDisk::inline_runner());
     let options = Options { segment_bytes: 1 << 20 };
     let mut wal = Wal::create(disk.attach(), options, Identity::default()).unwrap();
-    let mut append = || {
-        let entries: [Entry; 64] = std::array::from_fn(|position| {
+
+    let append = || {
+        let entries: [Entry; BATCH] = std::array::from_fn(|position| {
             let id = EntryId::new(Term(1), Index(wal.last().index.0 + 1 + position as u64));
             Entry { id, time: LogTime(0), kind: EntryKind::Command, data: "command".into() }
         });
         wal.append(&Batch { entries: &entries, ..Batch::default() }).unwrap();
         wal.sync().unwrap();
     };
+
     let before = disk.operations();
-    let allocations = allocation_counter::measure(|| (0..REPETITIONS).for_each(|_| append()));
-    [allocations.count_total, 0, disk.operations() - before]
-        .map(|it| it as f64 / f64::from(REPETITIONS))
+    let allocations = count_allocations(append);
+    let messages = 0;
+    [allocations, messages, disk.operations() - before].map(per_repetition)
 }
 
+/// Returns the name and the counts of each row of `counts.csv`.
 fn count_all() -> Vec<(&'static str, [f64; 3])> {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let _context = runtime.enter();
-    let cluster = runtime.block_on(Cluster::<Store>::start(3));
-    cluster.nodes().for_each(|node| node.set_store_bytes_max(1 << 30, LimitCause::StoreBytesMax));
+
+    let cluster = runtime.block_on(Cluster::<Store>::start(MEMBERS));
+    for node in cluster.nodes() {
+        node.set_store_bytes_max(1 << 30, LimitCause::StoreBytesMax);
+    }
     runtime.block_on(sleep(Duration::from_secs(5)));
     let leader = cluster[runtime.block_on(cluster.leader())].clone();
     let member = Member::serve(leader, Gate::default());
+
     let idle = count(&runtime, &cluster, async || sleep(Duration::from_millis(50)).await);
-    let idle = [0, 1, 2].map(|unit| idle[unit] / idle[3]);
-    let puts: Vec<_> = (0..64).map(|key| format!(r#""{key}":{{"text":"value"}}"#)).collect();
-    let mut counts = vec![("idle second", idle), ("log append", count_log_append())];
+    let idle_per_second = idle.counts.map(|count| count / idle.seconds);
+    let mut counts = vec![("idle second", idle_per_second), ("log append", count_log_append())];
+
+    let puts: Vec<_> = (0..BATCH).map(|key| format!(r#""{key}":{{"text":"value"}}"#)).collect();
     for (case, line, body) in [
         ("put", "PUT /v1/kv/key", "value".into()),
         ("read", "GET /v1/kv/key", String::new()),
@@ -70,13 +105,17 @@ fn count_all() -> Vec<(&'static str, [f64; 3])> {
     ] {
         let request =
             format!("{line} HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        let (mut client, mut response) = (runtime.block_on(member.send(b"")), [0; 4_096]);
+        let mut client = runtime.block_on(member.send(b""));
+        let mut response = [0; RESPONSE_BYTES_MAX];
         let total = count(&runtime, &cluster, async || {
             client.write_all(request.as_bytes()).await.unwrap();
             let length = client.read(&mut response).await.unwrap();
             assert!(response[..length].starts_with(b"HTTP/1.1 200"), "{case}");
         });
-        counts.push((case, [0, 1, 2].map(|unit| total[unit] - idle[unit] * total[3])));
+
+        // The work that an idle cluster would have done meanwhile is not the request's.
+        let net = |column: usize| total.counts[column] - idle_per_second[column] * total.seconds;
+        counts.push((case, std::array::from_fn(net)));
     }
     counts
 }
@@ -85,12 +124,14 @@ fn count_all() -> Vec<(&'static str, [f64; 3])> {
 fn counts_match_the_record() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/connections/counts.csv");
     let counts = count_all();
+
     let row =
         |(case, it): &(&str, [f64; 3])| format!("{case},{:.1},{:.1},{:.1}\n", it[0], it[1], it[2]);
     let table = HEADER.to_owned() + &counts.iter().map(row).collect::<String>();
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(path, &table).unwrap();
     }
+
     let record = std::fs::read_to_string(path).unwrap();
     let mut recorded = record.lines().skip(1).flat_map(|line| line.split(',').skip(1));
     for count in counts.iter().flat_map(|(_, counts)| counts) {

@@ -44,11 +44,14 @@ impl HttpServer {
     ) -> Option<Vec<u8>> {
         // Only the store's routes have a fast path. Without them, hyper takes over at once.
         let Routes::Member(http) = &self.http else { return Some(Vec::new()) };
-        let (mut input, mut encoder) = (Vec::with_capacity(BYTES_MAX), ResponseEncoder::default());
+
+        let mut input = Vec::with_capacity(BYTES_MAX);
+        let mut encoder = ResponseEncoder::default();
         let mut request = Request::new(Body::empty());
         request.extensions_mut().insert(caller);
         let mut stop = self.stop.clone();
         let mut stopped = pin!(super::stopping(&mut stop));
+
         loop {
             if input.is_empty() {
                 let read = tokio::select! {
@@ -57,17 +60,23 @@ impl HttpServer {
                     () = &mut stopped => {
                         // Clients retry if a reused connection closes, but not if a new one does.
                         // hyper takes over, because `stopped` can't be polled again.
-                        (stream.state.requests.load(Relaxed) == 0).then_some(())?;
+                        if stream.state.requests.load(Relaxed) != 0 {
+                            return None;
+                        }
                         let read = timeout(FIRST_REQUEST_GRACE, stream.read_buf(&mut input));
                         return read.await.is_ok().then_some(input);
                     }
                 };
                 // A read error or the end of the stream (0 bytes) closes the connection.
-                read.ok().filter(|bytes| *bytes > 0)?;
+                if matches!(read, Ok(0) | Err(_)) {
+                    return None;
+                }
             }
+
             let Some((body, end)) = parse_simple_request(&input, &mut request) else {
                 return Some(input);
             };
+
             let method = request.method().clone();
             let (mut response, mut is_last) = {
                 // Pin the future here, because `select!` would otherwise move (copy) it.
@@ -76,6 +85,7 @@ impl HttpServer {
                 let Some(handler) = handler.as_pin_mut() else { return Some(input) };
                 input.drain(..end);
                 stream.state.start_request();
+
                 let input_closed = async {
                     input_closed(stream, &mut input).await;
                     slot.close_input();
@@ -87,25 +97,37 @@ impl HttpServer {
                     abort = abort => (abort.response(&method), true),
                 }
             };
+
             // If the member is shutting down, this response is the last on the connection.
             is_last |= super::is_stopping(&self.stop);
             if is_last {
                 mark_last(&mut response);
             }
-            let (head, mut frames) = response.into_parts();
-            let frame = frames.frame().await.transpose().ok()?;
-            let mut body = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
-            // `collect` allocates, and one frame is the rule.
-            if !frames.is_end_stream() {
-                body = [body, frames.collect().await.ok()?.to_bytes()].concat().into();
-            }
+
+            let (head, body) = response.into_parts();
+            let body = collect_body(body).await?;
             stream.state.finish_response();
             for bytes in encoder.encode(&head, &body) {
                 stream.write_all(bytes).await.ok()?;
             }
-            stream.flush().await.ok().filter(|()| !is_last)?;
+            if stream.flush().await.is_err() || is_last {
+                return None;
+            }
         }
     }
+}
+
+/// Reads a whole response body. Returns `None` if producing the body fails.
+async fn collect_body(mut body: Body) -> Option<Bytes> {
+    // `collect` allocates, and one frame is the rule.
+    let frame = body.frame().await.transpose().ok()?;
+    let first = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+    if body.is_end_stream() {
+        return Some(first);
+    }
+
+    let rest = body.collect().await.ok()?.to_bytes();
+    Some([first, rest].concat().into())
 }
 
 /// Completes when the client closes its side of the connection. If the client pipelines another
@@ -120,14 +142,16 @@ async fn input_closed(stream: &mut (impl AsyncRead + Unpin), input: &mut Vec<u8>
 /// request. Returns `None` if the request is incomplete or malformed, or uses a feature that the
 /// fast path lacks, such as chunked encoding or `Connection: close`.
 pub(super) fn parse_simple_request(input: &[u8], request: &mut Request) -> Option<(Bytes, usize)> {
-    let (mut head, mut header_slots) =
-        (httparse::Request::new(&mut []), [MaybeUninit::uninit(); HEADERS_MAX]);
+    let mut head = httparse::Request::new(&mut []);
+    let mut header_slots = [MaybeUninit::uninit(); HEADERS_MAX];
     let httparse::Status::Complete(head_len) =
         head.parse_with_uninit_headers(input, &mut header_slots).ok()?
     else {
         return None;
     };
-    let (mut headers, mut length) = (HeaderMap::with_capacity(head.headers.len()), None);
+
+    let mut headers = HeaderMap::with_capacity(head.headers.len());
+    let mut length = None;
     for &mut httparse::Header { name, value } in head.headers {
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
         match name {
@@ -141,8 +165,13 @@ pub(super) fn parse_simple_request(input: &[u8], request: &mut Request) -> Optio
         }
         headers.append(name, HeaderValue::from_bytes(value).ok()?);
     }
+
     // `httparse` reports the minor version, so `Some(1)` means HTTP/1.1.
-    let body = input[head_len..].get(..length.unwrap_or(0)).filter(|_| head.version == Some(1))?;
+    if head.version != Some(1) {
+        return None;
+    }
+
+    let body = input[head_len..].get(..length.unwrap_or(0))?;
     *request.method_mut() = head.method?.parse().ok()?;
     *request.uri_mut() = head.path?.parse().ok()?;
     *request.headers_mut() = headers;
@@ -153,34 +182,54 @@ pub(super) fn parse_simple_request(input: &[u8], request: &mut Request) -> Optio
 #[derive(Default)]
 pub(super) struct ResponseEncoder {
     bytes: Vec<u8>,
-    /// The cached `Date` header: the Unix time in seconds, and its formatted text.
-    date: (u64, String),
+    date: CachedDate,
+}
+
+/// The value of the `Date` header, which is formatted at most once per second.
+#[derive(Default)]
+struct CachedDate {
+    unix_seconds: u64,
+    text: String,
+}
+
+impl CachedDate {
+    fn now(&mut self) -> &str {
+        let seconds = UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs());
+        if self.unix_seconds != seconds || self.text.is_empty() {
+            self.unix_seconds = seconds;
+            self.text = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds));
+        }
+        &self.text
+    }
 }
 
 impl ResponseEncoder {
     /// Encodes a response as two buffers. The second buffer is empty unless the body is too large
     /// to copy into the first.
     pub(super) fn encode<'a>(&'a mut self, head: &Parts, body: &'a [u8]) -> [&'a [u8]; 2] {
-        let seconds = UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs());
-        // `date` caches the `Date` header as (Unix time in seconds, formatted text).
-        if self.date.0 != seconds || self.date.1.is_empty() {
-            let now = UNIX_EPOCH + Duration::from_secs(seconds);
-            self.date = (seconds, httpdate::fmt_http_date(now));
-        }
+        let date = self.date.now();
         self.bytes.clear();
-        let mut append = |parts: &[&[u8]]| parts.iter().for_each(|part| self.bytes.extend(*part));
-        let (code, reason) = (head.status.as_str(), head.status.canonical_reason().unwrap_or(""));
+        let mut append = |parts: &[&[u8]]| {
+            for part in parts {
+                self.bytes.extend(*part);
+            }
+        };
+
+        let code = head.status.as_str();
+        let reason = head.status.canonical_reason().unwrap_or("");
         append(&[b"HTTP/1.1 ", code.as_bytes(), b" ", reason.as_bytes(), b"\r\n"]);
         for (name, value) in &head.headers {
             append(&[name.as_ref(), b": ", value.as_bytes(), b"\r\n"]);
         }
+
         if ![StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&head.status) {
             let mut digits = itoa::Buffer::new();
             append(&[b"content-length: ", digits.format(body.len()).as_bytes(), b"\r\n"]);
         }
-        let (inline_body, large_body) =
-            body.split_at(if body.len() <= BYTES_MAX { body.len() } else { 0 });
-        append(&[b"date: ", self.date.1.as_bytes(), b"\r\n\r\n", inline_body]);
+
+        let inline_bytes = if body.len() <= BYTES_MAX { body.len() } else { 0 };
+        let (inline_body, large_body) = body.split_at(inline_bytes);
+        append(&[b"date: ", date.as_bytes(), b"\r\n\r\n", inline_body]);
         [&self.bytes, large_body]
     }
 }

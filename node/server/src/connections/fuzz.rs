@@ -42,6 +42,7 @@ impl ParsedRequest {
             2 => (StatusCode::CONFLICT, self.body.clone()),
             _ => (StatusCode::OK, self.body.clone()),
         };
+
         let mut response = Response::new(body);
         *response.status_mut() = status;
         for (name, value) in &self.headers {
@@ -57,15 +58,20 @@ impl ParsedRequest {
 /// same response. Returns whether the fast path accepted all of `input`.
 pub(crate) fn compare_with_hyper(input: &[u8]) -> bool {
     let (requests, output) = serve_with_hyper(input);
-    let (mut requests, mut output, mut rest) = (requests.iter(), &output[..], input);
+    let mut requests = requests.iter();
+    let mut output = &output[..];
+
+    let mut rest = input;
     let mut encoder = ResponseEncoder::default();
     while let Some((request, length)) = parse_on_fast_path(rest) {
         assert_eq!(requests.next(), Some(&request), "hyper's request is on the left");
         assert!(parse_on_fast_path(&rest[..length - 1]).is_none(), "the request is incomplete");
         rest = &rest[length..];
+
         let (head, body) = request.response().into_parts();
         let response = encoder.encode(&head, &body).concat();
         let expected = output.split_off(..response.len()).expect("hyper's response is as long");
+
         // The clock may have advanced between the two responses.
         let date_end = response.len() - body.len() - "\r\n\r\n".len();
         let without_date = |bytes: &[u8]| {
@@ -80,13 +86,14 @@ pub(crate) fn compare_with_hyper(input: &[u8]) -> bool {
 fn parse_on_fast_path(input: &[u8]) -> Option<(ParsedRequest, usize)> {
     let mut request = Request::new(Body::empty());
     let (body, length) = parse_simple_request(input, &mut request)?;
-    let request = ParsedRequest::new(request.into_parts().0, body);
+    let (head, _) = request.into_parts();
+    let request = ParsedRequest::new(head, body);
     matches!(request.method, Method::GET | Method::PUT | Method::POST).then_some((request, length))
 }
 
 /// Returns the requests that hyper finds in `input`, and the bytes that hyper sends.
 fn serve_with_hyper(input: &[u8]) -> (Vec<ParsedRequest>, Vec<u8>) {
-    let (requests, mut output) = (RefCell::new(Vec::new()), Vec::new());
+    let requests = RefCell::new(Vec::new());
     let respond = |request: Request<Incoming>| async {
         let (head, body) = request.into_parts();
         let request = ParsedRequest::new(head, body.collect().await?.to_bytes());
@@ -94,10 +101,13 @@ fn serve_with_hyper(input: &[u8]) -> (Vec<ParsedRequest>, Vec<u8>) {
         requests.borrow_mut().push(request);
         Ok::<_, hyper::Error>(response)
     };
+
+    let mut output = Vec::new();
     {
         let stream = TokioIo::new(tokio::io::join(input, &mut output));
         let service = service_fn(respond);
         let mut connection = pin!(super::hyper_builder().serve_connection(stream, service));
+
         // The stream never blocks, so each poll makes progress.
         let mut context = Context::from_waker(Waker::noop());
         while connection.as_mut().poll(&mut context).is_pending() {}

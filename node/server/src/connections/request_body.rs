@@ -34,6 +34,7 @@ impl RequestBody {
         if request.body().is_end_stream() {
             return (request.map(Body::new), None);
         }
+
         let (parts, body) = request.into_parts();
         let is_unreadable = parts.headers.contains_key(EXPECT);
         let shared = Self(Arc::new(Mutex::new(State { body, is_complete: false, is_unreadable })));

@@ -86,8 +86,10 @@ impl Activity {
         if self.has_unsent_response.load(Relaxed) {
             return false;
         }
+
         // The status code is the three digits after `HTTP/1.1 ` in the status line.
-        let status = bytes.get("HTTP/1.1 ".len()..).and_then(|rest| rest.get(..3));
+        const STATUS_DIGITS: usize = 3;
+        let status = bytes.get("HTTP/1.1 ".len()..).and_then(|rest| rest.get(..STATUS_DIGITS));
         let status = status.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
         if let Some(status) = status {
             self.hyper_error_status.store(status, Relaxed);
@@ -142,6 +144,7 @@ impl<I> TimedStream<I> {
             ExpectedInput::Head { .. } => self.timeouts.head,
             ExpectedInput::Request { .. } => self.timeouts.idle,
         };
+
         let (timed_input, sleep) = self
             .read_timer
             .get_or_insert_with(|| (expected, Box::pin(tokio::time::sleep(timeout))));
@@ -149,6 +152,7 @@ impl<I> TimedStream<I> {
             *timed_input = expected;
             sleep.as_mut().reset(Instant::now() + timeout);
         }
+
         ready!(sleep.as_mut().poll(cx));
         self.state.head_timed_out.store(matches!(expected, ExpectedInput::Head { .. }), Relaxed);
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
@@ -165,6 +169,7 @@ impl<I> TimedStream<I> {
             self.write_timer = None;
             return write_result;
         }
+
         let timeout = self.timeouts.write;
         let timer = self.write_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
         ready!(timer.as_mut().poll(cx));
@@ -180,11 +185,13 @@ impl<I: AsyncRead + Unpin> TimedStream<I> {
         if !self.state.is_responding.load(Relaxed) || !self.unread.is_empty() {
             return Ok(());
         }
+
         let mut byte = [0];
         let mut buf = ReadBuf::new(&mut byte);
         let Poll::Ready(()) = Pin::new(&mut self.io).poll_read(cx, &mut buf)? else {
             return Ok(());
         };
+
         if buf.filled().is_empty() {
             self.state.input_closed.notify_one();
         } else {
@@ -209,12 +216,14 @@ impl<I: AsyncRead + Unpin> AsyncRead for TimedStream<I> {
             let len = self.unread.len().min(buf.remaining());
             buf.put_slice(&self.unread[..len]);
             self.unread = self.unread.slice(len..);
+
             // Fill the buffer, or else a body would arrive in the single bytes of `read_ahead`.
             if self.state.is_responding.load(Relaxed) && buf.remaining() > 0 {
                 let _ = Pin::new(&mut self.io).poll_read(cx, buf)?;
             }
             return Poll::Ready(Ok(()));
         }
+
         let Poll::Ready(read) = Pin::new(&mut self.io).poll_read(cx, buf) else {
             return self.poll_read_timeout(cx);
         };
@@ -237,6 +246,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TimedStream<I> {
         if self.state.intercept_hyper_error(buf) {
             return Poll::Ready(Ok(buf.len()));
         }
+
         let write_result = Pin::new(&mut self.io).poll_write(cx, buf);
         self.poll_write_timeout(cx, write_result)
     }
@@ -253,6 +263,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TimedStream<I> {
         if self.state.intercept_hyper_error(head) {
             return Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()));
         }
+
         let write_result = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
         self.poll_write_timeout(cx, write_result)
     }
@@ -266,6 +277,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TimedStream<I> {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // hyper flushes each time it is polled, even if it has written nothing.
         self.read_ahead(cx)?;
+
         let flushed = Pin::new(&mut self.io).poll_flush(cx);
         let flushed = self.poll_write_timeout(cx, flushed);
         if let Poll::Ready(Ok(())) = flushed

@@ -43,12 +43,13 @@ const TLS_SETTINGS: tls::FileLabels =
 /// Validates the HTTP settings for the listen address `http`, and loads the certificate and key
 /// files.
 pub(crate) fn read_serving(settings: &Settings, http: &str) -> Result<Serving, FileError> {
-    let (cert, key, ca) = (&settings.tls_cert, &settings.tls_key, &settings.tls_client_ca);
     let tokens = parse_tokens(&settings.tokens)?;
     origins(settings)?;
     check_access(settings, &tokens, http)?;
     check_encryption(settings, &tokens, http)?;
-    let tls = match (cert, key) {
+
+    let ca = &settings.tls_client_ca;
+    let tls = match (&settings.tls_cert, &settings.tls_key) {
         (Some(cert), Some(key)) => {
             Some(tls::server_config(&TLS_SETTINGS, cert, key, ca.as_deref())?)
         }
@@ -56,6 +57,7 @@ pub(crate) fn read_serving(settings: &Settings, http: &str) -> Result<Serving, F
         (None, _) => return Err(missing_tls_file("tls_cert")),
         (Some(_), None) => return Err(missing_tls_file("tls_key")),
     };
+
     // `guarded` records whether clients must present a certificate.
     let guarded = if ca.is_some() { Guarded::ByCertificates } else { Guarded::No };
     // `points` holds the options for routing requests between members.
@@ -139,24 +141,26 @@ fn limits(settings: &Settings) -> Limits {
 
 /// Parses the `[[tokens]]` entries, and checks that their names and hashes are valid and unique.
 fn parse_tokens(tokens: &[FileToken]) -> Result<Tokens, FileError> {
-    let parse_token = |token: &FileToken| {
-        let hash: Result<TokenHash, String> = token.hash.parse();
-        let hash = hash.map_err(|problem| {
-            let key = format!("tokens {}: hash", token.name.escape_debug());
-            FileError::new(key, problem, "use the holm-hash-… value printed by `holm token new`")
-        })?;
-        let grant = Grant::new(token.role, token.prefixes.clone(), token.couriers.clone());
-        let grant = grant.map_err(|InvalidGrant { problem, hint }| {
-            FileError::new(format!("tokens {}", token.name.escape_debug()), problem, hint)
-        })?;
-        Ok(TokenEntry { name: token.name.clone(), grant, hash })
-    };
     let entries = tokens.iter().map(parse_token).collect::<Result<_, _>>()?;
     Tokens::from_entries(entries).map_err(|problem| {
         let hint =
             "give each token a unique name of 1 to 64 visible ASCII characters, and a unique hash";
         FileError::new("tokens", problem, hint)
     })
+}
+
+/// Parses the hash and the permissions of one `[[tokens]]` entry.
+fn parse_token(token: &FileToken) -> Result<TokenEntry, FileError> {
+    let hash = token.hash.parse::<TokenHash>().map_err(|problem| {
+        let key = format!("tokens {}: hash", token.name.escape_debug());
+        FileError::new(key, problem, "use the holm-hash-… value printed by `holm token new`")
+    })?;
+
+    let grant = Grant::new(token.role, token.prefixes.clone(), token.couriers.clone());
+    let grant = grant.map_err(|InvalidGrant { problem, hint }| {
+        FileError::new(format!("tokens {}", token.name.escape_debug()), problem, hint)
+    })?;
+    Ok(TokenEntry { name: token.name.clone(), grant, hash })
 }
 
 fn missing_tls_file(key: &str) -> FileError {
@@ -177,14 +181,21 @@ pub(super) fn routing(settings: &Settings) -> Result<Option<Options>, FileError>
             }
         };
     };
+
     let hosts = Hosts::new(domain)
         .map_err(|error| FileError::new("hosts_domain", error.detail(), error.hint()))?;
     let redirect = settings.hosts_redirect.as_deref().map(parse_redirect).transpose()?;
-    // Routing acquires no claim (exclusive lease) on the key. The data is replicated, so it is
-    // harmless if two members briefly serve the same key.
-    let options = Options { hosts: Some(hosts), redirect, claim: None, ..Options::default() };
-    // The limit fits a chunk of a bundle, and a listing with the largest value in base64.
-    Ok(Some(Options { body_bytes_max: CHUNK_BYTES_MAX, ..options }))
+
+    Ok(Some(Options {
+        hosts: Some(hosts),
+        redirect,
+        // Routing acquires no claim (exclusive lease) on the key. The data is replicated, so it is
+        // harmless if two members briefly serve the same key.
+        claim: None,
+        // The limit fits a chunk of a bundle, and a listing with the largest value in base64.
+        body_bytes_max: CHUNK_BYTES_MAX,
+        ..Options::default()
+    }))
 }
 
 /// Parses `hosts_redirect`: `http` or `https`, optionally with a port, such as `https:8443`.
@@ -193,6 +204,7 @@ fn parse_redirect(text: &str) -> Result<Redirect, FileError> {
         None => (text, Ok(None)),
         Some((scheme, port)) => (scheme, port.parse().map(Some)),
     };
+
     match port {
         Ok(port) if ["http", "https"].contains(&scheme) && port != Some(0) => {
             Ok(Redirect { scheme: scheme.to_owned(), port })
@@ -237,9 +249,14 @@ impl HttpOptions {
 
     /// Returns a builder for the member, with the options for which `Config` has no fields.
     pub(crate) fn node_builder(&self, config: Config) -> NodeBuilder<Store> {
-        let builder = Node::builder(config).adaptive_timeouts(self.adaptive_timeouts);
-        let builder = self.proxy.iter().cloned().fold(builder, NodeBuilder::proxy);
-        self.priority.into_iter().fold(builder, NodeBuilder::priority)
+        let mut builder = Node::builder(config).adaptive_timeouts(self.adaptive_timeouts);
+        if let Some(proxy) = &self.proxy {
+            builder = builder.proxy(proxy.clone());
+        }
+        if let Some(priority) = self.priority {
+            builder = builder.priority(priority);
+        }
+        builder
     }
 }
 
@@ -249,10 +266,14 @@ impl HttpOptions {
 pub(crate) fn fuzz_settings(text: &str) -> bool {
     let is_valid = |text: &str| {
         let settings = Settings::parse(text, "".as_ref(), &<_>::default(), &<_>::default());
-        settings.is_ok_and(|it| {
-            parse_tokens(&it.tokens).is_ok() & origins(&it).is_ok() & routing(&it).is_ok()
-        })
+        let Ok(settings) = settings else { return false };
+
+        // Unlike `&&`, `&` runs every parser.
+        parse_tokens(&settings.tokens).is_ok()
+            & origins(&settings).is_ok()
+            & routing(&settings).is_ok()
     };
+
     let verdict = is_valid(text);
     assert!(text.contains('\r') || is_valid(&text.replace('\n', "\r\n")) == verdict);
     verdict

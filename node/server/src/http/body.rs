@@ -17,6 +17,8 @@ use tokio::time::{Instant, timeout};
 /// The time by which a body may fall behind the pace that would meet its timeout, while others wait
 /// for its memory.
 const LAG_MAX: Duration = Duration::from_secs(3);
+/// The interval at which a stalled body is checked against its deadlines.
+const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(375);
 
 /// Rejects a write whose headers announce a body that is too large or compressed, before the body
 /// is read or invited with `100 Continue`.
@@ -24,6 +26,7 @@ pub(super) fn check_announced_body(request: &Request) -> Result<(), Problem> {
     if request.method().is_safe() {
         return Ok(());
     }
+
     let has_coding_other_than = |name: HeaderName, supported: &[u8]| {
         let values = request.headers().get_all(name).into_iter();
         let codings = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
@@ -34,6 +37,7 @@ pub(super) fn check_announced_body(request: &Request) -> Result<(), Problem> {
         let hint = "send the body uncompressed; to store compressed bytes, omit the header";
         Err(Problem::new(status, "unsupported encoding", detail, hint))
     };
+
     // RFC 9112, section 6.1, and RFC 9110, section 8.4.
     if has_coding_other_than(TRANSFER_ENCODING, b"chunked") {
         return unsupported(StatusCode::NOT_IMPLEMENTED, "Transfer-Encoding is not `chunked`");
@@ -41,8 +45,11 @@ pub(super) fn check_announced_body(request: &Request) -> Result<(), Problem> {
     if has_coding_other_than(CONTENT_ENCODING, b"identity") {
         return unsupported(StatusCode::UNSUPPORTED_MEDIA_TYPE, "the body has a Content-Encoding");
     }
-    let fits = request.body().size_hint().lower() <= bytes_max(request.uri().path()) as u64;
-    fits.then_some(()).ok_or_else(too_large_error)
+
+    if request.body().size_hint().lower() > bytes_max(request.uri().path()) as u64 {
+        return Err(too_large_error());
+    }
+    Ok(())
 }
 
 /// Returns the maximum size of a request body for `path`.
@@ -70,19 +77,27 @@ pub(super) async fn receive(
     request: &mut Request,
 ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Problem> {
     let mut body = std::mem::take(request.body_mut());
-    let announced = body.size_hint().exact().and_then(|it| usize::try_from(it).ok());
+    let announced = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
     let length_max = bytes_max(request.uri().path()).min(announced.unwrap_or(usize::MAX));
-    let (mut buffer, mut permit) = (Vec::new(), None);
-    let (mut started, limit) = (Instant::now(), gate.limits().body_timeout);
+    let time_limit = gate.limits().body_timeout;
+
+    let mut buffer = Vec::new();
+    let mut permit = None;
+    let mut started = Instant::now();
     while !request.method().is_safe() && !body.is_end_stream() {
-        let (remaining, lag) =
-            (limit.saturating_sub(started.elapsed()), started.elapsed().saturating_sub(LAG_MAX));
+        // A body lags if it has used a larger fraction of its time than it has delivered of its
+        // bytes. It is rejected early only if it holds memory while none is free.
+        let remaining = time_limit.saturating_sub(started.elapsed());
+        let lag = started.elapsed().saturating_sub(LAG_MAX);
         let is_lagging =
-            lag.as_millis() * length_max as u128 > limit.as_millis() * buffer.len() as u128;
-        if remaining.is_zero() || is_lagging && permit.is_some() && gate.budget.is_exhausted() {
+            lag.as_millis() * length_max as u128 > time_limit.as_millis() * buffer.len() as u128;
+        if remaining.is_zero() || (is_lagging && permit.is_some() && gate.budget.is_exhausted()) {
             return Err(too_slow_error());
         }
-        let Ok(frame) = timeout(remaining.min(LAG_MAX / 8), body.frame()).await else { continue };
+
+        let Ok(frame) = timeout(remaining.min(LAG_CHECK_INTERVAL), body.frame()).await else {
+            continue;
+        };
         let Some(frame) = frame else { break };
         let frame = frame.map_err(|error| {
             Problem::bad_request(format!("the body is incomplete: {error}"), "send the whole body")
@@ -91,7 +106,9 @@ pub(super) async fn receive(
         if buffer.len() + data.len() > length_max {
             return Err(too_large_error());
         }
-        // A client that only announces a body reserves nothing.
+
+        // A client that only announces a body reserves nothing. The wait for memory does not count
+        // against the client's time.
         if buffer.len() + data.len() > SMALL_BYTES_MAX && permit.is_none() {
             let queued = Instant::now();
             permit = Some(gate.budget.reserve_upload(length_max).await?);

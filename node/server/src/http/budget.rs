@@ -26,6 +26,8 @@ pub(super) const SMALL_BYTES_MAX: usize = 8 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The reservation of a download that is produced as the client reads it.
 const DOWNLOAD_BYTES: usize = 2 << 20;
+/// The estimated size of the JSON around the name of a listed item.
+const ITEM_OVERHEAD_BYTES: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Budget {
@@ -77,8 +79,12 @@ impl Default for Budget {
 
 impl Budget {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let [total, responses] = [bytes_max, response_share(bytes_max)].map(Semaphore::new);
-        Self { bytes_max, total: total.into(), responses: responses.into(), values: <_>::default() }
+        Self {
+            bytes_max,
+            total: Arc::new(Semaphore::new(bytes_max)),
+            responses: Arc::new(Semaphore::new(response_share(bytes_max))),
+            values: Mutex::default(),
+        }
     }
 
     /// Returns true if nothing is free, which is always the case while a body waits.
@@ -86,14 +92,19 @@ impl Budget {
         self.total.available_permits() == 0
     }
 
+    /// Reserves memory for a request body. Fails with 503 if none becomes free in time.
     pub(super) async fn reserve_upload(
         &self,
         bytes: usize,
     ) -> Result<OwnedSemaphorePermit, Problem> {
         let permit = Arc::clone(&self.total).acquire_many_owned(permits(bytes));
-        timeout(WAIT_MAX, permit).await.ok().and_then(Result::ok).ok_or_else(|| self.refusal())
+        match timeout(WAIT_MAX, permit).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(self.refusal()),
+        }
     }
 
+    /// Reserves memory for a streamed response. Fails with 503 if none becomes free in time.
     pub(super) async fn reserve_download(&self) -> Result<Reservation, Problem> {
         let permits = self.wait(DOWNLOAD_BYTES, WAIT_MAX).await?;
         Ok(Reservation(Some(permits.into())))
@@ -102,63 +113,82 @@ impl Budget {
     /// Counts the finished response to a read, or refuses it, because it would wait in memory.
     pub(super) fn admit(&self, response: Response) -> Result<Response, Problem> {
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
-        Ok(self.try_reserve(bytes, None).ok_or_else(|| self.refusal())?.attach(response))
+        let reservation = self.try_reserve(bytes, None).ok_or_else(|| self.refusal())?;
+        Ok(reservation.attach(response))
     }
 
-    /// A response that exceeds the whole share is sent alone.
+    /// Returns the permits that a response needs. One that exceeds the responses' whole share of
+    /// the budget takes all of that share, and is thus sent alone.
     fn response_permits(&self, bytes: usize) -> u32 {
         permits(bytes.min(response_share(self.bytes_max)))
     }
 
+    /// Waits up to `limit` for `bytes` of memory for a response, which counts against both the
+    /// responses' share and the total budget.
     async fn wait(&self, bytes: usize, limit: Duration) -> Result<Credit, Problem> {
         let acquire = |from: &Arc<Semaphore>| {
             Arc::clone(from).acquire_many_owned(self.response_permits(bytes))
         };
         let both = async {
-            Some([acquire(&self.responses).await.ok()?, acquire(&self.total).await.ok()?])
+            let share = acquire(&self.responses).await.ok()?;
+            let total = acquire(&self.total).await.ok()?;
+            Some([share, total])
         };
         timeout(limit, both).await.ok().flatten().ok_or_else(|| self.refusal())
     }
 
-    /// Takes `bytes` from `credit`, or else from the free memory. Releases the rest of the credit.
+    /// Reserves `bytes` for a response without waiting. Takes them from `credit`, the permits of an
+    /// earlier wait, or else from the free memory. Releases the rest of the credit.
     fn try_reserve(&self, bytes: usize, credit: Option<Credit>) -> Option<Reservation> {
         if bytes <= SMALL_BYTES_MAX {
             return Some(Reservation::default());
         }
+
         let count = self.response_permits(bytes);
         let split = |[mut share, mut total]: Credit| {
             Some([share.split(count as usize)?, total.split(count as usize)?])
         };
         let acquire = |from: &Arc<Semaphore>| Arc::clone(from).try_acquire_many_owned(count).ok();
         let from_free = || Some([acquire(&self.responses)?, acquire(&self.total)?]);
-        Some(Reservation(Some(credit.and_then(split).or_else(from_free)?.into())))
+
+        let permits = credit.and_then(split).or_else(from_free)?;
+        Some(Reservation(Some(permits.into())))
     }
 
-    /// Grants a demand, or returns the bytes to wait for.
+    /// Reserves the memory that a response demands, or returns the number of bytes to wait for.
+    /// `credit` holds the permits of an earlier wait.
     fn allocate(&self, demand: Demand, credit: Option<Credit>) -> Result<Allocation, usize> {
         if demand.values.is_empty() && demand.bytes <= SMALL_BYTES_MAX {
             return Ok(Allocation::default());
         }
+
+        // Entries outlive their values, so prune the map once it has twice as many entries as large
+        // values fit in the budget.
         let mut in_flight = self.values.lock().unwrap_or_else(PoisonError::into_inner);
         if in_flight.len() > 2 * self.bytes_max / SMALL_BYTES_MAX {
             in_flight.retain(|_, value| value.strong_count() > 0);
         }
+
+        // A value that another response already holds (`Ok`) needs no further memory.
         let identity = |raw: &Bytes| (raw.as_ptr().addr(), raw.len());
         let find = |raw| in_flight.get(&identity(&raw)).and_then(Weak::upgrade).ok_or(raw);
         let found: Vec<_> = demand.values.into_iter().map(find).collect();
-        let new = found.iter().filter_map(|it| it.as_ref().err());
+        let new = found.iter().filter_map(|value| value.as_ref().err());
         let bytes = demand.bytes + new.map(Bytes::len).sum::<usize>();
         let reservation = self.try_reserve(bytes, credit).ok_or(bytes)?;
+
+        // Register the new values, so that later responses can share them.
         let mut share = |raw| {
             let base64 = OnceLock::new();
             let value = Arc::new(SharedValue { raw, base64, _reservation: reservation.clone() });
             in_flight.insert(identity(&value.raw), Arc::downgrade(&value));
             value
         };
-        let values = found.into_iter().map(|it| it.unwrap_or_else(&mut share)).collect();
+        let values = found.into_iter().map(|value| value.unwrap_or_else(&mut share)).collect();
         Ok(Allocation { reservation, values })
     }
 
+    /// Builds the 503 response for an exhausted budget.
     fn refusal(&self) -> Problem {
         let detail = format!(
             "the requests and responses in flight exceed http_bodies_bytes_max = {} bytes",
@@ -169,10 +199,12 @@ impl Budget {
     }
 }
 
+/// Returns the three quarters of the budget that responses may use.
 const fn response_share(bytes_max: usize) -> usize {
     bytes_max / 4 * 3
 }
 
+/// Converts a size into semaphore permits, one per byte.
 fn permits(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
@@ -187,22 +219,33 @@ impl<S: StateMachine> Context<S> {
     ) -> Result<(ReadResult<R>, Allocation), Problem> {
         let mut credit = None;
         loop {
-            let (budget, started) = (Arc::clone(&self.gate.budget), Instant::now());
+            let budget = Arc::clone(&self.gate.budget);
+            let started = Instant::now();
             let attempt = move |state: &S| {
                 let mut demand = Demand::default();
                 let value = read(state, &mut demand);
-                budget.allocate(demand, credit).map(|it| (value, it)).map_err(|bytes| (bytes, read))
+                match budget.allocate(demand, credit) {
+                    Ok(allocation) => Ok((value, allocation)),
+                    // The attempt owns `read`, so it hands the function back for the next attempt.
+                    Err(bytes) => Err((bytes, read)),
+                }
             };
+
             let ReadResult { value, index } = self.read(options, attempt).await?;
-            let bytes;
-            (bytes, read) = match value {
+            let bytes = match value {
                 Ok((value, allocation)) => return Ok((ReadResult { value, index }, allocation)),
-                Err(shortfall) => shortfall,
+                Err((bytes, returned_read)) => {
+                    read = returned_read;
+                    bytes
+                }
             };
+
+            // A quarter of the time is left for the next read, whose result may have grown by then.
             let limit = options.timeout.unwrap_or_else(|| self.node.request_timeout());
             let remaining = || limit.saturating_sub(started.elapsed());
-            // The rest of the time is for the read, whose result may have grown by then.
-            let wait = self.gate.budget.wait(bytes + bytes / 4, remaining() / 4 * 3);
+            let bytes_with_margin = bytes + bytes / 4;
+            let wait_limit = remaining() / 4 * 3;
+            let wait = self.gate.budget.wait(bytes_with_margin, wait_limit);
             credit = Some(Box::pin(wait).await?);
             options.timeout = Some(remaining());
         }
@@ -210,6 +253,7 @@ impl<S: StateMachine> Context<S> {
 }
 
 impl Demand {
+    /// Adds a value. A large one is listed separately, so that responses can share its memory.
     pub(super) fn add_value(&mut self, value: &Bytes) {
         if value.len() > SMALL_BYTES_MAX {
             self.values.push(value.clone());
@@ -220,7 +264,7 @@ impl Demand {
 
     /// Adds the name of a listed item, with its share of the JSON around it.
     pub(super) const fn add_name(&mut self, name: &str) {
-        self.bytes += name.len() + 64;
+        self.bytes += name.len() + ITEM_OVERHEAD_BYTES;
     }
 }
 
@@ -230,11 +274,15 @@ impl Reservation {
         if self.0.is_none() {
             return response;
         }
-        response.map(|body| Body::new(ReservedBody(body, self)))
+        response.map(|body| Body::new(ReservedBody { body, reservation: self }))
     }
 }
 
-struct ReservedBody(Body, Reservation);
+/// A response body whose frames keep its memory reserved.
+struct ReservedBody {
+    body: Body,
+    reservation: Reservation,
+}
 
 impl HttpBody for ReservedBody {
     type Data = Bytes;
@@ -244,21 +292,24 @@ impl HttpBody for ReservedBody {
         mut self: Pin<&mut Self>,
         cx: &mut task::Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = Pin::new(&mut self.0).poll_frame(cx);
+        let frame = Pin::new(&mut self.body).poll_frame(cx);
+
         // The connection drops the body before it has sent the last frame.
-        frame.map_ok(|frame| frame.map_data(|bytes| with_guard(bytes, self.1.clone())))
+        frame.map_ok(|frame| frame.map_data(|bytes| with_guard(bytes, self.reservation.clone())))
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.size_hint()
+        self.body.size_hint()
     }
 }
 
 impl SharedValue {
+    /// Returns the value, whose memory stays reserved as long as the result lives.
     pub(super) fn raw(self: Arc<Self>) -> Bytes {
         with_guard(self.raw.clone(), self)
     }
 
+    /// Like [`Self::raw`], in base64. The value is encoded on first use.
     pub(super) fn base64(self: Arc<Self>) -> Bytes {
         let encoded = self.base64.get_or_init(|| Base64::encode_string(&self.raw).into());
         with_guard(encoded.clone(), self)
@@ -267,11 +318,16 @@ impl SharedValue {
 
 /// Returns the same bytes, which now keep `guard` alive.
 fn with_guard(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
-    struct Guarded<G>(Bytes, G);
+    struct Guarded<G> {
+        bytes: Bytes,
+        _guard: G,
+    }
+
     impl<G> AsRef<[u8]> for Guarded<G> {
         fn as_ref(&self) -> &[u8] {
-            &self.0
+            &self.bytes
         }
     }
-    Bytes::from_owner(Guarded(bytes, guard))
+
+    Bytes::from_owner(Guarded { bytes, _guard: guard })
 }

@@ -7,7 +7,7 @@ mod rendezvous;
 mod session_keys;
 mod snapshots;
 
-use super::{App, page};
+use super::{App, history, page};
 use axum::routing::{MethodRouter, delete, get, post};
 use holm_runtime::courier::Summary;
 use holm_runtime::store::StoreUsage;
@@ -43,7 +43,7 @@ pub(super) fn routes<S: StateMachine>() -> Vec<(&'static str, MethodRouter<App<S
         ("/v1/session-keys/{key}", delete(session_keys::revoke::<S>)),
         ("/v1/status", get(monitoring::status::<S>)),
         ("/v1/cluster", get(monitoring::cluster::<S>)),
-        ("/v1/history", get(page::history::<S>)),
+        ("/v1/history", get(history::samples::<S>)),
         ("/health/live", get(monitoring::live)),
         ("/health/ready", get(monitoring::ready::<S>)),
         ("/health/probe", get(monitoring::probe::<S>)),

@@ -120,14 +120,21 @@ fn parse_tag_list(name: &HeaderName, text: &str) -> Option<Tags> {
     if rest == "*" {
         return Some(Tags::Any);
     }
+
     let mut revisions = Vec::new();
     while !rest.is_empty() {
         let weak = rest.strip_prefix("W/");
         let (tag, remainder) = weak.unwrap_or(rest).strip_prefix('"')?.split_once('"')?;
+
         // Only the canonical spelling of a revision matches, without sign or leading zeros. Weak
         // tags never match in `If-Match`.
         let revision = tag.parse().ok().filter(|revision: &u64| revision.to_string() == tag);
-        revisions.extend(revision.filter(|_| weak.is_none() || name != IF_MATCH));
+        if let Some(revision) = revision
+            && (weak.is_none() || name != IF_MATCH)
+        {
+            revisions.push(revision);
+        }
+
         rest = remainder.trim_start();
         if !rest.is_empty() {
             rest = rest.strip_prefix(',')?.trim_start_matches(SEPARATORS);

@@ -6,7 +6,7 @@
 
 use super::quotas::check_key_quota;
 use super::store::{changes, counters, keys};
-use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, body, build_router, may_long_poll, page};
+use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, body, build_router, history, may_long_poll};
 use crate::member_thread::run_on;
 use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
 use crate::web::access::{ForwardedClient, Role};
@@ -56,14 +56,16 @@ impl FastRoute {
     /// unknown or excessive length.
     fn classify(request: &Request) -> Option<(Self, String)> {
         let path = request.uri().path();
-        // 7 and 13 are the lengths of the prefixes `/v1/kv/` and `/v1/counters/`.
-        let (fast_route, name) = match (request.method(), path.get(..7), path.get(..13)) {
-            (&Method::GET, Some("/v1/kv/"), _) => (Self::ReadKey, &path[7..]),
-            (&Method::PUT, Some("/v1/kv/"), _) => (Self::PutKey, &path[7..]),
-            (&Method::GET, _, Some("/v1/counters/")) => (Self::ReadCounter, &path[13..]),
-            (&Method::POST, _, Some("/v1/counters/")) => (Self::AddToCounter, &path[13..]),
+        let key = path.strip_prefix("/v1/kv/");
+        let counter = path.strip_prefix("/v1/counters/");
+        let (fast_route, name) = match (request.method(), key, counter) {
+            (&Method::GET, Some(key), _) => (Self::ReadKey, key),
+            (&Method::PUT, Some(key), _) => (Self::PutKey, key),
+            (&Method::GET, _, Some(counter)) => (Self::ReadCounter, counter),
+            (&Method::POST, _, Some(counter)) => (Self::AddToCounter, counter),
             _ => return None,
         };
+
         let fits_limit = request.body().size_hint().exact().is_some_and(|bytes| {
             usize::try_from(bytes).is_ok_and(|bytes| bytes <= VALUE_BYTES_MAX)
         });
@@ -104,7 +106,7 @@ impl Dispatcher {
 
     /// Starts recording samples for the charts on the web page.
     pub(crate) fn with_history(self) -> Self {
-        page::start_recording(&self.app);
+        history::start_recording(&self.app);
         self
     }
 
@@ -129,7 +131,7 @@ impl Dispatcher {
 
     /// Ends all long polls, because the member is shutting down.
     pub(crate) fn end_long_polls(&self) {
-        self.app.waits.shut_down();
+        self.app.long_polls.shut_down();
     }
 
     /// Serves a request locally, or forwards it if it is addressed to another member.
@@ -155,22 +157,25 @@ impl Dispatcher {
         request: &mut Request,
         body: Bytes,
     ) -> Option<impl Future<Output = Response>> {
-        let fast_route = FastRoute::classify(request)?;
+        let (route, name) = FastRoute::classify(request)?;
         let member = match self.forwarder.as_ref().map(|forwarder| forwarder.locate(request)) {
             None | Some(Location::Anywhere) => None,
             Some(Location::Here(member)) => Some(member),
             Some(Location::Elsewhere) => return None,
         };
+
         Some(async move {
-            let response = handle_fast_route(&self.app, fast_route, request, Some(body)).await;
+            let response = handle_fast_route(&self.app, route, name, request, Some(body)).await;
             with_served_by(member, response)
         })
     }
 
     /// Forwards a request to another member, and records the response in the metrics.
     async fn forward(self, forwarder: Points<Store>, request: Request) -> Response {
-        let (method, started) = (request.method().clone(), Instant::now());
+        let method = request.method().clone();
+        let started = Instant::now();
         let mut response = self.try_forward(forwarder, request).await.into_response();
+
         // In the metrics, all forwarded requests share the route label `handed over`.
         self.app.record_response("handed over", &method, &mut response, started.elapsed());
         response
@@ -183,20 +188,29 @@ impl Dispatcher {
         forwarder: Points<Store>,
         mut request: Request,
     ) -> Result<Response, Problem> {
-        let (recheck, is_read) = (self.app.gate.recheck(&request), request.method().is_safe());
+        let recheck = self.app.gate.recheck(&request);
+        let is_read = request.method().is_safe();
         let grant = self.app.gate.admit(&mut request, None)?;
+
         // A forwarded long poll also occupies a connection of this member.
         let _permit = super::store::long_polls::acquire_permit(request.extensions().get())?;
+
         // Connection id 0 means that the client's connection is unknown.
         let connection = request.extensions().get::<ClientInfo>().map_or(0, |info| info.connection);
         request.extensions_mut().insert(ForwardedClient { grant, connection });
+
         // Reject a write if the cluster's idempotency table has no space for this client's key.
         if let Some(rejection) = check_key_quota(&self.app, &request).await {
             return Ok(rejection);
         }
+
         let (body, _permit) = body::receive(&self.app.gate, &mut request).await?;
         let Ok(response) = self.run_slow(forwarder.oneshot(request.map(|_| body.into()))).await;
+
+        // The token may have been revoked during a long poll.
         recheck()?;
+
+        // A write has already taken effect, so only a read may be refused for lack of memory.
         if is_read { self.app.gate.budget.admit(response) } else { Ok(response) }
     }
 
@@ -206,29 +220,36 @@ impl Dispatcher {
         if request.method() == Method::GET && may_long_poll(&request) {
             return Box::pin(self.clone().long_poll(request));
         }
-        let Some(fast_route) = FastRoute::classify(&request) else {
+
+        let Some((route, name)) = FastRoute::classify(&request) else {
             let this = self.clone();
             return Box::pin(async move {
                 let Ok(response) = this.run_slow(this.router.clone().oneshot(request)).await;
                 response
             });
         };
+
         let app = Arc::clone(&self.app);
-        Box::pin(async move { handle_fast_route(&app, fast_route, &mut request, None).await })
+        Box::pin(async move { handle_fast_route(&app, route, name, &mut request, None).await })
     }
 
     /// Serves a long poll. One change may wake hundreds, so only a large page changes the thread.
     async fn long_poll(self, mut request: Request) -> Response {
         const ROUTE: &str = "/v1/kv";
-        let (app, started) = (&self.app, Instant::now());
+        let app = &self.app;
+        let started = Instant::now();
+
         let page = async {
             let recheck = app.gate.recheck(&request);
             let grant = Extension(app.admit(&mut request, Some(ROUTE))?);
             let connection = request.extensions().get().cloned().map(Extension);
             let query = RawQuery(request.uri().query().map(str::to_owned));
             let page = changes::changes(State(Arc::clone(app)), connection, query, grant).await;
+
+            // The token may have been revoked during the wait.
             recheck().and(page)
         };
+
         let mut response = match page.await {
             Ok(page) if !page.is_small() => self.run_slow(async { page.into_response() }).await,
             page => page.into_response(),
@@ -259,23 +280,31 @@ fn with_served_by(member: Option<u64>, mut response: Response) -> Response {
 }
 
 /// Serves a request without the router: checks access, calls the handler and records the metrics.
-/// The body is `buffered_body` if given, and is otherwise read from `request`.
+/// `name` is the key or counter from the path. The body is `buffered_body` if given, and is
+/// otherwise read from `request`.
 async fn handle_fast_route(
     app: &App,
-    (fast_route, name): (FastRoute, String),
+    fast_route: FastRoute,
+    name: String,
     request: &mut Request,
     buffered_body: Option<Bytes>,
 ) -> Response {
-    let (method, started) = (request.method().clone(), Instant::now());
+    let method = request.method().clone();
+    let started = Instant::now();
+
     let mut response = 'answer: {
         if let Err(problem) = app.admit(request, Some(fast_route.route())) {
             break 'answer problem.into_response();
         }
+
         // Reject a write if the cluster's idempotency table has no space for this client's key.
         if let Some(rejection) = check_key_quota(app, request).await {
             break 'answer rejection;
         }
-        let (state, path) = (State(Arc::clone(app)), Ok(Path(name)));
+
+        // The handlers take the arguments that the router's extractors would produce.
+        let state = State(Arc::clone(app));
+        let path = Ok(Path(name));
         let query = RawQuery(request.uri().query().map(str::to_owned));
         let headers = std::mem::take(request.headers_mut());
         let (body, _permit) = match buffered_body {
@@ -285,6 +314,7 @@ async fn handle_fast_route(
                 Err(problem) => break 'answer problem.into_response(),
             },
         };
+
         match fast_route {
             FastRoute::ReadKey => keys::read(state, path, query, Method::GET, headers).await,
             FastRoute::ReadCounter => counters::read(state, path, query).await,
@@ -293,6 +323,7 @@ async fn handle_fast_route(
         }
         .into_response()
     };
+
     app.record_response(fast_route.route(), &method, &mut response, started.elapsed());
     response
 }

@@ -35,20 +35,22 @@ pub(crate) fn parse_query(text: &str) -> bool {
     let known = Query::parse_known(Some(text), &PARAMS);
     let Ok(query) = Query::parse(Some(text), &PARAMS) else { return false };
     assert!(known.is_ok(), "ignoring unknown parameters accepts no less");
+
     let pair = |name| Some(format!("{}={}", encode(name), encode(query.get(name)?)));
     let encoded = PARAMS.into_iter().filter_map(pair).collect::<Vec<_>>().join("&");
     let copy = Query::parse(Some(&encoded), &PARAMS).expect("the encoded query is valid");
     assert_eq!(PARAMS.map(|name| copy.get(name)), PARAMS.map(|name| query.get(name)));
 
     let timeout = query.timeout().ok().flatten();
-    assert!(timeout.is_none_or(|it| (1..=TIMEOUT_MS_MAX.into()).contains(&it.as_millis())));
+    assert!(timeout.is_none_or(|time| (1..=TIMEOUT_MS_MAX.into()).contains(&time.as_millis())));
     assert!(query.ttl_ms().ok().flatten().is_none_or(|ttl| (1..=TTL_MS_MAX).contains(&ttl)));
     assert!(query.prefix().unwrap_or_default().len() <= KEY_BYTES_MAX);
     if let Ok(Some(cursor)) = query.since() {
         assert_eq!(Some(&*cursor.to_string()), query.get("since"));
         assert!(cursor.min_revision >= cursor.position.revision());
     }
-    [
+
+    let validity = [
         query.add().is_ok(),
         query.allowed_risks().is_ok(),
         query.expect().is_ok() && query.expected_index().is_ok(),
@@ -61,7 +63,8 @@ pub(crate) fn parse_query(text: &str) -> bool {
         query.time_ms().is_ok(),
         query.ttl().is_ok(),
         query.ttl_ms().is_ok(),
-    ] == [true; 12]
+    ];
+    !validity.contains(&false)
 }
 
 /// Converts lines of the form `name:value` to headers, and skips invalid lines.
@@ -79,6 +82,7 @@ pub fn header_map(data: &[u8]) -> HeaderMap {
 /// does not change the key. Returns whether all headers are valid.
 pub(crate) fn parse_headers(data: &[u8]) -> bool {
     let headers = header_map(data);
+
     let conditions = Conditions::from_headers(&headers);
     if let Ok(conditions) = &conditions
         && headers.contains_key(IF_MATCH)
@@ -89,6 +93,7 @@ pub(crate) fn parse_headers(data: &[u8]) -> bool {
             assert!(!(conditions.if_match(revision) && negated.if_none_match(revision)));
         }
     }
+
     let key = IdempotencyKey::from_headers(&headers);
     if let Ok(Some(key)) = &key {
         let bare = key.clone().into_bare();
@@ -96,13 +101,19 @@ pub(crate) fn parse_headers(data: &[u8]) -> bool {
         let copy = IdempotencyKey::from_headers(&header_map(quoted.as_bytes())).ok().flatten();
         assert_eq!(copy.map(IdempotencyKey::into_bare), Some(bare));
     }
+
     let token = headers.get(AUTHORIZATION).map(|value| parse_bearer(value.as_bytes()));
-    let (hosts, mut request) = (KnownHosts::default(), Request::new(Body::empty()));
+    let has_malformed_token = token == Some(None);
+
+    // Unlike `&&`, `&` runs every check.
+    let hosts = KnownHosts::default();
+    let mut request = Request::new(Body::empty());
     *request.headers_mut() = headers.clone();
     let is_local = check_host_header(request.version(), &headers).is_ok()
         & hosts.check_host(&request).is_ok()
         & hosts.check_origin(&headers).is_ok();
-    is_local && conditions.is_ok() && key.is_ok() && token != Some(None)
+
+    is_local && conditions.is_ok() && key.is_ok() && !has_malformed_token
 }
 
 /// Parses the body of a transaction. Checks its limits, and that its canonical JSON parses to the
@@ -110,17 +121,20 @@ pub(crate) fn parse_headers(data: &[u8]) -> bool {
 pub(crate) fn parse_transaction(data: &[u8]) -> bool {
     let parse = |body: Vec<u8>| transactions::parse_transaction(&body.into()).ok();
     let Some(transaction) = parse(data.to_vec()) else { return false };
+
     let Change { expect, put, delete } = &transaction.change;
     let keys: Vec<_> = expect.keys().chain(put.keys()).chain(delete).collect();
     assert!(keys.len() <= transactions::KEYS_MAX);
     assert!(keys.iter().all(|key| (1..=KEY_BYTES_MAX).contains(&key.len())));
+
     let put = put.iter().map(|(key, put)| {
-        let (value, keep_ttl) = (Base64::encode_string(&put.value), &transaction.keep_ttl);
-        let fields =
-            json!({ "value": value, "ttl_ms": put.ttl_ms, "keep_ttl": keep_ttl.contains(key) });
+        let value = Base64::encode_string(&put.value);
+        let keep_ttl = transaction.keep_ttl.contains(key);
+        let fields = json!({ "value": value, "ttl_ms": put.ttl_ms, "keep_ttl": keep_ttl });
         (key.clone(), fields)
     });
-    let (put, prefixes) = (put.collect::<Map<_, _>>(), &transaction.delete_prefixes);
+    let put: Map<_, _> = put.collect();
+    let prefixes = &transaction.delete_prefixes;
     let body =
         json!({ "expect": expect, "put": put, "delete": delete, "delete_prefixes": prefixes });
     assert_eq!(parse(body.to_string().into_bytes()), Some(transaction));

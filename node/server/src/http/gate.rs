@@ -143,6 +143,7 @@ impl Gate {
         path: Option<&str>,
     ) -> Result<Grant, Problem> {
         let grant = self.check(request, path)?;
+
         if grant.prefixes().is_some()
             // A forwarding member that knows the token's prefixes has replaced the key already.
             && forwarded_grant(request).is_none_or(|grant| !grant.is_restricted())
@@ -165,29 +166,41 @@ impl Gate {
         if path == Some("/modules/{name}") && request.method() == axum::http::Method::GET {
             return Ok(Role::Read.into());
         }
+
         // Only a request that comes directly from a client connection has a `ClientInfo`.
         if let Some(ClientInfo { address, .. }) = request.extensions().get() {
-            if self.limits.rate_of(*address).is_some() {
-                let is_poll = may_long_poll(request);
-                let limiter =
-                    if is_poll { &self.long_poll_rate_limiter } else { &self.rate_limiter };
-                if !limiter.try_acquire(&self.limits, *address, Instant::now()) {
-                    return Err(Problem::rate_limited());
-                }
-            }
+            self.check_rate(request, *address)?;
             check_host_header(request.version(), request.headers())?;
         }
+
         let RequiredAccess::Role(required_role) = document().required_role(path, request.method())
         else {
             // The route is public, so no token is needed.
             return Ok(Role::Read.into());
         };
+
         let grant = self.authenticate(request)?;
         if let Some(route) = path {
-            authorize(&grant, request, (route, required_role))?;
+            authorize(&grant, request, route, required_role)?;
         }
+
         check_announced_body(request)?;
         Ok(grant)
+    }
+
+    /// Counts a request against the rate limit of `address`, and fails with 429 if it is exceeded.
+    fn check_rate(&self, request: &Request, address: IpAddr) -> Result<(), Problem> {
+        if self.limits.rate_of(address).is_none() {
+            return Ok(());
+        }
+
+        // Long polls are limited separately, so that they can't use up the allowance of writes.
+        let limiter =
+            if may_long_poll(request) { &self.long_poll_rate_limiter } else { &self.rate_limiter };
+        if !limiter.try_acquire(&self.limits, address, Instant::now()) {
+            return Err(Problem::rate_limited());
+        }
+        Ok(())
     }
 
     /// Returns the permissions of the request's client. Without tokens, rejects cross-origin
@@ -199,6 +212,7 @@ impl Gate {
             // The forwarding member has already checked the token and the origin.
             return Ok(grant.clone());
         }
+
         let token = request.headers().get(AUTHORIZATION).map(|value| value.as_bytes());
         let grant = tokens.grant(token).map_err(Problem::unauthorized)?;
         if forwarded.is_some_and(|forwarded| forwarded.is_restricted() && *forwarded != grant) {
@@ -206,9 +220,11 @@ impl Gate {
             let hint = "give the token the same entry in [[tokens]] on all members, and reload";
             return Err(Problem::unavailable(detail, hint));
         }
+
         // The member requires neither tokens nor client certificates (`Guarded::No`).
         if tokens.is_empty() && self.guarded == Guarded::No {
             self.known_hosts.check_origin(request.headers())?;
+
             // `requires_known_host` is set on a loopback listener, and only a direct (not
             // forwarded) request has a `ClientInfo`.
             if self.requires_known_host && request.extensions().get::<ClientInfo>().is_some() {
@@ -223,16 +239,20 @@ impl Gate {
         &'a self,
         request: &Request,
     ) -> impl FnOnce() -> Result<(), Problem> + use<'a> {
+        // For any other request, `token` and all grants are `None`, so the check always passes.
         let token = may_long_poll(request).then(|| request.headers().get(AUTHORIZATION).cloned());
         let grant = move || {
             let token = token.as_ref()?.as_ref().map(|value| value.as_bytes());
             Some(self.tokens.read().unwrap_or_else(PoisonError::into_inner).grant(token))
         };
+
         let before = grant().and_then(Result::ok);
         move || {
-            let is_unchanged = grant().transpose().map_err(Problem::unauthorized)? == before;
-            let changed = || Problem::unavailable("the token's permissions changed", "try again");
-            is_unchanged.then_some(()).ok_or_else(changed)
+            let after = grant().transpose().map_err(Problem::unauthorized)?;
+            if after != before {
+                return Err(Problem::unavailable("the token's permissions changed", "try again"));
+            }
+            Ok(())
         }
     }
 }
@@ -250,7 +270,9 @@ impl<S: StateMachine> Context<S> {
         route: Option<&str>,
     ) -> Result<Grant, Problem> {
         let grant = self.gate.admit(request, route)?;
-        route.map_or(Ok(()), |route| witness::check_route(self, request.method(), route))?;
+        if let Some(route) = route {
+            witness::check_route(self, request.method(), route)?;
+        }
         Ok(grant)
     }
 }
@@ -265,13 +287,18 @@ pub(super) async fn gate_middleware<S: StateMachine>(
     let recheck = app.gate.recheck(&request);
     let grant = app.admit(&mut request, matched.as_ref().map(super::route_label))?;
     request.extensions_mut().insert(grant);
+
     // Reject a write if the cluster's idempotency table has no space for this client's key.
     if let Some(rejection) = check_key_quota(&app, &request).await {
         return Ok(rejection);
     }
+
     let (body, _permit) = body::receive(&app.gate, &mut request).await?;
     let response = next.run(request.map(|_| body.into())).await;
-    recheck().map(|()| response)
+
+    // The token may have been revoked during a long poll.
+    recheck()?;
+    Ok(response)
 }
 
 impl Problem {

@@ -34,11 +34,13 @@ impl IdempotencyKey {
         let mut values =
             headers.get_all(const { HeaderName::from_static(IDEMPOTENCY_HEADER) }).iter();
         let Some(value) = values.next() else { return Ok(None) };
+
         let raw = value.as_bytes();
         let (bare, quoted) = match unquote(raw) {
             Some(bare) => (bare.into(), Some(Bytes::copy_from_slice(raw))),
             None => (Bytes::copy_from_slice(raw), None),
         };
+
         let is_valid = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&bare.len())
             && bare.iter().all(u8::is_ascii_graphic);
         if !is_valid || values.next().is_some() {
@@ -67,7 +69,7 @@ impl IdempotencyKey {
     /// claim (an exclusive lease), so that its retries are recognized.
     pub(super) fn claimant_id(&self) -> u64 {
         let hash = digest::hash_parts(&[b"holm claimant", &self.bare]);
-        u64::from_le_bytes(hash[..8].try_into().expect("a hash is longer"))
+        u64::from_le_bytes(*hash.first_chunk().expect("a hash is longer"))
     }
 
     /// Returns the spelling of the idempotency key, quoted or bare, under which to propose the
@@ -86,6 +88,7 @@ impl IdempotencyKey {
         // it needs no reservation.
         let quoted = self.quoted.as_ref().filter(|key| key.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
         let Some(quoted) = quoted else { return Ok(self.bare.clone()) };
+
         match Box::pin(node.reserve_idempotency_key(quoted.clone())).await {
             Ok(()) => Ok(self.bare.clone()),
             Err(Error::KeyReused) => Ok(quoted.clone()),
@@ -112,7 +115,9 @@ pub(super) async fn resolve_key<S: StateMachine>(
 /// a non-empty quoted string.
 fn unquote(raw: &[u8]) -> Option<Vec<u8>> {
     let inner = raw.strip_prefix(b"\"")?.strip_suffix(b"\"").filter(|inner| !inner.is_empty())?;
-    let (mut bare, mut bytes) = (Vec::with_capacity(inner.len()), inner.iter());
+
+    let mut bare = Vec::with_capacity(inner.len());
+    let mut bytes = inner.iter();
     while let Some(byte) = bytes.next() {
         bare.push(match byte {
             b'"' => return None,
@@ -174,6 +179,7 @@ impl<'a, S: StateMachine> IdempotentOperation<'a, S> {
         let Some(key) = key.map(IdempotencyKey::into_bare) else {
             return Ok(Self { node, key: None, attempt: Attempt::First });
         };
+
         // The operation has not started until the record is committed, so an error here is safe to
         // retry.
         let retryable = |error: Error| Problem::from_read_error(&error);
@@ -181,6 +187,7 @@ impl<'a, S: StateMachine> IdempotentOperation<'a, S> {
         let own_record =
             AttemptRecord { request: digest::hash_parts(request), baseline, nonce: node.random() };
         let record_bytes = postcard::to_stdvec(&own_record).expect("numbers are always encodable");
+
         // `stored` is the first record committed under this key. The random nonce makes `stored`
         // equal to `own_record` only if this attempt was the first.
         let stored = match node.put_record_if_absent(&[b"begun", &key], &record_bytes).await {
@@ -189,6 +196,7 @@ impl<'a, S: StateMachine> IdempotentOperation<'a, S> {
             Err(Error::DiskFull) => return Ok(Self { node, key: None, attempt: Attempt::First }),
             stored => stored.map_err(retryable)?,
         };
+
         let attempt = match postcard::from_bytes(&stored) {
             Ok(stored) if own_record == stored => Attempt::First,
             Ok(AttemptRecord { request, baseline, .. }) if request == own_record.request => {

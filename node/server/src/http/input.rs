@@ -1,6 +1,6 @@
 //! Validation of a request's path, query parameters and body, before the request reaches the node.
 
-use super::store::changes::SinceCursor;
+use super::store::cursor::SinceCursor;
 use super::{KEY_BYTES_MAX, TIMEOUT_MS_MAX};
 use crate::web::response::Problem;
 use axum::body::Bytes;
@@ -15,6 +15,8 @@ use percent_encoding::percent_decode_str;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The default `ttl_s`: one hour.
+const DEFAULT_TTL: Duration = Duration::from_secs(3600);
 /// The maximum `ttl_s`: 400 days.
 const TTL_S_MAX: u64 = 400 * 24 * 3600;
 /// The maximum `ttl_ms`: 400 days.
@@ -34,7 +36,9 @@ impl Query {
         let mut params = BTreeMap::new();
         for pair in raw.unwrap_or("").split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let (name, value) = (decode_component(name)?, decode_component(value)?);
+            let name = decode_component(name)?;
+            let value = decode_component(value)?;
+
             if !allowed_params.contains(&name.as_str()) {
                 let hint = format!("this route accepts {}", allowed_params.join(", "));
                 return Err(Problem::bad_request(format!("unknown parameter `{name}`"), hint));
@@ -273,7 +277,7 @@ impl Query {
 
     /// Parses `ttl_s`, the lifetime of a join ticket, which defaults to one hour.
     pub(super) fn ttl(&self) -> Result<Duration, Problem> {
-        let Some(text) = self.0.get("ttl_s") else { return Ok(Duration::from_secs(3600)) };
+        let Some(text) = self.0.get("ttl_s") else { return Ok(DEFAULT_TTL) };
         match text.parse() {
             Ok(seconds @ 1..=TTL_S_MAX) => Ok(Duration::from_secs(seconds)),
             _ => Err(Problem::bad_request(
@@ -284,6 +288,7 @@ impl Query {
     }
 }
 
+/// Parses the `at_least` parameter: the log index that a member must have applied before a read.
 fn parse_at_least(text: &str) -> Result<Index, Problem> {
     text.parse().map(Index).map_err(|_| {
         let hint = "use the index from the response to a write, or from Holm-Index";
@@ -310,6 +315,7 @@ pub(super) fn path_name(path: PathInput, bytes_max: usize) -> Result<String, Pro
         let hint = "encode the text as UTF-8, then percent-encode it";
         Problem::bad_request(rejection.body_text(), hint)
     })?;
+
     if name.is_empty() || name.len() > bytes_max {
         let detail = format!("the name in the path has {} bytes", name.len());
         return Err(Problem::bad_request(detail, format!("use 1 to {bytes_max} bytes")));
@@ -328,6 +334,7 @@ pub(super) fn require_empty_body(body: BodyInput) -> Result<(), Problem> {
     if read_body(body)?.is_empty() {
         return Ok(());
     }
+
     let hint = "omit the body; pass a counter's amount in the query, as ?add=N";
     Err(Problem::bad_request("this request takes no body", hint))
 }

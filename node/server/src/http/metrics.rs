@@ -1,6 +1,8 @@
 //! The Prometheus output of `/metrics`. [`HttpMetrics`] records HTTP requests, and all other values
 //! come from the node. Metric names follow etcd's where etcd has an equivalent.
 
+mod prometheus;
+
 use super::store::couriers::{imported_keys_age, now_ms};
 use crate::log;
 use axum::http::{Method, StatusCode};
@@ -11,10 +13,10 @@ use holm_runtime::courier::Summary;
 use holm_runtime::handle::{Node, NodeInternals};
 use holm_runtime::store::StoreUsage;
 use holm_runtime::{Loss, StateMachine, StateProblem, WitnessState, WitnessStatus};
+use prometheus::{Decimal, PrometheusWriter};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -56,6 +58,24 @@ struct RouteMetrics {
     durations: Distribution,
 }
 
+/// All values that `/metrics` reports, apart from those that [`HttpMetrics`] records.
+pub(super) struct MemberMetrics<'a> {
+    pub(super) status: &'a Status,
+    pub(super) timeouts: &'a Timeouts,
+    pub(super) witness: Option<&'a WitnessStatus>,
+    /// The consequences of losing each site and member.
+    pub(super) losses: &'a [Loss],
+    pub(super) node_metrics: &'a Metrics,
+    pub(super) proposal_latency: &'a Distribution,
+    /// The number of rejected requests and connections, by limit.
+    pub(super) rejections: &'a BTreeMap<&'static str, u64>,
+    /// The number of detected corruptions, by file type.
+    pub(super) corruptions: &'a [(&'a str, u64)],
+    pub(super) state: Option<StateHealth>,
+    pub(super) store: Option<StoreUsage>,
+    pub(super) couriers: &'a [Summary],
+}
+
 /// The state machine's part of the status and the metrics.
 #[derive(Serialize)]
 pub(super) struct StateHealth {
@@ -65,13 +85,18 @@ pub(super) struct StateHealth {
     pub(super) state_problem: Option<StateProblem>,
 }
 
-fn serialize_problem<T: Serializer>(it: &Option<StateProblem>, to: T) -> Result<T::Ok, T::Error> {
-    it.as_ref().map(|it| json!({ "kind": it.kind(), "message": it.to_string() })).serialize(to)
+fn serialize_problem<S: Serializer>(
+    problem: &Option<StateProblem>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let to_json =
+        |problem: &StateProblem| json!({ "kind": problem.kind(), "message": problem.to_string() });
+    problem.as_ref().map(to_json).serialize(serializer)
 }
 
 impl StateHealth {
     /// Returns `None` on a witness, which runs no state machine.
-    pub(super) fn of<S: StateMachine>(node: &Node<S>) -> Option<Self> {
+    pub(super) fn from_node<S: StateMachine>(node: &Node<S>) -> Option<Self> {
         (!node.is_witness()).then(|| Self {
             state_version: node.system().version(),
             supported_state_version: S::STATE_VERSION,
@@ -98,6 +123,7 @@ impl HttpMetrics {
             Method::DELETE => "DELETE",
             _ => "other",
         };
+
         let mut routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
         if !routes.contains_key(route) {
             // One bucket per bound, plus one for longer durations.
@@ -105,37 +131,35 @@ impl HttpMetrics {
             let durations = Distribution { bounds: &DURATION_BOUNDS_US, counts, sum: 0 };
             routes.insert(route.to_owned(), RouteMetrics { responses: BTreeMap::new(), durations });
         }
+
         let RouteMetrics { responses, durations } = routes.get_mut(route).expect("added above");
         *responses.entry((method, status.as_u16())).or_default() += 1;
+
         let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         durations.counts[DURATION_BOUNDS_US.partition_point(|bound| *bound < micros)] += 1;
         durations.sum += micros;
     }
 
     /// Renders all metrics of a member in the Prometheus text format.
-    pub(super) fn render(
-        &self,
-        (status, timeouts, witness, losses): (&Status, &Timeouts, Option<&WitnessStatus>, &[Loss]),
-        node_metrics: &Metrics,
-        proposal_latency: &Distribution,
-        rejections: &BTreeMap<&'static str, u64>,
-        corruptions: &[(&str, u64)],
-        (state, store, couriers): (Option<StateHealth>, Option<StoreUsage>, &[Summary]),
-    ) -> String {
+    pub(super) fn render(&self, member: &MemberMetrics<'_>) -> String {
         let mut text = PrometheusWriter::default();
-        write_gauges(&mut text, status);
-        write_timeouts(&mut text, timeouts);
-        write_witness(&mut text, status, witness);
-        write_losses(&mut text, losses);
-        write_counters(&mut text, status, node_metrics);
-        write_corruptions(&mut text, corruptions);
-        write_histograms(&mut text, node_metrics, proposal_latency);
-        write_peers(&mut text, status, node_metrics);
-        write_links(&mut text, status);
-        state.iter().for_each(|state| write_state(&mut text, state));
-        write_store(&mut text, store.as_ref());
-        write_couriers(&mut text, couriers);
-        self.write_http_metrics(&mut text, rejections);
+        write_gauges(&mut text, member.status);
+        write_timeouts(&mut text, member.timeouts);
+        write_witness(&mut text, member.status, member.witness);
+        write_losses(&mut text, member.losses);
+        write_counters(&mut text, member.status, member.node_metrics);
+        write_corruptions(&mut text, member.corruptions);
+        write_histograms(&mut text, member.node_metrics, member.proposal_latency);
+        write_peers(&mut text, member.status, member.node_metrics);
+        write_links(&mut text, member.status);
+
+        if let Some(state) = &member.state {
+            write_state(&mut text, state);
+        }
+        write_store(&mut text, member.store.as_ref());
+        write_couriers(&mut text, member.couriers);
+        self.write_http_metrics(&mut text, member.rejections);
+
         let help = "Log lines dropped because standard error was blocked.";
         text.single("holm_log_lines_dropped_total", "counter", help, log::dropped_lines());
         text.finish()
@@ -162,11 +186,13 @@ impl HttpMetrics {
                 );
             }
         }
+
         let help = "Latency of HTTP requests, from the request head to the response.";
         text.family("holm_http_request_duration_seconds", "histogram", help);
         for (route, RouteMetrics { durations, .. }) in routes.iter() {
             text.duration_histogram(&[("route", route)], durations);
         }
+
         text.family(
             "holm_http_refused_total",
             "counter",
@@ -189,17 +215,22 @@ fn write_couriers(text: &mut PrometheusWriter, couriers: &[Summary]) {
             }
         }
     };
+
     let help = "Time since the imported keys were exported, and at least since their import.";
     gauge("holm_courier_held_age_seconds", help, |summary| imported_keys_age(summary, now_ms()));
+
     let help = "Time since the newest bundle was imported; independent of the sender's clock.";
     gauge("holm_courier_last_import_age_seconds", help, |summary| {
-        Some(now_ms().abs_diff(summary.imported_at_ms?) / 1000)
+        Some(Duration::from_millis(now_ms().abs_diff(summary.imported_at_ms?)).as_secs())
     });
+
     gauge("holm_courier_held_keys", "Keys imported from the remote cluster.", |summary| {
         Some(summary.held_keys)
     });
+
     let help = "Requests awaiting a response from the remote cluster.";
     gauge("holm_courier_open_requests", help, |summary| Some(summary.open_requests));
+
     let help = "Responses that the remote cluster has not acknowledged.";
     gauge("holm_courier_unconfirmed_answers", help, |summary| Some(summary.unconfirmed_answers));
 }
@@ -207,10 +238,13 @@ fn write_couriers(text: &mut PrometheusWriter, couriers: &[Summary]) {
 /// Appends the gauges for the member's identity, role, disk state, log indexes and replication lag.
 fn write_gauges(text: &mut PrometheusWriter, status: &Status) {
     text.family("holm_info", "gauge", "The member's cluster, id and version, as labels.");
-    let (node, version) = (status.node.to_string(), env!("CARGO_PKG_VERSION"));
+    let node = status.node.to_string();
+    let version = env!("CARGO_PKG_VERSION");
     text.sample(&[("cluster", &status.cluster), ("node", &node), ("version", version)], 1);
+
     text.family("holm_role", "gauge", "1 for the member's current Raft role.");
     text.sample(&[("role", &status.role)], 1);
+
     text.family("holm_disk", "gauge", "1 for the current state of the member's disk.");
     let disk = match status.disk.state {
         DiskState::Ok => "ok",
@@ -218,10 +252,11 @@ fn write_gauges(text: &mut PrometheusWriter, status: &Status) {
         DiskState::Full => "full",
     };
     text.sample(&[("state", disk)], 1);
+
     let help = "Time for which the disk has been stalled or full; 0 if it is healthy.";
-    // Three decimal places convert milliseconds to seconds.
-    let trouble_seconds = Decimal { value: status.disk.for_ms, digits: 3 };
+    let trouble_seconds = Decimal::seconds_from_millis(status.disk.for_ms);
     text.single("holm_disk_trouble_seconds", "gauge", help, trouble_seconds);
+
     let is_leader = status.leader == Some(status.node);
     let gauges = [
         ("holm_has_leader", "1 if the member knows a leader.", u64::from(status.leader.is_some())),
@@ -237,6 +272,7 @@ fn write_gauges(text: &mut PrometheusWriter, status: &Status) {
     for (name, help, value) in gauges {
         text.single(name, "gauge", help, value);
     }
+
     text.family("holm_trails_entries", "gauge", "Replication lag of a member, in log entries.");
     for member in &status.members {
         if let Some(lag) = member.trails {
@@ -248,17 +284,23 @@ fn write_gauges(text: &mut PrometheusWriter, status: &Status) {
 /// Appends the timeouts in effect, the round-trip time that they follow, and the priority.
 fn write_timeouts(text: &mut PrometheusWriter, timeouts: &Timeouts) {
     let mut gauge =
-        |name, help, value| text.single(name, "gauge", help, Decimal { value, digits: 3 });
+        |name, help, millis| text.single(name, "gauge", help, Decimal::seconds_from_millis(millis));
+
     let help = "Round-trip time to the farthest voter that a quorum may need, or to the leader.";
     gauge("holm_quorum_round_trip_time_seconds", help, timeouts.round_trip_ms);
+
     let help = "The configured election timeout.";
     gauge("holm_base_election_timeout_seconds", help, timeouts.base_election_timeout_ms);
+
     let help = "The election timeout in effect.";
     gauge("holm_election_timeout_seconds", help, timeouts.election_timeout_ms);
+
     let help = "The heartbeat interval that the member requests.";
     gauge("holm_heartbeat_interval_seconds", help, timeouts.heartbeat_ms);
+
     let help = "The default request timeout in effect.";
     gauge("holm_request_timeout_seconds", help, timeouts.request_timeout_ms);
+
     text.single("holm_priority", "gauge", "The member's priority as leader.", timeouts.priority);
 }
 
@@ -269,11 +311,13 @@ fn write_witness(text: &mut PrometheusWriter, status: &Status, witness: Option<&
     let is_witness = u8::from(id == Some(status.node));
     text.single("holm_is_witness", "gauge", "1 if the member is the witness.", is_witness);
     text.single("holm_witness", "gauge", "The witness's id; 0 if there is none.", id.unwrap_or(0));
+
     text.family("holm_witness_active", "gauge", "1 if the witness is active; 0 on standby.");
     let state = witness.map(|witness| witness.state);
     if let Some(state) = state.filter(|state| *state != WitnessState::Unknown) {
         text.sample(&[], u8::from(state == WitnessState::Active));
     }
+
     let help = "1 if the witness is a voter on standby, and two sites have all writes.";
     text.family("holm_witness_redundant", "gauge", help);
     if let Some(is_redundant) = witness.and_then(|witness| witness.redundant) {
@@ -291,16 +335,20 @@ fn write_losses(text: &mut PrometheusWriter, losses: &[Loss]) {
             text.sample(&[label], u8::from(holds(loss)));
         }
     };
+
     let help = "1 if a connected quorum would remain after the loss of this site or member.";
     gauge("holm_loss_keeps_quorum", help, |loss| loss.keeps_quorum);
+
     let help = "1 if all writes would remain on a disk after the loss of this site or member.";
     gauge("holm_loss_keeps_writes", help, |loss| loss.keeps_writes);
 }
 
+/// Appends the state machine's versions, and its current problem, if any.
 fn write_state(text: &mut PrometheusWriter, state: &StateHealth) {
     text.single("holm_state_version", "gauge", "The version of the state.", state.state_version);
     let help = "The highest version of the state that this build supports.";
     text.single("holm_supported_state_version", "gauge", help, state.supported_state_version);
+
     text.family("holm_state_problem", "gauge", "1 for the current problem of the state machine.");
     let current = state.state_problem.as_ref().map(StateProblem::kind);
     for kind in StateProblem::KINDS {
@@ -311,11 +359,19 @@ fn write_state(text: &mut PrometheusWriter, state: &StateHealth) {
 /// Appends the store's number of keys, size and size limit. Without a store, there are no samples.
 fn write_store(text: &mut PrometheusWriter, store: Option<&StoreUsage>) {
     text.family("holm_store_keys", "gauge", "Keys in the store.");
-    store.iter().for_each(|store| text.sample(&[], store.keys));
+    if let Some(store) = store {
+        text.sample(&[], store.keys);
+    }
+
     text.family("holm_store_bytes", "gauge", "Size of the store, as counted against its limit.");
-    store.iter().for_each(|store| text.sample(&[], store.bytes));
+    if let Some(store) = store {
+        text.sample(&[], store.bytes);
+    }
+
     text.family("holm_store_limit_bytes", "gauge", "The lowest store_bytes_max of any member.");
-    store.iter().flat_map(|store| store.limit_bytes).for_each(|limit| text.sample(&[], limit));
+    if let Some(limit) = store.and_then(|store| store.limit_bytes) {
+        text.sample(&[], limit);
+    }
 }
 
 /// Appends the number of pending proposals, and the counters of events since the member started.
@@ -323,6 +379,7 @@ fn write_counters(text: &mut PrometheusWriter, status: &Status, metrics: &Metric
     let pending = metrics.proposals_pending;
     let help = "Proposals in flight on this member.";
     text.single("holm_proposals_pending", "gauge", help, pending);
+
     let counters = [
         ("holm_leader_changes_seen_total", "Leader changes seen.", metrics.leader_changes),
         ("holm_elections_total", "Elections this member started.", status.elections),
@@ -353,11 +410,13 @@ fn write_counters(text: &mut PrometheusWriter, status: &Status, metrics: &Metric
     for (name, help, value) in counters {
         text.single(name, "counter", help, value);
     }
+
     let help = "Credentials presented to this member and rejected, by kind.";
     text.family("holm_presented_refused_total", "counter", help);
     for (kind, count) in &metrics.refused {
         text.sample(&[("what", kind)], count);
     }
+
     let help = "Messages that the protocol dropped, by reason.";
     text.family("holm_messages_dropped_total", "counter", help);
     for (reason, count) in &metrics.messages_dropped {
@@ -368,7 +427,9 @@ fn write_counters(text: &mut PrometheusWriter, status: &Status, metrics: &Metric
 /// Appends the number of corruptions detected since the member started, by file type.
 fn write_corruptions(text: &mut PrometheusWriter, counts: &[(&str, u64)]) {
     text.family("holm_corruptions_total", "counter", "Corruption found in this member's files.");
-    counts.iter().for_each(|(file, count)| text.sample(&[("file", file)], count));
+    for (file, count) in counts {
+        text.sample(&[("file", file)], count);
+    }
 }
 
 /// Appends the latency histograms and the histogram of inputs per driver iteration.
@@ -408,6 +469,7 @@ fn write_histograms(
         text.family(name, "histogram", help);
         text.duration_histogram(&[], histogram);
     }
+
     text.family("holm_turn_inputs", "histogram", "Inputs processed per driver iteration.");
     text.value_histogram(&[], &metrics.turn_inputs);
 }
@@ -421,6 +483,7 @@ fn write_peers(text: &mut PrometheusWriter, status: &Status, metrics: &Metrics) 
         .filter(|member| member.node != status.node)
         .map(|member| (member.node.to_string(), member))
         .collect();
+
     text.family("holm_peer_reached", "gauge", "1 if the peer is reachable, by route; else 0.");
     for (peer, member) in &peers {
         // `reached` is `direct`, `inbound`, `via N` or `not connected`. Only the first word becomes
@@ -428,6 +491,7 @@ fn write_peers(text: &mut PrometheusWriter, status: &Status, metrics: &Metrics) 
         let route = member.reached.split(' ').next().unwrap_or_default();
         text.sample(&[("peer", peer), ("how", route)], u8::from(member.route().is_connected()));
     }
+
     let help = "Round-trip time to the peer, over its current route.";
     text.family("holm_peer_round_trip_time_seconds", "histogram", help);
     for (peer, member) in &peers {
@@ -435,14 +499,17 @@ fn write_peers(text: &mut PrometheusWriter, status: &Status, metrics: &Metrics) 
             text.duration_histogram(&[("peer", peer)], round_trips);
         }
     }
+
     text.family("holm_peer_sent_bytes_total", "counter", "Bytes sent on the link to the peer.");
     for (peer, member) in &peers {
         text.sample(&[("peer", peer)], member.sent_bytes);
     }
+
     text.family("holm_peer_received_bytes_total", "counter", "Bytes received from the peer.");
     for (peer, member) in &peers {
         text.sample(&[("peer", peer)], member.received_bytes);
     }
+
     text.family("holm_peer_frames_lost_total", "counter", "Frames lost to or from the peer.");
     for (peer, member) in &peers {
         for (reason, count) in &member.lost {
@@ -471,106 +538,4 @@ fn write_links(text: &mut PrometheusWriter, status: &Status) {
     for (reason, count) in refusals {
         text.sample(&[("reason", reason)], count);
     }
-}
-
-/// Accumulates metrics in the Prometheus text format.
-#[derive(Default)]
-struct PrometheusWriter {
-    text: String,
-    family: &'static str,
-}
-
-impl PrometheusWriter {
-    /// Starts a metric family by writing its `HELP` and `TYPE` lines.
-    fn family(&mut self, name: &'static str, kind: &str, help: &str) {
-        self.family = name;
-        self.line(format_args!("# HELP {name} {help}"));
-        self.line(format_args!("# TYPE {name} {kind}"));
-    }
-
-    /// Adds a family with a single sample and no labels.
-    fn single(&mut self, name: &'static str, kind: &str, help: &str, value: impl Display) {
-        self.family(name, kind, help);
-        self.sample(&[], value);
-    }
-
-    /// Adds a sample to the current family.
-    fn sample(&mut self, labels: &[(&str, &str)], value: impl Display) {
-        self.write_sample("", labels, value);
-    }
-
-    /// Adds a histogram of durations to the current family, converting microseconds to seconds.
-    fn duration_histogram(&mut self, labels: &[(&str, &str)], distribution: &Distribution) {
-        self.histogram(labels, distribution, |micros| Decimal { value: micros, digits: 6 });
-    }
-
-    /// Adds a histogram of unitless values to the current family.
-    fn value_histogram(&mut self, labels: &[(&str, &str)], distribution: &Distribution) {
-        self.histogram(labels, distribution, |value| Decimal { value, digits: 0 });
-    }
-
-    fn finish(self) -> String {
-        self.text
-    }
-
-    /// Writes the cumulative `_bucket` samples, `_sum` and `_count` of a histogram. `scale`
-    /// converts the bounds and the sum to the exported unit.
-    fn histogram(
-        &mut self,
-        labels: &[(&str, &str)],
-        distribution: &Distribution,
-        scale: impl Fn(u64) -> Decimal,
-    ) {
-        let mut cumulative = 0;
-        for (bucket, count) in distribution.counts.iter().enumerate() {
-            cumulative += count;
-            let bound = distribution
-                .bounds
-                .get(bucket)
-                .map_or("+Inf".into(), |bound| scale(*bound).to_string());
-            self.write_sample("_bucket", &[labels, &[("le", bound.as_str())]].concat(), cumulative);
-        }
-        self.write_sample("_sum", labels, scale(distribution.sum));
-        self.write_sample("_count", labels, cumulative);
-    }
-
-    /// Writes one sample line of the current family, with `suffix` appended to the family name.
-    fn write_sample(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
-        let name = self.family;
-        if labels.is_empty() {
-            return self.line(format_args!("{name}{suffix} {value}"));
-        }
-        let labels: Vec<_> = labels
-            .iter()
-            .map(|(label, text)| format!("{label}=\"{}\"", escape_label(text)))
-            .collect();
-        self.line(format_args!("{name}{suffix}{{{}}} {value}", labels.join(",")));
-    }
-
-    fn line(&mut self, line: impl Display) {
-        writeln!(self.text, "{line}").expect("writing to a String can't fail");
-    }
-}
-
-/// A fixed-point number, `value` / 10^`digits`, displayed without trailing zeros.
-struct Decimal {
-    value: u64,
-    digits: u32,
-}
-
-impl Display for Decimal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let divisor = 10_u64.pow(self.digits);
-        let (whole, fraction) = (self.value / divisor, self.value % divisor);
-        if fraction == 0 {
-            return write!(f, "{whole}");
-        }
-        let width = usize::try_from(self.digits).unwrap_or(0);
-        let fraction = format!("{fraction:0width$}");
-        write!(f, "{whole}.{}", fraction.trim_end_matches('0'))
-    }
-}
-
-fn escape_label(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

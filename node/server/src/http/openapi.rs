@@ -62,6 +62,7 @@ impl Document {
         let Some(operations) = self.required_roles.get(path) else {
             return RequiredAccess::Role(Role::Admin);
         };
+
         let method = if method == Method::HEAD { "get" } else { method.as_str() };
         let operation = operations.iter().find(|(name, _)| name.eq_ignore_ascii_case(method));
         operation.map_or(unknown_route_role, |(_, required_role)| *required_role)
@@ -84,6 +85,7 @@ impl Document {
     fn assemble() -> Self {
         let mut document = parse_fragment(BASE);
         document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
+
         let mut paths = Map::new();
         for part in PARTS.map(parse_fragment) {
             for (path, mut operations) in clone_object(part.get("paths")) {
@@ -94,16 +96,20 @@ impl Document {
                 }
                 assert!(paths.insert(path.clone(), operations).is_none(), "{path} appears twice");
             }
+
             for (name, schema) in clone_object(part.get("schemas")) {
                 let previous =
                     std::mem::replace(&mut document["components"]["schemas"][&name], schema);
                 assert!(previous.is_null(), "the schema {name} appears twice");
             }
         }
+
+        // An operation that grows the store can fail because the store is full.
         for (method, path) in GROWING {
             paths[path][method]["responses"]["507"] =
                 json!({ "$ref": "#/components/responses/507" });
         }
+
         let required_roles =
             paths.iter().map(|(path, operations)| (path.clone(), roles_by_method(operations)));
         let required_roles = required_roles.collect();
@@ -127,6 +133,7 @@ fn add_common_responses(method: &str, operation: &mut Value) {
         ("429", operation["operationId"] != "page_module"),
         ("503", has_body),
     ];
+
     let responses = &mut operation["responses"];
     for (status, _) in common.into_iter().filter(|(_, applies)| *applies) {
         if responses.get(status).is_none() {

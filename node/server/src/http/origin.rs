@@ -19,6 +19,8 @@ use std::net::Ipv6Addr;
 /// A header that the member's web page sends. A page of another origin can send it only after a
 /// CORS preflight request, which no member approves.
 const PAGE_HEADER: &str = "holm-page";
+const HTTP_DEFAULT_PORT: u16 = 80;
+const HTTPS_DEFAULT_PORT: u16 = 443;
 
 /// The host names under which clients may reach a member that has no tokens.
 #[derive(Clone, Debug, Default)]
@@ -44,12 +46,14 @@ impl WebOrigin {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
         let (scheme, default_port, authority) = match text.split_once("://")? {
-            ("http", authority) => ("http", 80, authority),
-            ("https", authority) => ("https", 443, authority),
+            ("http", authority) => ("http", HTTP_DEFAULT_PORT, authority),
+            ("https", authority) => ("https", HTTPS_DEFAULT_PORT, authority),
             _ => return None,
         };
+
         let is_name = |host: &&str| !host.is_empty() && !host.contains(['*', ',']);
         let host = parse_host_name(authority.as_bytes()).filter(is_name)?;
+
         let port = authority[host.len()..].strip_prefix(':').map(str::parse).transpose().ok()?;
         let port = port.filter(|port| *port != default_port);
         Some(Self { scheme, host: host.to_owned(), port })
@@ -63,6 +67,7 @@ impl KnownHosts {
     fn is_allowed(&self, host: &str) -> bool {
         let host = host.strip_suffix('.').unwrap_or(host);
         let Some((_, top_level)) = host.rsplit_once('.') else { return true };
+
         // No top-level domain starts with a digit, and browsers parse such a host as an IPv4
         // address.
         let is_address =
@@ -127,11 +132,13 @@ pub(super) fn check_host_header(version: Version, headers: &HeaderMap) -> Result
 /// optional and the name may be empty.
 fn parse_host_name(host: &[u8]) -> Option<&str> {
     let host = std::str::from_utf8(host).ok()?;
+
     // A colon inside the brackets of an IPv6 address does not start the port.
     let colon = host.bytes().rposition(|byte| matches!(byte, b':' | b']'));
     let colon = colon.filter(|position| host[*position..].starts_with(':'));
     let (name, port) =
         colon.map_or((host, ""), |position| (&host[..position], &host[position + 1..]));
+
     let is_valid = match name.strip_prefix('[') {
         Some(rest) => rest.strip_suffix(']').is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok()),
         None => name

@@ -66,10 +66,14 @@ fn courier_rule(method: &str, route: &str) -> Rule {
 pub(super) fn authorize(
     grant: &Grant,
     request: &Request,
-    (route, required): (&str, Role),
+    route: &str,
+    required: Role,
 ) -> Result<(), Problem> {
     let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
-    let (role, path) = (grant.role(), request.uri().path());
+    let role = grant.role();
+    let path = request.uri().path();
+
+    // The role `courier` includes no other role, and has its own list of operations.
     if role == TokenRole::Courier {
         return match courier_rule(method, route) {
             Rule::Denied => Err(role_error(role, required, "")),
@@ -77,10 +81,13 @@ pub(super) fn authorize(
             Rule::Allowed | Rule::Handler => Ok(()),
         };
     }
+
     if !grant.includes(required) {
         let is_for_couriers = courier_rule(method, route) != Rule::Denied;
         return Err(role_error(role, required, if is_for_couriers { " or courier" } else { "" }));
     }
+
+    // The remaining checks concern only a token that is limited to key prefixes.
     if grant.prefixes().is_none() {
         return Ok(());
     }
@@ -89,7 +96,8 @@ pub(super) fn authorize(
         Rule::NameInPath => grant.check_name(&name_in_path(route, path))?,
         Rule::Allowed | Rule::Handler => {}
     }
-    // A fenced write would reveal the fencing token of the claim that it names.
+
+    // A write that depends on a claim (a lease on a key) would reveal that claim's fencing token.
     for param in request.uri().query().unwrap_or("").split('&') {
         let (name, value) = param.split_once('=').unwrap_or((param, ""));
         if decode_component(name)? == "claim" {
@@ -105,6 +113,7 @@ pub(super) fn name_in_path<'a>(route: &str, path: &'a str) -> Cow<'a, str> {
     let (before, parameter) = route.split_once('{').unwrap_or((route, ""));
     let rest = path.strip_prefix(before).unwrap_or("");
     let name = if parameter.contains('/') { rest.split('/').next().unwrap_or("") } else { rest };
+
     // The handler rejects a name that is not UTF-8.
     percent_decode_str(name).decode_utf8_lossy()
 }
@@ -125,7 +134,10 @@ impl Grant {
         &self,
         names: impl IntoIterator<Item = &'a String>,
     ) -> Result<(), Problem> {
-        names.into_iter().try_for_each(|name| self.check_name(name))
+        for name in names {
+            self.check_name(name)?;
+        }
+        Ok(())
     }
 
     /// Fails with 403 if a remote cluster's reply names a key outside the token's prefixes. The
@@ -174,6 +186,7 @@ impl Grant {
         if self.couriers().is_none() {
             return Ok(());
         }
+
         let name = node.read(move |store| store.couriers().name_for_sender(key)).await;
         match name.map_err(|error| Problem::from_read_error(&error))? {
             Ok(name) => self.check_courier(&name),
@@ -197,6 +210,7 @@ impl Grant {
         let listed = prefixes.iter().take(LISTED_PREFIXES_MAX).map(|prefix| format!("`{prefix}`"));
         let listed = listed.collect::<Vec<_>>().join(", ");
         let more = if prefixes.len() > LISTED_PREFIXES_MAX { ", …" } else { "" };
+
         let detail = format!(
             "the token is limited to the prefixes {listed}{more}, and does not allow {subject}"
         );

@@ -8,7 +8,7 @@ use super::idempotency::IdempotencyKey;
 use super::{App, ClientInfo};
 use crate::limits::accounting_address;
 use crate::web::access::parse_bearer;
-use crate::web::response::Problem;
+use crate::web::response::{Problem, retry_after_seconds};
 use axum::extract::Request;
 use axum::http::header::{AUTHORIZATION, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderValue};
@@ -67,6 +67,13 @@ struct PeriodUsage {
     previous: u64,
 }
 
+/// The current time, and the time for which the cluster remembers an idempotency key.
+#[derive(Clone, Copy)]
+struct RetentionWindow {
+    now: Instant,
+    retention: Duration,
+}
+
 impl ClientId {
     /// Identifies a client by the hash of its token, or by its address. If the member requires no
     /// token, the header is ignored, because a client could change the unchecked value at will.
@@ -91,16 +98,18 @@ impl Usage {
         &self,
         mut client: ClientId,
         amount: u64,
-        (now, retention): (Instant, Duration),
+        RetentionWindow { now, retention }: RetentionWindow,
     ) -> (ClientId, u64) {
         let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Too many clients are tracked, so first forget those whose usage has expired.
+
+        // If too many clients are tracked, first forget those whose usage has expired.
         if clients.len() >= CLIENTS_MAX && !clients.contains_key(&client) {
             clients.retain(|_, used| now.duration_since(used.period_start) < retention * 2);
             if clients.len() >= CLIENTS_MAX {
                 client = OTHER_CLIENTS;
             }
         }
+
         let used = clients.entry(client).or_insert(PeriodUsage {
             period_start: now,
             current: 0,
@@ -111,6 +120,7 @@ impl Usage {
             let previous = if elapsed < retention * 2 { used.current } else { 0 };
             *used = PeriodUsage { period_start: now, current: 0, previous };
         }
+
         used.current += amount;
         (client, used.current + used.previous)
     }
@@ -119,6 +129,7 @@ impl Usage {
     fn refund(&self, client: ClientId, amount: u64) {
         let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(used) = clients.get_mut(&client) else { return };
+
         // Whatever the current period can't cover is subtracted from the previous period.
         used.previous = used.previous.saturating_sub(amount.saturating_sub(used.current));
         used.current = used.current.saturating_sub(amount);
@@ -126,7 +137,7 @@ impl Usage {
 
     /// Returns the client's usage that may still occupy the idempotency table. Usage is counted in
     /// periods of length `retention`, and expires at the latest one period after its own has ended.
-    fn total(&self, client: ClientId, (now, retention): (Instant, Duration)) -> u64 {
+    fn total(&self, client: ClientId, RetentionWindow { now, retention }: RetentionWindow) -> u64 {
         let clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(used) = clients.get(&client) else { return 0 };
         match now.duration_since(used.period_start) {
@@ -138,8 +149,11 @@ impl Usage {
 }
 
 /// Returns the current time and the retention period of idempotency keys.
-fn period(app: &App<impl StateMachine>) -> (Instant, Duration) {
-    (Instant::now(), Duration::from_millis(app.node.retention_ms()))
+fn retention_window(app: &App<impl StateMachine>) -> RetentionWindow {
+    RetentionWindow {
+        now: Instant::now(),
+        retention: Duration::from_millis(app.node.retention_ms()),
+    }
 }
 
 /// Checks that the idempotency table has space for the request's idempotency key, within the
@@ -171,9 +185,11 @@ impl KeyedRequest {
         if request.method().is_safe() || !is_store {
             return None;
         }
+
         // A malformed key is rejected later, by the handler.
         let key = IdempotencyKey::from_headers(request.headers()).ok()??;
         let client = ClientId::from_request(app, *request.extensions().get()?, request.headers());
+
         // A long path counts as several keys, because the stored reply may repeat the name from the
         // path.
         Some(Self { client, key, weight: 1 + (path.len() / PATH_BYTES_PER_KEY) as u64 })
@@ -195,16 +211,16 @@ impl KeyedRequest {
         if is_known(&self.key, &retries) {
             return None;
         }
+
         // If the oldest key has already expired, it makes space for the new key.
         let has_no_expired_key = retries.next_expiry_in_ms(node.system().now()) > 0;
-        let (is_nearly_full, is_full) = (
-            has_no_expired_key && retries.is_nearly_full(),
-            has_no_expired_key && retries.is_full(),
-        );
+        let is_nearly_full = has_no_expired_key && retries.is_nearly_full();
+        let is_full = has_no_expired_key && retries.is_full();
         drop(retries);
-        // `shares.keys` counts the idempotency keys that each client has used through this member.
-        let (keys, period) = (&app.shares.keys, period(app));
-        if is_nearly_full && keys.total(self.client, period) >= KEYS_PER_CLIENT {
+
+        let keys = &app.quotas.keys;
+        let window = retention_window(app);
+        if is_nearly_full && keys.total(self.client, window) >= KEYS_PER_CLIENT {
             return Some(
                 "idempotency_keys_max is (nearly) reached, and this client has used many keys",
             );
@@ -212,7 +228,8 @@ impl KeyedRequest {
         if is_full {
             return Some("idempotency_keys_max or idempotency_bytes_max is reached");
         }
-        keys.add(self.client, self.weight, period);
+
+        keys.add(self.client, self.weight, window);
         None
     }
 }
@@ -232,20 +249,24 @@ impl Reservation {
     /// request is a retry.
     pub(super) async fn acquire(
         app: &App<impl StateMachine>,
-        (caller, headers): (Option<ClientInfo>, &HeaderMap),
+        caller: Option<ClientInfo>,
+        headers: &HeaderMap,
         key: Option<&IdempotencyKey>,
         expect: &BTreeMap<String, u64>,
     ) -> Result<Self, Box<Response>> {
         let client =
             caller.map_or(OTHER_CLIENTS, |caller| ClientId::from_request(app, caller, headers));
-        let (system, usage) = (app.node.system(), &app.shares.conflict_bytes);
+        let system = app.node.system();
         let Some(key) = key.filter(|key| !expect.is_empty() && !is_known(key, &system.retries()))
         else {
             // No conflict is possible, or the reply is not stored again, so nothing is reserved.
             return Ok(Self { client, bytes: 0 });
         };
+
         let bytes = conflict_bytes(expect);
-        let (client, used) = usage.add(client, bytes, period(app));
+        let usage = &app.quotas.conflict_bytes;
+        let (client, used) = usage.add(client, bytes, retention_window(app));
+
         // The table's size excludes in-flight requests, and the client may be sending as many
         // through every other member, so multiply its usage by the number of members.
         let members = || app.node.status().borrow().members.len().max(1) as u64;
@@ -254,6 +275,7 @@ impl Reservation {
         {
             return Ok(Self { client, bytes });
         }
+
         usage.refund(client, bytes);
         let detail = "this client's conflicts have exhausted its share of idempotency_bytes_max";
         match reject_unless_retry(app, key, detail).await {
@@ -270,7 +292,7 @@ impl Reservation {
             Changed::Conflict { revisions } => conflict_bytes(revisions),
         };
         if self.bytes > needed {
-            app.shares.conflict_bytes.refund(self.client, self.bytes - needed);
+            app.quotas.conflict_bytes.refund(self.client, self.bytes - needed);
         }
     }
 }
@@ -292,17 +314,21 @@ async fn reject_unless_retry(
     if let Err(error) = node.catch_up().await {
         return Some(Problem::from_read_error(&error).into_response());
     }
+
     let retries = node.system().retries();
     if is_known(key, &retries) {
         return None;
     }
-    let seconds = retries.next_expiry_in_ms(node.system().now()).div_ceil(1000).max(1);
+
+    // The table has space again once its oldest key expires.
+    let seconds = retry_after_seconds(retries.next_expiry_in_ms(node.system().now()));
     let hint = "nothing was changed: try again later, or shorten idempotency_retention_s";
     let mut response = Problem::unavailable(detail, hint).into_response();
     response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
     Some(response)
 }
 
+/// Returns whether the cluster's idempotency table has `key`, with or without its quotes.
 fn is_known(key: &IdempotencyKey, retries: &RetryCache) -> bool {
     key.spellings().any(|name| retries.contains_key(name))
 }
@@ -322,7 +348,7 @@ mod tests {
     fn usage_is_refunded_and_expires() {
         let (usage, prefix, retention) =
             (Usage::default(), Instant::now(), Duration::from_secs(600));
-        let after = |periods| (prefix + retention * periods, retention);
+        let after = |periods| RetentionWindow { now: prefix + retention * periods, retention };
         let [one, other] = [1, 2].map(|host| ClientId::Address([10, 0, 0, host].into()));
         assert_eq!(usage.add(one, 1_000, after(0)), (one, 1_000));
         assert_eq!((usage.total(one, after(0)), usage.total(other, after(0))), (1_000, 0));

@@ -3,6 +3,7 @@
 pub(super) mod changes;
 pub(super) mod counters;
 pub mod couriers;
+pub(super) mod cursor;
 pub(super) mod keys;
 pub(super) mod long_polls;
 mod page_body;

@@ -15,7 +15,11 @@ pub(super) fn check_route(
     method: &Method,
     route: &str,
 ) -> Result<(), Problem> {
+    if !app.node.is_witness() {
+        return Ok(());
+    }
+
     let is_monitoring =
-        || !route.starts_with("/v1/") || method.is_safe() && MONITORING_ROUTES.contains(&route);
-    if app.node.is_witness() && !is_monitoring() { Err(Problem::witness()) } else { Ok(()) }
+        !route.starts_with("/v1/") || (method.is_safe() && MONITORING_ROUTES.contains(&route));
+    if is_monitoring { Ok(()) } else { Err(Problem::witness()) }
 }

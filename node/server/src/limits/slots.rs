@@ -46,7 +46,7 @@ pub(crate) struct Slot {
 #[derive(Debug)]
 pub(crate) struct LongPollPermit(Arc<Slot>);
 
-/// Returns the part of a connection limit that long polls may use.
+/// Returns the three quarters of a connection limit that long polls may use.
 pub(super) fn long_poll_share(limit: usize) -> usize {
     (limit - limit.div_ceil(4)).max(1)
 }
@@ -56,7 +56,9 @@ impl Slots {
         let counts = |total_max, per_address_max| {
             Mutex::new(Counts { total_max, per_address_max, total: 0, by_address: BTreeMap::new() })
         };
-        let (total, per_address) = (limits.connections_max, limits.connections_per_address_max);
+
+        let total = limits.connections_max;
+        let per_address = limits.connections_per_address_max;
         Arc::new(Self {
             connections: counts(total, per_address),
             long_polls: counts(long_poll_share(total), long_poll_share(per_address)),
@@ -71,37 +73,60 @@ impl Slots {
         address: IpAddr,
         descriptor: Descriptor,
     ) -> Result<Arc<Slot>, &'static str> {
+        // The closure releases the lock before an eviction, which takes the lock again.
         let acquire = || lock(&self.connections).acquire(address);
         while let Err(limit) = acquire() {
-            self.evict((limit != "http_connections_max").then_some(address)).ok_or(limit)?;
+            // At the limit per address, only a connection from the same address makes room.
+            let evicted_address =
+                if limit == "http_connections_max" { None } else { Some(address) };
+            if !self.evict(evicted_address) {
+                return Err(limit);
+            }
         }
-        let (slots, (input_closed, task, is_released)) = (Arc::clone(self), Default::default());
-        Ok(Arc::new(Slot { slots, address, descriptor, input_closed, task, is_released }))
+
+        Ok(Arc::new(Slot {
+            slots: Arc::clone(self),
+            address,
+            descriptor,
+            input_closed: Notify::new(),
+            task: OnceLock::new(),
+            is_released: AtomicBool::new(false),
+        }))
     }
 
-    /// Closes the oldest half-closed connection, from `address` if that is given.
-    pub(crate) fn evict(&self, address: Option<IpAddr>) -> Option<()> {
+    /// Closes the oldest half-closed connection, from `address` if that is given. Returns whether
+    /// there was one.
+    pub(crate) fn evict(&self, address: Option<IpAddr>) -> bool {
         let mut half_closed = lock(&self.half_closed);
-        let mut open =
-            half_closed.iter().enumerate().filter_map(|(at, it)| Some((at, it.upgrade()?)));
-        let (position, slot) =
-            open.find(|(_, slot)| address.is_none_or(|it| it == slot.address))?;
+        let oldest = half_closed
+            .iter()
+            .enumerate()
+            .filter_map(|(position, slot)| Some((position, slot.upgrade()?)))
+            .find(|(_, slot)| address.is_none_or(|address| address == slot.address));
+        let Some((position, slot)) = oldest else { return false };
         half_closed.remove(position);
-        slot.task.get().inspect(|task| task.abort());
+
+        // An aborted task drops its permit only later, so release the permit now.
+        if let Some(task) = slot.task.get() {
+            task.abort();
+        }
         slot.release();
-        Some(())
+        true
     }
 }
 
 impl Counts {
+    /// Counts one more use by `address`, or returns the name of the limit that is reached.
     fn acquire(&mut self, address: IpAddr) -> Result<(), &'static str> {
         if self.total >= self.total_max {
             return Err("http_connections_max");
         }
+
         let address_count = self.by_address.entry(address).or_default();
         if *address_count >= self.per_address_max {
             return Err("http_connections_per_address_max");
         }
+
         *address_count += 1;
         self.total += 1;
         Ok(())
@@ -109,6 +134,7 @@ impl Counts {
 
     fn release(&mut self, address: IpAddr) {
         self.total -= 1;
+
         let Some(address_count) = self.by_address.get_mut(&address) else { return };
         *address_count -= 1;
         if *address_count == 0 {
@@ -124,6 +150,7 @@ impl Slot {
         if self.descriptor != Descriptor::Plentiful {
             return Err("the limit of open files (ulimit -n)");
         }
+
         lock(&self.slots.long_polls).acquire(self.address)?;
         Ok(LongPollPermit(Arc::clone(self)))
     }
@@ -131,11 +158,14 @@ impl Slot {
     /// Records that the client has closed its side of the connection, which ends a long poll.
     pub(crate) fn close_input(self: &Arc<Self>) {
         self.input_closed.notify_one();
+
+        // From now on, the connection may be evicted to make room for a new one.
         let mut half_closed = lock(&self.slots.half_closed);
         half_closed.retain(|slot| slot.strong_count() > 0);
         half_closed.push_back(Arc::downgrade(self));
     }
 
+    /// Releases the permit at most once, because an evicted connection is also dropped later.
     fn release(&self) {
         if !self.is_released.swap(true, Relaxed) {
             lock(&self.slots.connections).release(self.address);

@@ -1,7 +1,7 @@
 //! Stops the store's growth while the process is short of memory. The store's size predicts the
 //! memory that a member needs, unless deletions have fragmented the heap.
 
-use super::{MEMORY_DIVISOR_MAX, field, memory_bounds};
+use super::{KIBIBYTE, MEMORY_DIVISOR_MAX, field, memory_bounds};
 use bytesize::ByteSize;
 
 /// The percentage of the usable memory above which the store stops growing.
@@ -26,16 +26,21 @@ impl MemoryPressure {
     pub(crate) fn sample(&mut self, store_bytes: u64) -> Option<u64> {
         let measure = || {
             let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-            let resident = field(&status, "RssAnon:").unwrap_or(0) << 10;
-            lowered_limit(self.limit, resident * 100 / self.usable_bytes, store_bytes)
+            let resident_bytes = field(&status, "RssAnon:").unwrap_or(0) * KIBIBYTE;
+            let used_percent = resident_bytes * 100 / self.usable_bytes;
+            lowered_limit(self.limit, used_percent, store_bytes)
         };
+
         // Freed memory stays resident until the allocator purges it.
-        let next = measure().and_then(|_| {
+        let mut next = measure();
+        if next.is_some() {
             #[cfg(feature = "mimalloc")]
             mimalloc::collect(true);
-            measure()
-        });
-        match (std::mem::replace(&mut self.limit, next), next) {
+            next = measure();
+        }
+
+        let previous = std::mem::replace(&mut self.limit, next);
+        match (previous, next) {
             (None, Some(_)) => tracing::warn!(
                 "the store stops growing, because this member uses over {STOP_PERCENT}% of {} of \
                  memory; if that lasts, restart the member to compact its heap, or add memory",
@@ -44,6 +49,7 @@ impl MemoryPressure {
             (Some(_), None) => tracing::info!("memory is free again, so the store may grow"),
             _ => {}
         }
+
         // A store this small is not the cause of the shortage.
         next.map(|limit| limit.max(self.usable_bytes / MEMORY_DIVISOR_MAX))
     }

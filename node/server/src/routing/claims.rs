@@ -17,6 +17,8 @@ use tokio::sync::OnceCell;
 
 /// The maximum number of claims that one member holds on behalf of clients.
 const CLAIMS_MAX: usize = 10_000;
+/// The number of times that a routing key's claim is renewed within the claim's duration.
+const RENEWALS_PER_DURATION: u32 = 3;
 
 /// The claims that this member holds on behalf of HTTP clients, by key.
 pub(crate) struct ClaimCache<S: StateMachine>(Mutex<BTreeMap<Bytes, Arc<CachedClaim<S>>>>);
@@ -55,7 +57,8 @@ impl Claimant {
     async fn claim<S: StateMachine>(
         &self,
         node: &Node<S>,
-        (key, duration): (&Bytes, Duration),
+        key: &Bytes,
+        duration: Duration,
     ) -> Result<Claim<S>, ClaimError> {
         // The cluster recognizes the client by `holder_id`. An unidentified client gets a random
         // id.
@@ -77,13 +80,17 @@ impl<S: StateMachine> ClaimCache<S> {
     pub(crate) async fn claim(
         &self,
         node: &Node<S>,
-        (key, duration): (Bytes, Duration),
-        (client, token): (Claimant, Option<u64>),
+        key: Bytes,
+        duration: Duration,
+        client: Claimant,
+        token: Option<u64>,
     ) -> Result<Claim<S>, ClaimError> {
         let cached = self.lock().get(&key).cloned();
+
         // Renew the cached claim if the caller has its token or, without a token, is the client
         // that acquired it.
-        if let Some((entry, claim)) = cached.as_ref().and_then(|hit| Some((hit, hit.claim.get()?)))
+        if let Some(entry) = &cached
+            && let Some(claim) = entry.claim.get()
             && token.map_or_else(
                 || entry.client.is_same_client(&client),
                 |token| token == claim.token(),
@@ -96,10 +103,13 @@ impl<S: StateMachine> ClaimCache<S> {
                 renewed => return renewed.map(|()| claim.clone()),
             }
         }
+
         if let Some(token) = token {
             return renew_with_token(node, Fence { key, token }, duration).await;
         }
-        let claim = client.claim(node, (&key, duration)).await?;
+
+        let claim = client.claim(node, &key, duration).await?;
+
         // `last_used_ms` is 0 because the client renews this claim itself: no idle timeout applies.
         let entry =
             CachedClaim { client, claim: claim.clone().into(), last_used_ms: AtomicU64::new(0) };
@@ -128,6 +138,7 @@ impl<S: StateMachine> ClaimCache<S> {
             entries.remove(key);
             claim
         };
+
         claim.with_node(node).release().await?;
         Ok(claim)
     }
@@ -139,16 +150,19 @@ impl<S: StateMachine> ClaimCache<S> {
         self: &Arc<Self>,
         node: &Node<S>,
         key: &Bytes,
-        (duration, idle_timeout): (Duration, Duration),
+        duration: Duration,
+        idle_timeout: Duration,
     ) -> Result<Claim<S>, ClaimError> {
         let entry = self.entry_for_request(node, key)?;
+
+        // Concurrent requests share the entry, so only one of them at a time runs this closure.
         let claim = || async {
-            let claim = entry.client.claim(node, (key, duration)).await?;
-            let entry_and_claim = (Arc::clone(&entry), claim.clone());
+            let claim = entry.client.claim(node, key, duration).await?;
             tokio::task::spawn(renew_while_used(
                 Arc::downgrade(self),
                 node.clone(),
-                entry_and_claim,
+                Arc::clone(&entry),
+                claim.clone(),
                 idle_timeout,
             ));
             Ok(claim)
@@ -177,8 +191,12 @@ impl<S: StateMachine> ClaimCache<S> {
             Some(entry) => entry.client,
             None => Claimant { id: Some(node.random()), connection: None },
         };
-        let (claim, last_used_ms) = (OnceCell::new(), AtomicU64::new(now));
-        let entry = Arc::new(CachedClaim { client, claim, last_used_ms });
+
+        let entry = Arc::new(CachedClaim {
+            client,
+            claim: OnceCell::new(),
+            last_used_ms: AtomicU64::new(now),
+        });
         insert(&mut entries, key.clone(), Arc::clone(&entry))?;
         Ok(entry)
     }
@@ -193,13 +211,17 @@ impl<S: StateMachine> ClaimCache<S> {
         idle_timeout_ms: u64,
     ) -> bool {
         let mut entries = self.lock();
-        let idle = now.saturating_sub(entry.last_used_ms.load(Ordering::Relaxed)) > idle_timeout_ms;
+        let idle_ms = now.saturating_sub(entry.last_used_ms.load(Ordering::Relaxed));
+        if idle_ms <= idle_timeout_ms {
+            return false;
+        }
+
         // A newer entry may have replaced `entry` under the same key, and must not be removed.
-        let idle = idle && entries.get(key).is_some_and(|cached| Arc::ptr_eq(cached, entry));
-        if idle {
+        let is_current = entries.get(key).is_some_and(|cached| Arc::ptr_eq(cached, entry));
+        if is_current {
             entries.remove(key);
         }
-        idle
+        is_current
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, Arc<CachedClaim<S>>>> {
@@ -221,6 +243,7 @@ fn insert<S: StateMachine>(
             None => Arc::strong_count(entry) > 1,
         });
     }
+
     if entries.len() >= CLAIMS_MAX && !entries.contains_key(&key) {
         return Err(ClaimError::Full { limit: CLAIMS_MAX });
     }
@@ -234,18 +257,21 @@ fn insert<S: StateMachine>(
 async fn renew_while_used<S: StateMachine>(
     claims: Weak<ClaimCache<S>>,
     node: Node<S>,
-    (entry, claim): (Arc<CachedClaim<S>>, Claim<S>),
+    entry: Arc<CachedClaim<S>>,
+    claim: Claim<S>,
     idle_timeout: Duration,
 ) {
     let idle_timeout_ms = u64::try_from(idle_timeout.as_millis()).unwrap_or(u64::MAX);
     loop {
-        tokio::time::sleep(claim.duration() / 3).await;
+        tokio::time::sleep(claim.duration() / RENEWALS_PER_DURATION).await;
+
         let Some(claims) = claims.upgrade() else { return };
         if claims.remove_idle(claim.key(), &entry, node.clock().now(), idle_timeout_ms) {
             // If the release fails, the claim simply expires.
             let _ = claim.release().await;
             return;
         }
+
         if claim.renew().await == Err(ClaimError::Lost) || !claim.is_held() {
             return;
         }
@@ -277,7 +303,7 @@ mod tests {
             let duration = Duration::from_secs(60);
             async move {
                 claims
-                    .claim_for_routing(&node, &key, (duration, duration))
+                    .claim_for_routing(&node, &key, duration, duration)
                     .await
                     .expect("free")
                     .token()

@@ -9,6 +9,10 @@ use percent_encoding::percent_decode;
 
 /// The maximum length of a host name, in bytes.
 const HOST_BYTES_MAX: usize = 253;
+/// The maximum length of the domain, which leaves room for a member's prefix and id.
+const DOMAIN_BYTES_MAX: usize = 200;
+/// The limit of DNS on a label, the text between two dots.
+const LABEL_BYTES_MAX: usize = 63;
 /// The prefix before the member's id in a host name.
 const HOST_PREFIX: &str = "app-";
 
@@ -72,7 +76,8 @@ fn key_from_path(path: &str, prefix: &str) -> Option<Bytes> {
 fn key_from_cookies(header: &[u8], name: &[u8]) -> Option<Bytes> {
     header.split(|byte| *byte == b';').find_map(|pair| {
         let offset = pair.iter().position(|byte| *byte == b'=')?;
-        let (cookie_name, value) = (pair[..offset].trim_ascii(), pair[offset + 1..].trim_ascii());
+        let cookie_name = pair[..offset].trim_ascii();
+        let value = pair[offset + 1..].trim_ascii();
         let unquoted = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\""));
         (cookie_name == name).then(|| Bytes::copy_from_slice(unquoted.unwrap_or(value)))
     })
@@ -116,12 +121,12 @@ impl Hosts {
     pub fn new(domain: &str) -> Result<Self, BadDomain> {
         let is_valid_label = |label: &str| {
             let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
-            // DNS limits a label, the text between two dots, to 63 bytes.
-            (1..=63).contains(&label.len()) && label.bytes().all(is_label_byte)
+            (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(is_label_byte)
         };
-        if domain.len() > 200 || !domain.split('.').all(is_valid_label) {
+        if domain.len() > DOMAIN_BYTES_MAX || !domain.split('.').all(is_valid_label) {
             return Err(BadDomain { domain: domain.to_owned() });
         }
+
         Ok(Self { domain: domain.to_ascii_lowercase() })
     }
 
@@ -139,6 +144,7 @@ impl Hosts {
         let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
         let number =
             name.strip_prefix(HOST_PREFIX)?.strip_suffix(&self.domain)?.strip_suffix('.')?;
+
         // Accept only the canonical spelling, without a sign or leading zeros.
         let member: u64 = number.parse().ok()?;
         (member.to_string() == number).then_some(member)
@@ -147,10 +153,9 @@ impl Hosts {
     /// Returns whether `host`, which has no port, is the domain or one of its subdomains.
     pub(crate) fn contains(&self, host: &str) -> bool {
         let Some(offset) = host.len().checked_sub(self.domain.len()) else { return false };
-        let (preceding_byte, suffix) =
-            (host.as_bytes()[..offset].last(), &host.as_bytes()[offset..]);
+        let (subdomain, suffix) = host.as_bytes().split_at(offset);
         suffix.eq_ignore_ascii_case(self.domain.as_bytes())
-            && matches!(preceding_byte, None | Some(b'.'))
+            && matches!(subdomain.last(), None | Some(b'.'))
     }
 
     /// Returns the id of the member whose host name the request is addressed to, if any.
@@ -167,23 +172,27 @@ pub(super) fn fuzz(data: &[u8]) -> bool {
     let mut is_valid = false;
     let hosts = Hosts { domain: "connect.example".into() };
     let text = String::from_utf8_lossy(data);
+
     if let Some(member) = hosts.member(&text) {
         // Apart from case, a port and a trailing dot, a member's host name has only one spelling.
         let name = text.split(':').next().unwrap_or_default().to_ascii_lowercase();
         assert_eq!(name.strip_suffix('.').unwrap_or(&name), hosts.of(member));
         is_valid = true;
     }
+
     if let Ok(hosts) = Hosts::new(&text) {
         // Under any valid domain, the host name of a member (here an arbitrary id) must parse back
         // to its id.
         assert_eq!(hosts.member(&hosts.of(7)), Some(7));
         is_valid = true;
     }
+
     let mut headers = HeaderMap::new();
     if let Ok(value) = axum::http::HeaderValue::from_bytes(data) {
         headers.insert(COOKIE, value);
     }
     let uri = text.parse().unwrap_or_default();
+
     // Any routing key found in a cookie, a path or a header must have a valid length.
     for from in [KeyFrom::Cookie("k".into()), KeyFrom::Path("/k/".into()), KeyFrom::Header(COOKIE)]
     {

@@ -5,7 +5,7 @@ use super::claims::ClaimCache;
 use super::key::BadKey;
 use super::wire::{ForwardedRequest, ForwardedResponse, Malformed};
 use super::{Options, Prefer, wire};
-use crate::web::response::Problem;
+use crate::web::response::{Problem, retry_after_seconds};
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::header::{LOCATION, RETRY_AFTER, UPGRADE};
@@ -147,15 +147,15 @@ async fn serve_forwarded<S: StateMachine>(
 ) {
     let slots = Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-        let Some(IncomingCall { request: payload, id, cancellation: ended, .. }) =
-            calls.recv().await
+        let Some(IncomingCall { request: payload, id, cancellation, .. }) = calls.recv().await
         else {
             return;
         };
         let Some(shared) = shared.upgrade() else { return };
+
         tokio::task::spawn(async move {
-            // The first argument is the id of the forwarding member.
-            let handler = shared.handle_forwarded_call(id.caller(), &payload, ended);
+            let forwarder = id.caller();
+            let handler = shared.handle_forwarded_call(forwarder, &payload, cancellation);
             if let Some(response) = handler.await {
                 shared.node.respond_to_call(id, wire::encode(&response)).await;
             }
@@ -169,6 +169,7 @@ impl<S: StateMachine> PointsInner<S> {
     async fn route(self: &Arc<Self>, mut request: Request<Body>) -> Response {
         // Only members may set this header, so drop a client's copy.
         request.headers_mut().remove(FORWARDED_BY);
+
         match self.target(&request) {
             Ok(Target::AnyMember) => self.serve_locally(request).await,
             Ok(Target::Member(member)) if member == self.node.id() => {
@@ -183,11 +184,14 @@ impl<S: StateMachine> PointsInner<S> {
     /// Determines which member has to serve a request. A member's host name takes priority over a
     /// key.
     fn target(&self, request: &Request<Body>) -> Result<Target, BadKey> {
-        let (uri, headers) = (request.uri(), request.headers());
+        let uri = request.uri();
+        let headers = request.headers();
+
         let host = self.options.hosts.as_ref().and_then(|hosts| hosts.find(uri, headers));
         if let Some(member) = host {
             return Ok(Target::Member(member));
         }
+
         for source in &self.options.keys {
             if let Some(key) = source.find(uri, headers)? {
                 return Ok(Target::Holder(key));
@@ -235,8 +239,9 @@ impl<S: StateMachine> PointsInner<S> {
     /// necessary. Returns `None` if claims are disabled.
     async fn claim(&self, key: &Bytes) -> Result<Option<Claim<S>>, ServeError> {
         let Some(duration) = self.options.claim else { return Ok(None) };
+
         // `kept` is the idle timeout: how long the claim is renewed after the key's last request.
-        match self.claims.claim_for_routing(&self.node, key, (duration, self.options.kept)).await {
+        match self.claims.claim_for_routing(&self.node, key, duration, self.options.kept).await {
             Ok(claim) => Ok(Some(claim)),
             Err(ClaimError::Taken { member, left: remaining, .. }) => {
                 let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
@@ -252,31 +257,34 @@ impl<S: StateMachine> PointsInner<S> {
 
     /// Forwards a request that is addressed to the host name of `member`.
     async fn forward_to_member(&self, member: u64, request: Request<Body>) -> Response {
-        // `formed` is whether this member has joined a cluster.
-        let (formed, is_member) = {
+        let is_member = {
             let status = self.node.status();
             let status = status.borrow();
-            (status.formed, status.members.iter().any(|peer| peer.node == member))
+            if !status.formed {
+                let detail = "this member has not joined a cluster yet";
+                return unavailable(detail, "try again, or use another member", RETRY_AFTER_S);
+            }
+            status.members.iter().any(|peer| peer.node == member)
         };
-        if !formed {
-            let detail = "this member has not joined a cluster yet";
-            return unavailable(detail, "try again, or use another member", RETRY_AFTER_S);
-        }
+
         if !is_member {
             let detail = format!("member {member} does not exist");
             let hint = "use the host of a member; GET /v1/status lists the members";
             return Problem::new(StatusCode::NOT_FOUND, "no such member", detail, hint)
                 .into_response();
         }
+
         let (parts, body) = request.into_parts();
-        match self.read_body(&parts, body).await {
-            // `None`: the request is routed by its host, so it has no routing key.
-            Ok(body) => match self.forward(member, None, &parts, body).await {
-                Ok(response) => response,
-                Err(ForwardError::ServeError(error)) => error_response(error),
-                Err(ForwardError::Unreachable) => not_serving(member, RETRY_AFTER_S),
-            },
-            Err(response) => response,
+        let body = match self.read_body(&parts, body).await {
+            Ok(body) => body,
+            Err(response) => return response,
+        };
+
+        // `None`: the request is routed by its host, so it has no routing key.
+        match self.forward(member, None, &parts, body).await {
+            Ok(response) => response,
+            Err(ForwardError::ServeError(error)) => error_response(error),
+            Err(ForwardError::Unreachable) => not_serving(member, RETRY_AFTER_S),
         }
     }
 
@@ -288,6 +296,7 @@ impl<S: StateMachine> PointsInner<S> {
         let own_id = self.node.id();
         let mut search = HolderSearch::default();
         search.next = self.likely_holder(&key, &search.tried);
+
         if search.next == Some(own_id) {
             // If this member gets the claim, the body is streamed to the handler without buffering.
             search.tried.push(own_id);
@@ -302,22 +311,40 @@ impl<S: StateMachine> PointsInner<S> {
                 }
             }
         }
+
         if let Some(redirect) = search.next.and_then(|to| self.redirect(to, &request)) {
             return redirect;
         }
+
+        self.try_candidates(key, request, search).await
+    }
+
+    /// Offers a request to one member after another, starting with `search.next`, until the holder
+    /// of the lease on `key` serves it. Responds with 503 if no member does.
+    async fn try_candidates(
+        &self,
+        key: Bytes,
+        request: Request<Body>,
+        mut search: HolderSearch,
+    ) -> Response {
+        // Each attempt needs the whole body.
         let (parts, body) = request.into_parts();
         let body = match self.read_body(&parts, body).await {
             Ok(body) => body,
             Err(response) => return response,
         };
-        while let Some(member) = search.next.filter(|_| search.tried.len() < ATTEMPTS_MAX) {
+
+        while let Some(member) = search.next
+            && search.tried.len() < ATTEMPTS_MAX
+        {
             search.tried.push(member);
-            let served = if member == own_id {
+            let served = if member == self.node.id() {
                 let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
                 self.serve_key(key.clone(), request).await.map_err(ForwardError::ServeError)
             } else {
                 self.forward(member, Some(key.clone()), &parts, body.clone()).await
             };
+
             match served {
                 Ok(response) => return response,
                 Err(ForwardError::ServeError(ServeError::Refused(response))) => return *response,
@@ -329,8 +356,9 @@ impl<S: StateMachine> PointsInner<S> {
                 }
             }
         }
+
         match search.holder {
-            Some((member, remaining_ms)) => {
+            Some(ReportedHolder { member, remaining_ms }) => {
                 error_response(ServeError::Taken { member, remaining_ms })
             }
             None => {
@@ -344,7 +372,7 @@ impl<S: StateMachine> PointsInner<S> {
     /// Records that `holder` holds the key, as reported by the member that was tried last. The
     /// holder is tried next, unless it was already tried or is unreachable.
     fn record_holder(&self, search: &mut HolderSearch, holder: u64, remaining_ms: u64) {
-        search.holder = Some((holder, remaining_ms));
+        search.holder = Some(ReportedHolder { member: holder, remaining_ms });
         search.next =
             Some(holder).filter(|to| !search.tried.contains(to) && self.is_reachable(*to));
     }
@@ -355,12 +383,14 @@ impl<S: StateMachine> PointsInner<S> {
     fn likely_holder(&self, key: &Bytes, tried: &[u64]) -> Option<u64> {
         // If claims (leases) are disabled in the options, no member counts as the holder.
         let holder = self.options.claim.and_then(|_| self.node.holder(key));
+
         // The options may prefer members on this member's island (its network).
         let island = self.own_island();
         let affinity = match (self.options.prefer, &island) {
             (Prefer::OwnIsland, Some(island)) => Affinity::Island(island),
             _ => Affinity::None,
         };
+
         let order = self.node.placement().order(key, affinity).order;
         let mut candidates = holder.map(|holder| holder.member).into_iter().chain(order);
         candidates.find(|member| !tried.contains(member) && self.is_reachable(*member))
@@ -369,7 +399,8 @@ impl<S: StateMachine> PointsInner<S> {
     /// Returns the name of this member's island (network), or `None` if the placement does not
     /// include this member.
     fn own_island(&self) -> Option<String> {
-        let (placement, own_id) = (self.node.placement(), self.node.id());
+        let placement = self.node.placement();
+        let own_id = self.node.id();
         let own_entry = placement.members().iter().find(|member| member.id == own_id);
         own_entry.map(|member| member.island.clone())
     }
@@ -385,7 +416,9 @@ impl<S: StateMachine> PointsInner<S> {
     /// Returns a redirect to the host of `member`, or `None` if [`Options::redirect`] is not
     /// configured.
     fn redirect(&self, member: u64, request: &Request<Body>) -> Option<Response> {
-        let (redirect, hosts) = (self.options.redirect.as_ref()?, self.options.hosts.as_ref()?);
+        let redirect = self.options.redirect.as_ref()?;
+        let hosts = self.options.hosts.as_ref()?;
+
         let port = redirect.port.map_or(String::new(), |port| format!(":{port}"));
         let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
         let location = format!("{}://{}{port}{target}", redirect.scheme, hosts.of(member));
@@ -402,6 +435,7 @@ impl<S: StateMachine> PointsInner<S> {
             let status = StatusCode::NOT_IMPLEMENTED;
             return Err(Problem::new(status, "not implemented", detail, hint).into_response());
         }
+
         let limit = self.options.body_bytes_max;
         to_bytes(body, limit).await.map_err(|_| too_large(limit))
     }
@@ -416,9 +450,10 @@ impl<S: StateMachine> PointsInner<S> {
         parts: &request::Parts,
         body: Bytes,
     ) -> Result<Response, ForwardError> {
-        let request = ForwardedRequest::new(key, (&parts.method, &parts.uri, &parts.headers), body)
+        let request = ForwardedRequest::new(key, &parts.method, &parts.uri, &parts.headers, body)
             .encode_for(parts.extensions.get());
         let call_result = self.node.call(member, request, self.options.timeout).await;
+
         let reject = |response: Response| {
             Err(ForwardError::ServeError(ServeError::Refused(response.into())))
         };
@@ -474,6 +509,7 @@ impl<S: StateMachine> PointsInner<S> {
         let request =
             request.and_then(|request| Ok((request.key.clone(), request.into_request()?)));
         let is_head = request.as_ref().is_ok_and(|(_, request)| request.method() == Method::HEAD);
+
         let response = match request {
             Ok((key, mut request)) => {
                 request.headers_mut().insert(FORWARDED_BY, HeaderValue::from(from));
@@ -496,10 +532,16 @@ impl<S: StateMachine> PointsInner<S> {
                 Problem::new(status, "not understood", detail, hint).into_response()
             }
         };
-        let (parts, body) = response.into_parts();
+
         if is_head {
-            return ForwardedResponse::served_head(parts.status, &parts.headers);
+            return ForwardedResponse::served_head(response.status(), response.headers());
         }
+        self.buffer_response(response).await
+    }
+
+    /// Buffers a response for the forwarding member, or replaces it by a 502 if it is too large.
+    async fn buffer_response(&self, response: Response) -> ForwardedResponse {
+        let (parts, body) = response.into_parts();
         match to_bytes(body, self.options.body_bytes_max).await {
             Ok(body) => ForwardedResponse::served(parts.status, &parts.headers, body),
             Err(_) => {
@@ -507,6 +549,7 @@ impl<S: StateMachine> PointsInner<S> {
                 let detail = format!("the response exceeds {limit} bytes or was truncated");
                 let hint = "contact the key's holder directly, or request less data";
                 let problem = Problem::new(StatusCode::BAD_GATEWAY, "too large", detail, hint);
+
                 let (parts, body) = problem.into_response().into_parts();
                 let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
                 ForwardedResponse::served(parts.status, &parts.headers, body)
@@ -521,8 +564,14 @@ struct HolderSearch {
     /// The members that were tried, which may include this member.
     tried: Vec<u64>,
     next: Option<u64>,
-    /// The most recently reported holder, and the remaining duration of its claim in milliseconds.
-    holder: Option<(u64, u64)>,
+    /// The most recently reported holder.
+    holder: Option<ReportedHolder>,
+}
+
+/// A member that is reported to hold a key, and the remaining duration of its claim.
+struct ReportedHolder {
+    member: u64,
+    remaining_ms: u64,
 }
 
 /// The reason why a forwarded request produced no response from the application.
@@ -538,7 +587,7 @@ fn error_response(error: ServeError) -> Response {
     match error {
         ServeError::Refused(response) => *response,
         ServeError::Taken { member, remaining_ms } => {
-            not_serving(member, remaining_ms.div_ceil(1000).max(1))
+            not_serving(member, retry_after_seconds(remaining_ms))
         }
     }
 }

@@ -58,19 +58,29 @@ pub(super) struct Malformed;
 impl ForwardedRequest {
     pub(super) fn new(
         key: Option<Bytes>,
-        (method, uri, headers): (&Method, &Uri, &HeaderMap),
+        method: &Method,
+        uri: &Uri,
+        headers: &HeaderMap,
         body: Bytes,
     ) -> Self {
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
-        let (method, target) = (method.as_str().to_owned(), target.to_owned());
-        Self { key, method, target, headers: end_to_end_headers(headers), body }
+        Self {
+            key,
+            method: method.as_str().to_owned(),
+            target: target.to_owned(),
+            headers: end_to_end_headers(headers),
+            body,
+        }
     }
 
     /// Encodes the request with the client's permissions and connection id, which the forwarding
     /// member has verified.
     pub(super) fn encode_for(mut self, client: Option<&ForwardedClient>) -> Bytes {
-        let header = |client: &ForwardedClient| (CLIENT_HEADER.into(), client.to_string().into());
-        self.headers.extend(client.map(header));
+        if let Some(client) = client {
+            self.headers.push((CLIENT_HEADER.into(), client.to_string().into()));
+        }
+
+        // Older members would ignore a token's limits, so they must get a version that they reject.
         let is_restricted = client.is_some_and(|client| client.grant.is_restricted());
         encode_as(if is_restricted { RESTRICTED_VERSION } else { VERSION }, &self)
     }
@@ -83,17 +93,23 @@ impl ForwardedRequest {
     /// Converts the message to an HTTP request. Rejects a target that includes a scheme or a host.
     pub(super) fn into_request(mut self) -> Result<Request<Body>, Malformed> {
         let uri: Uri = self.target.parse().map_err(|_| Malformed)?;
-        let is_path = uri.scheme().is_none() && uri.authority().is_none();
+        if uri.scheme().is_some() || uri.authority().is_some() {
+            return Err(Malformed);
+        }
+
         let method = Method::from_bytes(self.method.as_bytes()).map_err(|_| Malformed)?;
         let mut request = Request::new(Body::from(self.body));
-        // A prefix may contain bytes that a header value can't, so take this header out first.
+        *request.method_mut() = method;
+        *request.uri_mut() = uri;
+
+        // A token's prefixes may contain bytes that a header value can't, so take their header out
+        // first.
         for (_, client) in self.headers.extract_if(.., |(name, _)| name == CLIENT_HEADER) {
             let client = str::from_utf8(&client).ok().and_then(ForwardedClient::parse);
             request.extensions_mut().insert(client.ok_or(Malformed)?);
         }
         *request.headers_mut() = to_header_map(self.headers)?;
-        (*request.method_mut(), *request.uri_mut()) = (method, uri);
-        if is_path { Ok(request) } else { Err(Malformed) }
+        Ok(request)
     }
 }
 
@@ -105,7 +121,7 @@ impl ForwardedResponse {
     /// Like [`Self::served`], for the response to `HEAD`. Keeps `Content-Length`, which the
     /// forwarding member can't derive from the body.
     pub(super) fn served_head(status: StatusCode, headers: &HeaderMap) -> Self {
-        let length = headers.get(CONTENT_LENGTH).map(|length| owned((&CONTENT_LENGTH, length)));
+        let length = headers.get(CONTENT_LENGTH).map(|length| copy_header(&CONTENT_LENGTH, length));
         let headers = end_to_end_headers(headers).into_iter().chain(length).collect();
         Self::Served { status: status.as_u16(), headers, body: Bytes::new() }
     }
@@ -146,6 +162,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> 
 
 /// Returns the headers to forward, which are all headers except the hop-by-hop headers.
 fn end_to_end_headers(headers: &HeaderMap) -> Headers {
+    // `Connection` lists the names of further hop-by-hop headers.
     let connection_options: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
@@ -159,10 +176,15 @@ fn end_to_end_headers(headers: &HeaderMap) -> Headers {
             || name.as_str().starts_with("proxy-")
             || name.as_str() == "keep-alive"
     };
-    headers.iter().filter(|(name, _)| !is_hop_by_hop(name)).map(owned).collect()
+
+    headers
+        .iter()
+        .filter(|(name, _)| !is_hop_by_hop(name))
+        .map(|(name, value)| copy_header(name, value))
+        .collect()
 }
 
-fn owned((name, value): (&HeaderName, &HeaderValue)) -> (String, Bytes) {
+fn copy_header(name: &HeaderName, value: &HeaderValue) -> (String, Bytes) {
     (name.as_str().to_owned(), Bytes::copy_from_slice(value.as_bytes()))
 }
 
@@ -186,11 +208,13 @@ pub(super) fn fuzz(data: &[u8]) -> bool {
     let mut is_valid = false;
     if let Ok(request) = decode::<ForwardedRequest>(data) {
         assert_eq!(decode::<ForwardedRequest>(&encode(&request)), Ok(request.clone()));
-        let (key, body) = (request.key.clone(), request.body.clone());
+
+        let key = request.key.clone();
+        let body = request.body.clone();
         if let Ok(request) = request.into_request() {
             let (parts, _) = request.into_parts();
             let reforwarded =
-                ForwardedRequest::new(key, (&parts.method, &parts.uri, &parts.headers), body);
+                ForwardedRequest::new(key, &parts.method, &parts.uri, &parts.headers, body);
             assert!(
                 reforwarded.into_request().is_ok(),
                 "a valid request stays valid when forwarded"
@@ -198,6 +222,7 @@ pub(super) fn fuzz(data: &[u8]) -> bool {
             is_valid = true;
         }
     }
+
     if let Ok(decoded) = decode::<ForwardedResponse>(data) {
         assert_eq!(decode::<ForwardedResponse>(&encode(&decoded)), Ok(decoded.clone()));
         is_valid |= match decoded {
@@ -223,7 +248,7 @@ mod tests {
         }
         let key = Some(Bytes::from_static(b"k"));
         let uri: Uri = "http://app-2.example/a?b=c".parse().unwrap();
-        ForwardedRequest::new(key, (&Method::POST, &uri, &map), Bytes::from_static(b"body"))
+        ForwardedRequest::new(key, &Method::POST, &uri, &map, Bytes::from_static(b"body"))
     }
 
     #[test]

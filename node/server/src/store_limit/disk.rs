@@ -1,7 +1,8 @@
 //! [`DiskSpace`] derives the largest store that a member's disk can still compact. The basis is the
 //! *available space*: the file system's free space plus the member's own files.
 
-use bytesize::ByteSize;
+use crate::memory::log_bytes;
+use bytesize::{ByteSize, MIB};
 use holm_runtime::config::settings::SEGMENT_BYTES;
 use holm_runtime::config::{Config, Storage};
 use std::fs::Metadata;
@@ -33,17 +34,21 @@ impl DiskSpace {
         let Storage::Disk(directory) = &config.storage else { return None };
         let directory = std::path::absolute(directory).ok()?;
         let space = available_bytes(&directory)?;
-        let share = ((space / LOG_DIVISOR) >> 20).max(1) << 20;
+
+        // The share is rounded down to whole mebibytes.
+        let share = (space / LOG_DIVISOR / MIB).max(1) * MIB;
         config.segment_bytes = config.segment_bytes.min(share.max(*SEGMENT_BYTES.start()));
         config.snapshot_log_bytes = config.snapshot_log_bytes.min(share);
-        // The first and the last segment are partly used, and one is spare.
-        let log_bytes = 3 * config.segment_bytes + 2 * config.snapshot_log_bytes;
+
+        let log_bytes = log_bytes(config);
         let mut disk = Self { directory, log_bytes, limit: None, sampled_at: Instant::now() };
         disk.update(space);
-        let [space, log_bytes] = [space, log_bytes].map(ByteSize);
+
+        let space = ByteSize(space);
+        let log_bytes = ByteSize(log_bytes);
         match disk.limit.map(ByteSize) {
             None => tracing::warn!("data_dir has {space} of space, and needs over {log_bytes}"),
-            Some(limit) if limit.0 < bytes_max && !config.is_witness() => {
+            Some(limit) if limit.as_u64() < bytes_max && !config.is_witness() => {
                 tracing::info!("{space} of disk space limits the store to {limit}");
             }
             Some(_) => {}
@@ -56,20 +61,29 @@ impl DiskSpace {
         if self.sampled_at.elapsed() >= SAMPLE_INTERVAL {
             let directory = self.directory.clone();
             let space = tokio::task::spawn_blocking(move || available_bytes(&directory)).await;
-            space.into_iter().flatten().for_each(|space| self.update(space));
+            if let Ok(Some(space)) = space {
+                self.update(space);
+            }
             self.sampled_at = Instant::now();
         }
     }
 
+    /// Derives the limit on the store's size from `space`, the bytes available to the member.
     fn update(&mut self, space: u64) {
         let limit = space.checked_sub(self.log_bytes).map(|rest| rest / STORE_COPIES);
-        let is_close = |(old, new): (u64, u64)| old.abs_diff(new) < old / TOLERANCE_DIVISOR;
-        if !self.limit.zip(limit).is_some_and(is_close) {
-            self.limit = limit;
+
+        // Each change is announced to all members, so small ones are ignored.
+        if let Some(old) = self.limit
+            && let Some(new) = limit
+            && old.abs_diff(new) < old / TOLERANCE_DIVISOR
+        {
+            return;
         }
+        self.limit = limit;
     }
 }
 
+/// Returns the free space of the file system plus the size of the files in `directory`.
 /// Returns `None` if the file system reports no size, or if the member's files changed meanwhile.
 fn available_bytes(directory: &Path) -> Option<u64> {
     let own_bytes = || -> u64 {

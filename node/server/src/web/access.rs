@@ -21,6 +21,8 @@ const TOKEN_PREFIX: &str = "holm-token-";
 const HASH_PREFIX: &str = "holm-hash-";
 /// The length of a token's random part, in bytes.
 const TOKEN_BYTES: usize = 32;
+/// The maximum length of a token's name, in bytes.
+const NAME_BYTES_MAX: usize = 64;
 /// The maximum number of tokens that a member accepts.
 pub const TOKENS_MAX: usize = 1024;
 
@@ -96,6 +98,7 @@ impl ForwardedClient {
         let mut fields = text.splitn(3, ' ');
         let role = serde_json::from_value(fields.next()?.into()).ok()?;
         let connection = fields.next()?.parse().ok()?;
+
         let limits = fields.next().map_or(Ok((None, None)), serde_json::from_str);
         let (prefixes, couriers) = limits.ok()?;
         Some(Self { grant: Grant::new(role, prefixes, couriers).ok()?, connection })
@@ -144,7 +147,7 @@ impl Token {
     /// Returns the hash to put into the members' configuration.
     #[must_use]
     pub fn hash(&self) -> TokenHash {
-        TokenHash::of(self.0.as_bytes())
+        TokenHash::from_token(self.0.as_bytes())
     }
 }
 
@@ -153,8 +156,9 @@ impl FromStr for Token {
 
     fn from_str(text: &str) -> Result<Self, String> {
         // The error omits the text, which may be a mistyped token.
-        let bytes = text.strip_prefix(TOKEN_PREFIX).and_then(decode_hex);
-        bytes.ok_or("not a valid token; generate one with `holm token new`")?;
+        if text.strip_prefix(TOKEN_PREFIX).and_then(decode_hex).is_none() {
+            return Err("not a valid token; generate one with `holm token new`".into());
+        }
         Ok(Self(Zeroizing::new(text.into())))
     }
 }
@@ -166,7 +170,7 @@ impl fmt::Debug for Token {
 }
 
 impl TokenHash {
-    fn of(token: &[u8]) -> Self {
+    fn from_token(token: &[u8]) -> Self {
         let hash = Hasher::Blake2b256.digest(token).expect("hashing takes any bytes");
         Self(hash.as_ref().try_into().expect("256 bits"))
     }
@@ -179,6 +183,7 @@ impl FromStr for TokenHash {
         if text.starts_with(TOKEN_PREFIX) {
             return Err("this is a token, but only its hash belongs here".into());
         }
+
         let bytes = text.strip_prefix(HASH_PREFIX).and_then(decode_hex);
         bytes.map(Self).ok_or_else(|| "expected a token hash (holm-hash-…)".into())
     }
@@ -209,10 +214,11 @@ impl Tokens {
                 tokens.len()
             ));
         }
+
         for (index, token) in tokens.iter().enumerate() {
             let name = &token.name;
             let is_printable = name.bytes().all(|byte| byte.is_ascii_graphic());
-            if name.is_empty() || name.len() > 64 || !is_printable {
+            if name.is_empty() || name.len() > NAME_BYTES_MAX || !is_printable {
                 return Err(format!("`{}` is not a valid name", name.escape_debug()));
             }
             if tokens[..index].iter().any(|other| other.name == *name || other.hash == token.hash) {
@@ -238,6 +244,7 @@ impl Tokens {
                     .into(),
             );
         }
+
         let is_limited = |grant: &Grant| grant.prefixes().or(grant.couriers()).is_some();
         for TokenEntry { name, grant, hash } in &new.0 {
             let was_limited = self.0.iter().any(|old| old.hash == *hash && is_limited(&old.grant));
@@ -258,8 +265,11 @@ impl Tokens {
         if self.is_empty() {
             return Ok(Role::Admin.into());
         }
+
         let authorization = authorization.ok_or(Denied::Missing)?;
-        let hash = parse_bearer(authorization).map(TokenHash::of).ok_or(Denied::Unknown)?;
+        let hash = parse_bearer(authorization).map(TokenHash::from_token).ok_or(Denied::Unknown)?;
+
+        // The loop never exits early, so that its duration reveals nothing about the token.
         let mut actual = None;
         for accepted in &self.0 {
             if secure_cmp(&accepted.hash.0, &hash.0).is_ok() {
@@ -306,7 +316,7 @@ pub(crate) fn parse_bearer(header: &[u8]) -> Option<&[u8]> {
 
 fn encode_hex(bytes: &[u8]) -> Zeroizing<String> {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0x0f]);
     Zeroizing::new(digits.map(|digit| char::from(DIGITS[usize::from(digit)])).collect())
 }
 
@@ -318,9 +328,11 @@ fn decode_hex(text: &str) -> Option<[u8; 32]> {
         b'a'..=b'f' => Some(byte - b'a' + 10),
         _ => None,
     };
+
     if text.len() != 2 * bytes.len() {
         return None;
     }
+
     for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
         *byte = digit(pair[0])? << 4 | digit(pair[1])?;
     }

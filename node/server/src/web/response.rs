@@ -59,7 +59,8 @@ impl Problem {
         detail: impl Into<String>,
         hint: impl Into<String>,
     ) -> Self {
-        let (detail, hint) = (detail.into(), hint.into().into_boxed_str());
+        let detail = detail.into();
+        let hint = hint.into().into_boxed_str();
         let legacy_hint = hint.clone();
         Self {
             status,
@@ -106,10 +107,13 @@ impl Problem {
     pub(crate) fn to_raw_response(&self) -> Vec<u8> {
         let mut body = serde_json::to_vec(self).unwrap_or_default();
         body.push(b'\n');
-        let (status, length) = (self.status, body.len());
+
+        let status = self.status;
+        let length = body.len();
         let date = httpdate::fmt_http_date(SystemTime::now());
-        let retry_after =
-            self.retry_after_s().map_or_else(String::new, |s| format!("retry-after: {s}\r\n"));
+        let retry_after = self
+            .retry_after_s()
+            .map_or_else(String::new, |seconds| format!("retry-after: {seconds}\r\n"));
         let head = format!(
             "HTTP/1.1 {status}\r\ndate: {date}\r\ncontent-type: application/json\r\n\
              content-length: {length}\r\ncache-control: no-store\r\n{retry_after}\
@@ -299,6 +303,7 @@ impl IntoResponse for Problem {
         if let Some(limit) = self.limit {
             response.extensions_mut().insert(LimitReached(limit));
         }
+
         let headers = response.headers_mut();
         headers.extend([NO_STORE]);
         if self.status == StatusCode::UNAUTHORIZED {
@@ -333,6 +338,12 @@ pub fn json_response(status: StatusCode, body: &impl serde::Serialize) -> Respon
             (StatusCode::INTERNAL_SERVER_ERROR, detail.to_string()).into_response()
         }
     }
+}
+
+/// Converts a wait into a value of `Retry-After`: whole seconds, rounded up, and at least 1.
+pub(crate) fn retry_after_seconds(wait_ms: u64) -> u64 {
+    const MILLIS_PER_SECOND: u64 = 1000;
+    wait_ms.div_ceil(MILLIS_PER_SECOND).max(1)
 }
 
 pub(crate) fn index_header(index: Index) -> (HeaderName, HeaderValue) {

@@ -93,9 +93,11 @@ pub(crate) async fn list<S: StateMachine>(
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref(), &["consistency", "timeout_ms"])?;
     let options = query.read_options()?;
+
     let members =
         app.node.members_with(options).await.map_err(|error| Problem::from_read_error(&error))?;
-    let (witness, fault_tolerance) = (app.node.witness(), app.node.fault_tolerance());
+    let witness = app.node.witness();
+    let fault_tolerance = app.node.fault_tolerance();
     Ok(json_response(StatusCode::OK, &MemberList { members, witness, fault_tolerance }))
 }
 
@@ -115,15 +117,17 @@ pub(crate) async fn change<S: StateMachine>(
         allow: query.allowed_risks()?,
         timeout: query.timeout()?,
     };
+
     let body = input::read_body(body)?;
     let change: ChangeBody = encoding::from_json(&body).map_err(|error| {
         let hint = "send one change as JSON, such as {\"change\":\"promote\",\"node\":4}";
         Problem::bad_request(format!("the body is not a valid membership change: {error}"), hint)
     })?;
-    let node = app.node_with_timeout(options.timeout);
+
     // `request` describes this request, so that reuse of the idempotency key for a different
     // request is detected. The first attempt records the membership's log index, from which a retry
     // can tell whether the membership has changed since.
+    let node = app.node_with_timeout(options.timeout);
     let fingerprint = query.fingerprint();
     let request = [&b"change members"[..], fingerprint.as_bytes(), &body];
     let membership_index = async {
@@ -131,6 +135,7 @@ pub(crate) async fn change<S: StateMachine>(
         node.members_with(local_read).await.map(|members| members.index)
     };
     let operation = IdempotentOperation::begin(&node, key, &request, membership_index).await?;
+
     let result = match &operation.attempt {
         Attempt::Completed(response_body) => {
             return Ok(json_response(StatusCode::OK, response_body));
@@ -157,38 +162,37 @@ pub(crate) async fn invite<S: StateMachine>(
     conditions::reject_conditional_headers(&headers)?;
     let node = app.node_with_timeout(query.timeout()?);
     input::require_empty_body(body)?;
+
     let ttl = query.ttl()?;
-    let (member, is_learner) = (query.member("node")?, query.flag("learner")?);
+    let member = query.member("node")?;
+    let is_learner = query.flag("learner")?;
     let is_witness = query.flag("witness")?;
     if is_learner && is_witness {
         let hint = "specify either learner or witness";
         return Err(Problem::bad_request("a witness votes, so it can't stay a learner", hint));
     }
+
     // `request` describes this request, so that reuse of the idempotency key for a different
     // request is detected.
     let fingerprint = query.fingerprint();
     let request = [&b"invite"[..], fingerprint.as_bytes()];
+
     // An invitation has no earlier state for a retry to compare with, so the baseline is a dummy 0.
     let operation = IdempotentOperation::begin(&node, key, &request, async { Ok(0) }).await?;
     if let Attempt::Completed(response_body) = &operation.attempt {
         return Ok(json_response(StatusCode::OK, response_body));
     }
+
     // The join would be refused too, but only after the operator has set up the new machine.
     let members = node.members_local().await.unwrap_or_default();
-    let exists = |id| members.members.iter().any(|member| member.node == id);
-    let witness = members.members.iter().find(|member| member.is_witness());
-    let refuse = |detail, hint| Err(Problem::new(StatusCode::CONFLICT, "refused", detail, hint));
-    match (witness.map(|witness| witness.node), member) {
-        (Some(id), _) if is_witness != (member == Some(id)) => {
-            let hint = format!("to replace it, invite a witness with its id (--witness --id {id})");
-            return refuse(format!("member {id} is already the witness"), hint);
-        }
-        (None, Some(id)) if is_witness && exists(id) => {
-            let hint = "invite the witness under a new id, and then remove this member".into();
-            return refuse(format!("member {id} holds data, and can't become a witness"), hint);
-        }
-        _ => {}
+    if is_witness {
+        check_witness_invitation(&members, member)?;
+    } else if let Some(id) = witness_id(&members)
+        && member == Some(id)
+    {
+        return Err(witness_exists_error(id));
     }
+
     // If an earlier attempt created a ticket but did not store its response, no client holds that
     // ticket, so creating another one is safe.
     let ticket = if is_learner {
@@ -202,9 +206,35 @@ pub(crate) async fn invite<S: StateMachine>(
         TicketError::Node(error) => Problem::from_write_error(&error),
         error => Problem::unavailable(error.to_string(), "wait until some tickets expire"),
     })?;
+
     let response_body = json!({ "ticket": *ticket.reveal(), "node": ticket.node,
         "ttl_s": ttl.as_secs() });
     Ok(operation.complete(&response_body).await)
+}
+
+/// Checks that a witness (a voter without data) may join under the id `invited`, or under a new id
+/// if that is `None`. A cluster has at most one witness, and a data member can't become one.
+fn check_witness_invitation(members: &Members, invited: Option<u64>) -> Result<(), Problem> {
+    let exists = |id| members.members.iter().any(|member| member.node == id);
+    match (witness_id(members), invited) {
+        (Some(id), _) if invited != Some(id) => Err(witness_exists_error(id)),
+        (None, Some(id)) if exists(id) => {
+            let detail = format!("member {id} holds data, and can't become a witness");
+            let hint = "invite the witness under a new id, and then remove this member";
+            Err(Problem::new(StatusCode::CONFLICT, "refused", detail, hint))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn witness_id(members: &Members) -> Option<u64> {
+    members.members.iter().find(|member| member.is_witness()).map(|witness| witness.node)
+}
+
+fn witness_exists_error(id: u64) -> Problem {
+    let detail = format!("member {id} is already the witness");
+    let hint = format!("to replace it, invite a witness with its id (--witness --id {id})");
+    Problem::new(StatusCode::CONFLICT, "refused", detail, hint)
 }
 
 /// Handles `POST /v1/transfer`: transfers leadership to the member `to`, or to a member that the
@@ -221,13 +251,16 @@ pub(crate) async fn transfer<S: StateMachine>(
     let node = app.node_with_timeout(query.timeout()?);
     input::require_empty_body(body)?;
     let to = query.member("to")?;
+
     // 0 stands for no known leader, because member ids start at 1.
     let initial_leader = async { Ok(node.status().borrow().leader.unwrap_or(0)) };
+
     // `request` describes this request, so that reuse of the idempotency key for a different
     // request is detected.
     let fingerprint = query.fingerprint();
     let request = [&b"transfer"[..], fingerprint.as_bytes()];
     let operation = IdempotentOperation::begin(&node, key, &request, initial_leader).await?;
+
     let current_leader = node.status().borrow().leader;
     let leader = match (&operation.attempt, current_leader) {
         (Attempt::Completed(response_body), _) => {
@@ -252,6 +285,7 @@ impl Problem {
             MembershipError::Failed(error) => return Self::from_write_error(error),
             MembershipError::Refused(refusal) => refusal,
         };
+
         let detail = refusal.detail();
         let hint = refusal.hint().unwrap_or_else(|| "list the members".into());
         match refusal {

@@ -4,7 +4,7 @@
 //! yet. [`RepairRoutes`] serves the health and status routes during that time.
 
 use crate::http::input::Query;
-use crate::http::metrics::StateHealth;
+use crate::http::metrics::{MemberMetrics, StateHealth};
 use crate::http::openapi::document;
 use crate::http::{App, Context, Gate, store};
 use crate::web::access::Grant;
@@ -79,11 +79,17 @@ pub(crate) async fn status<S: StateMachine>(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
-    let store = app.store_usage().filter(|_| !app.node.is_witness());
-    let (build, state) = (app.node.system().build(), StateHealth::of(&app.node));
-    let (timeouts, witness) = (app.node.timeouts(), app.node.witness());
-    let (status, fault_tolerance) = (app.node.status_now(), app.node.fault_tolerance());
-    let body = StatusJson { status, build, state, store, timeouts, witness, fault_tolerance };
+
+    let node = &app.node;
+    let body = StatusJson {
+        store: app.store_usage().filter(|_| !node.is_witness()),
+        build: node.system().build(),
+        state: StateHealth::from_node(node),
+        timeouts: node.timeouts(),
+        witness: node.witness(),
+        status: node.status_now(),
+        fault_tolerance: node.fault_tolerance(),
+    };
     Ok(json_response(StatusCode::OK, &body))
 }
 
@@ -97,11 +103,13 @@ pub(crate) async fn cluster<S: StateMachine>(
     let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     let timeouts = app.node.timeouts();
     let wait = CLUSTER_TIMEOUT.max(round_trips(&timeouts, CLUSTER_ROUND_TRIPS));
+
     // Wait for at most half of the client's timeout, so that the response arrives in time even if a
     // member is down.
     let wait = timeout.map_or(wait, |timeout| (timeout / 2).min(wait));
     let node = app.node.with_request_timeout(wait);
     let (views, versions) = tokio::join!(collect_member_views(&app, wait), node.versions());
+
     let mut body = cluster_body(app.node.id(), &grant, &views);
     if let Ok(versions) = versions {
         body["versions"] = json!(versions);
@@ -138,16 +146,19 @@ pub(crate) async fn collect_member_views<S: StateMachine>(
     let own_status = app.node.status().borrow().clone();
     let mut ids: BTreeSet<u64> = own_status.members.iter().map(|member| member.node).collect();
     ids.insert(own_status.node);
+
+    // Dropping the set of tasks cancels the requests.
     let request = |id: u64| {
         let node = Node::clone(&app.node);
         async move { (id, node.remote_status(id, wait).await) }
     };
     let others = ids.into_iter().filter(|id| *id != own_status.node);
-    // Dropping the set cancels the requests.
     let tasks: JoinSet<_> = others.map(request).collect();
+
     let page = app.node.system().page_url();
     let own_view = json!({ "node": own_status.node, "status": own_status, "page": page });
     let mut views = BTreeMap::from([(own_status.node, own_view)]);
+
     let witness = app.node.witness().map(|witness| witness.node);
     for (id, response) in tasks.join_all().await {
         let view = match response {
@@ -167,6 +178,7 @@ pub(crate) async fn collect_member_views<S: StateMachine>(
     views.into_values().collect()
 }
 
+/// Handles `GET /health/live`: returns 200 as long as the process serves HTTP.
 pub(crate) async fn live(RawQuery(query): RawQuery) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     Ok(live_response())
@@ -176,17 +188,20 @@ pub(crate) fn live_response() -> Response {
     json_response(StatusCode::OK, &json!({ "health": "live" }))
 }
 
+/// Handles `GET /openapi.json`. A member without the key-value store omits the store's routes.
 pub(crate) async fn openapi<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+
     if app.store.is_none() {
         let mut body: Value = serde_json::from_str(document().text()).expect("it is JSON");
         let paths = body["paths"].as_object_mut().expect("the document has paths");
         paths.retain(|path, _| !store::owns_path(path));
         return Ok(json_response(StatusCode::OK, &body));
     }
+
     Ok(([(CONTENT_TYPE, "application/json")], document().text()).into_response())
 }
 
@@ -197,35 +212,39 @@ pub(crate) async fn ready<S: StateMachine>(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+
     let status = app.node.status().borrow().clone();
     if let Some(problem) = app.node.state_problem().filter(StateProblem::blocks_requests) {
         return Err(Problem::from_state_problem(&problem));
     }
-    match status.leader {
-        _ if status.role() == status::Role::Repairing => Err(repairing_error(status.node)),
-        _ if status.role() == status::Role::Diverged => Err(diverged_error(status.node)),
-        Some(leader) => {
-            if !app.node.is_witness() {
-                check_read(&app.node, timeout).await?;
-            }
-            let body = json!({ "health": "ready", "node": status.node, "role": status.role,
-                "leader": leader });
-            Ok(json_response(StatusCode::OK, &body))
-        }
-        None => Err(Problem::unavailable(
-            format!("member {} is {} and knows no leader", status.node, status.role),
-            match status.role() {
-                status::Role::Waiting => {
-                    "form the cluster with --bootstrap; if it already exists, add this \
-                     member to it"
-                }
-                status::Role::Stopped => {
-                    "check this member's log output, fix the cause and restart it"
-                }
-                _ => "wait for an election, or start the members that are down",
-            },
-        )),
+
+    let leader = match status.role() {
+        status::Role::Repairing => return Err(repairing_error(status.node)),
+        status::Role::Diverged => return Err(diverged_error(status.node)),
+        _ => status.leader.ok_or_else(|| no_leader_error(&status))?,
+    };
+
+    // A witness holds no data to read.
+    if !app.node.is_witness() {
+        check_read(&app.node, timeout).await?;
     }
+
+    let body =
+        json!({ "health": "ready", "node": status.node, "role": status.role, "leader": leader });
+    Ok(json_response(StatusCode::OK, &body))
+}
+
+/// Builds the 503 response of a member that knows no leader.
+fn no_leader_error(status: &Status) -> Problem {
+    let detail = format!("member {} is {} and knows no leader", status.node, status.role);
+    let hint = match status.role() {
+        status::Role::Waiting => {
+            "form the cluster with --bootstrap; if it already exists, add this member to it"
+        }
+        status::Role::Stopped => "check this member's log output, fix the cause and restart it",
+        _ => "wait for an election, or start the members that are down",
+    };
+    Problem::unavailable(detail, hint)
 }
 
 /// Performs a linearizable read, because a follower's own indexes don't show how far it is behind.
@@ -273,6 +292,7 @@ pub(crate) async fn metrics<S: StateMachine>(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+
     // Only the courier metrics require a read of the state machine. If the state machine is busy or
     // stopped, omit them rather than fail, so that the other metrics stay available.
     let options =
@@ -292,14 +312,19 @@ impl<S: StateMachine> Context<S> {
     pub(in crate::http) fn render_metrics(&self, couriers: &[Summary]) -> String {
         let node = &self.node;
         let losses = node.fault_tolerance().unwrap_or_default().losses;
-        self.metrics.render(
-            (&node.status_now(), &node.timeouts(), node.witness().as_ref(), &losses),
-            &node.metrics(),
-            &node.proposal_latencies(),
-            &self.gate.rejections(),
-            &node.corruptions(),
-            (StateHealth::of(node), self.store_usage(), couriers),
-        )
+        self.metrics.render(&MemberMetrics {
+            status: &node.status_now(),
+            timeouts: &node.timeouts(),
+            witness: node.witness().as_ref(),
+            losses: &losses,
+            node_metrics: &node.metrics(),
+            proposal_latency: &node.proposal_latencies(),
+            rejections: &self.gate.rejections(),
+            corruptions: &node.corruptions(),
+            state: StateHealth::from_node(node),
+            store: self.store_usage(),
+            couriers,
+        })
     }
 }
 
@@ -314,15 +339,21 @@ impl RepairRoutes {
     /// Serves the liveness and status routes, and responds with 503 to every other authorized
     /// request.
     pub(crate) fn respond(&self, request: &Request) -> Response {
+        const GET_ROUTES: [&str; 5] =
+            ["/health/live", "/health/ready", "/health/probe", "/v1/status", "/v1/cluster"];
+
         let path = request.uri().path();
-        let route = ["/health/live", "/health/ready", "/health/probe", "/v1/status", "/v1/cluster"];
-        let is_get = matches!(*request.method(), Method::GET | Method::HEAD);
-        let route = route.into_iter().find(|route| is_get && *route == path);
-        let route = route.or((request.method() == Method::OPTIONS && path == "/").then_some("/"));
+        let route = match *request.method() {
+            Method::GET | Method::HEAD => GET_ROUTES.into_iter().find(|route| *route == path),
+            Method::OPTIONS if path == "/" => Some("/"),
+            _ => None,
+        };
+
         let grant = match self.gate.check(request, route) {
             Ok(grant) => grant,
             Err(problem) => return problem.into_response(),
         };
+
         let status = self.status.borrow();
         match route {
             Some("/health/live") => live_response(),

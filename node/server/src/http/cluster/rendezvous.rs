@@ -23,6 +23,8 @@ use std::time::Duration;
 
 /// The default duration of a claim, in milliseconds.
 const DEFAULT_CLAIM_MS: u64 = 10_000;
+/// The fencing token that stands for no claim in the record of a release.
+const NO_CLAIM: u64 = 0;
 
 /// The JSON representation of a claim.
 #[derive(Debug, Serialize)]
@@ -34,6 +36,8 @@ struct ClaimView {
 }
 
 impl ClaimView {
+    /// Describes a claim (an exclusive lease on a key). The replicated state names its holder,
+    /// because another member may have acquired a claim that this member has renewed.
     fn from_claim<S: StateMachine>(node: &Node<S>, claim: &Claim<S>) -> Self {
         let holder = node.holder(claim.key()).filter(|holder| holder.token == claim.token());
         Self {
@@ -59,6 +63,7 @@ impl<S: Sync> FromRequestParts<S> for ClientConnection {
         if PROXY_HEADERS.into_iter().any(|name| parts.headers.contains_key(name)) {
             return Ok(Self(None));
         }
+
         let direct = parts.extensions.get::<ClientInfo>().map(|caller| caller.connection);
         let forwarded = parts.extensions.get::<ForwardedClient>().map(|client| client.connection);
         // A forwarding member sends 0 if the connection is unknown.
@@ -77,10 +82,12 @@ pub(crate) async fn locate<S: StateMachine>(
     let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["island", "timeout_ms"])?;
     query.timeout()?;
+
     let affinity = query.island().map_or(Affinity::None, Affinity::Island);
     let placement = app.node.placement().order(key.as_bytes(), affinity);
     let holder = app.node.holder(key.as_bytes());
     let holder = holder.map(|claim| json!({ "member": claim.member, "token": claim.token }));
+
     let body = json!({ "key": key, "owner": placement.owner(), "order": placement.order,
         "configuration": placement.index.0, "holder": holder });
     Ok(json_response(StatusCode::OK, &body))
@@ -100,12 +107,15 @@ pub(crate) async fn claim<S: StateMachine>(
     let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["time_ms", "token", "timeout_ms"])?;
     let duration = Duration::from_millis(query.time_ms()?.unwrap_or(DEFAULT_CLAIM_MS));
-    let (token, node) = (query.token()?, app.node_with_timeout(query.timeout()?));
+    let token = query.token()?;
+    let node = app.node_with_timeout(query.timeout()?);
     let id = IdempotencyKey::from_headers(&headers)?.map(|key| key.claimant_id());
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
+
     let client = Claimant { id, connection };
-    claim_response(&node, app.claims.claim(&node, (key.into(), duration), (client, token)).await)
+    let claim = app.claims.claim(&node, key.into(), duration, client, token).await;
+    claim_response(&node, claim)
 }
 
 /// Handles `GET /v1/claims/{key}`: returns this member's claim on the key, or 412 if there is none.
@@ -116,6 +126,7 @@ pub(crate) async fn get_claim<S: StateMachine>(
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
     Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
+
     // The claim may have been released through another member.
     let token = app.node.holder(key.as_bytes()).map(|holder| holder.token);
     let claim = app.claims.get(key.as_bytes()).filter(|claim| Some(claim.token()) == token);
@@ -134,22 +145,29 @@ pub(crate) async fn release<S: StateMachine>(
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["token", "timeout_ms"])?;
-    let (token, node) = (query.token()?, app.node_with_timeout(query.timeout()?));
+    let token = query.token()?;
+    let node = app.node_with_timeout(query.timeout()?);
     let idempotency_key = IdempotencyKey::from_headers(&headers)?;
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
+
     // `request` describes this request, so that reuse of the idempotency key for a different
     // request is detected.
     let fingerprint = query.fingerprint();
     let request = [&b"release"[..], key.as_bytes(), fingerprint.as_bytes()];
-    // Token 0 stands for no claim, here and in `original_token` below.
+
+    // The first attempt records the token of the claim that it is about to release.
     let current_token = match token {
-        Some(token) => node.holder(key.as_bytes()).map(|it| it.token).filter(|it| *it == token),
+        Some(token) => {
+            let holder = node.holder(key.as_bytes());
+            holder.filter(|holder| holder.token == token).map(|holder| holder.token)
+        }
         None => app.claims.get(key.as_bytes()).map(|claim| claim.token()),
     };
-    let current_token = async { Ok(current_token.unwrap_or(0)) };
+    let current_token = async { Ok(current_token.unwrap_or(NO_CLAIM)) };
     let operation =
         IdempotentOperation::begin(&node, idempotency_key, &request, current_token).await?;
+
     // A retry must use the original token, because another client may have claimed the key since
     // the first attempt released it.
     let (token, original_token) = match operation.attempt {
@@ -157,8 +175,9 @@ pub(crate) async fn release<S: StateMachine>(
         Attempt::Retry { baseline: original_token } => {
             (token.or(Some(original_token)), original_token)
         }
-        Attempt::First => (token, 0),
+        Attempt::First => (token, NO_CLAIM),
     };
+
     let released = match (app.claims.release(&node, key.as_bytes(), token).await, token) {
         // In an embedding program, the holder may be a `Claim` that relies on its full duration.
         (Err(ClaimError::Lost), Some(token)) if app.store.is_some() => {
@@ -166,9 +185,10 @@ pub(crate) async fn release<S: StateMachine>(
         }
         (released, _) => released.map(|claim| ClaimView::from_claim(&node, &claim)),
     };
+
     let released = match released {
         // This is a retry, and the claim has already ended, so report success.
-        Err(ClaimError::Lost) if original_token > 0 => {
+        Err(ClaimError::Lost) if original_token != NO_CLAIM => {
             ClaimView { key, member: node.id(), token: original_token, left_ms: 0 }
         }
         released => released.map_err(|error| Problem::from_claim_error(&error))?,
@@ -184,7 +204,8 @@ async fn release_with_token<S: StateMachine>(
     // Unlike the reply to a release, the reply to a renewal tells whether the token is valid.
     let claim = renew_with_token(node, fence, CLAIM_TIME_MIN).await?;
     let view = ClaimView { left_ms: 0, ..ClaimView::from_claim(node, &claim) };
-    claim.release().await.map(|()| view)
+    claim.release().await?;
+    Ok(view)
 }
 
 fn claim_response<S: StateMachine>(
@@ -200,7 +221,8 @@ fn claim_response<S: StateMachine>(
 impl Problem {
     /// Converts an error of a claim (an exclusive lease on a key) into an HTTP error.
     fn from_claim_error(error: &ClaimError) -> Self {
-        let (detail, hint) = (error.detail(), error.hint().unwrap_or_default());
+        let detail = error.detail();
+        let hint = error.hint().unwrap_or_default();
         match error {
             ClaimError::Node(error) => Self::from_write_error(error),
             // Another claim on the key is still valid.

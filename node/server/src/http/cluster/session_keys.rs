@@ -41,11 +41,13 @@ pub(crate) async fn rotate<S: StateMachine>(
     let key = IdempotencyKey::from_headers(&headers)?;
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
-    let keys = node.session_keys();
+
     // The first attempt records the number of the newest session key as the `baseline` for retries.
+    let keys = node.session_keys();
     let last_key = async { keys.newest_number().await.map(u64::from) };
     let operation =
         IdempotentOperation::begin(&node, key, &[b"rotate session keys"], last_key).await?;
+
     let result = match &operation.attempt {
         Attempt::Completed(response) => return Ok(json_response(StatusCode::OK, response)),
         Attempt::Retry { baseline: newest_before } => {
@@ -69,15 +71,18 @@ pub(crate) async fn revoke<S: StateMachine>(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NUMBER_BYTES_MAX)?;
+
     // Revoking is idempotent, so the idempotency key is only validated.
     IdempotencyKey::from_headers(&headers)?;
     conditions::reject_conditional_headers(&headers)?;
     let node = app.node_with_timeout(parse_timeout(query.as_deref())?);
     input::require_empty_body(body)?;
+
     let key = name.parse().map_err(|_| {
         let hint = "use a key number from GET /v1/session-keys";
         Problem::bad_request(format!("`{name}` is not the number of a key"), hint)
     })?;
+
     let result = node.session_keys().revoke(key).await;
     result.map_err(|error| Problem::from_session_error(&error, Problem::from_write_error))?;
     Ok(json_response(StatusCode::OK, &json!({ "revoked": key })))

@@ -31,22 +31,8 @@ pub(crate) async fn take<S: StateMachine>(
     let timeout = query.timeout()?.map(|timeout| timeout.min(app.node.request_timeout()));
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
-    let members = app.node.status_now().members.into_iter().map(|member| member.node);
-    let mut ids: BTreeSet<u64> = members.chain([app.node.id()]).collect();
-    let witness = app.node.witness().map(|witness| witness.node);
-    ids.retain(|id| Some(*id) != witness);
-    if let Some(id) = query.member("node")? {
-        if Some(id) == witness {
-            let detail = format!("member {id} is the witness, and holds no data");
-            let hint = "name a data member; the witness compacts its log by itself";
-            return Err(Problem::new(StatusCode::CONFLICT, "refused", detail, hint));
-        }
-        if !ids.contains(&id) {
-            let (detail, hint) = (format!("there is no member {id}"), "GET /v1/members lists them");
-            return Err(Problem::new(StatusCode::NOT_FOUND, "no such member", detail, hint));
-        }
-        ids = [id].into();
-    }
+    let ids = select_members(&app, &query)?;
+
     // Dropping the set cancels the tasks, so an abandoned request starts no further snapshots.
     let mut tasks = JoinSet::new();
     for id in ids {
@@ -55,22 +41,44 @@ pub(crate) async fn take<S: StateMachine>(
     }
     let mut results = tasks.join_all().await;
     results.sort_by_key(|(id, _)| *id);
+
     if let Some((id, Err(error))) = results.first()
         && results.iter().all(|(_, result)| result.is_err())
     {
         let hint = "no snapshot was taken: fix the cause, and try again";
-        return Err(Problem::new(
-            StatusCode::CONFLICT,
-            "refused",
-            format!("member {id}: {error}"),
-            hint,
-        ));
+        let detail = format!("member {id}: {error}");
+        return Err(Problem::new(StatusCode::CONFLICT, "refused", detail, hint));
     }
+
     let members = results.into_iter().map(|(id, result)| match result {
         Ok(report) => json!({ "node": id, "snapshot": report }),
         Err(error) => json!({ "node": id, "error": error }),
     });
     Ok(json_response(StatusCode::OK, &json!({ "members": members.collect::<Vec<_>>() })))
+}
+
+/// Returns the ids of the members that are to take a snapshot: the one in the `node` parameter, or
+/// else all members that hold data.
+fn select_members<S: StateMachine>(app: &App<S>, query: &Query) -> Result<BTreeSet<u64>, Problem> {
+    let members = app.node.status_now().members.into_iter().map(|member| member.node);
+    let mut ids: BTreeSet<u64> = members.chain([app.node.id()]).collect();
+    let witness = app.node.witness().map(|witness| witness.node);
+    ids.retain(|id| Some(*id) != witness);
+
+    match query.member("node")? {
+        None => Ok(ids),
+        Some(id) if ids.contains(&id) => Ok([id].into()),
+        Some(id) if Some(id) == witness => {
+            let detail = format!("member {id} is the witness, and holds no data");
+            let hint = "name a data member; the witness compacts its log by itself";
+            Err(Problem::new(StatusCode::CONFLICT, "refused", detail, hint))
+        }
+        Some(id) => {
+            let detail = format!("there is no member {id}");
+            let hint = "GET /v1/members lists them";
+            Err(Problem::new(StatusCode::NOT_FOUND, "no such member", detail, hint))
+        }
+    }
 }
 
 /// Handles `POST /v1/verify`: compares the members' states at one log index.
@@ -83,7 +91,9 @@ pub(crate) async fn verify<S: StateMachine>(
     let timeout = Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
-    let node = app.node_with_timeout(timeout.map(|it| it.min(app.node.request_timeout())));
+
+    let timeout = timeout.map(|timeout| timeout.min(app.node.request_timeout()));
+    let node = app.node_with_timeout(timeout);
     let verification = node.verify().await.map_err(|error| match error {
         // The log entry of a verification changes nothing, so its outcome does not matter.
         Error::Unknown { waited } => Problem::from_read_error(&Error::Unavailable { waited }),
@@ -98,10 +108,12 @@ pub(crate) async fn backup<S: StateMachine>(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
+
     let reservation = app.gate.budget.reserve_download().await?;
     let stream = app.node.stream_backup(options).await;
     let stream =
         stream.map_err(|error| Problem::from_read_error_at(&error, options.consistency))?;
+
     let content_type = (CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     let headers = [content_type, index_header(stream.index)];
     Ok(reservation.attach((headers, Body::new(BackupBody(stream))).into_response()))
@@ -118,12 +130,15 @@ impl HttpBody for BackupBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        Poll::Ready(match ready!(self.0.chunks.poll_recv(cx)) {
+        let stream = &mut self.0;
+        Poll::Ready(match ready!(stream.chunks.poll_recv(cx)) {
             Some(chunk) => {
-                self.0.length = self.0.length.saturating_sub(chunk.len() as u64);
+                stream.length = stream.length.saturating_sub(chunk.len() as u64);
                 Some(Ok(Frame::data(chunk)))
             }
-            None => (self.0.length > 0).then_some(Err("encoding the backup failed")),
+            // The chunks have ended before the announced length.
+            None if stream.length > 0 => Some(Err("encoding the backup failed")),
+            None => None,
         })
     }
 

@@ -1,7 +1,7 @@
 //! `GET /v1/kv`: lists keys, or returns the changes since the cursor of an earlier response. If
 //! there are no changes, the request long-polls until a key changes or the timeout approaches.
 
-use super::long_polls::LongPoll;
+use super::cursor::SinceCursor;
 use super::page_body::PageBody;
 use super::selection::Selection;
 use crate::http::App;
@@ -15,7 +15,6 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Extension, RawQuery, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use base64ct::{Base64UrlUnpadded, Encoding};
 use holm_runtime::cluster::status::Role;
 use holm_runtime::courier::CourierError;
 use holm_runtime::handle::NodeInternals;
@@ -23,7 +22,6 @@ use holm_runtime::handle::read::{Consistency, ReadOptions, ReadResult};
 use holm_runtime::store::Store;
 use holm_runtime::store::page::{Cursor, Page};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -38,7 +36,11 @@ const FINAL_READ_TIME_MAX: Duration = Duration::from_secs(2);
 const SMALL_PAGE_KEYS_MAX: usize = 8;
 
 /// A page that is not encoded yet, so that the caller can choose the thread for that.
-pub(crate) struct PageResponse(ChangesQuery, App, PageRead);
+pub(crate) struct PageResponse {
+    query: ChangesQuery,
+    app: App,
+    read: PageRead,
+}
 
 /// The parameters of one attempt to serve a request.
 struct ChangesQuery {
@@ -78,7 +80,14 @@ impl From<Problem> for AttemptError {
 
 /// A page of keys and the log index at which it was read. The page is `None` if this member is
 /// behind the client's cursor.
-type PageRead = ReadResult<Option<(Page, Expiries, Allocation)>>;
+type PageRead = ReadResult<Option<ReservedPage>>;
+
+/// A page of keys for whose response memory is reserved.
+struct ReservedPage {
+    page: Page,
+    expiries: Expiries,
+    allocation: Allocation,
+}
 
 /// The expiry times of the keys on a page that have a TTL, in log time.
 type Expiries = BTreeMap<String, Duration>;
@@ -102,18 +111,23 @@ pub(crate) async fn changes(
     let has_values = query.get("values").is_none() || query.flag("values")?;
     let since = query.since()?.and_then(|since| selection.import_cursor(since));
     let ReadOptions { consistency, timeout } = query.read_options()?;
+
     // Changes after a cursor are read from local state without ReadIndex. A member whose log has
     // diverged from the leader's would serve wrong data, so reject the request here.
     if consistency != Consistency::Local && app.node.status().borrow().role() == Role::Diverged {
         return Err(diverged_error(app.node.id()));
     }
-    let (time_limit, now) = (timeout.unwrap_or_else(|| app.node.request_timeout()), Instant::now());
+
     // A long poll ends early enough to leave time for a final read at the requested consistency.
-    let final_read_at = now + time_limit.saturating_sub(FINAL_READ_TIME_MAX.min(time_limit / 4));
-    // `courier` is the `of` parameter. `min_revision` is the revision at which the client's
-    // previous page was read, or 0 for the first page.
-    let (courier, deadline, min_revision) =
-        (query.courier(), now + time_limit, since.as_ref().map_or(0, |cursor| cursor.min_revision));
+    let time_limit = timeout.unwrap_or_else(|| app.node.request_timeout());
+    let final_read_time = FINAL_READ_TIME_MAX.min(time_limit / 4);
+    let now = Instant::now();
+    let final_read_at = now + time_limit.saturating_sub(final_read_time);
+    let deadline = now + time_limit;
+
+    // The next page must not come from an older state than the client's previous page.
+    let min_revision = since.as_ref().map_or(0, |cursor| cursor.min_revision);
+
     loop {
         // `history()` returns the epoch, or `None` while this member belongs to no cluster.
         let epoch = app.node.system().history();
@@ -125,23 +139,24 @@ pub(crate) async fn changes(
             }
             _ => consistency,
         };
-        let (selection, courier) = (selection.clone(), courier.clone());
+
         let mut attempt_query = ChangesQuery {
-            selection,
+            selection: selection.clone(),
             has_values,
             consistency,
             deadline,
             final_read_at,
             epoch,
             min_revision,
-            courier,
+            courier: query.courier(),
             // A placeholder: the real generation is read next.
             generation: 0,
             connection: connection.as_deref().cloned(),
         };
         attempt_query.generation = attempt_query.read_generation(&app).await?;
+
         match attempt_query.attempt(&app, since.clone()).await {
-            Ok(page) => return Ok(PageResponse(attempt_query, app, page)),
+            Ok(read) => return Ok(PageResponse { query: attempt_query, app, read }),
             Err(AttemptError::Problem(problem)) => return Err(problem),
             Err(AttemptError::HistoryChanged) => {}
         }
@@ -198,6 +213,7 @@ impl ChangesQuery {
         since: Option<SinceCursor>,
     ) -> Result<PageRead, AttemptError> {
         let Some(since) = since else { return self.read_final_page(app, None).await };
+
         // `self.epoch` is `None` while this member belongs to no cluster. A cursor records that as
         // 0.
         if since.epoch != self.epoch.unwrap_or(0) {
@@ -206,6 +222,7 @@ impl ChangesQuery {
             }
             return self.read_final_page(app, None).await;
         }
+
         // The cursor is from a later generation. Unless the read went through the leader, this
         // member may merely not have applied the latest replacement yet.
         if since.generation > self.generation && !self.reads_through_leader() {
@@ -214,6 +231,7 @@ impl ChangesQuery {
         if since.generation != self.generation {
             return self.read_final_page(app, None).await;
         }
+
         let mut cursor = since.position;
         match self.wait_for_changes(app, &mut cursor).await? {
             Some(read_result) => Ok(read_result),
@@ -221,6 +239,7 @@ impl ChangesQuery {
         }
     }
 
+    /// Returns the options for a read that must finish by the request's deadline.
     fn options(&self, consistency: Consistency) -> ReadOptions {
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         ReadOptions { consistency, timeout: Some(remaining) }
@@ -240,27 +259,37 @@ impl ChangesQuery {
         // all changes up to its revision. A client that is still paging through the keys needs an
         // immediate response, even an empty one.
         let connection = self.connection.as_ref();
-        let register = || app.waits.register(&app.node, self.selection.filters.clone(), connection);
+        let register =
+            || app.long_polls.register(&app.node, self.selection.filters.clone(), connection);
         let watcher = cursor.is_complete().then(register).transpose()?;
+
         // While polling, read local state. `From` is already a local read, with a minimum index.
         let local_consistency = match self.consistency {
             Consistency::From(index) => Consistency::From(index),
             _ => Consistency::Local,
         };
+
         // In the middle of a listing, this member must be at least as current as the client's
         // previous page. A cursor issued by an older version does not record that page's revision,
         // so the first read uses the requested consistency level instead of a local read.
         let may_lack_min_revision = !cursor.is_complete() && self.min_revision == cursor.revision();
         let mut consistency =
             if may_lack_min_revision { self.consistency } else { local_consistency };
+
         loop {
-            watcher.iter().for_each(LongPoll::clear_changed);
+            if let Some(watcher) = &watcher {
+                watcher.clear_changed();
+            }
+
             let read_result = self.read_page(app, consistency, Some(cursor.clone())).await?;
-            match read_result.value.as_ref().map(|(page, ..)| page) {
+            match read_result.value.as_ref().map(|reserved| &reserved.page) {
                 // `page.reset` means that the listing must restart.
                 Some(page) if page.reset => return Ok(None),
                 Some(page) if !page.keys.is_empty() => return Ok(Some(read_result)),
-                Some(page) => (*cursor, consistency) = (page.next.clone(), local_consistency),
+                Some(page) => {
+                    *cursor = page.next.clone();
+                    consistency = local_consistency;
+                }
                 // This member is behind the cursor. A read through the leader makes it catch up.
                 None if consistency == local_consistency && self.reads_through_leader() => {
                     consistency = self.consistency;
@@ -268,6 +297,7 @@ impl ChangesQuery {
                 }
                 None => return Ok(None),
             }
+
             let Some(wait) = &watcher else { return Ok(None) };
             tokio::select! {
                 woken = wait.wait_for_change() => woken?,
@@ -296,6 +326,7 @@ impl ChangesQuery {
         if read_result.value.is_some() {
             return Ok(read_result);
         }
+
         if self.reads_through_leader() {
             // Even the leader is behind the cursor, so the cursor is from another cluster. Restart
             // the listing.
@@ -314,21 +345,27 @@ impl ChangesQuery {
         consistency: Consistency,
         mut cursor: Option<Cursor>,
     ) -> Result<PageRead, AttemptError> {
-        let (mut reset, has_values) = (false, self.has_values);
+        let has_values = self.has_values;
+        let generation = self.generation;
+        let mut reset = false;
         loop {
-            let (filters, start) = (self.selection.filters.clone(), cursor.take());
-            let (courier, generation) = (self.courier.clone(), self.generation);
-            // `page.reset` means that the listing has restarted, so the revision of the client's
+            let filters = self.selection.filters.clone();
+            let start = cursor.take();
+            let courier = self.courier.clone();
+
+            // `reset` means that the listing has restarted, so the revision of the client's
             // previous page is no longer a lower bound.
             let min_revision = if reset { 0 } else { self.min_revision };
+
             // The read returns `None` if the imported keys were removed or replaced, and
             // `Some(None)` if this member is behind the cursor.
             let read = move |store: &Store, demand: &mut Demand| {
                 let keys = store.keys_of(courier.as_deref()).ok()?;
-                let is_same_generation =
-                    courier_generation(store, courier.as_deref()) == Ok(generation);
-                let mut page = is_same_generation
-                    .then(|| keys.page_from(&filters, start.as_ref(), min_revision))?;
+                if courier_generation(store, courier.as_deref()) != Ok(generation) {
+                    return None;
+                }
+
+                let mut page = keys.page_from(&filters, start.as_ref(), min_revision);
                 for entry in page.iter_mut().flat_map(|page| &mut page.keys) {
                     demand.add_name(&entry.key);
                     match &mut entry.value {
@@ -339,11 +376,15 @@ impl ChangesQuery {
                 }
                 Some(page.map(|page| with_expiries(store, courier.as_deref(), page)))
             };
+
             let (ReadResult { value, index }, allocation) =
                 app.read_within_budget(self.options(consistency), read).await?;
+
             // `history()` returns the cluster's current epoch.
             let is_same_epoch = app.node.system().history() == self.epoch;
             let mut value = value.filter(|_| is_same_epoch).ok_or(AttemptError::HistoryChanged)?;
+
+            // If an empty page is skipped, the client must still learn of its reset.
             if let Some((page, _)) = &mut value {
                 reset |= page.reset;
                 page.reset = reset;
@@ -352,7 +393,8 @@ impl ChangesQuery {
                     continue;
                 }
             }
-            let value = value.map(|(page, expiries)| (page, expiries, allocation));
+
+            let value = value.map(|(page, expiries)| ReservedPage { page, expiries, allocation });
             return Ok(ReadResult { value, index });
         }
     }
@@ -361,7 +403,7 @@ impl ChangesQuery {
 impl PageResponse {
     /// Whether encoding the page takes less time than passing it to another thread.
     pub(crate) fn is_small(&self) -> bool {
-        self.2.value.iter().all(|(page, _, allocation)| {
+        self.read.value.as_ref().is_none_or(|ReservedPage { page, allocation, .. }| {
             page.keys.len() <= SMALL_PAGE_KEYS_MAX && allocation.values.is_empty()
         })
     }
@@ -370,13 +412,19 @@ impl PageResponse {
 impl IntoResponse for PageResponse {
     /// Encodes the page as JSON, with the cursor for the client's next request.
     fn into_response(self) -> Response {
-        let Self(query, app, ReadResult { value, index }) = self;
-        let (page, expiries, Allocation { reservation, values }) = value.expect("a page");
-        // Epoch 0 stands for a member that belongs to no cluster yet.
-        let (epoch, generation) = (query.epoch.unwrap_or(0), query.generation);
-        let (position, min_revision) = (page.next.clone(), page.revision);
-        let since = SinceCursor { epoch, generation, position, min_revision };
+        let Self { query, app, read: ReadResult { value, index } } = self;
+        let ReservedPage { page, expiries, allocation } = value.expect("a page");
+        let Allocation { reservation, values } = allocation;
+
+        let since = SinceCursor {
+            // Epoch 0 stands for a member that belongs to no cluster yet.
+            epoch: query.epoch.unwrap_or(0),
+            generation: query.generation,
+            position: page.next.clone(),
+            min_revision: page.revision,
+        };
         let since = query.selection.export_cursor(since, &page.keys).to_string();
+
         let ttl_ms = |key: &str| expiries.get(key).map(|expiry| app.ttl_ms(*expiry));
         let body =
             Body::new(PageBody::new(&page, &since, query.has_values.then_some(values), ttl_ms));
@@ -391,147 +439,4 @@ fn with_expiries(store: &Store, courier: Option<&str>, page: Page) -> (Page, Exp
     let expiries = own_keys.filter_map(|key| store.expires_at(key).map(|at| (key.clone(), at)));
     let expiries = expiries.collect();
     (page, expiries)
-}
-
-const VERSION: char = 'a';
-/// The low bits of the generation field, which hold the generation itself.
-const GENERATION_BITS: u32 = 32;
-
-/// A client's position in the stream of key changes. Clients receive the position as the opaque
-/// text `since`, in one of these forms:
-///
-/// ```text
-/// a830            the client has seen all changes up to revision 830
-/// a830.Y29uZmln   within revision 830, only the changes up to the key `config`, in base64url
-/// a830~Y29uZmln   the client has listed the keys up to `config`, and has seen no later changes
-/// ```
-///
-/// The revision may be followed by two numbers, each omitted if 0:
-///
-/// - The cluster's epoch, which changes with each recovery or restore: `a830-1f00c0de`.
-/// - The generation field: `a830_2`. The lower 32 bits hold the generation, which changes when the
-///   keys imported from a remote cluster are replaced. The upper 32 bits hold `min_revision` minus
-///   the position's revision.
-///
-/// `min_revision` has no field of its own for the sake of rolling upgrades. An older member would
-/// reject a new field with status 400, but only restarts the listing for an unknown generation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SinceCursor {
-    /// The cluster's epoch when the cursor was issued. Revisions of different epochs are not
-    /// comparable.
-    pub(crate) epoch: u64,
-    /// The generation of a courier's imported keys, or 0 for the cluster's own keys.
-    pub(crate) generation: u64,
-    pub(crate) position: Cursor,
-    /// The revision at which the last page was read, or the revision of `position` if that is
-    /// unknown.
-    pub(crate) min_revision: u64,
-}
-
-impl SinceCursor {
-    /// Parses a cursor of the form `aREVISION[-EPOCH][_FIELD][.KEY|~KEY]`. The lower 32 bits of
-    /// `FIELD` are the generation, and the upper bits are `min_revision` minus `REVISION`. `.KEY`
-    /// is a position within the changes of `REVISION`, and `~KEY` a position within the initial
-    /// listing of keys. Returns `None` unless the text is exactly what a member would have issued.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let text = text.strip_prefix(VERSION)?;
-        let (numbers, key) = match text.find(['.', '~']) {
-            Some(separator) => (
-                &text[..separator],
-                Some((&text[separator..=separator], decode_key(&text[separator + 1..])?)),
-            ),
-            None => (text, None),
-        };
-        let (numbers, generation) = numbers.split_once('_').unwrap_or((numbers, "0"));
-        let (revision, epoch) = match numbers.split_once('-') {
-            Some((revision, epoch)) => (revision, u64::from_str_radix(epoch, 16).ok()?),
-            None => (numbers, 0),
-        };
-        let (revision, field): (u64, u64) = (revision.parse().ok()?, generation.parse().ok()?);
-        let min_revision = revision.checked_add(field >> GENERATION_BITS)?;
-        let position = match key {
-            None => Cursor::Seen { revision, key: None },
-            Some((".", key)) => Cursor::Seen { revision, key: Some(key) },
-            Some((_, key)) => Cursor::Listed { revision, key },
-        };
-        let since =
-            Self { epoch, generation: field % (1 << GENERATION_BITS), position, min_revision };
-        // Accept only the canonical spelling.
-        (since.to_string() == format!("{VERSION}{text}")).then_some(since)
-    }
-}
-
-impl fmt::Display for SinceCursor {
-    /// Formats the cursor as `aREVISION[-EPOCH][_FIELD][.KEY|~KEY]`. The lower 32 bits of `FIELD`
-    /// are the generation, and the upper bits are `min_revision` minus `REVISION`. `.KEY` is a
-    /// position within the changes of `REVISION`, and `~KEY` a position within the initial listing
-    /// of keys.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (revision, key) = match &self.position {
-            Cursor::Seen { revision, key } => (revision, key.as_ref().map(|key| ('.', key))),
-            Cursor::Listed { revision, key } => (revision, Some(('~', key))),
-        };
-        write!(f, "{VERSION}{revision}")?;
-        if self.epoch != 0 {
-            write!(f, "-{:x}", self.epoch)?;
-        }
-        // A difference that does not fit in 32 bits is omitted.
-        let revisions_ahead =
-            u32::try_from(self.min_revision.saturating_sub(*revision)).unwrap_or(0);
-        let field = u64::from(revisions_ahead) << GENERATION_BITS | self.generation;
-        if field != 0 {
-            write!(f, "_{field}")?;
-        }
-        match key {
-            Some((kind, key)) => {
-                write!(f, "{kind}{}", Base64UrlUnpadded::encode_string(key.as_bytes()))
-            }
-            None => Ok(()),
-        }
-    }
-}
-
-fn decode_key(text: &str) -> Option<String> {
-    String::from_utf8(Base64UrlUnpadded::decode_vec(text).ok()?).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cursor_forms_round_trip() {
-        let seen_at =
-            |key: Option<&str>| Cursor::Seen { revision: 830, key: key.map(String::from) };
-        for (epoch, position, text) in [
-            (0, seen_at(None), "a830"),
-            (0, seen_at(Some("config")), "a830.Y29uZmln"),
-            (0, Cursor::Listed { revision: 830, key: String::new() }, "a830~"),
-            (0x1f, Cursor::Listed { revision: 0, key: "ü".into() }, "a0-1f~w7w"),
-            (u64::MAX, seen_at(None), "a830-ffffffffffffffff"),
-        ] {
-            let since =
-                SinceCursor { epoch, generation: 0, min_revision: position.revision(), position };
-            assert_eq!(since.to_string(), text);
-            assert_eq!(SinceCursor::parse(text), Some(since));
-        }
-        let courier_cursor = SinceCursor {
-            epoch: 0x1f,
-            generation: 2,
-            position: seen_at(Some("???")),
-            min_revision: 830,
-        };
-        assert_eq!(SinceCursor::parse("a830-1f_2.Pz8_"), Some(courier_cursor.clone()));
-        let newer = SinceCursor { min_revision: 831, ..courier_cursor };
-        assert_eq!(newer.to_string(), "a830-1f_4294967298.Pz8_");
-        assert_eq!(SinceCursor::parse(&newer.to_string()), Some(newer));
-    }
-
-    #[test]
-    fn malformed_cursors_are_rejected() {
-        for text in ["", "a", "830", "b830", "a-1", "a+1", "a01", "a1-", "a1-0", "a1-0x1", "a1.!"] {
-            assert_eq!(SinceCursor::parse(text), None, "{text}");
-        }
-        assert_eq!(SinceCursor::parse("a1.w7"), None, "a key that is cut off");
-    }
 }

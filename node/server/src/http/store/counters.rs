@@ -35,6 +35,7 @@ pub(crate) async fn add(
     let query = Query::parse(query.as_deref(), &["add", "timeout_ms"])?;
     let by = query.add()?;
     let options = write_options(&app, &query, &headers, body).await?;
+
     let applied = app.node.propose_with(Command::Add { name, by }, options).await;
     let applied = applied.map_err(|error| Problem::from_write_error(&error))?;
     match applied.reply {
@@ -84,6 +85,7 @@ pub(crate) async fn delete_prefix(
         return Err(Problem::bad_request("the prefix to delete is empty", hint));
     }
     grant.check_name(prefix)?;
+
     let options = write_options(&app, &query, &headers, body).await?;
     deletion_response(app.node.delete_counters(prefix, options).await)
 }
@@ -95,9 +97,11 @@ async fn write_options(
     headers: &HeaderMap,
     body: BodyInput,
 ) -> Result<ProposeOptions, Problem> {
-    let (timeout, key) = (query.timeout()?, IdempotencyKey::from_headers(headers)?);
+    let timeout = query.timeout()?;
+    let key = IdempotencyKey::from_headers(headers)?;
     conditions::reject_conditional_headers(headers)?;
     input::require_empty_body(body)?;
+
     let key = resolve_key(&app.node_with_timeout(timeout), key.as_ref()).await?;
     Ok(ProposeOptions { key, timeout })
 }
@@ -115,15 +119,20 @@ pub(crate) async fn list(
 ) -> Result<Response, Problem> {
     let allowed_params = ["prefix", "after", "consistency", "at_least", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &allowed_params)?;
-    let (prefixes, after) = (grant.narrow(query.prefix()?)?, query.after().map(String::from));
+    let prefixes = grant.narrow(query.prefix()?)?;
+    let after = query.after().map(String::from);
     let options = query.read_options()?;
+
     let read = app.read_within_budget(options, move |store, demand| {
-        let page = page(store, &prefixes, after.as_deref());
-        page.0.iter().for_each(|(name, _)| demand.add_name(name));
-        page
+        let (counters, more) = page(store, &prefixes, after.as_deref());
+        for (name, _) in &counters {
+            demand.add_name(name);
+        }
+        (counters, more)
     });
     let (read_result, allocation) = read.await?;
     let (counters, more) = read_result.value;
+
     let counter = |(name, value): (String, i64)| json!({ "name": name, "value": value });
     let counters: Vec<_> = counters.into_iter().map(counter).collect();
     let mut response =
@@ -155,6 +164,7 @@ pub(crate) async fn read(
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
+
     let read_result = app.read(options, move |store| store.counter(&name)).await?;
     let mut response = json_response(StatusCode::OK, &json!({ "value": read_result.value }));
     response.headers_mut().extend([index_header(read_result.index)]);

@@ -32,7 +32,7 @@ use holm_transport::PublicKey;
 use requests::RequestEntry;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// The values of the `error` field that `holm courier import` handles specially.
 #[doc(hidden)]
@@ -58,6 +58,7 @@ pub(crate) async fn list(
     Ok(json_response(StatusCode::OK, &json!({ "couriers": couriers })))
 }
 
+/// Reads a summary of each courier (a file-based link to an air-gapped remote cluster).
 pub(super) async fn read_summaries(
     node: &Node<Store>,
     options: ReadOptions,
@@ -79,7 +80,7 @@ pub fn now_ms() -> u64 {
 /// and the distance is returned so that an alert fires.
 pub(crate) fn imported_keys_age(courier: &Summary, now_ms: u64) -> Option<u64> {
     let exported_at_ms = courier.packed_at_ms?.min(courier.imported_at_ms.unwrap_or(u64::MAX));
-    Some(now_ms.abs_diff(exported_at_ms) / 1000)
+    Some(Duration::from_millis(now_ms.abs_diff(exported_at_ms)).as_secs())
 }
 
 /// Handles `PUT /v1/couriers/{name}`: adds a courier (a file-based link to an air-gapped remote
@@ -93,20 +94,24 @@ pub(crate) async fn add(
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["replace", "timeout_ms"])?;
-    let (node, replace) = (app.node_with_timeout(query.timeout()?), query.flag("replace")?);
+    let node = app.node_with_timeout(query.timeout()?);
+    let replace = query.flag("replace")?;
+
     // Repeating the same settings changes nothing, so the idempotency key is only validated.
     IdempotencyKey::from_headers(&headers)?;
     conditions::reject_conditional_headers(&headers)?;
+
     // `terms` is the courier's policy: the remote cluster's public key, and the key prefixes that
     // the remote cluster may read (`gives`) and write (`accepts`).
     let terms = from_json(&input::read_body(body)?).map_err(|error| {
         let hint = r#"send {"key":KEY,"gives":[PREFIX],"accepts":[PREFIX],"one_way":false}"#;
         Problem::bad_request(format!("invalid body: {error}"), hint)
     })?;
+
     // `drawn` is a random number that becomes part of the id of this courier's history. `None`: the
     // command has no idempotency key.
-    propose_and_respond(&node, &Step::Add { name, terms, drawn: node.random(), replace }, None)
-        .await
+    let command = Step::Add { name, terms, drawn: node.random(), replace };
+    propose_and_respond(&node, &command, None).await
 }
 
 /// Handles `PUT /v1/couriers/{name}/key`: replaces the remote cluster's public key.
@@ -122,13 +127,15 @@ pub(crate) async fn replace_key(
     struct Body {
         key: PublicKey,
     }
+
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let node = app.node_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
     conditions::reject_conditional_headers(&headers)?;
     let Body { key } = from_json(&input::read_body(body)?).map_err(|error| {
         Problem::bad_request(format!("invalid body: {error}"), r#"send {"key":KEY}"#)
     })?;
-    // As in `add`, the idempotency key is only validated.
+
+    // Repeating the same key changes nothing, so the idempotency key is only validated.
     IdempotencyKey::from_headers(&headers)?;
     propose_and_respond(&node, &Step::ReplaceKey { name, key }, None).await
 }
@@ -144,15 +151,13 @@ pub(crate) async fn remove(
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["force", "timeout_ms"])?;
-    let (node, force) = (app.node_with_timeout(query.timeout()?), query.flag("force")?);
+    let node = app.node_with_timeout(query.timeout()?);
+    let force = query.flag("force")?;
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
-    propose_and_respond(
-        &node,
-        &Step::Remove { name, force },
-        IdempotencyKey::from_headers(&headers)?,
-    )
-    .await
+    let key = IdempotencyKey::from_headers(&headers)?;
+
+    propose_and_respond(&node, &Step::Remove { name, force }, key).await
 }
 
 /// Proposes a courier command, and responds with the log index at which it was applied.
@@ -187,10 +192,11 @@ impl From<CourierError> for Problem {
     /// Maps an error of a courier, which exchanges files (bundles) with an air-gapped remote
     /// cluster, to an HTTP error response with a hint.
     fn from(error: CourierError) -> Self {
-        let (detail, hint) = (error.detail(), error.hint().unwrap_or_default());
-        let (detail, hint) = (detail.as_str(), hint.as_str());
+        let detail: &str = &error.detail();
+        let hint: &str = &error.hint().unwrap_or_default();
         let conflict = |kind, hint| Self::new(StatusCode::CONFLICT, kind, detail, hint);
         let not_found = |hint| Self::new(StatusCode::NOT_FOUND, "no such courier", detail, hint);
+
         match error {
             CourierError::NoSuchCourier { .. } => not_found("`holm courier list` shows the names"),
             CourierError::UnknownSender { .. } => not_found(hint),
@@ -248,15 +254,18 @@ pub(super) async fn enqueue(
     app: &App,
     name: String,
     request: Request,
-    (query, headers): (&Query, &HeaderMap),
+    query: &Query,
+    headers: &HeaderMap,
 ) -> Result<Response, Problem> {
     // `fence()` parses the `claim` and `token` parameters, which make a write depend on a lease.
     if query.fence()?.is_some() || conditions::reject_conditional_headers(headers).is_err() {
         let detail = "a write through a courier can't use claim, If-Match or If-None-Match";
         return Err(Problem::bad_request(detail, "use expect, with the remote cluster's revision"));
     }
-    let (node, key) =
-        (app.node_with_timeout(query.timeout()?), IdempotencyKey::from_headers(headers)?);
+
+    let node = app.node_with_timeout(query.timeout()?);
+    let key = IdempotencyKey::from_headers(headers)?;
+
     // The request is tagged with this cluster's epoch, which changes with each recovery or restore.
     let command = Step::Request { name, epoch: read_epoch(&node).await?, request };
     match propose(&node, &command, key).await?.reply {
@@ -280,11 +289,13 @@ pub(crate) async fn get_response(
     let Path((name, number)) =
         path.map_err(|rejection| Problem::bad_request(rejection.body_text(), hint))?;
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
+
     let read = move |store: &Store| store.couriers().get(&name).cloned();
     let courier = app.read(options, read).await?.value?;
     if let Some(request) = courier.request(number) {
         grant.check_remote_request(request)?;
     }
+
     let respond = |status| Ok(json_response(status, &RequestEntry::new(&courier, number)));
     match courier.outcome(number) {
         Outcome::Open => respond(StatusCode::ACCEPTED),

@@ -38,26 +38,33 @@ pub(crate) async fn read(
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, KEY_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["consistency", "at_least", "of", "timeout_ms"])?;
-    let (options, courier) = (query.read_options()?, query.courier());
+    let options = query.read_options()?;
+    let courier = query.courier();
     let conditions = Conditions::from_headers(&headers)?;
+
     let read_result = app.read_within_budget(options, move |store, demand| {
         // Couriers carry only permanent keys.
-        let expiry = courier.is_none().then(|| store.expires_at(&key)).flatten();
+        let expiry = if courier.is_none() { store.expires_at(&key) } else { None };
+
         // With `of=NAME`, read the keys imported from the air-gapped remote cluster `NAME`.
         let entry = store.keys_of(courier.as_deref())?.value(&key).map(Cow::into_owned);
-        let entry = entry.ok_or_else(|| missing_key(store, courier.as_deref(), &key));
-        entry.inspect(|entry| demand.add_value(&entry.value)).map(|entry| (entry, expiry))
+        let entry = entry.ok_or_else(|| missing_key(store, courier.as_deref(), &key))?;
+        demand.add_value(&entry.value);
+        Ok::<_, Problem>((entry, expiry))
     });
     let (read_result, mut allocation) = read_result.await?;
     let (entry, expiry) = read_result.value?;
+
     let revision = entry.revision;
     if !conditions.if_match(revision) {
         return Err(Problem::condition_failed(revision));
     }
+
     let mut response = if conditions.if_none_match(revision) {
+        // A large value comes from the allocation, which keeps its memory reserved until it's sent.
+        let value = allocation.values.pop().map_or(entry.value, SharedValue::raw);
         let content_type = [(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"))];
-        (content_type, allocation.values.pop().map_or(entry.value, SharedValue::raw))
-            .into_response()
+        (content_type, value).into_response()
     } else if method == Method::HEAD {
         // The router would add the length of the empty body, but only the value's length is allowed
         // (RFC 9110, section 8.6).
@@ -66,10 +73,14 @@ pub(crate) async fn read(
     } else {
         StatusCode::NOT_MODIFIED.into_response()
     };
+
     let headers = response.headers_mut();
     headers.extend([etag(revision), revision_header(revision), index_header(read_result.index)]);
+
     // A renewal keeps the ETag, so a 304 response carries the TTL too.
-    headers.extend(expiry.map(|expiry| ttl_header(app.ttl_ms(expiry))));
+    if let Some(expiry) = expiry {
+        headers.extend([ttl_header(app.ttl_ms(expiry))]);
+    }
     Ok(response)
 }
 
@@ -85,13 +96,16 @@ pub(crate) async fn put(
     let key = input::path_name(path, KEY_BYTES_MAX)?;
     let allowed_params = ["expect", "claim", "token", "ttl_ms", "keep_ttl", "of", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &allowed_params)?;
-    let (write_options, ttl_ms) = (WriteOptions::from_request(&query, &headers)?, query.ttl_ms()?);
+    let write_options = WriteOptions::from_request(&query, &headers)?;
+    let ttl_ms = query.ttl_ms()?;
     if headers.contains_key(CONTENT_RANGE) {
         let detail = "partial writes with Content-Range are not supported";
         return Err(Problem::bad_request(detail, "send the whole value, without Content-Range"));
     }
+
     let value = input::read_body(body)?;
     let put = |expect| Write { key: key.clone(), value: Some(value.clone()), ttl_ms, expect };
+
     let keeps_ttl = query.flag("keep_ttl")?;
     if keeps_ttl {
         query.reject_courier("keep_ttl")?;
@@ -100,12 +114,15 @@ pub(crate) async fn put(
             return Err(Problem::bad_request(detail, "specify only one of them"));
         }
     }
+
     if let Some(name) = query.courier() {
         let request = Request::Write(put(write_options.expect));
-        return Box::pin(couriers::enqueue(&app, name, request, (&query, &headers))).await;
+        return Box::pin(couriers::enqueue(&app, name, request, &query, &headers)).await;
     }
+
     // Free the headers' memory before waiting for the commit.
     drop(headers);
+
     let kind = if keeps_ttl { KeyWrite::KeepTtl } else { KeyWrite::Plain };
     let applied = write_options.propose(&app, |expect| kind(put(expect))).await?;
     match applied.reply {
@@ -128,11 +145,13 @@ pub(crate) async fn renew(
     let query = Query::parse(query.as_deref(), &allowed_params)?;
     query.reject_courier("a renewal")?;
     let write_options = WriteOptions::from_request(&query, &headers)?;
+
     let hint = "PATCH only renews a TTL: specify ttl_ms and no body, or write a value with PUT";
     if !input::read_body(body)?.is_empty() {
         return Err(Problem::bad_request("this request takes no body", hint));
     }
     let ttl_ms = query.ttl_ms()?.ok_or_else(|| Problem::bad_request("ttl_ms is missing", hint))?;
+
     let renewal = |expect| {
         let mut renewal = Renewal::new(key.clone(), ttl_ms);
         renewal.expect = expect;
@@ -158,11 +177,13 @@ pub(crate) async fn delete(
     let query = Query::parse(query.as_deref(), &["expect", "claim", "token", "of", "timeout_ms"])?;
     let write_options = WriteOptions::from_request(&query, &headers)?;
     input::require_empty_body(body)?;
+
     let delete = |expect| Write { key: key.clone(), value: None, ttl_ms: None, expect };
     if let Some(name) = query.courier() {
         let request = Request::Write(delete(write_options.expect));
-        return Box::pin(couriers::enqueue(&app, name, request, (&query, &headers))).await;
+        return Box::pin(couriers::enqueue(&app, name, request, &query, &headers)).await;
     }
+
     let applied = write_options.propose(&app, |expect| KeyWrite::Plain(delete(expect))).await?;
     match applied.reply {
         Reply::Deleted { revision } => Ok(WriteResponse::new(revision, &applied).into_response()),
@@ -182,9 +203,13 @@ struct WriteOptions {
 
 impl WriteOptions {
     fn from_request(query: &Query, headers: &HeaderMap) -> Result<Self, Problem> {
-        let (expect, fence) = (query.expect()?, query.fence()?);
-        let (key, timeout) = (IdempotencyKey::from_headers(headers)?, query.timeout()?);
-        Ok(Self { expect, conditions: Conditions::from_headers(headers)?, fence, key, timeout })
+        Ok(Self {
+            expect: query.expect()?,
+            fence: query.fence()?,
+            key: IdempotencyKey::from_headers(headers)?,
+            timeout: query.timeout()?,
+            conditions: Conditions::from_headers(headers)?,
+        })
     }
 
     /// Proposes a write, as a compare-and-set if the request has preconditions. `build_write`
@@ -202,24 +227,27 @@ impl WriteOptions {
         let started = Instant::now();
         let node = app.node_with_timeout(self.timeout);
         let key = resolve_key(&node, self.key.as_ref()).await?;
+
         let initial_revision = self.conditions.initial_revision(self.expect);
         let mut expect =
             if self.conditions.is_empty() { self.expect } else { Some(initial_revision) };
         let mut options = ProposeOptions { key: key.clone(), timeout: self.timeout };
+
         for attempt in 1_u64.. {
             let applied = build_write(expect).propose(&node, self.fence.clone(), options).await?;
+
             // A conflict reports the key's actual revision. If that revision satisfies the
             // preconditions, retry with it. Otherwise the conflict is final.
             let Reply::Conflict { revision } = applied.reply else { return Ok(applied) };
             if !self.allows(revision) {
                 return Ok(applied);
             }
+
             expect = Some(revision);
-            let timeout =
-                node.request_timeout().checked_sub(started.elapsed()).ok_or_else(|| {
-                    let detail = "the key was modified concurrently during every attempt";
-                    Problem::unavailable(detail, "nothing was changed: try again")
-                })?;
+            let Some(timeout) = node.request_timeout().checked_sub(started.elapsed()) else {
+                let detail = "the key was modified concurrently during every attempt";
+                return Err(Problem::unavailable(detail, "nothing was changed: try again"));
+            };
             let derive_key =
                 |key| digest::hash_parts(&[b"holm attempt", key, &attempt.to_le_bytes()]);
             let key = key.as_ref().map(|key| Bytes::copy_from_slice(&derive_key(key)));
@@ -277,10 +305,13 @@ impl KeyWrite {
             }
             Self::KeepTtl(Write { key, value, expect, .. }) => {
                 let mut transaction = Transaction::default();
-                transaction.change.expect.extend(expect.map(|revision| (key.clone(), revision)));
+                if let Some(revision) = expect {
+                    transaction.change.expect.insert(key.clone(), revision);
+                }
                 let put = Put { value: value.unwrap_or_default(), ttl_ms: None };
                 transaction.change.put.insert(key.clone(), put);
                 transaction.keep_ttl.insert(key);
+
                 let proposal = Box::pin(node.transact(&transaction, fence, options));
                 let Applied { reply, index } = proposal.await.map_err(to_problem)?;
                 Ok(Applied { reply: reply.changed.into_put_reply(), index })
@@ -288,6 +319,7 @@ impl KeyWrite {
             Self::Renewal(renewal) => {
                 let proposal = Box::pin(node.renew_key(&renewal, fence, options));
                 let Applied { reply, index } = proposal.await.map_err(to_problem)?;
+
                 let reply = match reply {
                     RenewalReply::Renewed { revision } => Reply::Put { revision },
                     RenewalReply::Conflict { revision } => Reply::Conflict { revision },
@@ -319,11 +351,13 @@ async fn propose_write(
             Box::pin(node.change_keys_fenced(fence, &change, options)).await?;
         return Ok(Applied { reply: reply.into_put_reply(), index });
     }
+
     let Write { key, value, expect, .. } = write;
     let command = match value {
         Some(value) => Command::Put { key, value, expect },
         None => Command::Delete { key, expect },
     };
+
     let Some(fence) = fence else { return node.propose_with(command, options).await };
     Box::pin(node.propose_fenced(fence, command, options)).await.map_err(|error| match error {
         ClaimError::Node(error) => error,

@@ -20,7 +20,12 @@ const WAITING_REQUESTS_MAX: usize = 512;
 
 /// Returns whether a request may become a long poll, which requires a cursor.
 pub(crate) fn may_long_poll(request: &Request) -> bool {
-    let is_cursor = |pair: &str| percent_encoding::percent_decode_str(pair).take(6).eq(*b"since=");
+    const CURSOR_PARAM: &str = "since=";
+    let is_cursor = |pair: &str| {
+        let decoded = percent_encoding::percent_decode_str(pair);
+        decoded.take(CURSOR_PARAM.len()).eq(CURSOR_PARAM.bytes())
+    };
+
     request.uri().path() == "/v1/kv"
         && matches!(*request.method(), Method::GET | Method::HEAD)
         && request.uri().query().is_some_and(|query| query.split('&').any(is_cursor))
@@ -91,28 +96,13 @@ impl LongPolls {
             return Err(too_many_error(detail));
         }
         let permit = acquire_permit(connection)?;
+
         if !registry.is_watching {
-            // The watch can't tell which keys changed before it started. Starting from `u64::MAX`
-            // makes its first result wake all requests.
-            let (mut last_revision, mut courier_changes) = (u64::MAX, 0);
-            let changes =
-                // `changed` returns the keys changed after `last_revision`, and advances
-                // `last_revision`.
-                node.watch(move |store: &Store| match store.changed(&mut last_revision) {
-                    // Keys were imported from a remote cluster. Imports are rare, so wake all
-                    // requests, as if too many keys had changed to list them.
-                    _ if courier_changes != store.couriers().changes() => {
-                        courier_changes = store.couriers().changes();
-                        Some(ChangedKeys::TooMany)
-                    }
-                    // No key has changed, so the watch yields nothing.
-                    ChangedKeys::UpTo(_, names) if names.is_empty() => None,
-                    names => Some(names),
-                });
-            let changes = changes.map_err(|error| Problem::from_read_error(&error))?;
+            let changes = watch_changed_keys(node)?;
             tokio::spawn(Arc::clone(self).watch(changes));
             registry.is_watching = true;
         }
+
         registry.last_id += 1;
         registry.count += 1;
         let id = registry.last_id;
@@ -129,12 +119,15 @@ impl LongPolls {
             match &changed {
                 // `names` are the keys that changed up to `revision`.
                 Some(ChangedKeys::UpTo(revision, names)) => {
-                    names.iter().for_each(|name| registry.wake(name));
+                    for name in names {
+                        registry.wake(name);
+                    }
                     registry.notified_revision = *revision;
                 }
                 // Too many keys changed to list them, or the watch has ended.
                 Some(ChangedKeys::TooMany) | None => registry.wake_all(),
             }
+
             if changed.is_none() || registry.count == 0 {
                 registry.is_watching = false;
                 return;
@@ -155,6 +148,32 @@ impl LongPolls {
     }
 }
 
+/// Starts a watch on the store that yields the keys that have changed since its previous result.
+fn watch_changed_keys(node: &Node<Store>) -> Result<Watch<Store, ChangedKeys>, Problem> {
+    // The watch can't tell which keys changed before it started. Starting from `u64::MAX` makes its
+    // first result wake all requests.
+    let mut last_revision = u64::MAX;
+    let mut courier_changes = 0;
+
+    let changes = node.watch(move |store: &Store| {
+        // This call also advances `last_revision`.
+        let changed = store.changed(&mut last_revision);
+
+        // Imports from a remote cluster are rare, so they wake all requests, as if too many keys
+        // had changed to list them.
+        if courier_changes != store.couriers().changes() {
+            courier_changes = store.couriers().changes();
+            return Some(ChangedKeys::TooMany);
+        }
+
+        match changed {
+            ChangedKeys::UpTo(_, names) if names.is_empty() => None,
+            changed => Some(changed),
+        }
+    });
+    changes.map_err(|error| Problem::from_read_error(&error))
+}
+
 impl Registry {
     /// Adds a request under each of its watched keys and prefixes.
     fn insert(&mut self, id: u64, filters: Arc<[KeyFilter]>) -> Arc<Waiter> {
@@ -166,7 +185,9 @@ impl Registry {
     }
 
     fn wake_all(&self) {
-        self.requests.values().flat_map(BTreeMap::values).for_each(|waiter| waiter.wake());
+        for waiter in self.requests.values().flat_map(BTreeMap::values) {
+            waiter.wake();
+        }
     }
 
     /// Wakes the requests whose filter matches `key`. The map is sorted by watched key or prefix,
@@ -177,8 +198,9 @@ impl Registry {
             self.requests.range::<str, _>((Unbounded, end)).next_back()
         {
             if key.starts_with(text.as_str()) {
-                let matching = waiters.values().filter(|waiter| waiter.matches(key));
-                matching.for_each(|waiter| waiter.wake());
+                for waiter in waiters.values().filter(|waiter| waiter.matches(key)) {
+                    waiter.wake();
+                }
                 end = Excluded(text.as_str());
             } else {
                 // Any prefix of `key` that sorts before `text` is also a prefix of `text`, so
@@ -206,6 +228,7 @@ impl Waiter {
         self.filters.iter().any(|filter| filter.matches(key))
     }
 
+    /// Returns the watched keys and prefixes.
     fn filter_texts(&self) -> impl Iterator<Item = &str> {
         self.filters.iter().map(|(KeyFilter::Key(text) | KeyFilter::Prefix(text))| text.as_str())
     }
@@ -215,6 +238,7 @@ impl LongPoll {
     /// Waits until a watched key may have changed since the previous call. Fails if the member is
     /// shutting down, or the client has probably departed.
     pub(crate) async fn wait_for_change(&self) -> Result<(), Problem> {
+        // A forwarded request has no permit. The result is then `None`, which disables the branch.
         let input_closed = async {
             self.permit.as_ref()?.input_closed().await;
             Some(())
@@ -227,6 +251,7 @@ impl LongPoll {
                 return Err(Problem::unavailable(detail, "keep the connection open"));
             }
         }
+
         if self.long_polls.lock().is_shutting_down { Err(shutting_down_error()) } else { Ok(()) }
     }
 }

@@ -24,36 +24,48 @@ impl PageBody {
         shared: Option<Vec<Arc<SharedValue>>>,
         ttl_ms: impl Fn(&str) -> Option<u64>,
     ) -> Self {
-        let (mut parts, mut json) = (VecDeque::new(), Vec::new());
+        let mut parts = VecDeque::new();
+        let mut json = Vec::new();
         let mut shared = shared.map(Vec::into_iter);
+
         append(&mut json, r#"{"revision":"#, page.revision);
         append(&mut json, r#","since":"#, since);
         append(&mut json, r#","reset":"#, page.reset);
         append(&mut json, r#","more":"#, page.more);
+
         json.extend(br#","keys":["#);
         for (position, PageEntry { key, revision, value }) in page.keys.iter().enumerate() {
-            json.extend((position > 0).then_some(b','));
+            if position > 0 {
+                json.push(b',');
+            }
             append(&mut json, r#"{"key":"#, key);
             append(&mut json, r#","revision":"#, revision);
+
             match (value, &mut shared) {
                 (None, _) => append(&mut json, r#","removed":"#, true),
                 (Some(_), None) => {}
                 (Some(value), Some(shared)) if value.len() > SMALL_BYTES_MAX => {
+                    // The value is a part of its own, and its closing quote starts the next part.
                     json.extend(br#","value":""#);
                     parts.push_back(std::mem::replace(&mut json, vec![b'"']).into());
                     parts.push_back(shared.next().expect("one for each large value").base64());
                 }
                 (Some(value), _) => append(&mut json, r#","value":"#, Base64::encode_string(value)),
             }
-            ttl_ms(key).into_iter().for_each(|ttl_ms| append(&mut json, r#","ttl_ms":"#, ttl_ms));
+
+            if let Some(ttl_ms) = ttl_ms(key) {
+                append(&mut json, r#","ttl_ms":"#, ttl_ms);
+            }
             json.push(b'}');
         }
+
         json.extend(b"]}\n");
         parts.push_back(json.into());
         Self(parts)
     }
 }
 
+/// Appends `prefix` verbatim, followed by `value` as JSON.
 fn append(json: &mut Vec<u8>, prefix: &str, value: impl Serialize) {
     json.extend(prefix.as_bytes());
     serde_json::to_writer(json, &value).expect("strings and numbers are serializable");

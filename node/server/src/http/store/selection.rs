@@ -4,7 +4,7 @@
 //! A cursor is readable and can be forged. For a token with prefixes, a cursor therefore never
 //! names a key outside the selection, neither in a response nor in a request.
 
-use super::changes::SinceCursor;
+use super::cursor::SinceCursor;
 use crate::web::access::Grant;
 use crate::web::response::Problem;
 use holm_runtime::store::page::{Cursor, KeyFilter, PageEntry};
@@ -35,6 +35,8 @@ impl Selection {
                 return Ok(Self { filters: [requested].into(), is_limited, fingerprint: 0 });
             }
         };
+
+        // Cursors carry this fingerprint, so a change of the token's prefixes restarts the listing.
         let hash = digest::hash_parts(&prefixes.iter().map(String::as_bytes).collect::<Vec<_>>());
         let fingerprint = u64::from_le_bytes(*hash.first_chunk().expect("32 bytes"));
         let filters = prefixes.into_iter().map(KeyFilter::Prefix).collect();
@@ -49,7 +51,12 @@ impl Selection {
             Cursor::Listed { key, .. } | Cursor::Seen { key: Some(key), .. } => self.hides(key),
             Cursor::Seen { key: None, .. } => false,
         };
-        (!is_forged).then_some(SinceCursor { epoch: since.epoch ^ self.fingerprint, ..since })
+        if is_forged {
+            return None;
+        }
+
+        // This undoes `export_cursor`. If the token's prefixes have changed, the epoch won't match.
+        Some(SinceCursor { epoch: since.epoch ^ self.fingerprint, ..since })
     }
 
     /// Converts the cursor that follows the page `keys` for the client. If the scan stopped at a
@@ -62,6 +69,8 @@ impl Selection {
             let last = keys.last().filter(|last| last.revision == *revision && last.key < *key);
             *key = last.map_or_else(String::new, |last| last.key.clone());
         }
+
+        // A later change of the token's prefixes then looks like a new epoch, which causes a reset.
         SinceCursor { epoch: since.epoch ^ self.fingerprint, ..since }
     }
 

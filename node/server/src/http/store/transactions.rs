@@ -78,7 +78,7 @@ pub(crate) async fn apply(
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref(), &["all", "claim", "token", "of", "timeout_ms"])?;
     let transaction = parse_transaction(&input::read_body(body)?)?;
-    submit(&app, transaction, (caller, &grant), (&query, &headers)).await
+    submit(&app, transaction, caller, &grant, &query, &headers).await
 }
 
 /// Handles `DELETE /v1/kv`: atomically deletes all keys that start with `prefix`.
@@ -93,30 +93,38 @@ pub(crate) async fn delete(
     let allowed_params = ["prefix", "all", "claim", "token", "of", "timeout_ms"];
     let query = Query::parse(query.as_deref(), &allowed_params)?;
     input::require_empty_body(body)?;
-    submit(&app, Transaction::delete_prefix(query.prefix()?), (caller, &grant), (&query, &headers))
-        .await
+
+    let transaction = Transaction::delete_prefix(query.prefix()?);
+    submit(&app, transaction, caller, &grant, &query, &headers).await
 }
 
 /// Proposes a transaction, or queues it for a courier, and builds the response.
 async fn submit(
     app: &App,
     transaction: Transaction,
-    (caller, grant): (Option<Extension<ClientInfo>>, &Grant),
-    (query, headers): (&Query, &HeaderMap),
+    caller: Option<Extension<ClientInfo>>,
+    grant: &Grant,
+    query: &Query,
+    headers: &HeaderMap,
 ) -> Result<Response, Problem> {
     // `fence` makes the change depend on a claim (an exclusive lease) that the client holds.
-    let (fence, timeout, key) =
-        (query.fence()?, query.timeout()?, IdempotencyKey::from_headers(headers)?);
+    let fence = query.fence()?;
+    let timeout = query.timeout()?;
+    let key = IdempotencyKey::from_headers(headers)?;
     conditions::reject_conditional_headers(headers)?;
-    let deletes_prefixes = !transaction.delete_prefixes.is_empty();
+
     // An unset shell variable yields an empty prefix, so deleting all keys needs a confirmation.
     if transaction.delete_prefixes.contains("") && !query.flag("all")? {
         let hint = "specify a prefix, or add all=true to delete all keys";
         return Err(Problem::bad_request("the prefix to delete is empty", hint));
     }
+
     let Change { expect, put, delete } = &transaction.change;
     grant.check_names(expect.keys().chain(put.keys()).chain(delete))?;
     grant.check_names(&transaction.delete_prefixes)?;
+
+    // A courier (a file-based link to a remote cluster) carries only plain writes and deletions.
+    let deletes_prefixes = !transaction.delete_prefixes.is_empty();
     if deletes_prefixes {
         query.reject_courier("a prefix deletion")?;
     } else if !transaction.keep_ttl.is_empty() {
@@ -124,27 +132,31 @@ async fn submit(
     }
     if let Some(name) = query.courier() {
         let request = Request::Change(transaction.change);
-        return couriers::enqueue(app, name, request, (query, headers)).await;
+        return couriers::enqueue(app, name, request, query, headers).await;
     }
-    let (client, change) = ((caller.map(|Extension(caller)| caller), headers), &transaction.change);
+
     // The idempotency table stores the reply, which is large if many keys conflict, so reserve the
     // client's quota first.
-    let reservation = match Reservation::acquire(app, client, key.as_ref(), &change.expect).await {
+    let caller = caller.map(|Extension(caller)| caller);
+    let reservation = match Reservation::acquire(app, caller, headers, key.as_ref(), expect).await {
         Ok(reservation) => reservation,
         Err(rejection) => return Ok(*rejection),
     };
+
     let node = app.node_with_timeout(timeout);
     let key = resolve_key(&node, key.as_ref()).await?;
     let applied = node.transact(&transaction, fence, ProposeOptions { key, timeout }).await;
     let applied = applied.map_err(|error| Problem::from_write_error(&error))?;
+
     // Refund the part of the reserved quota that the actual reply does not need.
     reservation.settle(app, &applied.reply.changed);
+
     let mut response = match &applied.reply.changed {
         Changed::Applied { revision } => WriteResponse::new(*revision, &applied),
         Changed::Conflict { revisions } => return Err(Problem::conflicts(revisions)),
     };
     response.deleted = deletes_prefixes.then_some(applied.reply.deleted);
-    response.warning = mistaken_prefix_warning(app, grant, change).await;
+    response.warning = mistaken_prefix_warning(app, grant, &transaction.change).await;
     Ok(response.into_response())
 }
 
@@ -158,6 +170,7 @@ async fn mistaken_prefix_warning(app: &App, grant: &Grant, change: &Change) -> O
     if names.is_empty() {
         return None;
     }
+
     let find_name = move |store: &Store| {
         let keys = store.keys_of(None).ok()?;
         names.into_iter().find(|name| {
@@ -166,6 +179,7 @@ async fn mistaken_prefix_warning(app: &App, grant: &Grant, change: &Change) -> O
         })
     };
     let name = app.node.read_local(find_name).await.ok()?.value?;
+
     let prefix = name.trim_end_matches('*');
     Some(format!(
         "delete matches only the exact key `{name}`, so the keys that start with `{prefix}` were \
@@ -176,9 +190,12 @@ async fn mistaken_prefix_warning(app: &App, grant: &Grant, change: &Change) -> O
 /// Parses the JSON body. Rejects too many keys, keys of invalid length, and keys that are changed
 /// twice.
 pub(crate) fn parse_transaction(body: &Bytes) -> Result<Transaction, Problem> {
-    let StrictObject(ChangeJson { expect, put, delete, delete_prefixes }) = from_json(body)
+    let StrictObject(json) = from_json(body)
         .map_err(|error| Problem::bad_request(format!("invalid body: {error}"), BODY_HINT))?;
-    let count = expect.0.len() + put.0.len() + delete.len() + delete_prefixes.len();
+    let ChangeJson { expect: UniqueMap(expect), put: UniqueMap(put), delete, delete_prefixes } =
+        json;
+
+    let count = expect.len() + put.len() + delete.len() + delete_prefixes.len();
     if count > KEYS_MAX {
         let detail =
             format!("the body has {count} keys, which exceeds http_changed_keys_max = {KEYS_MAX}");
@@ -186,23 +203,29 @@ pub(crate) fn parse_transaction(body: &Bytes) -> Result<Transaction, Problem> {
             Problem::too_large(detail, "send several requests").with_limit("http_changed_keys_max")
         );
     }
+
+    // Unlike a key, a prefix may be empty.
     let prefixes = delete_prefixes.iter().filter(|prefix| !prefix.is_empty());
-    for key in expect.0.keys().chain(put.0.keys()).chain(&delete).chain(prefixes) {
+    for key in expect.keys().chain(put.keys()).chain(&delete).chain(prefixes) {
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
             let detail = format!("a key has {} bytes", key.len());
             return Err(Problem::bad_request(detail, format!("use 1 to {KEY_BYTES_MAX} bytes")));
         }
     }
+
     let delete_count = delete.len();
     let delete: BTreeSet<_> = delete.into_iter().collect();
-    if delete.len() < delete_count || delete.iter().any(|key| put.0.contains_key(key)) {
+    if delete.len() < delete_count || delete.iter().any(|key| put.contains_key(key)) {
         let detail = "a key is changed twice";
         return Err(Problem::bad_request(detail, "list each key only once in put and delete"));
     }
-    let mut transaction = Transaction::from(Change { expect: expect.0, put: [].into(), delete });
+
+    let mut transaction = Transaction::from(Change { expect, put: [].into(), delete });
     transaction.delete_prefixes = delete_prefixes;
-    for (key, StrictObject(json)) in put.0 {
-        transaction.keep_ttl.extend(json.keep_ttl.then(|| key.clone()));
+    for (key, StrictObject(json)) in put {
+        if json.keep_ttl {
+            transaction.keep_ttl.insert(key.clone());
+        }
         let invalid = |reason| Problem::bad_request(format!("{key}: {reason}"), BODY_HINT);
         let put = json.into_put().map_err(invalid)?;
         transaction.change.put.insert(key, put);
@@ -220,6 +243,7 @@ impl PutJson {
             }
             _ => return Err("expected exactly one of text and value".into()),
         };
+
         if self.ttl_ms.is_some_and(|ttl| !(1..=TTL_MS_MAX).contains(&ttl)) {
             return Err(format!("ttl_ms must be from 1 to {TTL_MS_MAX}"));
         }

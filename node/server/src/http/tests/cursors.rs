@@ -2,7 +2,7 @@
 //! state.
 
 use super::*;
-use crate::http::store::changes::SinceCursor;
+use crate::http::store::cursor::SinceCursor;
 use holm_runtime::handle::read::ReadOptions;
 
 async fn put(router: &Dispatcher, key: &str, bytes: usize) {

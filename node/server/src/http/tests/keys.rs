@@ -194,7 +194,7 @@ async fn invalid_multi_key_change_is_rejected() {
 async fn long_polls_are_limited_and_end_on_stop() {
     let node = open().await;
     let router = Dispatcher::new(Arc::default(), node.clone());
-    let waits = &router.app().waits;
+    let waits = &router.app().long_polls;
     let wait = || waits.register(&node, [KeyFilter::Prefix(String::new())].into(), None);
     let waiting: Vec<_> = (0..512).map(|_| wait().expect("below the limit")).collect();
     let uri = &format!("/v1/kv?since={}&timeout_ms=60000", since(&router, 0));

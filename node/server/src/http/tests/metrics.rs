@@ -223,20 +223,24 @@ fn render_sample() -> String {
         supported_state_version: 2,
         state_problem: None,
     };
-    let state = (Some(health), serde_json::from_value(store).expect("a usage"), &couriers[..]);
     let mut timeouts = holm_runtime::Timeouts::default();
     (timeouts.base_election_timeout_ms, timeouts.election_timeout_ms) = (150, 2_400);
     let witness = json!({ "node": 3, "state": "active", "redundant": false });
     let witness = serde_json::from_value(witness).expect("a status");
     let loss = json!({ "site": "a", "members": [1], "keeps_quorum": false, "keeps_writes": true });
-    metrics.render(
-        (&status(), &timeouts, Some(&witness), &[serde_json::from_value(loss).expect("a loss")]),
-        &node_metrics,
-        &node_metrics.turns,
-        &refused,
-        &corruptions,
-        state,
-    )
+    metrics.render(&crate::http::metrics::MemberMetrics {
+        status: &status(),
+        timeouts: &timeouts,
+        witness: Some(&witness),
+        losses: &[serde_json::from_value(loss).expect("a loss")],
+        node_metrics: &node_metrics,
+        proposal_latency: &node_metrics.turns,
+        rejections: &refused,
+        corruptions: &corruptions,
+        state: Some(health),
+        store: serde_json::from_value(store).expect("a usage"),
+        couriers: &couriers,
+    })
 }
 
 #[test]

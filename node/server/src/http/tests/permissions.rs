@@ -3,7 +3,7 @@
 
 use super::couriers::{export_chunks, side, transfer_bundle};
 use super::*;
-use crate::http::store::changes::SinceCursor;
+use crate::http::store::cursor::SinceCursor;
 use crate::limits::Limits;
 use crate::routing::{Hosts, Options};
 use crate::web::access::{Grant, Token, TokenEntry, TokenRole, Tokens};

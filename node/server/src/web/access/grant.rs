@@ -46,11 +46,13 @@ impl Grant {
             prefixes.sort_unstable();
             prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter.as_str()));
         }
+
         if let Some(couriers) = &mut couriers {
             check_couriers(role, couriers)?;
             couriers.sort_unstable();
             couriers.dedup();
         }
+
         Ok(Self { role, prefixes: prefixes.map(Arc::from), couriers: couriers.map(Arc::from) })
     }
 
@@ -95,11 +97,13 @@ impl Grant {
         if self.allows_name(prefix) {
             return vec![prefix.to_owned()];
         }
+
         let own_prefixes = self.prefixes().unwrap_or_default().iter();
         own_prefixes.filter(|own| own.starts_with(prefix)).cloned().collect()
     }
 }
 
+/// Checks that a token with `role` can be limited to these key prefixes.
 fn check_prefixes(role: TokenRole, prefixes: &[String]) -> Result<(), InvalidGrant> {
     let (problem, hint) = if !matches!(role, TokenRole::Read | TokenRole::Write) {
         let problem = format!("the role {role} can't be limited to prefixes");
@@ -120,6 +124,7 @@ fn check_prefixes(role: TokenRole, prefixes: &[String]) -> Result<(), InvalidGra
     Err(InvalidGrant { problem, hint })
 }
 
+/// Checks that a token with `role` can be limited to these couriers (links to remote clusters).
 fn check_couriers(role: TokenRole, couriers: &[String]) -> Result<(), InvalidGrant> {
     let (problem, hint) = if role != TokenRole::Courier {
         let problem = format!("the role {role} can't be limited to couriers");

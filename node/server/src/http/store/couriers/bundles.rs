@@ -34,6 +34,8 @@ use tokio::sync::mpsc;
 /// The maximum number of attempts to commit an export's checkpoint. An attempt fails if a
 /// concurrent export for the same courier commits its checkpoint first.
 const EXPORT_ATTEMPTS_MAX: usize = 32;
+/// The size of the length that precedes each chunk of an export.
+const LENGTH_BYTES: usize = size_of::<u32>();
 
 /// Optional rollback checks that follow the first chunk of a bundle in an import request. An older
 /// version rejects a request that contains them with status 400.
@@ -57,22 +59,29 @@ pub(in crate::http) async fn export(
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["whole", "from", "timeout_ms"])?;
-    let (node, whole) = (app.node_with_timeout(query.timeout()?), query.flag("whole")?);
+    let node = app.node_with_timeout(query.timeout()?);
+    let whole = query.flag("whole")?;
     let from = query.get("from").map(str::parse).transpose().map_err(|_| {
         Problem::bad_request("from is not a public key", "use the output of `holm courier key`")
     })?;
+
     let reservation = app.gate.budget.reserve_download().await?;
     let contents = contents_with_checkpoint(&node, &name, from).await?;
     let contents = if whole { contents.full() } else { contents };
-    let (sender, mut rest) = mpsc::channel(1);
+
     // Encode the chunks on a blocking thread, because `chunks` scans all exported keys. The task
     // ends early if the client disconnects, because sending then fails.
+    let (sender, mut rest) = mpsc::channel(1);
     tokio::task::spawn_blocking(move || match contents.chunks(SystemTime::now()) {
-        Ok(mut chunks) => {
-            chunks.try_for_each(|chunk| sender.blocking_send(Ok(encode_frame(&chunk))))
+        Ok(chunks) => {
+            for chunk in chunks {
+                sender.blocking_send(Ok(encode_frame(&chunk)))?;
+            }
+            Ok(())
         }
         Err(refusal) => sender.blocking_send(Err(refusal)),
     });
+
     // Wait for the first chunk, so that a refusal can still become an HTTP error status.
     let first = rest.recv().await.transpose()?;
     let content_type = [(CONTENT_TYPE, "application/octet-stream")];
@@ -98,11 +107,13 @@ async fn contents_with_checkpoint(
         // The first `?` is for a failed read, and the second for an unknown `name`.
         Ok::<_, Problem>(contents.map_err(|error| Problem::from_read_error(&error))??)
     };
+
     for _ in 0..EXPORT_ATTEMPTS_MAX {
         let mut contents = read().await?;
         if let Some(key) = from {
             contents = contents.with_sender(key);
         }
+
         // `checkpoint` adds the random id to `contents`, and returns the command that stores the id
         // in the replicated state. `node.courier` proposes that command.
         let command = contents.checkpoint(node.random());
@@ -137,6 +148,7 @@ pub(in crate::http) async fn record_full_export(
     let node = app.node_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
     let manifest: Manifest = decode_body(&input::read_body(body)?)?;
     grant.check_remote_cluster(&node, manifest.to).await?;
+
     // `Step::Packed` is the command that records the export. `None`: no idempotency key.
     propose_and_respond(&node, &Step::Packed(manifest), None).await
 }
@@ -158,13 +170,15 @@ pub(in crate::http) async fn import(
             Ok((delivery, [])) => (delivery, ImportChecks::default()),
             _ => decode_body(&body)?,
         };
+
     grant.check_remote_cluster(&node, delivery.from).await?;
-    // `piece` is the chunk.
-    if !is_within_limits(&delivery.piece) {
+    let chunk = &delivery.piece;
+    if !is_within_limits(chunk) {
         let detail =
             "the bundle contains a key, value or request that exceeds the limits of the API";
         return Err(Problem::bad_request(detail, "check the program that exported it"));
     }
+
     // `TakeChecked` is the command that imports the chunk. `history` holds the ids of the sender's
     // recent exports, by which a rollback is detected. `epoch` identifies this cluster's own
     // history, and `force` is the `--force` flag of `holm courier import`.
@@ -191,6 +205,7 @@ fn is_within_limits(chunk: &Chunk) -> bool {
             && value.is_none_or(|value| value.len() <= VALUE_BYTES_MAX)
             && ttl_ms.is_none_or(|ttl| (1..=TTL_MS_MAX).contains(&ttl))
     };
+
     match chunk {
         Chunk::Keys(keys) => keys.iter().all(|entry| {
             let value = entry.value.as_ref();
@@ -215,10 +230,11 @@ fn is_within_limits(chunk: &Chunk) -> bool {
 
 /// Encodes a chunk, prefixed with its length as a little-endian `u32`.
 pub(in crate::http) fn encode_frame(chunk: &Chunk) -> Bytes {
-    // The chunk is appended to four zero bytes, which are then overwritten with the length.
-    let mut bytes = codec::encode(chunk, vec![0; 4]).expect("made of strings and numbers");
-    let length = u32::try_from(bytes.len() - 4).expect("chunks are bounded");
-    bytes[..4].copy_from_slice(&length.to_le_bytes());
+    // The chunk is appended to a placeholder, which is then overwritten with the length.
+    let mut bytes =
+        codec::encode(chunk, vec![0; LENGTH_BYTES]).expect("made of strings and numbers");
+    let length = u32::try_from(bytes.len() - LENGTH_BYTES).expect("chunks are bounded");
+    bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     bytes.into()
 }
 
@@ -231,8 +247,12 @@ pub fn decode_frame(buffer: &mut BytesMut) -> Result<Option<Chunk>, String> {
     if length > CHUNK_BYTES_MAX {
         return Err("the response is not a bundle".to_owned());
     }
-    let is_complete = buffer.len() >= 4 + length;
-    is_complete.then(|| codec::decode(&buffer.split_to(4 + length)[4..])).transpose()
+    if buffer.len() < LENGTH_BYTES + length {
+        return Ok(None);
+    }
+
+    let frame = buffer.split_to(LENGTH_BYTES + length);
+    codec::decode(&frame[LENGTH_BYTES..]).map(Some)
 }
 
 /// A streaming response body with backpressure: chunks are produced as the client reads them.

@@ -40,7 +40,8 @@ pub struct EmptyPrefix {
     pub imported_from: Option<String>,
 }
 
-/// Handles `GET /v1/couriers/{name}`.
+/// Handles `GET /v1/couriers/{name}`: returns the status of a courier (a file-based link to an
+/// air-gapped remote cluster), and the keys that its exports omit.
 pub(in crate::http) async fn read(
     State(app): State<App>,
     path: PathInput,
@@ -49,43 +50,54 @@ pub(in crate::http) async fn read(
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
+
     let store = app.read(options, Store::clone).await?.value;
     let epoch = app.node.system().epoch();
+
     // Counting the keys with a TTL scans all exported keys.
     let details = tokio::task::spawn_blocking(move || inspect(&store, name, epoch, &grant)).await;
     Ok(json_response(StatusCode::OK, &details.map_err(|error| Problem::unexpected(&error))??))
 }
 
+/// Finds out what the exports to the remote cluster `name` omit: keys with a TTL, and exported
+/// prefixes under which this cluster has no keys of its own.
 fn inspect(
     store: &Store,
     name: String,
     epoch: u64,
     grant: &Grant,
 ) -> Result<CourierDetails, CourierError> {
+    // The response must not name couriers that the client's token does not allow.
     let mut others = store.couriers().list(epoch);
     others.retain(|courier| grant.allows_courier(&courier.name));
     let position = others.iter().position(|courier| courier.name == name);
     let summary = others.remove(position.ok_or(CourierError::NoSuchCourier { name })?);
-    let (own_keys, mut empty_prefixes) = (store.keys_of(None)?, Vec::new());
-    let (mut ttl_keys, mut first_ttl_key) = (0, None);
+
+    let own_keys = store.keys_of(None)?;
+    let mut empty_prefixes = Vec::new();
+    let mut ttl_keys = 0;
+    let mut first_ttl_key = None;
     for prefix in summary.terms.exported_prefixes() {
         let keys = own_keys.rows(Included(prefix)).map(|(key, ..)| key);
         let mut keys = keys.take_while(|key| key.starts_with(prefix)).peekable();
         if keys.peek().is_none() {
-            let has_prefix = |other: &&Summary| {
-                let first = store.keys_of(Some(&other.name)).ok();
-                let first = first.and_then(|keys| keys.rows(Included(prefix)).next());
-                first.is_some_and(|(key, ..)| key.starts_with(prefix))
-            };
-            let imported_from = others.iter().find(has_prefix).map(|other| other.name.clone());
+            let source = others.iter().find(|other| has_imported_keys(store, &other.name, prefix));
+            let imported_from = source.map(|other| other.name.clone());
             empty_prefixes.push(EmptyPrefix { prefix: prefix.to_owned(), imported_from });
         }
+
         for key in keys.filter(|key| own_keys.has_expiry(key)) {
             ttl_keys += 1;
             first_ttl_key.get_or_insert_with(|| key.to_owned());
         }
     }
     Ok(CourierDetails { summary, ttl_keys, first_ttl_key, empty_prefixes })
+}
+
+/// Returns whether any key imported from the remote cluster `courier` starts with `prefix`.
+fn has_imported_keys(store: &Store, courier: &str, prefix: &str) -> bool {
+    let Ok(keys) = store.keys_of(Some(courier)) else { return false };
+    keys.rows(Included(prefix)).next().is_some_and(|(key, ..)| key.starts_with(prefix))
 }
 
 /// Returns the error for a `key` that is not among the keys imported through the named `courier`,
@@ -96,6 +108,7 @@ pub(in crate::http) fn missing_key(store: &Store, courier: Option<&str>, key: &s
         Ok(courier) => courier,
         Err(error) => return error.into(),
     };
+
     let is_exported = |prefixes: &[String]| prefixes.iter().any(|prefix| key.starts_with(prefix));
     let (detail, hint) = if !courier.has_imported() {
         (

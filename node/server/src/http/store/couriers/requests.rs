@@ -73,13 +73,16 @@ pub struct RequestKeys {
 }
 
 impl RequestEntry {
+    /// Describes the write that was queued under `number` for the remote cluster of `courier`.
     pub(super) fn new(courier: &Courier<Versioned, Request, RemoteReply>, number: u64) -> Self {
         let keys = courier.request(number).map(|request| {
             let (put, delete) = request.keys();
-            let [put, delete] =
-                [put, delete].map(|keys| keys.into_iter().map(Into::into).collect());
-            RequestKeys { put, delete }
+            RequestKeys {
+                put: put.into_iter().map(Into::into).collect(),
+                delete: delete.into_iter().map(Into::into).collect(),
+            }
         });
+
         let (outcome, status, body) = match courier.outcome(number) {
             Outcome::Open => (RequestOutcome::Pending, None, Value::Null),
             Outcome::Answered(reply) => match to_http_result(reply) {
@@ -112,10 +115,13 @@ pub(in crate::http) async fn list(
     let after: u64 = query.after().unwrap_or("0").parse().map_err(|_| {
         Problem::bad_request("after is not a number", "use the number of the last request received")
     })?;
+
     let read = move |store: &Store| store.couriers().get(&name).cloned();
     let courier = app.read(query.read_options()?, read).await?.value?;
+
     let (first, last) = courier.request_numbers().into_inner();
-    let (mut numbers, mut weight) = (first.max(after.saturating_add(1))..=last, 0);
+    let mut numbers = first.max(after.saturating_add(1))..=last;
+    let mut weight = 0;
     let mut requests = Vec::new();
     while weight < PAGE_KEYS_MAX
         && let Some(number) = numbers.next()
@@ -124,6 +130,7 @@ pub(in crate::http) async fn list(
         weight += entry.weight();
         requests.push(entry);
     }
+
     let page = RequestPage { requests, more: !numbers.is_empty() };
     app.gate.budget.admit(json_response(StatusCode::OK, &page))
 }
