@@ -19,6 +19,9 @@ const BATCHES: [u32; 2] = [1, 64];
 const PROPOSALS: u32 = 128_000;
 const PAYLOAD_BYTES: usize = 128;
 const TICKS: u32 = 100_000;
+const PROPOSAL_MEMBERS: u64 = 3;
+const IDLE_MEMBERS: u64 = 5;
+const USAGE_EXIT_CODE: i32 = 2;
 
 /// Compares the speed of Holm's Raft core with other consensus crates.
 #[derive(Parser)]
@@ -34,19 +37,23 @@ fn main() -> holm_benches::Result<()> {
         profile(&name, case.as_deref());
         return Ok(());
     }
+
     csv::create("peers")?;
     let subjects = subjects();
     println!("one thread, CPU time, in-memory logs; medians of {ROUNDS} interleaved rounds");
     println!("load average at the start: {}\n", load_average());
+
     print!("{:<34}", "");
     for subject in &subjects {
         print!("{:>16}", subject.name);
     }
     println!();
+
     for batch in BATCHES {
         let case = format!("proposals/s, 3 members, by {batch}");
         row(&case, &subjects, |subject| proposals(subject, batch));
     }
+
     // Idle ticks are measured only for the first two crates, Holm's core and `raft`.
     row("cluster ticks/s, 5 members", &subjects[..2], ticks);
     println!("\nload average at the end: {}", load_average());
@@ -62,6 +69,7 @@ fn row(case: &str, subjects: &[Subject], run: impl Fn(&Subject) -> f64) {
             rates.push(run(subject));
         }
     }
+
     print!("{case:<34}");
     for (subject, rates) in subjects.iter().zip(rates) {
         csv::record(case, subject.name, "per CPU second", &rates);
@@ -73,7 +81,8 @@ fn row(case: &str, subjects: &[Subject], run: impl Fn(&Subject) -> f64) {
 /// Returns the proposals per second that a three-member cluster commits and applies, in batches of
 /// `batch`.
 fn proposals(subject: &Subject, batch: u32) -> f64 {
-    let mut cluster = (subject.start)(3);
+    let mut cluster = (subject.start)(PROPOSAL_MEMBERS);
+
     let stopwatch = Stopwatch::start();
     for _ in 0..PROPOSALS / batch {
         for _ in 0..batch {
@@ -82,6 +91,7 @@ fn proposals(subject: &Subject, batch: u32) -> f64 {
         cluster.settle();
     }
     let rate = stopwatch.rate(PROPOSALS);
+
     let applied = cluster.applied();
     assert_eq!(applied, u64::from(PROPOSALS), "{}: all apply every command", subject.name);
     rate
@@ -89,7 +99,7 @@ fn proposals(subject: &Subject, batch: u32) -> f64 {
 
 /// Returns the ticks per second of an idle five-member cluster.
 fn ticks(subject: &Subject) -> f64 {
-    let mut cluster = (subject.start)(5);
+    let mut cluster = (subject.start)(IDLE_MEMBERS);
     let stopwatch = Stopwatch::start();
     for _ in 0..TICKS {
         cluster.tick();
@@ -107,11 +117,13 @@ fn profile(name: &str, label: Option<&str>) {
             "no subject {name}; there are {}",
             subjects.map(|subject| subject.name).join(", ")
         );
-        std::process::exit(2);
+        std::process::exit(USAGE_EXIT_CODE);
     };
+
     if label == Some("ticks") {
         return println!("{}: {:.0} cluster ticks/s", subject.name, ticks(subject));
     }
+
     let batch = label.and_then(|batch| batch.parse().ok()).filter(|batch| *batch > 0).unwrap_or(1);
     println!("{}: {:.0} proposals/s by {batch}", subject.name, proposals(subject, batch));
 }

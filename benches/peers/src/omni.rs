@@ -41,10 +41,12 @@ impl Cluster {
         let nodes: Vec<u64> = (1..=members).collect();
         let members = nodes.iter().map(|id| Member::new(*id, nodes.clone())).collect();
         let mut cluster = Self { members, leader: 0, outbox: Vec::new() };
+
         for _ in 0..ELECTION_TICKS_MAX {
             cluster.tick();
             let leader = |member: &Member| member.node.get_current_leader();
             let leaders: Vec<_> = cluster.members.iter().map(leader).collect();
+
             // `true` means that the member is in the accept phase, so the election is complete.
             if let Some((id, true)) = leaders[0]
                 && leaders.iter().all(|reported| *reported == leaders[0])
@@ -63,8 +65,10 @@ impl Cluster {
         while let Some(message) = member.inbox.pop_front() {
             member.node.handle_incoming(message);
         }
+
         member.node.take_outgoing_messages(&mut self.outbox);
         member.apply();
+
         for message in self.outbox.drain(..) {
             self.members[position(message.get_receiver())].inbox.push_back(message);
         }
@@ -114,6 +118,7 @@ impl Member {
         if self.node.get_decided_idx() <= self.applied {
             return;
         }
+
         for entry in self.node.read_decided_suffix(self.applied).into_iter().flatten() {
             if let LogEntry::Decided(command) = entry {
                 self.applied += 1;

@@ -26,6 +26,7 @@ impl Cluster {
         let voters: Vec<u64> = (1..=members).collect();
         let members = voters.iter().map(|id| Member::new(*id, voters.clone())).collect();
         let mut cluster = Self { members, leader: 0 };
+
         cluster.members[0].node.campaign().expect("a voter may campaign");
         cluster.settle();
         assert_eq!(
@@ -42,6 +43,7 @@ impl Cluster {
         while let Some(message) = member.inbox.pop_front() {
             member.node.step(message).expect("a message of a member");
         }
+
         while self.members[slot].node.has_ready() {
             self.process_ready(slot);
         }
@@ -54,6 +56,7 @@ impl Cluster {
         let mut ready = member.node.ready();
         let mut send = ready.take_messages();
         member.apply(ready.take_committed_entries());
+
         if !ready.entries().is_empty() {
             member.node.store().wl().append(ready.entries()).expect("entries follow one another");
         }
@@ -61,6 +64,7 @@ impl Cluster {
             member.node.store().wl().set_hardstate(hard_state.clone());
         }
         send.append(&mut ready.take_persisted_messages());
+
         let mut light = member.node.advance(ready);
         if let Some(commit) = light.commit_index() {
             member.node.store().wl().mut_hard_state().set_commit(commit);
@@ -68,6 +72,7 @@ impl Cluster {
         send.append(&mut light.take_messages());
         member.apply(light.take_committed_entries());
         member.node.advance_apply();
+
         for message in send {
             self.members[position(message.to)].inbox.push_back(message);
         }
@@ -117,6 +122,7 @@ impl Member {
             batch_append: true,
             ..Config::default()
         };
+
         let storage = MemStorage::new_with_conf_state((voters, vec![]));
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config, storage, &logger).expect("a valid configuration");

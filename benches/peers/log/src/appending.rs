@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 const SIZES: [usize; 3] = [128, 1 << 10, 16 << 10];
 /// An upper bound for the overhead of a record in any of the logs, in bytes.
 const OVERHEAD_BYTES: usize = 128;
+/// The number of batches between two reads of the clock.
+const BATCHES_PER_CLOCK_READ: usize = 64;
 
 /// The batch size and the durability of appends.
 #[derive(Clone, Copy)]
@@ -52,24 +54,33 @@ pub(crate) fn measure(root: &Path, effort: Effort) -> Result<Vec<Table>> {
     for method in METHODS {
         println!("\n{}: records per second, spread, and ratio to the faster baseline", method.name);
         print!("{:<18}", "");
-        SIZES.iter().for_each(|size| print!("{:>8} B{:>12}", size, ""));
+        for size in SIZES {
+            print!("{:>8} B{:>12}", size, "");
+        }
         println!();
+
         let first = tables.len();
         for size in SIZES {
             tables.push(table(root, effort, method, size)?);
         }
-        for (position, subject) in SUBJECTS.iter().enumerate() {
-            print!("{:<18}", subject.name);
-            for table in &tables[first..] {
-                match table.rates[position] {
-                    Some(rate) => print!("{rate}{:>6.2}", rate.median / table.baseline_rate()),
-                    None => print!("{:>10}{:>12}", "-", ""),
-                }
-            }
-            println!("  {}", unsupported(subject, method).unwrap_or_default());
-        }
+
+        print_rows(method, &tables[first..]);
     }
     Ok(tables)
+}
+
+/// Prints one row for each subject (log implementation), with one column for each of `tables`.
+fn print_rows(method: Method, tables: &[Table]) {
+    for (position, subject) in SUBJECTS.iter().enumerate() {
+        print!("{:<18}", subject.name);
+        for table in tables {
+            match table.rates[position] {
+                Some(rate) => print!("{rate}{:>6.2}", rate.median / table.baseline_rate()),
+                None => print!("{:>10}{:>12}", "-", ""),
+            }
+        }
+        println!("  {}", unsupported(subject, method).unwrap_or_default());
+    }
 }
 
 /// Returns the reason why the subject cannot append with this method, if any.
@@ -89,8 +100,10 @@ fn table(root: &Path, effort: Effort, method: Method, size: usize) -> Result<Tab
         Durability::Buffered => batches_max,
         Durability::Durable => batches_max.min(effort.syncs),
     };
+
     // One more batch warms up the log.
     let records = Records::new(0, (batches + 1) * method.batch, size);
+
     let mut rates = vec![Vec::new(); SUBJECTS.len()];
     for _ in 0..effort.rounds {
         for (subject, rates) in SUBJECTS.iter().zip(&mut rates) {
@@ -100,6 +113,7 @@ fn table(root: &Path, effort: Effort, method: Method, size: usize) -> Result<Tab
             }
         }
     }
+
     for (subject, rates) in SUBJECTS.iter().zip(&rates) {
         csv::record(
             &format!("{}, {size} B", method.name),
@@ -125,21 +139,26 @@ fn run(
     let mut log = (subject.create)(&root.join("log"), method.durability)?;
     let time_limit = Duration::from_millis(effort.run_millis);
     let (warm_up, measured) = records.split_at(method.batch);
+
     // The first append of some logs creates files.
     log.append(warm_up, method.durability)?;
+
     // Wait for the log's background work, so that it does not affect the measurement.
     log.settle()?;
+
     let start = Instant::now();
     let mut written = 0;
     for (number, batch) in measured.chunks_exact(method.batch).enumerate() {
         log.append(batch, method.durability)?;
         written += method.batch;
-        // Read the clock only once per 64 batches, to keep its cost out of the measurement.
-        if number % 64 == 0 && start.elapsed() > time_limit {
+
+        // Read the clock only rarely, to keep its cost out of the measurement.
+        if number % BATCHES_PER_CLOCK_READ == 0 && start.elapsed() > time_limit {
             break;
         }
     }
     let seconds = start.elapsed().as_secs_f64();
+
     // Fail if a record has not reached a file, for example because the log only buffered it.
     records.check_written(warm_up.len() + written, root)?;
     Ok(f64::from(u32::try_from(written)?) / seconds)
@@ -151,6 +170,7 @@ pub(crate) fn plot(tables: &[Table]) -> Result<()> {
     let mut durable: Vec<_> =
         tables.iter().filter(|table| table.method.durability == Durability::Durable).collect();
     durable.sort_by_key(|table| bytes(table));
+
     let line = |position: usize| {
         let point = |table: &&Table| {
             Some((to_f64(bytes(table)), table.rates[position]?.median / table.baseline_rate()))
@@ -158,6 +178,7 @@ pub(crate) fn plot(tables: &[Table]) -> Result<()> {
         let points: Vec<_> = durable.iter().filter_map(point).collect();
         (!points.is_empty()).then_some((SUBJECTS[position].name, points))
     };
+
     let axes = [
         Axis::Logarithmic("bytes per sync: 1 or 64 records of 128 B, 1 KiB or 16 KiB"),
         Axis::Linear("durable appends per second, relative to plain writes and fdatasync"),

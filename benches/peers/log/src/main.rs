@@ -69,16 +69,19 @@ fn main() -> Result<()> {
     let effort = if quick { QUICK } else { FULL };
     let directory = directory.map_or_else(data_directory, Ok)?;
     let root = std::path::absolute(directory)?.join("log-peers.data");
+
     // walrus-rust, one of the logs, reads its directory from an environment variable. If that is
     // not set yet, restart this program with it.
     if std::env::var_os(WALRUS).is_none_or(|set| set != root) {
         return run_with_variable(&root);
     }
+
     println!("logs in {}, load average {}", root.display(), load_average());
     println!(
         "medians and interquartile ranges of {} rounds, one thread that waits for each sync",
         effort.rounds
     );
+
     csv::create("log-peers")?;
     appending::plot(&appending::measure(&root, effort)?)?;
     opening::measure(&root, effort)?;

@@ -14,6 +14,14 @@ use std::time::Instant;
 pub(crate) const RECORD_BYTES: u64 = 1 << 10;
 /// The number of records in each read and write.
 const BATCH: u64 = 64;
+/// The number of batches (1 MiB) after which a log is synced while it is written.
+const BATCHES_PER_SYNC: u64 = 16;
+const MEBIBYTE: u64 = 1 << 20;
+const GIGABYTE: f64 = 1e9;
+/// The parameters of a linear congruential generator with a full period.
+const LCG_MULTIPLIER: u64 = 1_664_525;
+const LCG_INCREMENT: u64 = 1_013_904_223;
+const LCG_MODULUS: u64 = 1 << 32;
 
 /// One way to open a log, with the seconds that opening, replaying and random reads took in each
 /// round.
@@ -32,6 +40,7 @@ pub(crate) fn measure(root: &Path, effort: Effort) -> Result<()> {
     clear(root)?;
     let count = effort.log_bytes / RECORD_BYTES;
     let mut subjects = write(root, count)?;
+
     let mut baseline = Vec::new();
     for _ in 0..effort.rounds {
         baseline.push(seconds(|| Ok(checksum_files(&root.join("0"))?))?);
@@ -39,21 +48,27 @@ pub(crate) fn measure(root: &Path, effort: Effort) -> Result<()> {
             round(subject, count, effort.random_reads)?;
         }
     }
-    println!("\na log of {} MiB in records of 1 KiB, warm", effort.log_bytes >> 20);
+
+    println!("\na log of {} MiB in records of 1 KiB, warm", effort.log_bytes / MEBIBYTE);
     println!("{:<22}{:>10}{:>16}{:>18}", "", "open, s", "replay, GB/s", "random reads/s");
     println!(
         "{:<22}{:>10.3}  (the files of holm-wal, read and summed)",
         "baseline",
         median(baseline)
     );
+
     #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-    let (bytes, reads) = (effort.log_bytes as f64, effort.random_reads as f64);
+    let gigabytes = effort.log_bytes as f64 / GIGABYTE;
+    #[expect(clippy::cast_precision_loss, reason = "figures for people")]
+    let reads = effort.random_reads as f64;
     for Subject { opening: (name, _), open, replay, random, .. } in subjects {
         for (case, seconds) in [("open", &open), ("replay", &replay), ("random reads", &random)] {
             holm_benches::csv::record(case, name, "seconds", seconds);
         }
-        let (replay, random) = (bytes / 1e9 / median(replay), reads / median(random));
-        println!("{name:<22}{:>10.3}{replay:>16.2}{random:>18.0}", median(open));
+
+        let replay_rate = gigabytes / median(replay);
+        let read_rate = reads / median(random);
+        println!("{name:<22}{:>10.3}{replay_rate:>16.2}{read_rate:>18.0}", median(open));
     }
     Ok(())
 }
@@ -67,14 +82,16 @@ fn write(root: &Path, count: u64) -> Result<Vec<Subject>> {
     for (position, subject) in reopenable.enumerate() {
         let directory = root.join(position.to_string());
         fs::create_dir_all(root)?;
+
         let mut log = (subject.create)(&directory, Durability::Buffered)?;
         for batch in 1..=count / BATCH {
-            // Sync after every 16 batches (1 MiB), and after the last one.
-            let is_sync_due = batch % 16 == 0 || batch == count / BATCH;
+            let is_last = batch == count / BATCH;
+            let is_sync_due = batch % BATCHES_PER_SYNC == 0 || is_last;
             let durability = if is_sync_due { Durability::Durable } else { Durability::Buffered };
             log.append(&pool, durability)?;
         }
         drop(log);
+
         subjects.extend(subject.open.iter().map(|opening| Subject {
             opening: *opening,
             directory: directory.clone(),
@@ -96,6 +113,7 @@ fn round(subject: &mut Subject, count: u64, random_reads: u64) -> Result<()> {
         Ok(())
     })?);
     let log = opened.ok_or("the log was not opened")?;
+
     subject.replay.push(seconds(|| {
         let mut next = 1;
         while next <= count {
@@ -104,16 +122,18 @@ fn round(subject: &mut Subject, count: u64, random_reads: u64) -> Result<()> {
         }
         Ok(())
     })?);
-    let mut position = 0;
+
+    let mut random = 0;
     subject.random.push(seconds(|| {
         for _ in 0..random_reads {
-            // A full-period linear congruential generator modulo 2^32.
-            position = (position * 1_664_525 + 1_013_904_223_u64) % (1 << 32);
-            // Scale the 32-bit random number to a record number from 1 to `count`.
-            read(&*log, position * count / (1 << 32) + 1, 1)?;
+            // The output of a linear congruential generator is scaled to the range 1 to `count`.
+            random = (random * LCG_MULTIPLIER + LCG_INCREMENT) % LCG_MODULUS;
+            let record = random * count / LCG_MODULUS + 1;
+            read(&*log, record, 1)?;
         }
         Ok(())
     })?);
+
     if log.read(count, 1)? as u64 != RECORD_BYTES {
         return Err(format!("{name}: the last record is incomplete").into());
     }
@@ -126,6 +146,7 @@ fn read(log: &dyn Log, first: u64, count: u64) -> Result<u64> {
     if records == 0 { Err(format!("nothing at record {first}").into()) } else { Ok(records) }
 }
 
+/// Calls `run`, and returns its duration in seconds.
 fn seconds<T>(run: impl FnOnce() -> Result<T>) -> Result<f64> {
     let start = Instant::now();
     run()?;

@@ -25,6 +25,9 @@ const SIZES: [usize; 3] = [64, 512, 2048];
 const ROUNDS: usize = 9;
 /// The number of operations in a round.
 const OPERATIONS_PER_ROUND: u32 = 2_000;
+const MEDIAN_PERMILLE: usize = 500;
+/// The size of the session state to which the limits below apply.
+const LIMITED_STATE_BYTES: usize = 512;
 /// The maximum time to seal or open 512 B, in nanoseconds.
 const NANOS_MAX: u64 = 5_000;
 /// The maximum length of a token for 512 B, in characters.
@@ -36,6 +39,13 @@ struct Measurement {
     seal: u64,
     open: u64,
     length: usize,
+}
+
+/// The mean nanoseconds to seal and to open a token, in each round.
+#[derive(Clone, Default)]
+struct Timings {
+    seals: Vec<u64>,
+    opens: Vec<u64>,
 }
 
 /// Compares Holm's sealed sessions with other encrypted tokens, and measures tickets.
@@ -50,6 +60,7 @@ async fn main() -> ExitCode {
     csv::create("session-peers").expect("the results can be written");
     let nodes = tickets::open().await;
     let subjects = subjects(&nodes[0]).await;
+
     let mut holm_result = Measurement::default();
     println!(
         "                     {:>6} {:>9} {:>9} {:>11}",
@@ -64,17 +75,20 @@ async fn main() -> ExitCode {
             {
                 csv::record(&format!("{size} B"), subjects[position].name, unit, &[to_f64(value)]);
             }
+
             // Holm is the first library in `subjects`.
-            if position == 0 && size == 512 {
+            if position == 0 && size == LIMITED_STATE_BYTES {
                 holm_result = measured;
             }
         }
     }
+
     let (issued, consumed) = tickets::measure(&nodes).await;
     println!("tickets per second on three members: {issued:.0} issued, {consumed:.0} consumed");
     for (case, rate) in [("tickets issued", issued), ("tickets consumed", consumed)] {
         csv::record(case, "holm", "per second", &[rate]);
     }
+
     if holm_result.seal > NANOS_MAX
         || holm_result.open > NANOS_MAX
         || holm_result.length > LENGTH_MAX
@@ -89,30 +103,33 @@ async fn main() -> ExitCode {
 /// into a token, and to decrypt the token, in interleaved rounds.
 fn measure(subjects: &[Subject], size: usize) -> Vec<Measurement> {
     // The state is ASCII text, because some subjects accept only text.
-    let letters = (0..size)
-        .map(|position| char::from(b'a' + u8::try_from(position * 7 % 26).expect("small")));
-    let state: String = letters.collect();
-    let mut rounds = vec![(Vec::new(), Vec::new()); subjects.len()];
+    const LETTER_STRIDE: usize = 7;
+    let state: String = ('a'..='z').cycle().step_by(LETTER_STRIDE).take(size).collect();
     let tokens: Vec<String> = subjects.iter().map(|subject| (subject.seal)(&state)).collect();
+
+    let mut timings = vec![Timings::default(); subjects.len()];
     for _ in 0..ROUNDS {
-        for ((subject, token), (seals, opens)) in subjects.iter().zip(&tokens).zip(&mut rounds) {
-            seals.push(nanos(|| drop(std::hint::black_box((subject.seal)(&state)))));
-            opens.push(nanos(|| {
+        for ((subject, token), timings) in subjects.iter().zip(&tokens).zip(&mut timings) {
+            timings.seals.push(nanos(|| {
+                std::hint::black_box((subject.seal)(&state));
+            }));
+            timings.opens.push(nanos(|| {
                 let opened = std::hint::black_box((subject.open)(token));
                 assert_eq!(opened, size);
             }));
         }
     }
+
     let median = |mut all: Vec<u64>| {
         all.sort_unstable();
-        percentile(&all, 500)
+        percentile(&all, MEDIAN_PERMILLE)
     };
-    let measured = |((seals, opens), token): ((Vec<u64>, Vec<u64>), &String)| Measurement {
-        seal: median(seals),
-        open: median(opens),
+    let measurements = timings.into_iter().zip(&tokens).map(|(timings, token)| Measurement {
+        seal: median(timings.seals),
+        open: median(timings.opens),
         length: token.len(),
-    };
-    rounds.into_iter().zip(&tokens).map(measured).collect()
+    });
+    measurements.collect()
 }
 
 /// Runs `operation` repeatedly, and returns its mean duration in nanoseconds.
@@ -136,7 +153,9 @@ struct Subject {
 /// Returns the token libraries to compare, with Holm's session tokens first.
 async fn subjects(node: &Node<Store>) -> Vec<Subject> {
     let sessions = node.sessions(SessionOptions::new("bench")).await.expect("a key");
-    let (sealer, opener) = (sessions.sealer(), sessions.opener());
+    let sealer = sessions.sealer();
+    let opener = sessions.opener();
+
     let holm = Subject {
         name: "holm",
         seal: Box::new(move |text| sealer.seal(&text).expect("the state fits in a token")),
@@ -186,6 +205,7 @@ fn private_jar() -> Subject {
     }
 }
 
+/// Returns the functions that encrypt and decrypt Fernet tokens with a random key.
 fn fernet() -> Subject {
     let key = fernet::Fernet::new(&fernet::Fernet::generate_key()).expect("a key");
     let decryption_key = key.clone();

@@ -20,19 +20,25 @@ const USAGE: &str = "usage: protocols OUTPUT_DIRECTORY [EXPERIMENT.toml] | proto
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["--check", seeds] => seeds.parse().map_err(|_| USAGE.into()).map(|seeds| {
-            [check::<Holm>, check::<TikvRaft>, check::<Omni>].iter().for_each(|check| check(seeds));
-        }),
+        ["--check", seeds] => check_all(seeds),
         [out, file @ ..] if file.len() < 2 && !out.starts_with('-') => compare(out, file.first()),
         _ => Err(USAGE.into()),
     };
-    result.map_or_else(
-        |error| {
-            eprintln!("{error}");
-            ExitCode::FAILURE
-        },
-        |()| ExitCode::SUCCESS,
-    )
+
+    if let Err(error) = result {
+        eprintln!("{error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+/// Runs each protocol under random faults. `seeds` is the number of runs, from the command line.
+fn check_all(seeds: &str) -> Result<(), Box<dyn Error>> {
+    let seeds: u64 = seeds.parse().map_err(|_| USAGE)?;
+    check::<Holm>(seeds);
+    check::<TikvRaft>(seeds);
+    check::<Omni>(seeds);
+    Ok(())
 }
 
 /// Runs an experiment with all three protocols, and writes its report and `failover.svg` to `out`.
@@ -42,7 +48,9 @@ fn compare(out: &str, file: Option<&&str>) -> Result<(), Box<dyn Error>> {
         None => Experiment::parse(PARTITIONS)?,
     };
     let subjects = [Subject::of::<Holm>(), Subject::of::<TikvRaft>(), Subject::of::<Omni>()];
-    let (report, out) = (experiment.run(&subjects)?, Path::new(out));
+    let report = experiment.run(&subjects)?;
+
+    let out = Path::new(out);
     report.write(out)?;
     if let Some(plot) = report.plot("failover") {
         std::fs::write(out.join("failover.svg"), plot)?;
@@ -53,13 +61,15 @@ fn compare(out: &str, file: Option<&&str>) -> Result<(), Box<dyn Error>> {
 
 /// Prints the number of commits, and the seeds that fail each checker.
 fn check<P: Protocol>(seeds: u64) {
-    let (mut commits, mut failing) = (0, BTreeMap::<_, Vec<_>>::new());
+    let mut commits = 0;
+    let mut failing = BTreeMap::<_, Vec<_>>::new();
     for seed in 0..seeds {
         match protocol::replay::<P>(&protocol::plan(seed)) {
             Ok(count) => commits += count,
             Err(violation) => failing.entry(violation.checker).or_default().push((seed, violation)),
         }
     }
+
     println!("{}: {commits} commits in {seeds} seeds", P::NAME);
     for failures in failing.values() {
         let (seed, violation) = &failures[0];

@@ -39,7 +39,9 @@ macro_rules! delegate {
         })*
         $(fn $write(&mut self, $($name: $type),*) -> StorageResult<()> {
             let call: Call = Box::new(move |memory| memory.$write($($name.clone()),*));
-            call(&mut self.memory).inspect(|()| self.calls.borrow_mut().push(call))
+            call(&mut self.memory)?;
+            self.calls.borrow_mut().push(call);
+            Ok(())
         })*
     };
 }
@@ -63,18 +65,21 @@ impl Storage<Command> for Journal {
 
     /// All calls of one step form one write, so these operations are atomic too.
     fn write_atomically(&mut self, operations: Vec<StorageOp<Command>>) -> StorageResult<()> {
-        operations.into_iter().try_for_each(|operation| match operation {
-            StorageOp::AppendEntry(entry) => self.append_entry(entry),
-            StorageOp::AppendEntries(entries) => self.append_entries(entries),
-            StorageOp::AppendOnPrefix(from, entries) => self.append_on_prefix(from, entries),
-            StorageOp::SetPromise(ballot) => self.set_promise(ballot),
-            StorageOp::SetDecidedIndex(index) => self.set_decided_idx(index),
-            StorageOp::SetAcceptedRound(ballot) => self.set_accepted_round(ballot),
-            StorageOp::SetCompactedIdx(index) => self.set_compacted_idx(index),
-            StorageOp::Trim(index) => self.trim(index),
-            StorageOp::SetStopsign(sign) => self.set_stopsign(sign),
-            StorageOp::SetSnapshot(snapshot) => self.set_snapshot(snapshot),
-        })
+        for operation in operations {
+            match operation {
+                StorageOp::AppendEntry(entry) => self.append_entry(entry),
+                StorageOp::AppendEntries(entries) => self.append_entries(entries),
+                StorageOp::AppendOnPrefix(from, entries) => self.append_on_prefix(from, entries),
+                StorageOp::SetPromise(ballot) => self.set_promise(ballot),
+                StorageOp::SetDecidedIndex(index) => self.set_decided_idx(index),
+                StorageOp::SetAcceptedRound(ballot) => self.set_accepted_round(ballot),
+                StorageOp::SetCompactedIdx(index) => self.set_compacted_idx(index),
+                StorageOp::Trim(index) => self.trim(index),
+                StorageOp::SetStopsign(sign) => self.set_stopsign(sign),
+                StorageOp::SetSnapshot(snapshot) => self.set_snapshot(snapshot),
+            }?;
+        }
+        Ok(())
     }
 }
 
@@ -86,13 +91,17 @@ pub(crate) struct Omni {
 }
 
 impl Omni {
+    /// Passes the node's storage writes, messages and newly decided commands to the simulator.
     fn flush(&mut self, out: &mut Output<Self>) {
         let mut messages = Vec::new();
         self.node.take_outgoing_messages(&mut messages);
+
+        // The crate expects each storage call to be durable on return, so all else must wait.
         if !self.calls.borrow().is_empty() {
             out.persist(self.calls.take());
         }
         out.wait_for_disk();
+
         for message in messages {
             let commands = match &message {
                 Message::SequencePaxos(paxos) => match &paxos.msg {
@@ -105,6 +114,7 @@ impl Omni {
             let payload_bytes = commands.iter().map(|command| command.0.len()).sum();
             out.send(message.get_receiver(), message, payload_bytes);
         }
+
         for entry in self.node.read_decided_suffix(self.applied).unwrap_or_default() {
             let LogEntry::Decided(Command(command)) = entry else { panic!("{entry:?}") };
             self.applied += 1;
@@ -119,9 +129,14 @@ impl Protocol for Omni {
     type Write = Vec<Call>;
 
     fn start(setup: &Setup, disk: &[Vec<Call>], _: &mut Output<Self>) -> Self {
-        let (mut memory, calls) = (MemoryStorage::default(), Rc::default());
-        disk.iter().flatten().for_each(|call| call(&mut memory).expect("memory does not fail"));
-        let (nodes, ticks) = ((1..=setup.members).collect(), setup.election_ticks.into());
+        // Repeating the recorded storage calls restores the state from before a restart.
+        let mut memory = MemoryStorage::default();
+        for call in disk.iter().flatten() {
+            call(&mut memory).expect("memory does not fail");
+        }
+
+        let nodes = (1..=setup.members).collect();
+        let ticks = setup.election_ticks.into();
         let cluster = ClusterConfig { configuration_id: 1, nodes, flexible_quorum: None };
         let server = ServerConfig {
             pid: setup.id,
@@ -131,6 +146,8 @@ impl Protocol for Omni {
             buffer_size: 64,
             ..ServerConfig::default()
         };
+
+        let calls = Rc::default();
         let node = cluster.build_for_server(server, Journal { memory, calls: Rc::clone(&calls) });
         Self { node: node.expect("the settings are valid"), calls, applied: 0, connected: vec![] }
     }
@@ -150,8 +167,10 @@ impl Protocol for Omni {
         self.flush(out);
     }
 
+    /// Tells the node of each peer that was not connected before.
     fn connected(&mut self, peers: &[(u64, u64)]) {
-        let earlier = std::mem::replace(&mut self.connected, peers.iter().map(|it| it.0).collect());
+        let current = peers.iter().map(|(peer, _)| *peer).collect();
+        let earlier = std::mem::replace(&mut self.connected, current);
         for (peer, _) in peers.iter().filter(|(peer, _)| !earlier.contains(peer)) {
             self.node.reconnected(*peer);
         }
@@ -160,7 +179,12 @@ impl Protocol for Omni {
     /// Ballots are ordered by their number, and then by their member, of which there are at most
     /// 64.
     fn leadership(&self) -> Option<u64> {
-        let (ballot, me) = (self.node.get_promise(), self.node.get_pid());
-        (self.node.get_current_leader() == Some((me, true))).then(|| u64::from(ballot.n) * 100 + me)
+        const MEMBER_ID_BOUND: u64 = 100;
+        let ballot = self.node.get_promise();
+        let own_id = self.node.get_pid();
+
+        // `true` means that the member is in the accept phase, so its election is complete.
+        let is_leader = self.node.get_current_leader() == Some((own_id, true));
+        is_leader.then(|| u64::from(ballot.n) * MEMBER_ID_BOUND + own_id)
     }
 }

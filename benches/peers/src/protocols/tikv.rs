@@ -38,26 +38,37 @@ impl<const WAITS_FOR_DISK: bool> TikvRaft<WAITS_FOR_DISK> {
         let mut after_write = Vec::new();
         while self.node.has_ready() {
             let mut ready = self.node.ready();
-            ready.take_messages().into_iter().for_each(|message| send(message, out));
+            for message in ready.take_messages() {
+                send(message, out);
+            }
+
             // The entry of a new leader is empty.
-            for entry in ready.take_committed_entries().iter().filter(|it| !it.data.is_empty()) {
+            for entry in
+                ready.take_committed_entries().iter().filter(|entry| !entry.data.is_empty())
+            {
                 out.commit(entry.data.to_vec());
             }
+
             let write = Write { entries: ready.take_entries(), hard_state: ready.hs().cloned() };
             write.apply(self.node.store());
+
             // `on_persist_ready` is needed only for entries.
             if !write.entries.is_empty() || write.hard_state.is_some() {
                 self.writes.push_back(ready.number());
                 out.persist(write);
             }
+
             after_write.extend(ready.take_persisted_messages());
             self.node.advance_append_async(ready);
             self.node.advance_apply();
         }
+
         if WAITS_FOR_DISK {
             out.wait_for_disk();
         }
-        after_write.into_iter().for_each(|message| send(message, out));
+        for message in after_write {
+            send(message, out);
+        }
     }
 }
 
@@ -83,13 +94,23 @@ impl<const WAITS_FOR_DISK: bool> Protocol for TikvRaft<WAITS_FOR_DISK> {
             pre_vote: setup.pre_vote,
             ..Config::default()
         };
+
         let voters: Vec<u64> = (1..=setup.members).collect();
         let storage = MemStorage::new_with_conf_state((voters, vec![]));
-        disk.iter().for_each(|write| write.apply(&storage));
+        for write in disk {
+            write.apply(&storage);
+        }
+
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config, storage, &logger).expect("the settings are valid");
-        let (writes, random) = (VecDeque::new(), Random::new(setup.seed, 0));
-        Self { node, writes, random, election_ticks, timeout_ticks: election_ticks }
+        let random = Random::new(setup.seed, 0);
+        Self {
+            node,
+            writes: VecDeque::new(),
+            random,
+            election_ticks,
+            timeout_ticks: election_ticks,
+        }
     }
 
     fn tick(&mut self, _: u64, out: &mut Output<Self>) {
@@ -99,6 +120,7 @@ impl<const WAITS_FOR_DISK: bool> Protocol for TikvRaft<WAITS_FOR_DISK> {
             self.timeout_ticks = self.election_ticks + usize::try_from(extra).expect("few ticks");
         }
         self.node.raft.set_randomized_election_timeout(self.timeout_ticks);
+
         self.node.tick();
         self.process_ready(out);
     }

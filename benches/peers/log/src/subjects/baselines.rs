@@ -45,6 +45,7 @@ impl Log for Mapped {
             self.file.write(self.end, &[&record[..]])?;
             self.end += record.len() as u64;
         }
+
         if durability == Durability::Durable {
             self.file.sync()?;
         }
@@ -65,11 +66,15 @@ impl Log for Pwrite {
             record
         } else {
             self.batch.clear();
-            records.iter().for_each(|record| self.batch.extend_from_slice(record));
+            for record in records {
+                self.batch.extend_from_slice(record);
+            }
             &self.batch
         };
+
         self.file.write_all_at(bytes, self.end)?;
         self.end += bytes.len() as u64;
+
         if durability == Durability::Durable {
             self.file.sync_data()?;
         }

@@ -14,13 +14,16 @@ pub(super) const SUBJECT: Subject = Subject {
     open: &[("commitlog 0.2", open)],
 };
 
+const INDEX_ITEMS_MAX: usize = 500_000;
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+
 struct Peer {
     log: CommitLog,
 }
 
 fn open(path: &Path) -> Result<Box<dyn Log>> {
     let mut options = LogOptions::new(path);
-    options.index_max_items(500_000).message_max_bytes(4 << 20);
+    options.index_max_items(INDEX_ITEMS_MAX).message_max_bytes(MESSAGE_BYTES_MAX);
     Ok(Box::new(Peer { log: CommitLog::new(options)? }))
 }
 
@@ -30,6 +33,7 @@ impl Log for Peer {
         for record in records {
             batch.push(record).map_err(|error| format!("{error:?}"))?;
         }
+
         self.log.append(&mut batch)?;
         if durability == Durability::Durable {
             self.log.flush()?;
@@ -41,6 +45,7 @@ impl Log for Peer {
         // An upper bound for the length of a record's header. The log omits an incomplete record.
         const HEAD_BYTES: u64 = 64;
         let bytes = usize::try_from(count * (crate::opening::RECORD_BYTES + HEAD_BYTES))?;
+
         // commitlog numbers its records from 0, and the benchmark from 1.
         let messages = self.log.read(first - 1, ReadLimit::max_bytes(bytes))?;
         Ok(messages.iter().map(|message| message.payload().len()).sum())

@@ -29,6 +29,7 @@ impl Log for Peer {
             Durability::Buffered => PersistMode::Buffer,
             Durability::Durable => PersistMode::SyncData,
         };
+
         let mut batch = self.database.batch().durability(Some(mode));
         for record in records {
             self.last += 1;

@@ -47,13 +47,20 @@ fn settle(disk: &dyn Disk) -> Result<()> {
     let (done, finished) = mpsc::channel();
     let barrier = Arc::new(Barrier::new(DISK_THREADS));
     for _ in 0..DISK_THREADS {
-        let (barrier, done) = (Arc::clone(&barrier), done.clone());
+        let barrier = Arc::clone(&barrier);
         let wait_at_barrier = move || {
             barrier.wait();
             Ok(())
         };
-        disk.run(Box::new(wait_at_barrier), Box::new(move |result| drop(done.send(result))));
+
+        let done = done.clone();
+        let report = move |result| {
+            // The receiver is gone only if another job has already failed.
+            let _ = done.send(result);
+        };
+        disk.run(Box::new(wait_at_barrier), Box::new(report));
     }
+
     for _ in 0..DISK_THREADS {
         finished.recv()??;
     }
@@ -75,10 +82,13 @@ impl Log for Holm {
                 data: record.clone(),
             });
         }
+
         self.wal.append(&Batch { entries: &self.entries, ..Batch::default() })?;
         match durability {
             Durability::Buffered => self.wal.flush()?,
-            Durability::Durable => _ = self.wal.sync()?,
+            Durability::Durable => {
+                self.wal.sync()?;
+            }
         }
         Ok(())
     }
@@ -92,6 +102,7 @@ impl Log for Holm {
         if count == 1 {
             return Ok(self.wal.entry(Index(first))?.data.len());
         }
+
         let range = Index(first)..=Index(first + count - 1);
         // `u64::MAX` puts no limit on the number of bytes.
         let entries = self.wal.entries(range, u64::MAX)?;

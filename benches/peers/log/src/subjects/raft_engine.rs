@@ -57,6 +57,7 @@ impl Log for Peer {
             entry.set_data(record.clone());
             entries.push(entry);
         }
+
         let mut batch = LogBatch::with_capacity(1);
         batch.add_entries::<Entries>(GROUP, &entries)?;
         self.engine.write(&mut batch, durability == Durability::Durable)?;

@@ -39,7 +39,8 @@ impl Types for Kinds {
     type UserData = String;
 
     fn log_index(id: &(u64, u64)) -> u64 {
-        id.1
+        let (_term, index) = *id;
+        index
     }
 
     fn payload_size(payload: &Vec<u8>) -> u64 {
@@ -55,6 +56,7 @@ impl Log for Peer {
         self.last += records.len() as u64;
         let entries = (first..).zip(records).map(|(index, record)| ((1, index), record.to_vec()));
         self.log.append(entries.collect::<Vec<_>>())?;
+
         // The log's own thread writes the records, with or without a sync.
         let (done, finished) = sync_channel(1);
         self.log.flush(durability == Durability::Durable, Some(done))?;

@@ -28,11 +28,14 @@ impl Log for Peer {
     fn append(&mut self, records: &[Bytes], _: Durability) -> Result<()> {
         let mut transaction = self.database.begin_write()?;
         transaction.set_durability(redb::Durability::Immediate)?;
+
         let mut table = transaction.open_table(TABLE)?;
         for record in records {
             self.last += 1;
             table.insert(self.last, &record[..])?;
         }
+
+        // The table borrows the transaction.
         drop(table);
         transaction.commit()?;
         Ok(())

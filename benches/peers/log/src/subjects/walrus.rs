@@ -18,6 +18,7 @@ pub(super) const SUBJECT: Subject = Subject {
             path.file_name().and_then(|name| name.to_str()).ok_or("the directory has no name")?;
         let consistency = ReadConsistency::StrictlyAtOnce;
         let log = Walrus::with_consistency_and_schedule_for_key(key, consistency, schedule)?;
+
         if !path.is_dir() {
             return Err(format!("walrus does not write to {}", path.display()).into());
         }
@@ -37,6 +38,7 @@ impl Log for Peer {
         if let [record] = records {
             return Ok(self.log.append_for_topic(TOPIC, record)?);
         }
+
         let records: Vec<&[u8]> = records.iter().map(AsRef::as_ref).collect();
         Ok(self.log.batch_append_for_topic(TOPIC, &records)?)
     }
