@@ -20,6 +20,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const WARM_UP: Duration = Duration::from_millis(500);
 /// The maximum number of concurrent clients in a round.
 const CLIENTS_MAX: u64 = 10_000;
+/// The connections that a member allows besides one per client, for status requests.
+const SPARE_CONNECTIONS: u64 = 64;
+const ROUND_DURATION_MAX: Duration = Duration::from_hours(1);
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -51,7 +54,7 @@ pub(crate) struct BenchArgs {
 }
 
 fn parse_round_s(text: &str) -> Result<u64, String> {
-    let range = Duration::from_secs(1)..=Duration::from_secs(3600);
+    let range = Duration::from_secs(1)..=ROUND_DURATION_MAX;
     holm_server::units::parse_duration(text, range).map(|duration| duration.as_secs())
 }
 
@@ -74,14 +77,15 @@ pub(crate) async fn run(args: &BenchArgs) -> Result<(), Failure> {
 async fn run_rounds(args: &BenchArgs) -> Result<(), Failure> {
     let clients_max = args.clients.iter().max().copied().unwrap_or_default();
     limits::raise_open_files_limit();
-    // One connection per client, plus spare connections for status requests.
-    let connections = clients_max + 64;
+    let connections = clients_max + SPARE_CONNECTIONS;
     let settings = format!(
         "http_connections_max = {connections}\nhttp_connections_per_address_max = {connections}\n"
     );
+
     let spinner = Spinner::indefinite("starting three members");
     let mut cluster = Cluster::start_current_exe(MEMBERS, &settings, STARTUP_TIMEOUT).await?;
     drop(spinner);
+
     let header = format!(
         "{MEMBERS} members on this machine, logs in {}; increments through the leader without \
          idempotency keys, {} s each\n{:>8}{:>14}{:>10}{:>10}{:>9}\n",
@@ -95,11 +99,13 @@ async fn run_rounds(args: &BenchArgs) -> Result<(), Failure> {
     );
     let csv_header = "clients,increments_per_second,p50_ms,p99_ms,failed\n";
     print(if args.csv { csv_header } else { &header }.as_bytes())?;
+
     for clients in &args.clients {
         let leader = cluster.leader(STARTUP_TIMEOUT).await?;
         let endpoint = cluster.endpoint(leader).clone();
         measure(&endpoint, *clients, WARM_UP).await?;
         let round = measure(&endpoint, *clients, Duration::from_secs(args.seconds)).await?;
+
         let row = format_row(&round);
         let row = if args.csv { row.split_whitespace().collect::<Vec<_>>().join(",") } else { row };
         print(format!("{row}\n").as_bytes())?;
@@ -119,10 +125,12 @@ async fn measure(
     let progress = Spinner::timed(format!("{clients} clients"), duration.as_secs());
     let tasks: Vec<_> =
         (0..clients).map(|_| tokio::task::spawn(run_client(endpoint.clone(), end))).collect();
+
     let mut round =
         RoundResult { clients, elapsed: Duration::ZERO, latencies: Vec::new(), failed: 0 };
-    let mut ticks = tokio::time::interval(Duration::from_secs(1));
+
     // While waiting for each client, update the progress bar once a second.
+    let mut ticks = tokio::time::interval(Duration::from_secs(1));
     for mut task in tasks {
         let result = loop {
             tokio::select! {
@@ -135,6 +143,7 @@ async fn measure(
         round.latencies.extend(latencies);
         round.failed += failed;
     }
+
     round.elapsed = start.elapsed();
     round.latencies.sort_unstable();
     Ok(round)
@@ -146,6 +155,7 @@ async fn run_client(endpoint: Endpoint, end: Instant) -> (Vec<Duration>, u64) {
     let client = Client::new();
     // Add 1 to the counter `bench`, without an idempotency key.
     let request = ClientRequest::add("bench", 1, None);
+
     let mut latencies = Vec::new();
     let mut failed = 0;
     while Instant::now() < end {

@@ -37,10 +37,14 @@ const RESPONSE_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 /// own. The margin covers the handshakes and a round trip.
 const TIMEOUT_MARGIN_MIN: Duration = Duration::from_millis(200);
 const TIMEOUT_MARGIN_MAX: Duration = Duration::from_secs(3);
+/// Within those bounds, the margin is the timeout divided by this number.
+const TIMEOUT_MARGIN_DIVISOR: u32 = 5;
 /// The longest timeout and the longest `Retry-After`.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The number of random bytes in a generated idempotency key.
 const KEY_RANDOM_BYTES: usize = 16;
+/// The first of the non-standard statuses with which proxies report a failed upstream.
+const PROXY_STATUS_MIN: u16 = 520;
 
 /// A client's credentials and TLS settings.
 #[derive(Clone, Debug, Default)]
@@ -133,16 +137,18 @@ impl Client {
     /// Creates a client with the given token and TLS settings.
     #[must_use]
     pub fn with(Access { token, tls }: Access) -> Self {
-        let has_tls = tls.is_some();
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         // Let the TCP connector accept `https://` URLs too, for the TLS layer that wraps it.
         connector.enforce_http(false);
+
+        let has_tls = tls.is_some();
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config(tls.unwrap_or_else(holm_server::tls::untrusting_config))
             .https_or_http()
             .enable_http1()
             .wrap_connector(connector);
+
         let http = legacy::Client::builder(TokioExecutor::new()).build(connector);
         Self { http, token, has_tls }
     }
@@ -157,10 +163,12 @@ impl Client {
         request: &ClientRequest,
         timeout: Duration,
     ) -> Result<ClientResponse, ClientError> {
-        let mut body = Vec::new();
         let http_request = self.build_request(endpoint, request, server_timeout(timeout))?;
         let start = Instant::now();
         let head = self.send_head(endpoint, http_request, timeout).await?;
+
+        // The body gets only the time that the head has left over.
+        let mut body = Vec::new();
         let response = head.stream_body(timeout, |chunk| append_limited(&mut body, chunk));
         let response =
             tokio::time::timeout(timeout.saturating_sub(start.elapsed()), response).await;
@@ -231,10 +239,12 @@ impl Client {
         if endpoint.uses_tls() && !self.has_tls {
             return Err(to_error("no trusted CA for https://; specify a CA file with --ca".into()));
         }
+
         let timeout_ms = server_timeout.as_millis().max(1);
         let separator = if request.path.contains('?') { '&' } else { '?' };
         let uri = format!("{}{}{separator}timeout_ms={timeout_ms}", endpoint.url(), request.path);
         let mut builder = Request::builder().method(request.method.clone()).uri(uri);
+
         if let Some(key) = &request.key {
             builder = builder.header(IDEMPOTENCY_HEADER, key);
         }
@@ -244,6 +254,7 @@ impl Client {
             bearer.set_sensitive(true);
             builder = builder.header(AUTHORIZATION, bearer);
         }
+
         builder.body(Full::new(request.body.clone())).map_err(|error| to_error(error.to_string()))
     }
 
@@ -259,9 +270,12 @@ impl Client {
         let exchange = async {
             let response = self.http.request(request).await;
             let (parts, body) = response.map_err(|error| format_sources(&error))?.into_parts();
-            let (status, retry_after) = (parts.status, parse_retry_after(&parts.headers));
+
+            let status = parts.status;
+            let retry_after = parse_retry_after(&parts.headers);
             let revision = parts.headers.get(REVISION_HEADER);
             let revision = revision.and_then(|value| value.to_str().ok()?.parse().ok());
+
             let (stream, body) = if status == StatusCode::OK {
                 (Some(body), Bytes::new())
             } else {
@@ -270,8 +284,10 @@ impl Client {
             };
             Ok(Head { response: ClientResponse { status, revision, body }, retry_after, stream })
         };
+
         let result = tokio::time::timeout(timeout, exchange).await;
         result.unwrap_or_else(|_| Err(no_response(timeout))).map_err(|problem| {
+            // Without a connection, no part of the request can have reached the member.
             let is_connected = connection.connection_metadata().is_some();
             let sent = if is_connected { Sent::Perhaps } else { Sent::No };
             ClientError { endpoint: endpoint.clone(), problem: tls_hint::explain(&problem), sent }
@@ -303,6 +319,7 @@ impl Head {
         mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Result<ClientResponse, BodyError> {
         let Some(mut body) = self.stream else { return Ok(self.response) };
+
         let stalled = |_| BodyError::stalled(timeout);
         while let Some(frame) =
             tokio::time::timeout(timeout, body.frame()).await.map_err(stalled)?
@@ -338,11 +355,15 @@ impl ClientResponse {
 
     /// Returns whether the response is a failure of a member or a proxy that a retry may overcome.
     pub(crate) fn is_transient(&self) -> bool {
-        match self.status.as_u16() {
-            408 | 429 | 502..=504 => true,
+        match self.status {
+            StatusCode::REQUEST_TIMEOUT
+            | StatusCode::TOO_MANY_REQUESTS
+            | StatusCode::BAD_GATEWAY
+            | StatusCode::SERVICE_UNAVAILABLE
+            | StatusCode::GATEWAY_TIMEOUT => true,
             // Proxies also report a failed upstream with 500, or with statuses of their own.
-            500 | 520.. => self.problem().is_none(),
-            _ => false,
+            StatusCode::INTERNAL_SERVER_ERROR => self.problem().is_none(),
+            status => status.as_u16() >= PROXY_STATUS_MIN && self.problem().is_none(),
         }
     }
 
@@ -432,7 +453,9 @@ pub fn percent_encode(name: &str) -> String {
 /// Returns the timeout to send to the server. It is shorter than the client's `timeout`, so that
 /// the server's timeout response still arrives in time.
 fn server_timeout(timeout: Duration) -> Duration {
-    let margin = (timeout / 5).clamp(TIMEOUT_MARGIN_MIN, TIMEOUT_MARGIN_MAX).min(timeout / 2);
+    let margin = (timeout / TIMEOUT_MARGIN_DIVISOR)
+        .clamp(TIMEOUT_MARGIN_MIN, TIMEOUT_MARGIN_MAX)
+        .min(timeout / 2);
     (timeout - margin).min(Duration::from_millis(TIMEOUT_MS_MAX))
 }
 
@@ -440,13 +463,15 @@ fn server_timeout(timeout: Duration) -> Duration {
 /// is compared with the response's `Date`, so that the client's clock does not matter.
 fn parse_retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let delay = text.parse().map(Duration::from_secs).ok().or_else(|| {
-        let date = headers.get(DATE).and_then(|date| date.to_str().ok());
-        let now = date.and_then(|date| httpdate::parse_http_date(date).ok());
-        let retry_at = httpdate::parse_http_date(text).ok()?;
-        retry_at.duration_since(now.unwrap_or_else(SystemTime::now)).ok()
-    });
-    delay.map(|delay| delay.min(WAIT_MAX))
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds).min(WAIT_MAX));
+    }
+
+    let date = headers.get(DATE).and_then(|date| date.to_str().ok());
+    let now = date.and_then(|date| httpdate::parse_http_date(date).ok());
+    let retry_at = httpdate::parse_http_date(text).ok()?;
+    let delay = retry_at.duration_since(now.unwrap_or_else(SystemTime::now)).ok()?;
+    Some(delay.min(WAIT_MAX))
 }
 
 /// The part of the fuzz target `server_inputs` for `Retry-After`.
@@ -458,8 +483,10 @@ pub(crate) fn fuzz_retry_after(headers: &HeaderMap) -> bool {
 /// Appends a chunk to a buffered response body, and fails if the body is then too large.
 fn append_limited(body: &mut Vec<u8>, chunk: &[u8]) -> Result<(), String> {
     body.extend_from_slice(chunk);
-    let fits = body.len() <= RESPONSE_BYTES_MAX;
-    fits.then_some(()).ok_or_else(|| format!("the response exceeds {RESPONSE_BYTES_MAX} bytes"))
+    if body.len() > RESPONSE_BYTES_MAX {
+        return Err(format!("the response exceeds {RESPONSE_BYTES_MAX} bytes"));
+    }
+    Ok(())
 }
 
 fn no_response(timeout: Duration) -> String {

@@ -2,6 +2,7 @@
 //! loopback addresses in a temporary directory, can kill and restart them, and sends them HTTP
 //! requests. Dropping the cluster kills the processes and deletes the directory.
 
+mod ports;
 mod proxy;
 
 pub use crate::compat::cluster::*;
@@ -11,16 +12,15 @@ use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::{Island, Member, Topology};
 use holm_runtime::config::Start;
 use holm_server::setup::{ListenAddresses, Setup};
+pub use ports::free_ports;
 pub use proxy::{Proxy, ProxyMode};
 #[cfg(unix)]
 use rustix::process::{Pid, Signal, kill_process};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -127,6 +127,7 @@ impl Cluster {
         for id in cluster.ids().collect::<Vec<_>>() {
             cluster.launch(id, Command::new(program), Start::Bootstrap)?;
         }
+
         cluster.leader(timeout).await?;
         Ok(cluster)
     }
@@ -141,12 +142,14 @@ impl Cluster {
         builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
         let directory = builder.prefix("holm-").tempdir();
         let directory = directory.map_err(system_error("can't create a temporary directory"))?;
+
         let http_ports = free_http_ports(&plan).map_err(system_error("there are no free ports"))?;
         // Generate the shared secret and the members' keys for a cluster named `local`.
         let setup = Setup::generate("local", plan.topology);
         let ids: Vec<_> = setup.topology().members.iter().map(|member| member.id).collect();
         let ports: BTreeMap<_, _> = ids.iter().copied().zip(http_ports.iter().copied()).collect();
         let http = |id: u64| format!("127.0.0.1:{}", ports[&id]);
+
         let addresses = |member: &Member| {
             // `plan.listens` has the real address of a member that is behind a proxy. Other members
             // listen on their address in the topology.
@@ -155,6 +158,7 @@ impl Cluster {
         };
         let result = setup.write(directory.path(), addresses, &plan.settings);
         result.map_err(system_error("the configurations can't be written"))?;
+
         let mut cluster = Self {
             program: program.to_owned(),
             members: Vec::new(),
@@ -282,10 +286,12 @@ impl Cluster {
                     *reports.entry((term, leader)).or_default() += 1;
                 }
             }
+
             let majority = self.members.len() / 2 + 1;
             if let Some(((_, leader), _)) = reports.iter().find(|(_, count)| **count >= majority) {
                 return Ok(*leader);
             }
+
             if start.elapsed() > timeout {
                 let what = format!("the members have no leader after {timeout:?}");
                 return Err(ClusterError::Member { what, log: self.logs() });
@@ -333,6 +339,7 @@ impl Cluster {
         let exit_status =
             child.try_wait().map_err(system_error("a member's process can't be checked"))?;
         let Some(status) = exit_status else { return Ok(()) };
+
         let what = format!("member {id} exited unexpectedly ({status})");
         Err(ClusterError::Member { what, log: self.log_tail(id) })
     }
@@ -364,22 +371,26 @@ impl Cluster {
     ) -> Result<(), ClusterError> {
         let position = self.position_of(id);
         assert!(self.members[position].child.is_none(), "member {id} is running");
+
         let log = File::options().create(true).append(true).open(self.log_of(id));
         let log = log.map_err(system_error("a log can't be opened"))?;
         command.arg("serve").arg("--config").arg(Setup::config_path(self.directory(), id));
         // The member stops when this pipe closes, so the member can't outlive the current process.
         command.arg("--stop-with-stdin").stdin(Stdio::piped());
         command.stdout(Stdio::null()).stderr(log);
+
         // In its own process group, the member does not receive the Ctrl-C that stops the current
         // process.
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         #[cfg(windows)]
         std::os::windows::process::CommandExt::creation_flags(&mut command, NEW_PROCESS_GROUP);
+
         clear_holm_env(&mut command);
         if start == Start::Bootstrap {
             command.arg("--bootstrap");
         }
+
         let child = command.spawn().map_err(system_error("a member can't be started"))?;
         self.members[position].child = Some(child);
         Ok(())
@@ -405,9 +416,10 @@ impl Drop for MemberProcess {
 /// and all members may dial each other.
 fn local_topology(ports: &[u16]) -> Topology {
     let island = |id| format!("island-{id}");
-    let member =
-        |(id, port): (u64, &u16)| Member::new(id, island(id), Some(format!("127.0.0.1:{port}")));
-    let members: Vec<_> = (1..).zip(ports).map(member).collect();
+    let members: Vec<_> = (1..)
+        .zip(ports)
+        .map(|(id, port)| Member::new(id, island(id), Some(format!("127.0.0.1:{port}"))))
+        .collect();
     let islands = members.iter().map(|member| Island { name: member.island.clone() }).collect();
     Topology { islands, members, links: Vec::new() }
 }
@@ -418,6 +430,7 @@ fn free_http_ports(plan: &Plan) -> io::Result<Vec<u16>> {
     let addresses = members.iter().filter_map(|member| member.address.as_ref());
     let used: Vec<_> = addresses.chain(plan.listens.values()).collect();
     let is_used = |port: u16| used.iter().any(|address| address.ends_with(&format!(":{port}")));
+
     // Request extra ports, so that enough remain after the peer ports are filtered out.
     let ports = free_ports(members.len() + used.len())?.into_iter();
     Ok(ports.filter(|port| !is_used(*port)).take(members.len()).collect())
@@ -443,59 +456,6 @@ pub(crate) fn clear_holm_env(command: &mut Command) -> &mut Command {
         }
     }
     command
-}
-
-/// The lowest port that `free_ports` picks. Its range extends to the start of the ephemeral ports,
-/// and covers at least `SPAN_MIN` ports.
-const FIRST_PORT: u16 = 10_000;
-const SPAN_MIN: u16 = 1_000;
-/// The maximum number of random ports to try.
-const TRIES_MAX: usize = 10_000;
-/// The ports that `free_ports` has returned most recently. Such a port is free while its member is
-/// not running, and must not be given to another cluster of this process.
-static RECENT_PORTS: Mutex<VecDeque<u16>> = Mutex::new(VecDeque::new());
-const RECENT_PORTS_MAX: usize = SPAN_MIN as usize / 2;
-
-/// Returns `count` distinct loopback ports that are currently free.
-///
-/// The ports are below the ephemeral range. While a member is down, any outgoing connection could
-/// take an ephemeral port, and a client that keeps dialling that port could even connect to itself.
-///
-/// # Errors
-/// If too few ports are free, or the system has no entropy.
-pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
-    let end = ephemeral_start().max(FIRST_PORT + SPAN_MIN);
-    let mut ports = BTreeSet::new();
-    let mut recent = RECENT_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
-    for _ in 0..TRIES_MAX {
-        if ports.len() == count {
-            break;
-        }
-        let port = FIRST_PORT + random()? % (end - FIRST_PORT);
-        if !recent.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            ports.insert(port);
-            recent.push_front(port);
-            recent.truncate(RECENT_PORTS_MAX);
-        }
-    }
-    if ports.len() < count {
-        let message = format!("{count} free ports were not found from {FIRST_PORT} to {end}");
-        return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, message));
-    }
-    Ok(ports.into_iter().collect())
-}
-
-fn random() -> io::Result<u16> {
-    let mut bytes = [0; 2];
-    getrandom::fill(&mut bytes).map_err(io::Error::other)?;
-    Ok(u16::from_le_bytes(bytes))
-}
-
-/// Returns the first ephemeral port as configured on Linux, or 32,768 if that is unknown.
-fn ephemeral_start() -> u16 {
-    let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range");
-    let start = range.ok().and_then(|text| text.split_whitespace().next()?.parse().ok());
-    start.unwrap_or(32_768)
 }
 
 impl Cluster {
@@ -551,7 +511,8 @@ impl Cluster {
     /// # Panics
     /// If there is no such member, or it does not run.
     pub async fn ended(&mut self, id: u64, timeout: Duration) -> Result<ExitStatus, ClusterError> {
-        let (position, start) = (self.position_of(id), Instant::now());
+        let position = self.position_of(id);
+        let start = Instant::now();
         loop {
             let child = self.members[position].child.as_mut();
             let child = child.unwrap_or_else(|| panic!("member {id} does not run"));
@@ -561,6 +522,7 @@ impl Cluster {
                 self.members[position].child = None;
                 return Ok(status);
             }
+
             if start.elapsed() > timeout {
                 let what = format!("member {id} still runs after {timeout:?}");
                 return Err(ClusterError::Member { what, log: self.log_tail(id) });
@@ -633,17 +595,5 @@ impl Cluster {
         result.map_err(|error| {
             system_error(&format!("member {id} can't be sent a signal"))(error.into())
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn free_ports_are_distinct_and_in_range() {
-        let ports: Vec<_> = (0..100).flat_map(|_| free_ports(5).expect("free ports")).collect();
-        assert_eq!(ports.iter().collect::<BTreeSet<_>>().len(), 500);
-        assert!(ports.iter().all(|port| *port >= FIRST_PORT));
     }
 }

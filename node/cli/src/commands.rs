@@ -91,6 +91,7 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return usage::report(error, &arguments),
     };
+
     match run(cli.command) {
         Ok(code) => code,
         Err(Failure { code, message }) => {

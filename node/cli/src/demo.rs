@@ -82,8 +82,9 @@ async fn run_steps(display: &Display) -> Result<(), Failure> {
     display.finish();
     let retried = totals.retried;
     display.print_line(&format!("the clients have stopped; {retried} requests were retried"));
+
     let ids: Vec<_> = cluster.ids().collect();
-    verify_counter(&mut cluster, (COUNTER, &ids), totals.acknowledged, display).await?;
+    verify_counter(&mut cluster, COUNTER, &ids, totals.acknowledged, display).await?;
     display.print_line(&format!("done after {}", format_seconds(start.elapsed())));
     Ok(())
 }
@@ -102,6 +103,7 @@ async fn kill_and_restart(
     display.print_line(&format!(
         "killed member {leader}, the leader (SIGKILL), after {increments_before} increments"
     ));
+
     let failover_time = clients.time_to_next_ack(killed_at, STEP_TIMEOUT).await?;
     let new_leader = cluster.leader(STEP_TIMEOUT).await?;
     display.print_line(&format!(
@@ -119,6 +121,7 @@ async fn kill_and_restart(
     // `first_status.last` is the last index in the restarted member's log.
     let lag = status.commit.saturating_sub(first_status.last);
     display.print_line(&format!("member {leader} is back, {lag} entries behind"));
+
     cluster.caught_up(leader, status.commit, STEP_TIMEOUT).await?;
     let elapsed = format_millis(restarted_at.elapsed());
     display.print_line(&format!("member {leader} has caught up, {elapsed} after its restart"));
@@ -129,7 +132,8 @@ async fn kill_and_restart(
 /// acknowledged increments.
 async fn verify_counter(
     cluster: &mut Cluster,
-    (counter, ids): (&str, &[u64]),
+    counter: &str,
+    ids: &[u64],
     acknowledged: u64,
     display: &Display,
 ) -> Result<(), Failure> {
@@ -137,6 +141,7 @@ async fn verify_counter(
     let leader = cluster.leader(STEP_TIMEOUT).await?;
     read_counter(cluster, leader, counter).await?;
     let status = cluster.status(leader).await.ok_or("the leader does not respond")?;
+
     display.print_line("");
     display.print_line(&format!("{:<26}{acknowledged:>8}", "acknowledged increments"));
     let mut all_agree = true;
@@ -146,6 +151,7 @@ async fn verify_counter(
         all_agree &= u64::try_from(value) == Ok(acknowledged);
         display.print_line(&format!("{:<26}{value:>8}", format!("value on member {id}")));
     }
+
     if !all_agree {
         display.print_line("THEY DO NOT AGREE");
         return Err("the members' values differ from the number of acknowledged increments".into());
@@ -197,7 +203,7 @@ impl Display {
         let line = if line.is_empty() { String::new() } else { format!("{elapsed_s:6.2}  {line}") };
         // Ignore write errors: a closed pipe must not abort the demo before its processes are
         // stopped.
-        self.bar.suspend(|| drop(writeln!(std::io::stdout(), "{line}")));
+        let _ = self.bar.suspend(|| writeln!(std::io::stdout(), "{line}"));
     }
 
     /// Displays the live count of acknowledged increments for `duration`.
@@ -237,8 +243,14 @@ struct Totals {
     acknowledged: u64,
     /// The number of retries.
     retried: u64,
-    /// The start and end time of the most recently started attempt that was acknowledged.
-    latest: Option<(Instant, Instant)>,
+    /// The most recently started attempt that was acknowledged. It gives the failover time.
+    latest: Option<AcknowledgedAttempt>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct AcknowledgedAttempt {
+    started: Instant,
+    ended: Instant,
 }
 
 impl Clients {
@@ -246,6 +258,7 @@ impl Clients {
     fn start(endpoints: &[Endpoint], count: usize, counter: &str) -> Self {
         let totals = Arc::new(watch::Sender::new(Totals::default()));
         let stop = Arc::new(AtomicBool::new(false));
+
         let start = |number: usize| {
             let mut endpoints = endpoints.to_vec();
             let first = number % endpoints.len().max(1);
@@ -272,14 +285,15 @@ impl Clients {
     ) -> Result<Duration, String> {
         let mut totals = self.totals.subscribe();
         let has_later_ack =
-            |totals: &Totals| totals.latest.is_some_and(|(started, _)| started > instant);
+            |totals: &Totals| totals.latest.is_some_and(|latest| latest.started > instant);
         let next = tokio::time::timeout(timeout, totals.wait_for(has_later_ack)).await;
         let next = next.map_err(|_| format!("no increment was acknowledged within {timeout:?}"))?;
-        let (_, acked_at) = next
+
+        let latest = next
             .ok()
             .and_then(|totals| totals.latest)
             .ok_or("the clients ended before the next acknowledgement")?;
-        Ok(acked_at.saturating_duration_since(instant))
+        Ok(latest.ended.saturating_duration_since(instant))
     }
 
     /// Stops each client after its current increment, and returns the final totals.
@@ -334,11 +348,9 @@ impl CounterClient {
                 Ok(response) if response.status == StatusCode::OK => {
                     self.totals.send_modify(|totals| {
                         totals.acknowledged += 1;
-                        // `latest` holds the start and end time of the acknowledged attempt that
-                        // started last, from which the failover time is measured.
-                        let latest = totals.latest.map(|(latest, _)| latest);
-                        if latest.is_none_or(|latest| latest < started) {
-                            totals.latest = Some((started, Instant::now()));
+                        if totals.latest.is_none_or(|latest| latest.started < started) {
+                            totals.latest =
+                                Some(AcknowledgedAttempt { started, ended: Instant::now() });
                         }
                     });
                     return Ok(());
@@ -353,6 +365,7 @@ impl CounterClient {
                 }
                 Err(_) => {}
             }
+
             self.totals.send_modify(|totals| totals.retried += 1);
             self.endpoints.rotate_left(1);
             tokio::time::sleep(RETRY_DELAY).await;

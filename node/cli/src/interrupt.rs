@@ -11,6 +11,7 @@ pub(crate) async fn until_interrupted(
     let signals = Signals::listen();
     let mut signals =
         signals.map_err(|error| format!("can't install the signal handlers: {error}"))?;
+
     tokio::select! {
         result = work => result,
         _ = signals.next() => Err("interrupted; everything is cleaned up".into()),

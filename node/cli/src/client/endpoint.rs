@@ -5,6 +5,9 @@ use holm_runtime::config::setup::HTTP_PORT;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::fmt;
 
+const HTTP_SCHEME_PORT: u16 = 80;
+const HTTPS_SCHEME_PORT: u16 = 443;
+
 /// The ASCII characters that a URL path can't contain (RFC 3986, section 3.3).
 const NOT_IN_PATH: &AsciiSet = &CONTROLS
     .add(b' ')
@@ -47,15 +50,17 @@ impl Endpoint {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (Scheme::Https, rest),
             Some(_) => return Err("an endpoint's scheme must be http:// or https://".into()),
         };
+
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         if path.contains(['?', '#']) {
             return Err("an endpoint can't have a query or a fragment; end it before ? or #".into());
         }
         let path = utf8_percent_encode(path.trim_end_matches('/'), NOT_IN_PATH).to_string();
+
         let default_port = match scheme {
             _ if path.is_empty() => HTTP_PORT,
-            Scheme::Http => 80,
-            Scheme::Https => 443,
+            Scheme::Http => HTTP_SCHEME_PORT,
+            Scheme::Https => HTTPS_SCHEME_PORT,
         };
         Ok(Self { scheme, authority: with_port(authority, default_port)?, path })
     }

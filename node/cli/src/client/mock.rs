@@ -40,7 +40,9 @@ impl MockServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint = Endpoint::parse(&listener.local_addr().expect("bound").to_string());
         let mock = Self { endpoint: endpoint.expect("valid"), heads: Arc::default() };
-        let (heads, script) = (Arc::clone(&mock.heads), script.to_vec());
+
+        let heads = Arc::clone(&mock.heads);
+        let script = script.to_vec();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(react(stream, Arc::clone(&heads), script.clone()));
@@ -64,15 +66,18 @@ impl MockServer {
 
 /// Serves one request without a body.
 async fn react(stream: TcpStream, heads: Arc<Mutex<Vec<String>>>, script: Vec<Reaction>) {
-    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         let Ok(1..) = stream.read_line(&mut head).await else { return };
     }
+
     let reaction = {
         let mut heads = heads.lock().expect("not poisoned");
         heads.push(head);
         script[heads.len().min(script.len()) - 1]
     };
+
     let response = |status: u16, headers: &str, body: &str| {
         let headers = format!("{headers}connection: close\r\ncontent-length: {}", body.len());
         format!("HTTP/1.1 {status} X\r\n{headers}\r\n\r\n{body}")
@@ -87,6 +92,7 @@ async fn react(stream: TcpStream, heads: Arc<Mutex<Vec<String>>>, script: Vec<Re
         Reaction::Truncate => response(200, "", BODY).trim_end_matches('}').to_owned(),
         Reaction::Freeze => std::future::pending().await,
     };
+
     // The client may have abandoned the attempt.
     let _ = stream.write_all(text.as_bytes()).await;
 }

@@ -23,6 +23,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 /// The delay before an endpoint is tried again. It doubles with each failure, up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// A retry needs the timeout divided by this number, or [`BACKOFF_MAX`] if that is less.
+const RETRY_TIME_DIVISOR: u32 = 10;
 /// The maximum time before a slow attempt is hedged on another endpoint.
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(3);
 /// The maximum silence before a download is hedged, a response body is abandoned, or an attempt is
@@ -103,8 +105,12 @@ enum Rank {
     UnknownOutcomeFromMember,
 }
 
-/// An attempt in flight: the index of its target, and the pending response head.
-type Attempt<'a> = (usize, Pin<Box<dyn Future<Output = Result<Head, ClientError>> + Send + 'a>>);
+/// An attempt in flight.
+struct Attempt<'a> {
+    /// The index of the attempt's target.
+    target: usize,
+    response_head: Pin<Box<dyn Future<Output = Result<Head, ClientError>> + Send + 'a>>,
+}
 
 impl ClientRequest {
     /// Returns the whole seconds that the body needs on a thin link.
@@ -121,9 +127,11 @@ impl<'a> Retry<'a> {
         mode: Mode,
         timeout: Duration,
     ) -> Self {
+        let now = Instant::now();
         // Callers may pass `Duration::MAX`, which would overflow an `Instant`.
-        let (now, timeout) = (Instant::now(), timeout.min(super::WAIT_MAX));
+        let timeout = timeout.min(super::WAIT_MAX);
         let hold = if mode == Mode::LongPoll { timeout.min(LONG_POLL_MAX) } else { Duration::ZERO };
+
         let target = |endpoint| Target { endpoint, ready_at: Some(now), backoff: BACKOFF_MIN };
         Self {
             client,
@@ -182,12 +190,14 @@ impl<'a> Retry<'a> {
     ) -> Option<Result<ClientResponse, ClientError>> {
         let Some(head) = self.final_head().await else { return Some(self.best_failure()) };
         let endpoint = self.targets[self.current].endpoint;
+
         let body = head.stream_body(self.stall_timeout(), on_chunk);
         let result = match self.mode {
             Mode::Download => body.await,
             _ => (timeout_at(self.deadline, body).await)
                 .unwrap_or_else(|_| Err(BodyError::stalled(self.timeout))),
         };
+
         match result {
             Ok(response) => Some(Ok(response)),
             Err(error @ BodyError::Rejected(_)) => Some(Err(error.at(endpoint))),
@@ -204,7 +214,9 @@ impl<'a> Retry<'a> {
 
     /// Makes attempts until one gets a final response head. Returns `None` if the time runs out.
     async fn final_head(&mut self) -> Option<Head> {
-        let (mut in_flight, mut hedge_at) = (Vec::new(), None);
+        let mut in_flight = Vec::new();
+        // The time from which another attempt may start although the latest one is still running.
+        let mut hedge_at = None;
         loop {
             let next = self.next_attempt(&in_flight, hedge_at);
             match next {
@@ -219,20 +231,25 @@ impl<'a> Retry<'a> {
                 None if in_flight.is_empty() => return None,
                 _ => {}
             }
+
             let start = next.map_or(self.deadline, |(_, start)| start);
             let (target, result) = tokio::select! {
                 biased;
                 completed = first_completed(&mut in_flight) => completed,
                 () = sleep_until(start), if next.is_some() => continue,
             };
+
             match result {
                 Ok(head) if !head.response.is_transient() => {
                     self.current = target;
+                    // The attempts that are abandoned here may still take effect.
                     self.is_outcome_unknown |= self.request.is_write() && !in_flight.is_empty();
                     return Some(head);
                 }
                 failure => self.record_failure(target, failure),
             }
+
+            // After a failure, the next attempt need not wait for the hedge delay.
             hedge_at = None;
         }
     }
@@ -244,18 +261,24 @@ impl<'a> Retry<'a> {
         in_flight: &[Attempt<'a>],
         hedge_at: Option<Instant>,
     ) -> Option<(usize, Instant)> {
-        let (now, count) = (Instant::now(), self.targets.len());
+        let now = Instant::now();
+        let count = self.targets.len();
+
         // A single endpoint may be a load balancer, which gives a second attempt to another member.
         let may_duplicate = count == 1
             && self.mode != Mode::Download
             && self.request.body.len() <= HEDGED_BODY_BYTES_MAX
             && (self.request.key.is_some() || !self.request.is_write());
         let attempts_max = if may_duplicate { 2 } else { 1 };
+        let attempts_at =
+            |index| in_flight.iter().filter(|attempt| attempt.target == index).count();
+
+        // The target that is ready first wins, and ties go in round-robin order.
         let earliest = hedge_at.map_or(now, |hedge_at| hedge_at.max(now));
-        let time_needed = (self.timeout / 10).min(BACKOFF_MAX);
+        let time_needed = (self.timeout / RETRY_TIME_DIVISOR).min(BACKOFF_MAX);
         (0..count)
             .map(|offset| (self.next + offset) % count)
-            .filter(|index| in_flight.iter().filter(|(at, _)| at == index).count() < attempts_max)
+            .filter(|index| attempts_at(*index) < attempts_max)
             .filter_map(|index| Some((index, self.targets[index].ready_at?.max(earliest))))
             .min_by_key(|(_, start)| *start)
             .filter(|(_, start)| !self.has_started || *start + time_needed < self.deadline)
@@ -263,8 +286,9 @@ impl<'a> Retry<'a> {
 
     /// Starts an attempt. Returns `None` and excludes the target if the request can't be built.
     fn start_attempt(&mut self, target: usize) -> Option<Attempt<'a>> {
-        (self.next, self.has_started) = (target + 1, true);
-        let (client, endpoint) = (self.client, self.targets[target].endpoint);
+        self.next = target + 1;
+        self.has_started = true;
+
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         let member_timeout = match self.mode {
             Mode::LongPoll => server_timeout(remaining).min(self.timeout).min(LONG_POLL_MAX),
@@ -274,8 +298,13 @@ impl<'a> Retry<'a> {
             Mode::Download => remaining,
             _ => remaining.min(member_timeout + STALL_TIMEOUT_MAX),
         };
-        match client.build_request(endpoint, self.request, member_timeout) {
-            Ok(request) => Some((target, Box::pin(client.send_head(endpoint, request, timeout)))),
+
+        let endpoint = self.targets[target].endpoint;
+        match self.client.build_request(endpoint, self.request, member_timeout) {
+            Ok(request) => {
+                let response_head = Box::pin(self.client.send_head(endpoint, request, timeout));
+                Some(Attempt { target, response_head })
+            }
             Err(error) => {
                 self.record_failure(target, Err(error));
                 self.targets[target].ready_at = None;
@@ -305,24 +334,30 @@ impl<'a> Retry<'a> {
 
     /// Schedules the target's next attempt, and keeps the failure if it is the most informative.
     fn record_failure(&mut self, index: usize, result: Result<Head, ClientError>) {
-        let (now, target) = (Instant::now(), &mut self.targets[index]);
+        let now = Instant::now();
+        let target = &mut self.targets[index];
         let retry_after = result.as_ref().ok().and_then(|head| head.retry_after);
         let result = result.map(|head| head.response);
-        let ready_at = now + retry_after.unwrap_or_default().max(target.backoff);
-        let is_unreachable = result.as_ref().is_err_and(|error| error.sent == Sent::No);
         let rank = rank(self.request, &result);
+
         // A TLS failure gets a few retries, because a load balancer may choose another member.
         let is_misconfigured = target.backoff == BACKOFF_MAX
             && result.as_ref().is_err_and(|error| tls_hint(&error.problem).is_some());
+        let is_unreachable = result.as_ref().is_err_and(|error| error.sent == Sent::No);
         let is_excluded =
             is_misconfigured || self.mode == Mode::Probe && is_unreachable || rank == Rank::Witness;
+
+        let ready_at = now + retry_after.unwrap_or_default().max(target.backoff);
         target.ready_at = target.ready_at.map(|at| at.max(ready_at)).filter(|_| !is_excluded);
         target.backoff = (target.backoff * 2).min(BACKOFF_MAX);
+
+        // The timeout of a long poll starts with its first failure.
         self.deadline = self.deadline.min(now + self.timeout);
         if rank >= Rank::UnknownOutcome {
             self.is_outcome_unknown = true;
             self.deadline = self.deadline.min(now + WRITE_RETRY_WINDOW);
         }
+
         // Among errors the first is kept, because the last may only say that the time ran out.
         let replaces =
             |kept: &FailedAttempt| rank > kept.rank || rank == kept.rank && result.is_ok();
@@ -352,10 +387,12 @@ fn rank(request: &ClientRequest, result: &Result<ClientResponse, ClientError>) -
         Err(error) if tls_hint(&error.problem).is_some() => return Rank::TlsFailure,
         Err(_) => return Rank::NoResponse,
     };
+
     let problem = response.problem();
     if problem.as_ref().is_some_and(|problem| problem.error == WITNESS_ERROR) {
         return Rank::Witness;
     }
+
     let is_from_member = problem.is_some();
     // Only a member's 503 proves that nothing was changed. A proxy may send 503 after it has
     // forwarded the request.
@@ -373,8 +410,8 @@ fn rank(request: &ClientRequest, result: &Result<ClientResponse, ClientError>) -
 async fn first_completed(in_flight: &mut Vec<Attempt<'_>>) -> (usize, Result<Head, ClientError>) {
     poll_fn(|cx| {
         for position in 0..in_flight.len() {
-            if let Poll::Ready(result) = in_flight[position].1.as_mut().poll(cx) {
-                return Poll::Ready((in_flight.remove(position).0, result));
+            if let Poll::Ready(result) = in_flight[position].response_head.as_mut().poll(cx) {
+                return Poll::Ready((in_flight.remove(position).target, result));
             }
         }
         Poll::Pending

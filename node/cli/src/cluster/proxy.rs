@@ -35,6 +35,7 @@ impl Proxy {
         let address = listener.local_addr()?.to_string();
         let mode = watch::Sender::new(mode);
         let modes = mode.subscribe();
+
         tokio::spawn(async move {
             let mut dropped = modes.clone();
             let accept = async {
@@ -48,6 +49,7 @@ impl Proxy {
                 _ = dropped.wait_for(|_| false) => (),
             }
         });
+
         Ok(Self { address, mode })
     }
 
@@ -72,6 +74,7 @@ async fn forward(mut client: TcpStream, target: String, mut modes: watch::Receiv
         member.set_nodelay(true)?;
         copy_bidirectional(&mut client, &mut member).await
     });
+
     loop {
         let mode = *modes.borrow_and_update();
         let mode_change = match mode {

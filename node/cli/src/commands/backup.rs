@@ -78,10 +78,12 @@ pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     if args.file.as_os_str() == "-" {
         return stream_to_stdout(attempts).await;
     }
+
     if args.file.exists() {
         let message = format!("{} already exists; choose another path", args.file.display());
         return Err(message.into());
     }
+
     let mut signals = Signals::listen()?;
     loop {
         let mut download = Download::create(&args.file)?;
@@ -100,13 +102,17 @@ pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
 
 /// Verifies a backup while writing it to standard output. A closed pipe is an error.
 async fn stream_to_stdout(mut attempts: super::client::Download<'_>) -> Result<(), Failure> {
-    let (mut stdout, mut check, mut has_output) = (io::stdout(), BackupVerifier::new(), false);
+    let mut stdout = io::stdout();
     if stdout.is_terminal() {
         return Err(Failure::usage("a backup is binary; redirect standard output, or name a file"));
     }
+
     let incomplete = |cause: &dyn std::fmt::Display| {
         Failure::from(format!("the backup is incomplete: {cause}; discard it and try again"))
     };
+
+    let mut check = BackupVerifier::new();
+    let mut has_output = false;
     loop {
         let attempt = attempts.attempt(|chunk| {
             has_output = true;
@@ -119,6 +125,8 @@ async fn stream_to_stdout(mut attempts: super::client::Download<'_>) -> Result<(
         if attempt.await? {
             return check.finish().map(drop).map_err(|error| incomplete(&error));
         }
+
+        // Output can't be taken back, so only a download without any may start again.
         if has_output {
             return Err(incomplete(&"the download was interrupted"));
         }
@@ -144,6 +152,7 @@ impl Download {
             .suffix(".new")
             .tempfile_in(parent_directory(path));
         let file = file.map_err(|error| write_error(path, &error))?;
+
         let progress = Spinner::for_transfer(format!("receiving {}", path.display()));
         Ok(Self { file, check: BackupVerifier::new(), progress, bytes: 0 })
     }
@@ -151,6 +160,7 @@ impl Download {
     /// Verifies the next chunk of the response and appends the chunk to the temporary file.
     fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), String> {
         self.check.update(chunk).map_err(|error| format!("invalid response: {error}"))?;
+
         let written = self.file.write_all(chunk);
         written.map_err(|error| write_error(self.file.path(), &error))?;
         self.bytes += chunk.len() as u64;
@@ -163,6 +173,7 @@ impl Download {
     fn finish(self, path: &Path) -> Result<(), Failure> {
         let Self { file, check, progress, .. } = self;
         let head = check.finish().map_err(|error| format!("invalid response: {error}"))?;
+
         let result = persist(file, path);
         drop(progress);
         result.map_err(|error| write_error(path, &error))?;
@@ -214,17 +225,20 @@ pub(super) fn warn_if_clock_unreliable(last_index: Index, env: &Environment) {
 
 /// Loads the configuration of each member to restore, as `holm serve` would.
 fn load_members(args: &RestoreArgs) -> Result<Vec<Config>, Failure> {
-    if ![0, args.config.len()].contains(&args.data_dir.len()) {
+    if !args.data_dir.is_empty() && args.data_dir.len() != args.config.len() {
         return Err(Failure::usage(
             "each member needs its own data directory; pass one --data-dir for each --config, or \
              use neither --data-dir nor HOLM_DATA_DIR",
         ));
     }
-    let load = |(position, path): (usize, &PathBuf)| {
+
+    let mut members = Vec::new();
+    for (position, path) in args.config.iter().enumerate() {
         let data_dir = args.data_dir.get(position).map(PathBuf::as_path);
-        Ok(MemberOverrides::from_env(data_dir)?.load(path)?.0.into_config(Start::Join))
-    };
-    args.config.iter().enumerate().map(load).collect()
+        let (config, _) = MemberOverrides::from_env(data_dir)?.load(path)?;
+        members.push(config.into_config(Start::Join));
+    }
+    Ok(members)
 }
 
 /// Runs `holm restore`: creates the storage of each member of a new cluster from a backup. All
@@ -238,6 +252,7 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
             "uses in-memory storage, so the restored state would be lost; set its data_dir";
         return Err(format!("member {} {problem}", config.node).into());
     }
+
     // `--of` names the cluster that was backed up, by default the new cluster's name.
     let source_cluster = args.of.clone().unwrap_or_else(|| members[0].cluster.clone());
     // A member's environment gives access to its disk and clock.
@@ -245,10 +260,14 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         members.iter().map(|config| system_environment(&config.storage)).collect();
     let members: Vec<_> = members.into_iter().zip(envs?).collect();
     let restored = restore::restore_from(&file, &source_cluster, &members).await?;
+
     // The local clock is read through the first member's environment.
-    warn_if_clock_unreliable(backup.index(), &members[0].1);
-    let mut topology = members[0].0.topology.clone();
+    let (first_config, first_env) = &members[0];
+    warn_if_clock_unreliable(backup.index(), first_env);
+
+    let mut topology = first_config.topology.clone();
     topology.members.retain(|member| restored.members.contains(&member.id));
+
     let mut text = format!(
         "restored cluster {source_cluster} up to index {} to a new cluster {} of members {}.\n\
          Start them without --bootstrap. Members of the old cluster can't connect to them.\n",

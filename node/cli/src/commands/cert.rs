@@ -47,6 +47,7 @@ pub(super) fn run(CertAction::New { ca_key, host, dir }: &CertAction) -> Result<
     let text = read_private_file("--ca-key", ca_key, hint)?;
     let key = KeyPair::from_pem(&text).ok().filter(|_| text.contains(KEY_HEADER));
     let key = key.ok_or_else(|| format!("{} is not a Holm CA's key; {hint}", ca_key.display()))?;
+
     let expiry = Authority(key).issue(host, dir)?;
     print(
         format!("created tls.pem and tls.key in {}, valid until {expiry}\n", dir.display())
@@ -79,13 +80,16 @@ impl Authority {
                 names.push(host);
             }
         }
+
         let mut params = base_params("Holm member", names, CERTIFICATE_DAYS)?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
+
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &Issuer::new(self.params()?, &self.0))?;
+
         create_private_directory(dir)
             .map_err(|error| format!("{} cannot be created: {error}", dir.display()))?;
         write_new(&dir.join("tls.key"), Zeroizing::new(key.serialize_pem()).as_bytes())?;
@@ -93,6 +97,7 @@ impl Authority {
         Ok(params.not_after.date().to_string())
     }
 
+    /// Returns the parameters of the CA's own certificate.
     fn params(&self) -> Result<CertificateParams, rcgen::Error> {
         // Existing CA certificates have this name, so its form must not change.
         let id = self.0.public_key_raw().last_chunk().map_or(0, |tail| u64::from_be_bytes(*tail));
@@ -103,6 +108,7 @@ impl Authority {
     }
 }
 
+/// Returns the parameters of a certificate for `hosts` that expires in `days` days.
 fn base_params(
     name: &str,
     hosts: Vec<String>,
@@ -110,9 +116,11 @@ fn base_params(
 ) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name.push(DnType::CommonName, name);
+
     let now =
         rcgen::date_time_ymd(1970, 1, 1) + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     // Backdating tolerates clients whose clocks are behind.
-    (params.not_before, params.not_after) = (now - DAY, now + DAY * days);
+    params.not_before = now - DAY;
+    params.not_after = now + DAY * days;
     Ok(params)
 }

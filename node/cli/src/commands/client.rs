@@ -38,7 +38,9 @@ pub(super) async fn counter(
         CounterAction::Add { name, by, key } => {
             let key = key.as_deref().map(parse_idempotency_key).transpose();
             let key = key.map_err(|problem| format!("--key is invalid; {problem}"))?;
-            client_args.write_key.get_or_init(|| ("--key", client_args.key_or_default(key)));
+            client_args
+                .write_key
+                .get_or_init(|| WriteKey { flag: "--key", key: client_args.key_or_default(key) });
             ClientRequest::add(name, *by, Some(random_key()))
         }
         CounterAction::Get { name, consistency } => ClientRequest::get(format!(
@@ -53,12 +55,14 @@ pub(super) async fn counter(
                 None => format!("/v1/counters?prefix={prefix}&all={all}"),
             };
             let request = ClientRequest { path, ..ClientRequest::delete("", Some(random_key())) };
+
             let response: serde_json::Value = fetch_json(client_args, &request).await?;
             let deleted = response["deleted"].as_u64().ok_or(NOT_HOLM_ERROR)?;
             return print(format!("{deleted}\n").as_bytes());
         }
         CounterAction::List { prefix, output } => return list(client_args, prefix, *output).await,
     };
+
     let value = send_request(client_args, &request).await?.counter().ok_or(NOT_HOLM_ERROR)?;
     print(format!("{value}\n").as_bytes())
 }
@@ -78,11 +82,12 @@ struct Counter {
 
 /// Prints all counters whose names start with `prefix`, fetching them page by page.
 async fn list(client_args: &ClientArgs, prefix: &str, output: Output) -> Result<(), Failure> {
-    let (base_path, mut after) =
-        (format!("/v1/counters?prefix={}", percent_encode(prefix)), String::new());
+    let base_path = format!("/v1/counters?prefix={}", percent_encode(prefix));
+    let mut after = String::new();
     loop {
         let page: CounterPage =
             fetch_json(client_args, &ClientRequest::get(format!("{base_path}{after}"))).await?;
+
         let lines: Vec<String> = match output {
             Output::Json => {
                 page.counters.iter().map(serde_json::to_string).collect::<Result<_, _>>()?
@@ -93,7 +98,10 @@ async fn list(client_args: &ClientArgs, prefix: &str, output: Output) -> Result<
                 align_columns(&page.counters.iter().map(row).collect::<Vec<_>>())
             }
         };
-        lines.iter().try_for_each(|line| print(format!("{line}\n").as_bytes()))?;
+        for line in lines {
+            print(format!("{line}\n").as_bytes())?;
+        }
+
         match page.counters.last() {
             Some(last) if page.more => after = format!("&after={}", percent_encode(&last.name)),
             _ => return Ok(()),
@@ -138,11 +146,13 @@ impl<'a> Download<'a> {
         &mut self,
         mut on_chunk: impl FnMut(&[u8]) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
+        // The callback of `fetch` can only return text, so the caller's failure is kept here.
         let mut failure = None;
         let result = self.retry.fetch(|chunk| {
             failure = on_chunk(chunk).err();
             if failure.is_some() { Err(String::new()) } else { Ok(()) }
         });
+
         match (result.await, failure) {
             (_, Some(failure)) => Err(failure),
             (None, None) => Ok(false),
@@ -171,6 +181,7 @@ fn describe(response: &ClientResponse) -> (String, String) {
     if let Some(ErrorBody { error, detail, hint }) = response.problem() {
         return (format!("{error}: {detail}"), hint);
     }
+
     let hint = match response.status {
         StatusCode::PAYLOAD_TOO_LARGE => "raise the proxy's limit on request bodies",
         StatusCode::TOO_MANY_REQUESTS => "try again later, or raise the proxy's rate limit",
@@ -183,10 +194,15 @@ fn describe(response: &ClientResponse) -> (String, String) {
 /// Returns whether a response settles the outcome of all earlier attempts of a write. That is the
 /// case if a member has looked up the idempotency key, and not if it rejected the token, say.
 fn is_conclusive(request: &ClientRequest, response: &ClientResponse) -> bool {
-    let is_state_error = match response.status.as_u16() {
+    let is_state_error = match response.status {
         // These operations are not one log entry, so a refusal applies only to its own attempt.
-        409 => !["/v1/members", "/v1/transfer"].iter().any(|path| request.path.starts_with(path)),
-        status => matches!(status, 404 | 412 | 422),
+        StatusCode::CONFLICT => {
+            !["/v1/members", "/v1/transfer"].iter().any(|path| request.path.starts_with(path))
+        }
+        StatusCode::NOT_FOUND
+        | StatusCode::PRECONDITION_FAILED
+        | StatusCode::UNPROCESSABLE_ENTITY => true,
+        _ => false,
     };
     response.status.is_success()
         || is_state_error && response.problem().is_some_and(|body| body.error != "no such route")
@@ -194,8 +210,8 @@ fn is_conclusive(request: &ClientRequest, response: &ClientResponse) -> bool {
 
 /// Returns the hint for a write that may have taken effect. The CLI sends a write without an
 /// idempotency key only if the write is idempotent by itself.
-fn unknown_outcome_hint(write_key: Option<&(&str, String)>) -> String {
-    let repeat = write_key.and_then(|(flag, key)| {
+fn unknown_outcome_hint(write_key: Option<&WriteKey>) -> String {
+    let repeat = write_key.and_then(|WriteKey { flag, key }| {
         // Without `=`, a key that starts with a dash would be taken for a flag.
         let separator = if key.starts_with('-') { '=' } else { ' ' };
         Some(format!(" with {flag}{separator}{}", shell_word(key)?))
@@ -208,8 +224,10 @@ fn parse_idempotency_key(text: &str) -> Result<String, String> {
     let text = text.trim_matches([' ', '\t']);
     let is_valid = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_graphic());
-    let invalid = || format!("use 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters");
-    is_valid.then(|| text.to_owned()).ok_or_else(invalid)
+    if !is_valid {
+        return Err(format!("use 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"));
+    }
+    Ok(text.to_owned())
 }
 
 /// Returns the query string that selects a read consistency level. The default level needs none.
@@ -275,10 +293,16 @@ pub(super) struct ClientArgs {
     preferred_endpoint: AtomicUsize,
     /// The flag that sets the command's idempotency key, and that key.
     #[arg(skip)]
-    write_key: OnceLock<(&'static str, String)>,
+    write_key: OnceLock<WriteKey>,
     /// The number of requests with an idempotency key so far.
     #[arg(skip)]
     writes: AtomicUsize,
+}
+
+/// A command's idempotency key, and the flag with which the user can pass it again.
+struct WriteKey {
+    flag: &'static str,
+    key: String,
 }
 
 /// Whether the user has set `--timeout`. The default grows with the size of the request.
@@ -296,7 +320,8 @@ impl clap::FromArgMatches for TimeoutSource {
     }
 
     fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|source| *self = source)
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
     }
 }
 
@@ -360,6 +385,7 @@ impl ClientArgs {
         self.conclude(&retry, result, None)
     }
 
+    /// Prepares the attempts of a request, which start at the endpoint that responded last.
     fn retry<'a>(&'a self, request: &'a ClientRequest, mode: Mode) -> Result<Retry<'a>, Failure> {
         let timeout = self.timeout_for(request);
         let retry = Retry::new(self.client()?, self.endpoints(), request, mode, timeout);
@@ -383,12 +409,19 @@ impl ClientArgs {
     pub(super) async fn extend_timeout_by_round_trips(&self) -> Result<(), Failure> {
         // The longest such request, an invitation through a follower, takes twelve round trips.
         const ROUND_TRIPS: u64 = 16;
-        let is_default = self.timeout_source == TimeoutSource::Default;
-        let Some(endpoint) = self.endpoints().first().filter(|_| is_default) else { return Ok(()) };
+        const PROBE_TIMEOUT_DIVISOR: u32 = 5;
+
+        if self.timeout_source != TimeoutSource::Default {
+            return Ok(());
+        }
+        let Some(endpoint) = self.endpoints().first() else { return Ok(()) };
+
         let request = ClientRequest::get("/v1/status");
-        let response = self.client()?.probe(endpoint, &request, self.timeout / 5).await;
+        let probe_timeout = self.timeout / PROBE_TIMEOUT_DIVISOR;
+        let response = self.client()?.probe(endpoint, &request, probe_timeout).await;
         let status = response.ok().and_then(|response| response.json::<serde_json::Value>());
         let round_trip_ms = status.and_then(|status| status["timeouts"]["round_trip_ms"].as_u64());
+
         // Whole seconds only, so that the timeout stays the same on a LAN.
         let seconds = round_trip_ms.unwrap_or(0).saturating_mul(ROUND_TRIPS) / 1_000;
         self.timeout_extension.get_or_init(|| Duration::from_secs(seconds));
@@ -401,11 +434,12 @@ impl ClientArgs {
         &self,
         retry: &Retry<'_>,
         result: Result<ClientResponse, ClientError>,
-        write_key: Option<&(&str, String)>,
+        write_key: Option<&WriteKey>,
     ) -> Result<ClientResponse, Failure> {
         let index = retry.endpoint_index();
         let is_unknown = retry.is_outcome_unknown()
             && !result.as_ref().is_ok_and(|response| is_conclusive(retry.request, response));
+
         let (problem, hint) = match result {
             Ok(response) if !response.is_transient() && !is_unknown => {
                 self.preferred_endpoint.store(index, Relaxed);
@@ -416,6 +450,7 @@ impl ClientArgs {
                 let (problem, hint) = describe(&response);
                 (format!("{}: {problem}", self.endpoints()[index]), hint)
             }
+            // The message of a TLS failure already has its hint.
             Err(error) if tls_hint(&error.problem).is_some() && !is_unknown => {
                 return Err(error.into());
             }
@@ -424,6 +459,7 @@ impl ClientArgs {
                 (error.to_string(), hint.to_owned())
             }
         };
+
         let hint = match retry.retry_after() {
             _ if is_unknown => unknown_outcome_hint(write_key),
             Some(delay) if delay >= self.timeout => {
@@ -436,8 +472,9 @@ impl ClientArgs {
 
     /// Returns the command's idempotency key for its first write, and `KEY-N` for write `N`.
     fn next_write_key(&self) -> String {
-        let (_, key) =
-            self.write_key.get_or_init(|| ("--idempotency-key", self.key_or_default(None)));
+        let WriteKey { key, .. } = self
+            .write_key
+            .get_or_init(|| WriteKey { flag: "--idempotency-key", key: self.key_or_default(None) });
         match self.writes.fetch_add(1, Relaxed) {
             0 => key.clone(),
             earlier => format!("{key}-{}", earlier + 1),
@@ -466,11 +503,13 @@ impl ClientArgs {
             (Some(_), None) => return Err("--cert requires --cert-key".into()),
             (None, Some(_)) => return Err("--cert-key requires --cert".into()),
         };
+
         let tls = match (&self.ca, identity) {
             (Some(ca), identity) => Some(tls::client_config(&TLS_FLAGS, ca, identity)?),
             (None, None) => None,
             (None, Some(_)) => return Err("--cert requires --ca".into()),
         };
+
         Ok(Client::with(Access { token: self.read_token()?, tls }))
     }
 
@@ -480,6 +519,7 @@ impl ClientArgs {
         let Some(path) = &self.token_file else { return Ok(None) };
         let hint = "specify a file created by `holm token new --out`";
         let text = secrets::read_private_file("--token-file", path, hint)?;
+
         let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
         let token = lines.find(|line| !line.is_empty()).unwrap_or_default().parse();
         let invalid = |problem| format!("--token-file: {}: {problem}", path.display()).into();

@@ -114,7 +114,10 @@ impl KeyArgs {
     /// Reads the key pair, or returns `None` if `--key-file` is not set and the default file does
     /// not exist.
     fn read_if_present(&self) -> Result<Option<KeyPair>, Failure> {
-        (self.key_file.is_some() || Path::new(KEY_FILE).exists()).then(|| self.read()).transpose()
+        if self.key_file.is_none() && !Path::new(KEY_FILE).exists() {
+            return Ok(None);
+        }
+        self.read().map(Some)
     }
 }
 
@@ -183,6 +186,7 @@ async fn fetch_details(
 pub(super) async fn explain_empty_listing(client_args: &ClientArgs, name: &str, prefix: &str) {
     let couriers = fetch_couriers(client_args).await.unwrap_or_default();
     let Some(courier) = couriers.iter().find(|courier| courier.name == name) else { return };
+
     let overlaps = |given: &String| given.starts_with(prefix) || prefix.starts_with(given);
     if courier.packed_at_ms.is_none() {
         print_error(&format!("no bundle from {name} has been imported yet"));
@@ -201,6 +205,7 @@ fn table(couriers: &[Summary]) -> String {
     if couriers.is_empty() {
         return "no couriers\n".to_owned();
     }
+
     let header = [
         "courier",
         "gives",
@@ -224,6 +229,7 @@ fn row(courier: &Summary) -> Vec<String> {
     // prefixes. The `held_` fields describe the imported keys. All requests up to the number
     // `answered` have a response.
     let Summary { name, terms: settings, held_keys, held_revision, answered, .. } = courier;
+
     // `packed_at_ms` is the export time of the imported keys, or `None` before the first import.
     let (imported, export_age) = match courier.packed_at_ms {
         Some(exported_at_ms) => (
@@ -232,6 +238,7 @@ fn row(courier: &Summary) -> Vec<String> {
         ),
         None => ("nothing".to_owned(), "-".to_owned()),
     };
+
     // `given_revision` is the local revision that the remote cluster has confirmed.
     let remote_progress = match courier.given_revision {
         _ if settings.one_way => "unknown (one way)".to_owned(),
@@ -239,11 +246,13 @@ fn row(courier: &Summary) -> Vec<String> {
         0 => "nothing confirmed".to_owned(),
         revision => format!("revision {revision}"),
     };
+
     let pending = match courier.open_requests {
         0 => "none".to_owned(),
         1 => format!("1 (number {})", answered + 1),
         pending => format!("{pending} (numbers {} to {})", answered + 1, answered + pending),
     };
+
     vec![
         name.clone(),
         format_prefixes(&settings.gives),
@@ -277,7 +286,11 @@ fn format_time_ahead(at_ms: u64) -> Option<String> {
 
 /// Formats a duration in its largest unit, or returns `None` for less than a minute.
 fn format_duration(millis: u64) -> Option<String> {
-    let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
+    const MINUTE_MS: u64 = 60_000;
+    const HOUR_MS: u64 = 60 * MINUTE_MS;
+    const DAY_MS: u64 = 24 * HOUR_MS;
+
+    let units = [(DAY_MS, "day"), (HOUR_MS, "hour"), (MINUTE_MS, "minute")];
     let (unit_millis, unit) = units.into_iter().find(|(unit_millis, _)| millis >= *unit_millis)?;
     Some(pluralize(millis / unit_millis, unit))
 }

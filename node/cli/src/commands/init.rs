@@ -12,7 +12,6 @@ use holm_server::setup::{Setup, parent_directory};
 use holm_server::terminal::{escape, format_warnings, shell_path};
 use std::fmt::Write as _;
 use std::net::IpAddr;
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 /// The maximum number of members on loopback ports. Member 80 would get port 7680, the default HTTP
@@ -103,6 +102,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     check_cluster_name(&args.cluster).map_err(Failure::usage)?;
     let topology = build_topology(args).map_err(Failure::usage)?;
     check_dir(dir).map_err(Failure::usage)?;
+
     let setup = Setup::generate(&args.cluster, topology);
     let create = || {
         std::fs::create_dir_all(parent_directory(dir))?;
@@ -116,21 +116,16 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
         code,
         message: format!("{} cannot be created: {message}", dir.display()),
     })?;
+
     print((next_steps(&setup, dir, &args.cluster) + &client_steps).as_bytes())
 }
 
 /// Builds the topology from `--topology` or from the other flags, and validates it.
 fn build_topology(args: &InitArgs) -> Result<Topology, FileError> {
     if let Some(path) = &args.topology {
-        let in_file = |error: FileError| error.in_file(path);
-        let topology = Topology::parse(&read(path)?).map_err(in_file)?;
-        if let Some(member) = topology.members.iter().find(|member| member.key.is_some()) {
-            let key = format!("members {}: key", member.id);
-            let hint = "remove the keys: holm init generates new ones";
-            return Err(in_file(FileError::new(key, "is already set", hint)));
-        }
-        return Ok(topology);
+        return read_topology(path);
     }
+
     let count = u64::try_from(args.address.len()).unwrap_or(u64::MAX);
     // `count` is 0 if no `--address` was given. Otherwise it must agree with `--members`.
     if let Some(members) = args.members
@@ -140,19 +135,36 @@ fn build_topology(args: &InitArgs) -> Result<Topology, FileError> {
         let problem = format!("{count} are given for {members} members");
         return Err(FileError::new("--address", problem, "specify one address per member"));
     }
+
     let mut topology = match args.members {
         _ if count > 0 => Topology::from_addresses(&args.address),
         _ if !args.site.is_empty() => sites_topology(&args.site),
         Some(members) if args.witness.is_none() => {
             Topology::from_addresses((1..=members).map(loopback_address))
         }
-        members => sites_topology(&default_sites(members.unwrap_or(2))),
+        members => sites_topology(&default_sites(members.unwrap_or(DEFAULT_SITES.len() as u64))),
     };
+
     if let Some(address) = &args.witness {
         let address = address.clone().map_or_else(|| local_witness_address(&topology), Ok)?;
         topology = topology.with_witness(&address);
     }
-    topology.check().map(|()| topology)
+
+    topology.check()?;
+    Ok(topology)
+}
+
+/// Reads the file of `--topology`, which must not have public keys yet.
+fn read_topology(path: &Path) -> Result<Topology, FileError> {
+    let in_file = |error: FileError| error.in_file(path);
+    let topology = Topology::parse(&read(path)?).map_err(in_file)?;
+
+    if let Some(member) = topology.members.iter().find(|member| member.key.is_some()) {
+        let key = format!("members {}: key", member.id);
+        let hint = "remove the keys: holm init generates new ones";
+        return Err(in_file(FileError::new(key, "is already set", hint)));
+    }
+    Ok(topology)
 }
 
 /// Returns the address of a member that runs on this machine.
@@ -167,6 +179,7 @@ fn local_witness_address(topology: &Topology) -> Result<String, FileError> {
     if addresses.all(is_loopback) && id <= LOOPBACK_MEMBERS_MAX {
         return Ok(loopback_address(id));
     }
+
     let hint = "specify the HOST:PORT at which all members can dial the witness";
     Err(FileError::new("--witness", "has no address", hint))
 }
@@ -174,15 +187,17 @@ fn local_witness_address(topology: &Topology) -> Result<String, FileError> {
 /// Divides members on this machine between two sites. The only member of a site needs no address.
 fn default_sites(members: u64) -> Vec<Site> {
     let half = members.div_ceil(2);
-    let sites = DEFAULT_SITES.into_iter().zip([1..=half, half + 1..=members]);
-    let site = |(name, ids): (&str, RangeInclusive<u64>)| {
-        let is_single = ids.start() == ids.end();
-        Site {
-            name: name.into(),
-            addresses: ids.filter(|_| !is_single).map(loopback_address).collect(),
+    let mut sites = Vec::new();
+    for (name, ids) in DEFAULT_SITES.into_iter().zip([1..=half, half + 1..=members]) {
+        if ids.is_empty() {
+            continue;
         }
-    };
-    sites.filter(|(_, ids)| !ids.is_empty()).map(site).collect()
+
+        let is_single = ids.start() == ids.end();
+        let addresses = if is_single { Vec::new() } else { ids.map(loopback_address).collect() };
+        sites.push(Site { name: name.into(), addresses });
+    }
+    sites
 }
 
 fn sites_topology(sites: &[Site]) -> Topology {
@@ -198,6 +213,7 @@ fn check_dir(dir: &Path) -> Result<(), FileError> {
         let problem = format!("{} {problem}", dir.display());
         Err(FileError::new("--dir", problem, "choose a directory that does not exist yet"))
     };
+
     // A path that can't be resolved is taken not to exist yet.
     let Ok(canonical) = dir.canonicalize() else { return Ok(()) };
     match std::fs::read_dir(dir).map(|mut entries| entries.next().is_some()) {
@@ -213,8 +229,10 @@ fn check_dir(dir: &Path) -> Result<(), FileError> {
 /// Returns the instructions for starting the new cluster, which `holm init` prints.
 fn next_steps(setup: &Setup, dir: &Path, cluster: &str) -> String {
     let ids = || setup.topology().members.iter().map(|member| member.id);
-    let (dir_name, count) = (dir.to_string_lossy(), ids().count());
+    let count = ids().count();
+    let dir_name = dir.to_string_lossy();
     let dir_name = escape(&dir_name);
+
     let mut text = format!(
         "Created cluster {cluster} in {dir_name}: the topology and, for each of the {count} \
          members, a\nconfiguration file, a private key and the shared secret.\n\nTo form the \
@@ -224,11 +242,13 @@ fn next_steps(setup: &Setup, dir: &Path, cluster: &str) -> String {
         let command = serve_command("--bootstrap-if-empty ", &Setup::config_path(dir, id));
         writeln!(text, "    {command}").expect("writing to a String can't fail");
     }
+
     text.push_str(
         "To run a member on another machine, copy topology.toml and the member's directory \
          into one\ndirectory there (for member 1: topology.toml and node1/), over a secure \
          channel. Then delete\nthe member's directory here.\n",
     );
+
     text + &describe_witness(setup.topology())
         + &format_warnings(&topology_warnings(setup.topology()))
 }
@@ -258,6 +278,7 @@ fn parse_site(text: &str) -> Result<Site, String> {
         Some((name, list)) => (name, list.split(',').map(parse_address).collect::<Result<_, _>>()?),
         None => (text, Vec::new()),
     };
+
     // An address or a list in place of the name would silently become a site with one member.
     if name.contains([',', ':']) || name.trim().parse::<IpAddr>().is_ok() {
         return Err("write NAME or NAME=ADDRESS,ADDRESS, and repeat --site for each site".into());

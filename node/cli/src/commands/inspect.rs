@@ -34,9 +34,11 @@ pub(super) fn wal(args: &WalArgs) -> Result<ExitCode, Failure> {
         None if args.verify => Depth::Segments,
         None => Depth::Records,
     };
+
     let mut out = BufWriter::new(StdoutWriter::new());
     let verdict = holm_wal::inspect(&args.path, depth, &mut out);
     out.flush().map_err(|error| format!("can't write to standard output: {error}"))?;
+
     match verdict {
         // `Sound`: the log is intact. `Refused`: a member would refuse to start with the log.
         Ok(Verdict::Sound | Verdict::Torn(_)) => Ok(ExitCode::SUCCESS),

@@ -6,7 +6,6 @@ use super::settings::{MemberOverrides, describe_data_dir};
 use super::{Failure, parse_member_address, print};
 use clap::Args;
 use holm_runtime::cluster::topology::{Island, Member, Topology, with_port};
-use holm_runtime::config::environment::Environment;
 use holm_runtime::config::security::Security;
 use holm_runtime::config::setup::HTTP_PORT;
 use holm_runtime::config::{Config, Storage};
@@ -105,44 +104,57 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
         );
         return Err(message.into());
     }
+
     let (proxy, proxy_login) = args.outbound.load().map_err(Failure::usage)?.unzip();
     let (storage, storage_line) = choose_storage(args)?;
     let security = prepare_credentials(args)?;
-    let island = choose_island(args, proxy.as_ref());
+    let topology = initial_topology(args, &security, proxy.as_ref());
+    let node = args.ticket.node;
+    let mut config = Config::new(args.ticket.cluster.clone(), node, topology, security);
+    config.storage = storage;
+
+    let mut env = system_environment(&config.storage)?;
+    if let Some(proxy) = proxy {
+        env = env.with_proxy(proxy);
+    }
+
+    // On success, `join` replaces `config.topology` with the topology of the whole cluster.
+    join(&mut config, &env, &args.ticket, &args.member, args.timeout).await?;
+
+    let is_witness = config.is_witness();
+    let notice = if is_witness { WITNESS_NOTICE } else { "" };
+    let mut text = format!("{notice}{}", render_config(args, &storage_line));
+    if let Some(credentials) = proxy_login {
+        text += &save_proxy(args, credentials.as_ref().map(|text| text.as_str()))?;
+    }
+
+    // `holm.toml` is written last, because its presence means that the member has joined.
+    write_private_file(&args.dir.join("topology.toml"), &topology_text(&config.topology))
+        .and_then(|()| write_private_file(&config_path, &text))
+        .and_then(|()| sync_directory(&args.dir))
+        .map_err(|error| write_error(&args.dir, &error))?;
+
+    let cluster = &args.ticket.cluster;
+    let kind = if is_witness { " as the witness" } else { "" };
+    let message = format!("member {node} was admitted to cluster {cluster}{kind}; {start_hint}\n");
+    print((message + &describe_data_dir(&config)).as_bytes())
+}
+
+/// Returns a topology that has only the joining member and its island (its network).
+fn initial_topology(args: &JoinArgs, security: &Security, proxy: Option<&Proxy>) -> Topology {
+    let island = choose_island(args, proxy);
     let mut member = Member::new(args.ticket.node, &island, args.address.clone());
     member.relay = !args.no_relay;
     if args.witness {
         member = member.witness();
     }
+
     // With encrypted (`Sealed`) links, the other members need this member's public key.
-    if let Security::Sealed { pair, .. } = &security {
+    if let Security::Sealed { pair, .. } = security {
         member.key = Some(pair.public());
     }
-    // The initial topology has only this member and its island (its network).
-    let islands = vec![Island { name: island }];
-    let topology = Topology { islands, members: vec![member], links: Vec::new() };
-    let (cluster, node) = (args.ticket.cluster.clone(), args.ticket.node);
-    let mut config = Config::new(cluster, node, topology, security);
-    config.storage = storage;
-    let env = system_environment(&config.storage)?;
-    let env = proxy.into_iter().fold(env, Environment::with_proxy);
-    // On success, `join` replaces `config.topology` with the topology of the whole cluster.
-    join(&mut config, &env, &args.ticket, &args.member, args.timeout).await?;
-    let is_witness = config.is_witness();
-    let (notice, kind) = if is_witness { (WITNESS_NOTICE, " as the witness") } else { ("", "") };
-    let mut text = format!("{notice}{}", render_config(args, &storage_line));
-    if let Some(credentials) = proxy_login {
-        text += &save_proxy(args, credentials.as_ref().map(|text| text.as_str()))?;
-    }
-    let result =
-        write_private_file(&args.dir.join("topology.toml"), &topology_text(&config.topology));
-    let result = result.and_then(|()| write_private_file(&config_path, &text));
-    result
-        .and_then(|()| sync_directory(&args.dir))
-        .map_err(|error| write_error(&args.dir, &error))?;
-    let cluster = &args.ticket.cluster;
-    let message = format!("member {node} was admitted to cluster {cluster}{kind}; {start_hint}\n");
-    print((message + &describe_data_dir(&config)).as_bytes())
+
+    Topology { islands: vec![Island { name: island }], members: vec![member], links: Vec::new() }
 }
 
 /// Returns the storage that `holm serve` will use in this environment, and its line of `holm.toml`.
@@ -151,6 +163,7 @@ fn choose_storage(args: &JoinArgs) -> Result<(Storage, String), Failure> {
     if args.memory || overrides.storage.is_some() {
         return Ok((Storage::Memory, "storage = \"memory\"".into()));
     }
+
     let path = overrides.data_dir.map_or_else(|| Ok("data".into()), std::path::absolute)?;
     let text = path.to_str().ok_or("--data-dir is not UTF-8; choose another directory")?;
     Ok((Storage::Disk(args.dir.join(&path)), format!("data_dir = {}", toml_string(text))))
@@ -169,19 +182,23 @@ fn choose_island(args: &JoinArgs, proxy: Option<&Proxy>) -> String {
 /// Copies the proxy's credentials into the member's directory, and returns the proxy's lines of
 /// `holm.toml`.
 fn save_proxy(args: &JoinArgs, credentials: Option<&str>) -> Result<String, Failure> {
-    let (flags, path) = (&args.outbound, args.dir.join(PROXY_CREDENTIALS));
+    let path = args.dir.join(PROXY_CREDENTIALS);
     if let Some(text) = credentials {
         // An interrupted attempt may have left a copy. If the removal fails, so does the write.
         let _ = std::fs::remove_file(&path);
         write_private_file(&path, text).map_err(|error| write_error(&path, &error))?;
     }
+
+    let flags = &args.outbound;
     let settings = [
         ("proxy", flags.proxy.as_deref().map(str::trim)),
         ("proxy_credentials", credentials.map(|_| PROXY_CREDENTIALS)),
         ("no_proxy", flags.no_proxy.as_deref()),
     ];
-    let line = |(key, value): (_, Option<_>)| Some(format!("{key} = {}\n", toml_string(value?)));
-    Ok(settings.into_iter().filter_map(line).collect())
+    let lines = settings
+        .into_iter()
+        .filter_map(|(key, value)| Some(format!("{key} = {}\n", toml_string(value?))));
+    Ok(lines.collect())
 }
 
 /// Creates the member's directory, private key and copy of the shared secrets, reusing files that
@@ -189,19 +206,23 @@ fn save_proxy(args: &JoinArgs, credentials: Option<&str>) -> Result<String, Fail
 fn prepare_credentials(args: &JoinArgs) -> Result<Security, Failure> {
     create_private_directory(&args.dir).map_err(|error| write_error(&args.dir, &error))?;
     let Some(secret_file) = &args.secret_file else { return Ok(Security::Insecure) };
-    let (key_path, secrets_path) = (args.dir.join("member.key"), args.dir.join("secrets"));
+
+    let key_path = args.dir.join("member.key");
     if !key_path.exists() {
         let header =
             format!("# The private key of member {}. Do not share it.\n", args.ticket.node);
         write_private_file(&key_path, &key_text(&header, &KeyPair::random()))
             .map_err(|error| write_error(&key_path, &error))?;
     }
+
+    let secrets_path = args.dir.join("secrets");
     if !secrets_path.exists() {
         let hint = "specify the file containing the cluster's shared secrets";
         let text = secrets::read_private_file("--secret-file", secret_file, hint)?;
         write_private_file(&secrets_path, &text)
             .map_err(|error| write_error(&secrets_path, &error))?;
     }
+
     Ok(secrets::load_security(&secrets_path, &key_path)?)
 }
 

@@ -32,6 +32,7 @@ pub(super) fn run(args: &KeygenArgs) -> Result<(), Failure> {
         let pair = KeyPair::random();
         (key_text("", &pair), pair.public().to_string())
     };
+
     let Some(out) = &args.out else { return print(text.as_bytes()) };
     write_new(out, text.as_bytes())?;
     print(format!("{public}\n").as_bytes())

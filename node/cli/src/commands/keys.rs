@@ -44,6 +44,7 @@ struct RotateResponse {
 /// Runs a `holm keys` command.
 pub(super) async fn run(client_args: &ClientArgs, action: &KeysAction) -> Result<(), Failure> {
     const PATH: &str = "/v1/session-keys";
+
     let message = match action {
         KeysAction::List { output: Output::Json } => {
             return print(&send_request(client_args, &ClientRequest::get(PATH)).await?.body);
@@ -58,11 +59,8 @@ pub(super) async fn run(client_args: &ClientArgs, action: &KeysAction) -> Result
             format!("key {} is now the active key\n", rotated.key)
         }
         KeysAction::Revoke { key } => {
-            send_request(
-                client_args,
-                &ClientRequest::idempotent(Method::DELETE, format!("{PATH}/{key}"), ""),
-            )
-            .await?;
+            let request = ClientRequest::idempotent(Method::DELETE, format!("{PATH}/{key}"), "");
+            send_request(client_args, &request).await?;
             format!("key {key} is revoked\n")
         }
     };
@@ -74,6 +72,7 @@ fn table(keys: &[KeyInfo]) -> String {
     if keys.is_empty() {
         return "no session keys: the first key is created with the first session\n".to_owned();
     }
+
     let mut table =
         format!("{:>5}  {:8}  {:>10}  {:16}\n", "KEY", "STATE", "INDEX", "UNDER SECRET");
     for key in keys {

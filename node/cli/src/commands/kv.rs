@@ -162,6 +162,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let send =
         |request| async move { send_request(client_args, &with_courier(courier, request)).await };
+
     match action {
         KvAction::Put { key, .. }
         | KvAction::Renew { key, .. }
@@ -191,8 +192,11 @@ pub(super) async fn run(
         KvAction::Apply { file, all } => {
             let request = ClientRequest::idempotent(Method::POST, "/v1/kv", read_changes(file)?);
             let response = send(with_param(request, "all", all.then_some("true"))).await?;
+
             let body: serde_json::Value = response.json().unwrap_or_default();
-            body["warning"].as_str().into_iter().for_each(print_error);
+            if let Some(warning) = body["warning"].as_str() {
+                print_error(warning);
+            }
             print_revision(&response)
         }
         KvAction::Get { key, ttl: true, consistency, .. } => {
@@ -205,7 +209,7 @@ pub(super) async fn run(
         }
         KvAction::List { prefix, keys_only, output, consistency } => {
             let fields = if *keys_only { Fields::Keys } else { Fields::All };
-            list(client_args, courier, prefix, (*output, fields), *consistency).await
+            list(client_args, courier, prefix, *output, fields, *consistency).await
         }
         KvAction::Watch { prefix, output } => watch(client_args, courier, prefix, *output).await,
         KvAction::Export { prefix, consistency } => {
@@ -240,11 +244,12 @@ fn write_request(
     params: &[(&str, Option<u64>)],
     body: Bytes,
 ) -> ClientRequest {
-    let request =
+    let mut request =
         ClientRequest::idempotent(method, format!("/v1/kv/{}", percent_encode(key)), body);
-    params.iter().fold(request, |request, (name, value)| {
-        with_param(request, name, value.map(|value| value.to_string()).as_deref())
-    })
+    for (name, value) in params {
+        request = with_param(request, name, value.map(|value| value.to_string()).as_deref());
+    }
+    request
 }
 
 /// Builds a request that deletes the keys with `prefix`, or all keys if `prefix` is `None`.
@@ -270,6 +275,7 @@ fn read_changes(path: &Path) -> Result<String, Failure> {
     // In UTF-16, the largest request body takes twice as many bytes, plus a byte order mark.
     let bytes = read_limited(path, 2 * VALUE_BYTES_MAX + 2)
         .map_err(|Failure { message, .. }| format!("{message}; {hint}"))?;
+
     if export_file::is_export(&bytes) {
         return Err("the input is a list of keys, not a transaction; use `holm kv import`".into());
     }

@@ -31,21 +31,29 @@ fn snippets(page: &str) -> Vec<(Place, String)> {
 fn commands(line: &str) -> Vec<Vec<String>> {
     let line = line.replace("$(", " ; ").replace([')', ';'], " ; ");
     let words = shlex::split(&line).unwrap_or_default();
+
     let is_operator = |word: &String| ["|", "||", "&", "&&", ";", "$"].contains(&word.as_str());
     let command = |words: &[String]| {
-        let words = words.iter().skip_while(|it| it.contains('=') || *it == "sudo");
-        let words = words.take_while(|it| !it.trim_start_matches('2').starts_with(['<', '>']));
-        let words = words.filter(|it| *it != "…").map(|it| it.trim_matches(['[', ']']).to_owned());
-        Some(words.collect()).filter(|it: &Vec<_>| it.len() > 1 && it[0] == "holm")
+        let words: Vec<_> = words
+            .iter()
+            .skip_while(|word| word.contains('=') || *word == "sudo")
+            .take_while(|word| !word.trim_start_matches('2').starts_with(['<', '>']))
+            .filter(|word| *word != "…")
+            .map(|word| word.trim_matches(['[', ']']).to_owned())
+            .collect();
+        (words.len() > 1 && words[0] == "holm").then_some(words)
     };
     words.split(is_operator).filter_map(command).collect()
 }
 
 /// Makes all arguments accept any text, so that a placeholder does not end the parsing.
 fn accept_any_value(command: Command) -> Command {
-    let relax = |it: Arg| match it.get_action().takes_values() {
-        true => it.value_parser(clap::value_parser!(String)),
-        false => it,
+    let relax = |arg: Arg| {
+        if arg.get_action().takes_values() {
+            arg.value_parser(clap::value_parser!(String))
+        } else {
+            arg
+        }
     };
     command.mut_args(relax).mut_subcommands(accept_any_value)
 }
@@ -54,6 +62,7 @@ fn is_acceptable(error: &clap::Error, place: Place) -> bool {
     let value = error.get(ContextKind::InvalidValue).map(ToString::to_string).unwrap_or_default();
     let is_placeholder = value.contains(['$', '…'])
         || value.contains(char::is_uppercase) && !value.contains(char::is_lowercase);
+
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => true,
         ErrorKind::InvalidValue | ErrorKind::ValueValidation if !value.is_empty() => is_placeholder,
@@ -71,7 +80,9 @@ fn command_lines_in_the_manual_parse() {
     let sections = ["docs/guide", "docs/reference"].map(|it| fs::read_dir(root.join(it)).unwrap());
     let pages = sections.into_iter().flatten().map(|entry| entry.unwrap().path());
     let mut parsers = [accept_any_value(Cli::command()), Cli::command()];
-    let (mut count, mut errors) = (0, Vec::new());
+
+    let mut count = 0;
+    let mut errors = Vec::new();
     for page in pages.chain([root.join("src/readme.md")]) {
         for (place, line) in snippets(&fs::read_to_string(&page).unwrap()) {
             for words in commands(&line) {
@@ -82,6 +93,7 @@ fn command_lines_in_the_manual_parse() {
             }
         }
     }
+
     assert!(errors.is_empty(), "{}", errors.join("\n"));
     assert!(count > 200, "{count} commands were found");
 }

@@ -202,6 +202,7 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
             let learner = if *learner { "&learner=true" } else { "" };
             let witness = if *witness { "&witness=true" } else { "" };
             let path = format!("/v1/members/invite?ttl_s={ttl}{node}{learner}{witness}");
+
             client_args.extend_timeout_by_round_trips().await?;
             let response: Value =
                 fetch_json(client_args, &ClientRequest::idempotent(Method::POST, path, "")).await?;
@@ -236,12 +237,11 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
             (change, format!("member {id} was {outcome}"), args)
         }
     };
+
     client_args.extend_timeout_by_round_trips().await?;
-    let response: Value = fetch_json(
-        client_args,
-        &ClientRequest::idempotent(Method::POST, args.path(), change.to_string()),
-    )
-    .await?;
+    let request = ClientRequest::idempotent(Method::POST, args.path(), change.to_string());
+    let response: Value = fetch_json(client_args, &request).await?;
+
     let text = || format!("{message}; the membership was set at index {}\n", response["index"]);
     print_output(args.output, &response, text)
 }
@@ -261,6 +261,7 @@ async fn build_replace(
             "storage": settings.storage() });
         return Ok((change, "replaced, initially by a learner"));
     }
+
     if settings.has_any() {
         let hint = "specify the new --incarnation as well; to change the existing member, use \
                     `holm members update`";
@@ -283,10 +284,12 @@ async fn build_update(
     if !settings.has_any() && !settings.witness {
         return Err("nothing to change; specify a new value, such as --address".into());
     }
+
     let members = fetch_members(client_args).await?;
     let existing = members.members.iter().find(|member| member.node == id);
     let unknown_member = || format!("there is no member {id}; `holm members list` shows the ids");
     let existing = existing.ok_or_else(unknown_member)?;
+
     let storage = if settings.memory { json!("memory") } else { json!(existing.storage) };
     Ok(json!({ "change": "replace", "incarnation": existing.incarnation,
         "member": settings.to_json(id, &members), "storage": storage }))
@@ -318,14 +321,22 @@ impl ChangeArgs {
     /// Returns the request path of a membership change, with the `expect` and `allow` parameters
     /// that the flags select.
     fn path(&self) -> String {
-        let expect = self.expect.map(|index| format!("expect={index}"));
-        let risks = [
-            self.force.then_some("no_quorum"),
-            self.allow_memory_majority.then_some("memory_majority"),
-        ];
-        let risks: Vec<&str> = risks.into_iter().flatten().collect();
-        let allow = (!risks.is_empty()).then(|| format!("allow={}", risks.join(",")));
-        let query: Vec<String> = [expect, allow].into_iter().flatten().collect();
+        let mut risks = Vec::new();
+        if self.force {
+            risks.push("no_quorum");
+        }
+        if self.allow_memory_majority {
+            risks.push("memory_majority");
+        }
+
+        let mut query = Vec::new();
+        if let Some(index) = self.expect {
+            query.push(format!("expect={index}"));
+        }
+        if !risks.is_empty() {
+            query.push(format!("allow={}", risks.join(",")));
+        }
+
         let separator = if query.is_empty() { "" } else { "?" };
         format!("/v1/members{separator}{}", query.join("&"))
     }
@@ -352,11 +363,13 @@ impl MemberSettings {
         let find = |id: u64| members.members.iter().find(|member| member.node == id);
         let existing = find(id);
         let leader = members.leader.and_then(find);
+
         let is_witness = self.witness || existing.is_some_and(Member::is_witness);
         let island = self.island.clone().or_else(|| Some(existing?.island.clone()));
         let island = island.or_else(|| is_witness.then(|| Topology::WITNESS_ISLAND.into()));
         let island = island.or_else(|| Some(leader?.island.clone()));
         let address = self.address.clone().or_else(|| existing?.address.clone());
+
         let mut member = json!({
             "id": id,
             "island": island.unwrap_or_default(),
@@ -403,9 +416,11 @@ fn table(MemberList { members, witness, fault_tolerance }: &MemberList) -> Strin
             address,
         ]
     };
+
     let header = COLUMNS.map(str::to_owned).to_vec();
     let rows: Vec<_> = [header].into_iter().chain(members.members.iter().map(row)).collect();
     let lines = align_columns(&rows).join("\n");
+
     let mut text = format!("the membership was set at index {}\n{lines}\n", members.index);
     if let Some(witness) = witness {
         text += &format!("{}\n", describe_witness(witness));

@@ -35,6 +35,7 @@ pub(super) fn print_raw(value: &[u8]) -> Result<(), Failure> {
     if !io::stdout().is_terminal() {
         return write_stdout(value);
     }
+
     print(value)?;
     if value.ends_with(b"\n") { Ok(()) } else { print(b"\n") }
 }
@@ -107,6 +108,7 @@ impl StdoutWriter {
         if IS_PIPE_CLOSED.load(Ordering::Relaxed) {
             return Ok(result_if_closed);
         }
+
         match write(&mut self.0) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => {
                 IS_PIPE_CLOSED.store(true, Ordering::Relaxed);

@@ -5,7 +5,6 @@ use super::settings::{MemberOverrides, describe_data_dir};
 use super::{Failure, print};
 use clap::Args;
 use holm_runtime::config::Start;
-use holm_runtime::config::environment::Environment;
 use holm_runtime::storage::open::system_environment;
 use holm_runtime::storage::recover::Recovery;
 use holm_server::file::ProxyOverrides;
@@ -51,18 +50,24 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     // `Start::Join` is the start mode that does not bootstrap a cluster.
     let config = config.into_config(Start::Join);
     print(describe_data_dir(&config).as_bytes())?;
-    let env = system_environment(&config.storage)?;
-    let env = options.proxy.into_iter().fold(env, Environment::with_proxy);
+
+    let mut env = system_environment(&config.storage)?;
+    if let Some(proxy) = options.proxy {
+        env = env.with_proxy(proxy);
+    }
+
     // Planning spends up to `--wait` checking that no quorum is reachable.
     let plan = Recovery::plan(config, env.clone(), &args.members, args.wait).await?;
     print(plan.corruption().unwrap_or_default().as_bytes())?;
     print(plan.summary().to_string().as_bytes())?;
+
     // The recovery uses the wall clock to pick an unused log index after `last`, the last index of
     // the log.
     warn_if_clock_unreliable(plan.summary().last, &env);
     if !args.yes {
         confirm(&plan.summary().cluster)?;
     }
+
     let member = plan.summary().member;
     let file = plan.execute().await?;
     print(
@@ -82,9 +87,11 @@ fn confirm(cluster: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(abort_message.into());
     }
+
     let mut stderr = std::io::stderr();
     // Ignore a failure to print the prompt: the recovery still requires the correct input.
     let _ = write!(stderr, "Type the cluster name to continue: ").and_then(|()| stderr.flush());
+
     let mut input = String::new();
     match std::io::stdin().lock().read_line(&mut input) {
         Ok(_) if input.trim() == cluster => Ok(()),

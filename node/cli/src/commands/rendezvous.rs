@@ -52,6 +52,7 @@ pub(super) async fn run(
     let island =
         island.as_ref().map_or(String::new(), |name| format!("?island={}", percent_encode(name)));
     let request = ClientRequest::get(format!("/v1/rendezvous/{}{island}", percent_encode(key)));
+
     let location: KeyLocation = fetch_json(client_args, &request).await?;
     print_output(*output, &location, || format_table(&location))
 }
@@ -61,11 +62,13 @@ fn format_table(location: &KeyLocation) -> String {
     let Some(owner) = location.owner else {
         return "no owner: the contacted member has no committed configuration\n".into();
     };
+
     let next: Vec<String> = location.order.iter().skip(1).map(u64::to_string).collect();
     let next = if next.is_empty() { "none".to_owned() } else { next.join(", ") };
     let holder = location.holder.as_ref().map_or("by no member".to_owned(), |holder| {
         format!("by member {} (token {})", holder.member, holder.token)
     });
+
     let config_index = location.configuration;
     format!(
         "owner  member {owner} (configuration {config_index})\nnext   {next}\nheld   {holder}\n"

@@ -75,19 +75,11 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
         print(check(config, start_mode(args)).map_err(to_failure)?.as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let log = Log::start().map_err(|error| format!("can't start the log thread: {error}"))?;
     log.log_panics();
-    let log_writer = log.clone();
-    let filter = log_filter(&log);
-    // The targets are module paths, which matter only for debugging.
-    let levels = filter.iter().map(|(_, level)| level).chain(filter.default_level());
-    let is_debugging = levels.max() > Some(LevelFilter::INFO);
-    let fmt_layer = tracing_subscriber::fmt::layer()
-        .fmt_fields(log::escaped_fields())
-        .with_target(is_debugging)
-        .with_writer(move || log_writer.clone())
-        .with_ansi(std::io::stderr().is_terminal() && !is_color_disabled());
-    tracing_subscriber::registry().with(fmt_layer).with(filter).init();
+    install_subscriber(&log);
+
     let exit_code = match run_member(args, &log) {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure { code, message: reason }) => {
@@ -99,6 +91,22 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     Ok(exit_code)
 }
 
+/// Sends the `tracing` events that `HOLM_LOG` selects to `log`.
+fn install_subscriber(log: &Log) {
+    let filter = log_filter(log);
+    // The targets are module paths, which matter only for debugging.
+    let levels = filter.iter().map(|(_, level)| level).chain(filter.default_level());
+    let is_debugging = levels.max() > Some(LevelFilter::INFO);
+
+    let log_writer = log.clone();
+    let fmt_layer = tracing_subscriber::fmt::layer()
+        .fmt_fields(log::escaped_fields())
+        .with_target(is_debugging)
+        .with_writer(move || log_writer.clone())
+        .with_ansi(std::io::stderr().is_terminal() && !is_color_disabled());
+    tracing_subscriber::registry().with(fmt_layer).with(filter).init();
+}
+
 /// Loads the configuration, installs the signal handlers, and runs the member until it stops.
 fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     limits::raise_open_files_limit();
@@ -106,6 +114,7 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     // with SIGBUS and no message.
     holm_wal::exit_on_unreadable_page(EXIT_DISK_FAILED.into())
         .map_err(|error| format!("can't install a signal handler: {error}"))?;
+
     let mut overrides = args.overrides.clone();
     let (path, _temporary) = match &args.config {
         Some(path) => (path.clone(), None),
@@ -114,11 +123,14 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     let load = || file::load(&path, &overrides, &args.http);
     let config = load().map_err(Failure::usage)?;
     let reload = || load().map(|(config, _)| config);
+
     // With `--stop-with-stdin`, the end of standard input stops the member like a signal.
     let stdin_eof = args.stop_with_stdin.then(watch_stdin_eof);
     let stop_trigger = async move {
         match stdin_eof {
-            Some(eof) => drop(eof.await),
+            Some(eof) => {
+                let _ = eof.await;
+            }
             None => std::future::pending().await,
         }
     };
@@ -126,8 +138,9 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     let signal_error =
         |error| format!("can't install the signal handlers: {error}; please report this as a bug");
     let control = control.map_err(signal_error)?;
-    // `config` is a pair of the member's configuration and the HTTP options.
-    let runtime = build_runtime(config.1.thread_layout)?;
+
+    let (_, http_options) = &config;
+    let runtime = build_runtime(http_options.thread_layout)?;
     serve(&runtime, config, &reload, start_mode(args), control).map_err(to_failure)
 }
 
@@ -143,6 +156,7 @@ fn prepare_dev_cluster(
         let problem = "--dev has no authentication, so --http must be a loopback address";
         return Err(Failure::usage(format!("{problem}; for other machines, see `holm init`")));
     }
+
     let failure = |error| format!("can't create the files of --dev: {error}; choose a --data-dir");
     let (parent, temporary) = if let Some(path) = overrides.data_dir.take() {
         (path, None)
@@ -150,6 +164,7 @@ fn prepare_dev_cluster(
         let temporary = TempDir::with_prefix("holm-").map_err(failure)?;
         (temporary.path().to_owned(), Some(temporary))
     };
+
     let directory = parent.join("dev");
     let config = Setup::config_path(&directory, 1);
     if !config.exists() {
@@ -158,6 +173,7 @@ fn prepare_dev_cluster(
             .and_then(|()| setup.create(&directory))
             .map_err(failure)?;
     }
+
     let lifetime = if temporary.is_some() { "deleted" } else { "kept" };
     log.add_text(&format!("holm: the data in {directory:?} is {lifetime} on exit"));
     Ok((config, temporary))
@@ -191,6 +207,7 @@ fn log_filter(log: &Log) -> Targets {
     let info = Targets::new().with_default(LevelFilter::INFO);
     let spec = std::env::var("HOLM_LOG").unwrap_or_default();
     let directives = || spec.split(',').map(str::trim).filter(|directive| !directive.is_empty());
+
     let (filter, problem) = match directives().collect::<Vec<_>>().join(",").parse::<Targets>() {
         // `HOLM_LOG` is unset or empty.
         _ if directives().next().is_none() => (info, None),
@@ -206,6 +223,7 @@ fn log_filter(log: &Log) -> Targets {
         }
         Err(error) => (info, Some(format!("{error}; using info"))),
     };
+
     if let Some(problem) = problem {
         let hint = "use error, warn, info, debug, trace or off, or TARGET=LEVEL";
         log.add_text(&format!("holm: HOLM_LOG: {problem}; {hint}"));

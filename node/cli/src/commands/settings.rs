@@ -23,8 +23,10 @@ impl MemberOverrides {
             let problem = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
             Failure::usage(format!("{problem}; correct the HOLM_ variable of that name"))
         })?;
+
         if let Some(path) = data_dir {
-            (overrides.member.data_dir, overrides.member.storage) = (Some(path.into()), None);
+            overrides.member.data_dir = Some(path.into());
+            overrides.member.storage = None;
         }
         Ok(overrides)
     }

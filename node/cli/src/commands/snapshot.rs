@@ -56,6 +56,7 @@ pub(super) async fn run(mut args: SnapshotArgs) -> Result<(), Failure> {
     let query = args.node.map(|node| format!("?node={node}")).unwrap_or_default();
     let results: Results = post_slow(&mut args.client_args, format!("/v1/snapshot{query}")).await?;
     print_output(args.output, &results, || results.members.iter().map(describe).collect())?;
+
     let is_incomplete =
         |member: &&MemberResult| member.snapshot.as_ref().is_none_or(|report| !report.complete);
     match results.members.iter().filter(is_incomplete).count() {
@@ -76,6 +77,7 @@ pub(super) async fn post_slow<T: DeserializeOwned>(
     let timeout = client_args.timeout;
     client_args.timeout = timeout.min(CONTACT_TIMEOUT);
     send_request(client_args, &ClientRequest::get("/health/live")).await?;
+
     client_args.timeout = timeout;
     fetch_json(client_args, &ClientRequest { method: Method::POST, ..ClientRequest::get(path) })
         .await
@@ -86,8 +88,10 @@ fn describe(MemberResult { node, snapshot, error }: &MemberResult) -> String {
     let Some(report) = snapshot else {
         return format!("member {node}: failed: {}\n", escape(error.as_deref().unwrap_or("")));
     };
-    let [snapshot, before, after] =
-        [report.snapshot_bytes, report.disk_bytes_before, report.disk_bytes_after].map(ByteSize);
+
+    let snapshot = ByteSize(report.snapshot_bytes);
+    let before = ByteSize(report.disk_bytes_before);
+    let after = ByteSize(report.disk_bytes_after);
     let note = if report.complete { "" } else { " (incomplete: the member can't commit entries)" };
     let index = report.index;
     let disk = format!("disk usage went from {before} to {after}");

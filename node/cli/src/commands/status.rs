@@ -15,8 +15,9 @@ use crate::client::ClientRequest;
 use axum::http::Method;
 use clap::Args;
 pub(super) use diagnosis::loss_warnings;
+use holm_runtime::cluster::status::Status;
 use serde_json::{Value, json};
-use survey::{Reporter, StatusView, Survey};
+use survey::{Reporter, Survey};
 use text::Detail;
 pub(super) use text::describe_witness;
 
@@ -51,6 +52,7 @@ pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(
     if args.ready {
         return check_ready(client_args).await;
     }
+
     let mut survey = if args.cluster {
         Survey::of_cluster(client_args).await?
     } else {
@@ -60,8 +62,10 @@ pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(
     if matches!(args.output, Output::Table) {
         survey.complete(client_args, diagnosis::is_unsettled).await;
     }
+
     let detail = if args.verbose { Detail::Verbose } else { Detail::Summary };
     super::print_output(args.output, &json, || text::format_report(&survey, detail))?;
+
     if survey.views().any(|(_, status)| status.is_ok()) {
         return Ok(());
     }
@@ -82,32 +86,38 @@ async fn check_ready(client_args: &ClientArgs) -> Result<(), Failure> {
 
 /// Converts the status reports into a JSON array, with a `status` or an `error` for each source.
 fn to_json(survey: &Survey) -> Value {
-    let view = |(reporter, status): &StatusView| {
-        let mut view = match reporter {
-            Reporter::Endpoint(endpoint) => json!({ "endpoint": endpoint.to_string() }),
-            Reporter::Member(id) => json!({ "member": id }),
-        };
-        match status {
-            Ok(status) => {
-                view["status"] = json!(status);
-                let other = survey.other_fields.get(&status.node).and_then(Value::as_object);
-                for (name, value) in other.into_iter().flatten() {
-                    view["status"][name] = value.clone();
-                }
-                if let Some(timeouts) = survey.timeouts_of(status.node) {
-                    view["status"]["timeouts"] = json!(timeouts);
-                }
-            }
-            Err(error) => view["error"] = json!(error),
-        }
-        if let Some(witness) = status.as_ref().ok().and_then(|it| survey.witness_seen_by(it.node)) {
-            view["status"]["witness"] = json!(witness);
-        }
-        if let (Reporter::Member(id), Some(versions)) = (reporter, &survey.versions) {
-            view["version"] = json!(versions.members.iter().find(|member| member.node == *id));
-            view["version"]["state_version"] = json!(versions.state_version);
-        }
-        view
+    survey.views().map(|(reporter, status)| report_to_json(survey, reporter, status)).collect()
+}
+
+/// Converts one status report into JSON, and adds what else the survey knows about its member.
+fn report_to_json(survey: &Survey, reporter: &Reporter, status: &Result<Status, String>) -> Value {
+    let mut view = match reporter {
+        Reporter::Endpoint(endpoint) => json!({ "endpoint": endpoint.to_string() }),
+        Reporter::Member(id) => json!({ "member": id }),
     };
-    survey.views().map(view).collect()
+
+    match status {
+        Ok(status) => {
+            view["status"] = json!(status);
+            let other = survey.other_fields.get(&status.node).and_then(Value::as_object);
+            for (name, value) in other.into_iter().flatten() {
+                view["status"][name] = value.clone();
+            }
+            if let Some(timeouts) = survey.timeouts_of(status.node) {
+                view["status"]["timeouts"] = json!(timeouts);
+            }
+            if let Some(witness) = survey.witness_seen_by(status.node) {
+                view["status"]["witness"] = json!(witness);
+            }
+        }
+        Err(error) => view["error"] = json!(error),
+    }
+
+    if let Reporter::Member(id) = reporter
+        && let Some(versions) = &survey.versions
+    {
+        view["version"] = json!(versions.members.iter().find(|member| member.node == *id));
+        view["version"]["state_version"] = json!(versions.state_version);
+    }
+    view
 }

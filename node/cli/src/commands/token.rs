@@ -7,6 +7,8 @@ use holm_server::web::access::{Grant, InvalidGrant, Token, TokenRole};
 use std::path::PathBuf;
 use zeroize::Zeroizing;
 
+const NAME_BYTES_MAX: usize = 64;
+
 #[derive(Subcommand)]
 pub(super) enum TokenAction {
     /// Create a token, and print its entry for the members' configuration files
@@ -49,9 +51,11 @@ pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
     let TokenAction::New(NewArgs { name, role, prefix, courier, out }) = action;
     let grant = Grant::new(*role, prefix.clone(), courier.clone());
     let grant = grant.map_err(|InvalidGrant { problem, hint }| format!("{problem}; {hint}"))?;
+
     let token = Token::generate();
     let token =
         token.map_err(|error| format!("can't get random bytes from the system: {error}"))?;
+
     let entry = format!(
         "[[tokens]]\nname = {}\nrole = \"{role}\"\n{}{}hash = \"{}\"\n",
         toml_string(name),
@@ -63,6 +67,7 @@ pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
         "# The access token of {name}. Keep it secret.\n{}\n",
         token.reveal()
     ));
+
     match out {
         Some(path) => {
             write_new(path, token_text.as_bytes())?;
@@ -92,8 +97,8 @@ fn parse_prefix(text: &str) -> Result<String, String> {
 
 fn parse_name(text: &str) -> Result<String, String> {
     let is_visible = text.bytes().all(|byte| byte.is_ascii_graphic());
-    if (1..=64).contains(&text.len()) && is_visible {
+    if (1..=NAME_BYTES_MAX).contains(&text.len()) && is_visible {
         return Ok(text.into());
     }
-    Err("expected 1 to 64 visible ASCII characters".into())
+    Err(format!("expected 1 to {NAME_BYTES_MAX} visible ASCII characters"))
 }

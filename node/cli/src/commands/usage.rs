@@ -16,15 +16,18 @@ pub(super) fn report(error: Error, arguments: &[OsString]) -> ExitCode {
     if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         error.exit();
     }
+
     // A failure to write to standard error can't be reported anywhere.
     let _ = std::io::stderr().write_all(render(error, arguments).as_bytes());
     ExitCode::from(EXIT_USAGE)
 }
 
+/// Formats a usage error without possible secrets and without control characters.
 pub(super) fn render(mut error: Error, arguments: &[OsString]) -> String {
     let text_of = |error: &Error, kind| error.get(kind).map(ToString::to_string);
     let argument = text_of(&error, ContextKind::InvalidArg).unwrap_or_default();
     let hidden = || ContextValue::String("…".to_owned());
+
     let may_be_secret = !is_flag(&argument)
         && arguments.iter().any(|word| COMMANDS_WITH_SECRETS.iter().any(|name| word == name));
     if error.kind() == ErrorKind::UnknownArgument && may_be_secret {
@@ -35,6 +38,7 @@ pub(super) fn render(mut error: Error, arguments: &[OsString]) -> String {
     } else if argument.starts_with("--ticket ") && error.kind() == ErrorKind::ValueValidation {
         error.insert(ContextKind::InvalidValue, hidden());
     }
+
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue] {
         if let Some(ContextValue::String(text)) = error.get(kind) {
             error.insert(kind, ContextValue::String(escape(text).into_owned()));
@@ -52,6 +56,7 @@ pub(super) fn check_put_value(value: &OsStr, arguments: &[OsString]) -> Result<(
     if !is_long_flag || arguments.iter().any(|word| word == "--") {
         return Ok(());
     }
+
     let message = "the value looks like a misspelt flag; to store it, write -- before the key\n";
     Err(Error::raw(ErrorKind::UnknownArgument, message))
 }

@@ -32,7 +32,9 @@ pub(super) async fn run(mut args: VerifyArgs) -> Result<(), Failure> {
         let lines = verification.members.iter().map(describe);
         lines.chain(conclusion.clone().ok()).collect()
     })?;
-    Ok(conclusion.map(drop)?)
+
+    conclusion?;
+    Ok(())
 }
 
 /// Returns one line about a member.
@@ -50,8 +52,10 @@ fn describe(MemberVerdict { node, verdict, hash, reason, .. }: &MemberVerdict) -
 
 /// Returns the last line of the output, or the error.
 fn conclude(verification: &Verification) -> Result<String, String> {
-    let (index, members) = (verification.index, &verification.members);
+    let index = verification.index;
+    let members = &verification.members;
     let matching = members.iter().filter(|member| member.verdict == Verdict::Matches).count();
+
     match (&verification.differing()[..], matching) {
         ([], _) if verification.all_match() => {
             Ok(format!("all members have the same state at index {index}\n"))

@@ -33,6 +33,7 @@ async fn run_steps() -> Result<(), Failure> {
         Side { name: "harbour", cluster: Cluster::start_current_exe(3, "", STEP_TIMEOUT).await? };
     let plant =
         Side { name: "plant", cluster: Cluster::start_current_exe(1, "", STEP_TIMEOUT).await? };
+
     // `keygen` prints the public key. `--gives` names the key prefix to export to the other
     // cluster, and `--accepts` the prefix that the other cluster may write.
     let key = plant.holm("keygen --out courier.key").await?;
@@ -83,11 +84,14 @@ async fn verify(harbour: &Side, plant: &Side) -> Result<(), Failure> {
     // The order was applied once if the key still has the revision that the response reports.
     let applied_once =
         order.starts_with("200 ") && order.ends_with(&format!("\"revision\":{revision}}}"));
+
     let was_rejected = plant.holm("courier requests harbour").await?.contains("refused: 403 ")
         && harbour.holm("kv get payroll/ada").await? == "5000";
+
     let copies_match = harbour.holm("kv list config/").await?
         == plant.holm("kv list --of harbour").await?
         && plant.holm("kv list status/").await? == harbour.holm("kv list --of plant").await?;
+
     print(b"\n")?;
     for (passed, description) in [
         (applied_once, "the order took effect exactly once"),
@@ -130,6 +134,7 @@ impl Side {
     /// output.
     async fn holm(&self, line: &str) -> Result<String, Failure> {
         print(format!("{:<8} holm {line}\n", format!("{}$", self.name)).as_bytes())?;
+
         let endpoints: Vec<_> = self.cluster.endpoints().iter().map(ToString::to_string).collect();
         let mut command = Command::new(std::env::current_exe()?);
         clear_holm_env(&mut command).env("HOLM_ENDPOINT", endpoints.join(","));
@@ -139,8 +144,11 @@ impl Side {
             let stderr = String::from_utf8_lossy(&output.stderr);
             return Err(format!("`holm {line}` failed: {}", stderr.trim_end()).into());
         }
+
         let stdout = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();
-        stdout.lines().try_for_each(|line| print(format!("           {line}\n").as_bytes()))?;
+        for line in stdout.lines() {
+            print(format!("           {line}\n").as_bytes())?;
+        }
         Ok(stdout)
     }
 }

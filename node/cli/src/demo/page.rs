@@ -32,6 +32,9 @@ use tokio::task::JoinSet;
 
 const COUNTER: &str = "demo";
 const CLIENTS: usize = 3;
+const MEMBERS: usize = 5;
+/// The members that are alone on their islands, each behind a proxy that can simulate a partition.
+const PROXIED_MEMBERS: [u64; 2] = [4, 5];
 const ISLANDS: [(&str, &[u64]); 3] = [("harbour", &[1, 2, 3]), ("plant", &[4]), ("office", &[5])];
 /// The timeout of the state requests that the page sends to each member.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
@@ -63,11 +66,13 @@ pub(crate) async fn run(open: bool) -> Result<(), Failure> {
     let signals = Signals::listen();
     let mut signals =
         signals.map_err(|error| format!("can't install the signal handlers: {error}"))?;
+
     print_line("starting five members on three islands");
     let demo = tokio::select! {
         demo = Demo::start() => Arc::new(demo?),
         _ = signals.next() => return Ok(()),
     };
+
     let listener = TcpListener::bind("127.0.0.1:0").await;
     let listener = listener.map_err(|error| format!("there is no free port: {error}"))?;
     let address = listener.local_addr().map_err(|error| error.to_string())?.to_string();
@@ -75,11 +80,13 @@ pub(crate) async fn run(open: bool) -> Result<(), Failure> {
     if open {
         open_browser(&format!("http://{address}/"));
     }
+
     let served = axum::serve(listener, router(Arc::clone(&demo), address));
     tokio::select! {
         served = served => served.map_err(|error| format!("the web server failed: {error}"))?,
         _ = signals.next() => {}
     }
+
     let acknowledged = demo.clients.acknowledged();
     print_line(&format!("{acknowledged} increments were acknowledged; everything is cleaned up"));
     Ok(())
@@ -99,6 +106,7 @@ fn open_browser(url: &str) {
     } else {
         ("xdg-open", &[])
     };
+
     let mut command = Command::new(program);
     command.args(args).arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if command.spawn().is_err() {
@@ -111,20 +119,18 @@ impl Demo {
     /// increment a counter.
     async fn start() -> Result<Self, Failure> {
         let port_error = |error: std::io::Error| format!("there are no free ports: {error}");
-        let ports = free_ports(5).map_err(port_error)?;
+        let ports = free_ports(MEMBERS).map_err(port_error)?;
         let listen_address =
             |id: u64| format!("127.0.0.1:{}", ports[usize::try_from(id - 1).unwrap_or(0)]);
+
         let mut proxies = BTreeMap::new();
-        // Members 4 and 5 are each alone on an island, behind a proxy that can simulate a
-        // partition.
-        for id in [4, 5] {
-            proxies.insert(
-                id,
-                Proxy::start(listen_address(id), ProxyMode::Open).await.map_err(port_error)?,
-            );
+        for id in PROXIED_MEMBERS {
+            let proxy = Proxy::start(listen_address(id), ProxyMode::Open).await;
+            proxies.insert(id, proxy.map_err(port_error)?);
         }
+
         let address = |id: u64| {
-            proxies.get(&id).map_or_else(|| listen_address(id), |value| value.address().into())
+            proxies.get(&id).map_or_else(|| listen_address(id), |proxy| proxy.address().into())
         };
         let members = ISLANDS.iter().flat_map(|(name, ids)| ids.iter().map(move |id| (*name, *id)));
         let no_dial = |from: &str, to: &str| Link { from: from.into(), to: to.into(), dial: false };
@@ -142,17 +148,25 @@ impl Demo {
             .map(|(from, to)| no_dial(from, to))
             .into(),
         };
+
         // The topology has the proxies' addresses, so `listens` gives members 4 and 5 their real
         // ones.
         let listens = proxies.keys().map(|id| (*id, listen_address(*id))).collect();
         let plan = Plan { topology, listens, settings: String::new() };
         let program = std::env::current_exe().map_err(|error| error.to_string())?;
         let cluster = Cluster::start_with_plan(&program, plan, STEP_TIMEOUT).await?;
+
         let endpoints: BTreeMap<_, _> = cluster.ids().zip(cluster.endpoints()).collect();
         let all_endpoints: Vec<_> = endpoints.values().cloned().collect();
         let clients = Clients::start(&all_endpoints, CLIENTS, COUNTER);
-        let (cluster, faults) = (Mutex::new(cluster), Mutex::default());
-        Ok(Self { cluster, endpoints, proxies, faults, clients, client: Client::new() })
+        Ok(Self {
+            cluster: Mutex::new(cluster),
+            endpoints,
+            proxies,
+            faults: Mutex::default(),
+            clients,
+            client: Client::new(),
+        })
     }
 
     /// Sends `GET path` to all `running` members concurrently, and returns the JSON responses that
@@ -196,6 +210,7 @@ impl Demo {
         let islands: Vec<_> =
             ISLANDS.iter().map(|(name, _)| json!({ "name": name, "cut": is_cut(name) })).collect();
         drop(faults);
+
         let running: Vec<_> =
             states.iter().filter(|(_, state)| **state == "running").map(|(id, _)| *id).collect();
         // Read the acknowledged count before the members' values, so that an up-to-date member
@@ -205,12 +220,14 @@ impl Demo {
             self.get_from_all("/v1/counters/demo?consistency=local", &running),
             self.get_from_all("/v1/cluster", &running),
         );
-        let member = |(id, state): (&u64, &&str)| {
+
+        let member = |id: &u64, state: &str| {
             let counter_value =
                 counters.get(id).map_or(&Value::Null, |response| &response["value"]);
             json!({ "node": id, "runs": state, "holds": counter_value })
         };
-        let members: Vec<_> = states.iter().map(member).collect();
+        let members: Vec<_> = states.iter().map(|(id, state)| member(id, state)).collect();
+
         // Prefer the view of a member that knows a leader. `asked` is the id of the member that
         // produced the view.
         let knows_leader = |view: &&Value| {
@@ -222,6 +239,7 @@ impl Demo {
         };
         let view =
             views.values().find(knows_leader).or(views.values().next()).unwrap_or(&Value::Null);
+
         json!({
             "acknowledged": acknowledged, "members": members, "islands": islands,
             "asked": view["asked"], "views": view["members"],
@@ -234,30 +252,54 @@ impl Demo {
     async fn apply_action(&self, action: &str, target: &str) -> Result<(), String> {
         let mut faults = self.faults.lock().await;
         if let Some((name, _)) = ISLANDS.iter().find(|(name, _)| *name == target) {
-            match action {
-                "cut" => drop(faults.partitioned.insert(name)),
-                "join" => drop(faults.partitioned.remove(name)),
-                _ => return Err(format!("unknown action for an island: {action}")),
-            }
-            for (id, proxy) in &self.proxies {
-                let island =
-                    ISLANDS.iter().find(|(_, ids)| ids.contains(id)).map(|(name, _)| *name);
-                let is_cut = island.is_some_and(|island| faults.partitioned.contains(island));
-                // Every proxied link leads to the first island, so cutting that island shuts all
-                // proxies.
-                let mode = if is_cut || faults.partitioned.contains(ISLANDS[0].0) {
-                    ProxyMode::Shut
-                } else {
-                    ProxyMode::Open
-                };
-                proxy.set_mode(mode);
-            }
-            return Ok(());
+            return self.apply_island_action(action, name, &mut faults);
         }
+
         let id = target.parse().ok().filter(|id| self.endpoints.contains_key(id));
-        let id: u64 = id.ok_or_else(|| format!("there is no member {target}"))?;
+        let id = id.ok_or_else(|| format!("there is no member {target}"))?;
+        self.apply_member_action(action, id, &mut faults).await
+    }
+
+    /// Partitions (`cut`) or reconnects (`join`) an island, which is a network of members.
+    fn apply_island_action(
+        &self,
+        action: &str,
+        name: &'static str,
+        faults: &mut Faults,
+    ) -> Result<(), String> {
+        match action {
+            "cut" => faults.partitioned.insert(name),
+            "join" => faults.partitioned.remove(name),
+            _ => return Err(format!("unknown action for an island: {action}")),
+        };
+
+        let (first_island, _) = ISLANDS[0];
+        for (id, proxy) in &self.proxies {
+            let island = ISLANDS.iter().find(|(_, ids)| ids.contains(id)).map(|(name, _)| *name);
+            let is_cut = island.is_some_and(|island| faults.partitioned.contains(island));
+            // Every proxied link leads to the first island, so cutting that island shuts all
+            // proxies.
+            let mode = if is_cut || faults.partitioned.contains(first_island) {
+                ProxyMode::Shut
+            } else {
+                ProxyMode::Open
+            };
+            proxy.set_mode(mode);
+        }
+        Ok(())
+    }
+
+    /// Kills, pauses or revives the process of member `id`.
+    async fn apply_member_action(
+        &self,
+        action: &str,
+        id: u64,
+        faults: &mut Faults,
+    ) -> Result<(), String> {
         let mut cluster = self.cluster.lock().await;
-        let (killed, paused) = (faults.killed.contains(&id), faults.paused.contains(&id));
+        let killed = faults.killed.contains(&id);
+        let paused = faults.paused.contains(&id);
+
         match action {
             "kill" => {
                 cluster.kill(id).map_err(|error| error.to_string())?;

@@ -17,8 +17,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The id and the site of each data member.
-const SITES: [(u64, &str); 2] = [(1, "north"), (2, "south")];
+/// A site with its only member.
+#[derive(Clone, Copy)]
+struct Site {
+    id: u64,
+    name: &'static str,
+}
+
+const NORTH: Site = Site { id: 1, name: "north" };
+const SOUTH: Site = Site { id: 2, name: "south" };
+/// The sites of the data members.
+const SITES: [Site; 2] = [NORTH, SOUTH];
 const WITNESS: u64 = 3;
 /// The timeout of the whole demo.
 const DEMO_TIMEOUT: Duration = Duration::from_secs(28);
@@ -38,32 +47,39 @@ async fn run_steps(display: &Display) -> Result<(), Failure> {
     let start = Instant::now();
     display.print_line("starting member 1 (north), member 2 (south) and member 3 (the witness)");
     let mut cluster = start_cluster().await?;
-    wait_for_witness(&cluster, 1, WitnessState::Standby).await?;
-    let route = cluster.status(1).await.and_then(|status| status.members.into_iter().nth(1));
+    wait_for_witness(&cluster, NORTH.id, WitnessState::Standby).await?;
+
+    let route = cluster.status(NORTH.id).await.and_then(|status| status.members.into_iter().nth(1));
     let route = route.ok_or("member 1 does not respond")?.reached;
     display.print_line(&format!("neither site accepts connections: north reaches south {route}"));
     display.print_line("the witness is on standby: each write is stored at both sites");
 
     // Every name and value contains this marker.
     let marker = format!("secret-{}", random_key());
-    let endpoints = SITES.map(|(id, _)| cluster.endpoint(id).clone());
+    let endpoints = SITES.map(|site| cluster.endpoint(site.id).clone());
     display.print_line(&format!("{CLIENTS} clients increment the counter {marker}"));
     let clients = Clients::start(&endpoints, CLIENTS, &marker);
-    for (site, survivor) in [(SITES[0], SITES[1]), (SITES[1], SITES[0])] {
+
+    for (site, survivor) in [(NORTH, SOUTH), (SOUTH, NORTH)] {
         display.show_count(RUN_TIME, &clients).await;
         display.print_line("");
-        fail_site(&mut cluster, (site, survivor), &clients, display).await?;
-        let key = format!("{marker}/{}", site.1);
+        fail_site(&mut cluster, site, survivor, &clients, display).await?;
+
+        let key = format!("{marker}/{}", site.name);
         put(&cluster, &endpoints, &key, &marker).await?;
         display.show_count(RUN_TIME, &clients).await;
+
         restore_site(&mut cluster, site, &clients, display).await?;
-        check_value(&cluster, site.0, &key, &marker).await?;
-        display.print_line(&format!("{} has the key that was written while it was down", site.1));
+        check_value(&cluster, site.id, &key, &marker).await?;
+        display
+            .print_line(&format!("{} has the key that was written while it was down", site.name));
     }
+
     let totals = clients.finish(STEP_TIMEOUT).await?;
     display.finish();
-    let ids = SITES.map(|(id, _)| id);
-    verify_counter(&mut cluster, (&marker, &ids), totals.acknowledged, display).await?;
+
+    let ids = SITES.map(|site| site.id);
+    verify_counter(&mut cluster, &marker, &ids, totals.acknowledged, display).await?;
     search_files(&mut cluster, &marker, display).await?;
     display.print_line(&format!("done after {}", format_seconds(start.elapsed())));
     Ok(())
@@ -71,7 +87,7 @@ async fn run_steps(display: &Display) -> Result<(), Failure> {
 
 async fn start_cluster() -> Result<Cluster, Failure> {
     // Without addresses, the members of the sites don't listen for connections.
-    let sites = Topology::from_sites(&SITES.map(|(_, name)| (name, &[][..])));
+    let sites = Topology::from_sites(&SITES.map(|site| (site.name, &[][..])));
     let topology = sites.with_witness(&format!("127.0.0.1:{}", free_ports(1)?[0]));
     let plan = Plan { topology, listens: BTreeMap::new(), settings: SETTINGS.into() };
     Ok(Cluster::start_with_plan(&std::env::current_exe()?, plan, STEP_TIMEOUT).await?)
@@ -80,7 +96,8 @@ async fn start_cluster() -> Result<Cluster, Failure> {
 /// Kills the member at one site, and waits until writes continue at the other.
 async fn fail_site(
     cluster: &mut Cluster,
-    ((id, site), (other_id, other_site)): ((u64, &str), (u64, &str)),
+    Site { id, name: site }: Site,
+    survivor: Site,
     clients: &Clients,
     display: &Display,
 ) -> Result<(), Failure> {
@@ -91,9 +108,10 @@ async fn fail_site(
     display.print_line(&format!(
         "{site} fails: killed member {id}, {role} (SIGKILL), after {count} increments"
     ));
+
     let pause = format_millis(clients.time_to_next_ack(killed_at, STEP_TIMEOUT).await?);
-    wait_for_witness(cluster, other_id, WitnessState::Active).await?;
-    display.print_line(&format!("writes continue at {other_site} after {pause}"));
+    wait_for_witness(cluster, survivor.id, WitnessState::Active).await?;
+    display.print_line(&format!("writes continue at {} after {pause}", survivor.name));
     display.print_line("the witness is active: new writes exist at one site only");
     Ok(())
 }
@@ -101,13 +119,14 @@ async fn fail_site(
 /// Restarts the member at a site, and waits until the cluster can lose a site again.
 async fn restore_site(
     cluster: &mut Cluster,
-    (id, site): (u64, &str),
+    Site { id, name: site }: Site,
     clients: &Clients,
     display: &Display,
 ) -> Result<(), Failure> {
     cluster.restart(id)?;
     let restarted_at = Instant::now();
     display.print_line(&format!("{site} returns after {} increments", clients.acknowledged()));
+
     wait_for_witness(cluster, id, WitnessState::Standby).await?;
     let elapsed = format_millis(restarted_at.elapsed());
     display.print_line(&format!("the witness is on standby again after {elapsed}"));
@@ -120,6 +139,7 @@ async fn wait_for_witness(cluster: &Cluster, id: u64, state: WitnessState) -> Re
     struct Report {
         witness: WitnessStatus,
     }
+
     let expected = (state, Some(state == WitnessState::Standby));
     let start = Instant::now();
     while start.elapsed() < STEP_TIMEOUT {
@@ -143,8 +163,8 @@ async fn put(cluster: &Cluster, to: &[Endpoint], key: &str, value: &str) -> Resu
 
 /// Fails unless the state of member `id` has this value.
 async fn check_value(cluster: &Cluster, id: u64, key: &str, value: &str) -> Result<(), Failure> {
-    let (request, endpoint) = (ClientRequest::get(format!("/v1/kv/{key}")), cluster.endpoint(id));
-    let endpoints = std::slice::from_ref(endpoint);
+    let request = ClientRequest::get(format!("/v1/kv/{key}"));
+    let endpoints = std::slice::from_ref(cluster.endpoint(id));
     let response = cluster.client().send_with_retries(endpoints, &request, STEP_TIMEOUT).await?;
     if response.body == value.as_bytes() {
         return Ok(());
@@ -159,23 +179,31 @@ async fn search_files(
     marker: &str,
     display: &Display,
 ) -> Result<(), Failure> {
-    let commit = cluster.status(1).await.ok_or("member 1 does not respond")?.commit;
+    let commit = cluster.status(NORTH.id).await.ok_or("member 1 does not respond")?.commit;
     let last = cluster.caught_up(WITNESS, commit, STEP_TIMEOUT).await?.last;
     display.print_line(&format!("the witness's log has {last} entries"));
+
     display.print_line(&format!("searching each member's files for {marker}"));
-    let members = [SITES[0], SITES[1], (WITNESS, "witness")];
-    members.iter().try_for_each(|(id, _)| cluster.kill(*id))?;
-    for (id, name) in members {
-        let paths = [format!("node{id}"), format!("node{id}.log")];
+    let sites = [NORTH, SOUTH, Site { id: WITNESS, name: "witness" }];
+    for site in sites {
+        cluster.kill(site.id)?;
+    }
+
+    for Site { id, name } in sites {
         let mut found = Matches::default();
-        paths.iter().try_for_each(|path| found.search(&cluster.directory().join(path), marker))?;
-        let (Matches { count, files, bytes }, member) = (found, format!("member {id} ({name})"));
+        for path in [format!("node{id}"), format!("node{id}.log")] {
+            found.search(&cluster.directory().join(path), marker)?;
+        }
+
+        let Matches { count, files, bytes } = found;
+        let member = format!("member {id} ({name})");
         let size = ByteSize(bytes);
         display.print_line(&format!("{member:<26}{count:>8} matches in {files} files ({size})"));
         if (count == 0) != (id == WITNESS) {
             return Err(format!("{member} has {count} matches; please report this as a bug").into());
         }
     }
+
     display.print_line("the witness's files contain none of the data");
     display.print_line("");
     Ok(())
@@ -193,8 +221,12 @@ impl Matches {
     /// Searches a file, or all files below a directory.
     fn search(&mut self, path: &Path, marker: &str) -> std::io::Result<()> {
         if path.is_dir() {
-            return path.read_dir()?.try_for_each(|entry| self.search(&entry?.path(), marker));
+            for entry in path.read_dir()? {
+                self.search(&entry?.path(), marker)?;
+            }
+            return Ok(());
         }
+
         let content = std::fs::read(path)?;
         self.count += String::from_utf8_lossy(&content).matches(marker).count();
         self.files += 1;

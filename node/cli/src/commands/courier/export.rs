@@ -53,11 +53,13 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ExportArgs) -> Result<(
         .into());
     }
     let key_pair = args.key.read()?;
+
     // If a signal interrupts the export, dropping the future deletes the partially written files.
     until_interrupted(async {
         // The export changes the key that the cluster has on record, so read that key first.
         let details = fetch_details(client_args, &args.name).await?;
         let earlier = find_own_bundles(args, key_pair.public());
+
         let from = format!("&from={}", key_pair.public());
         let written = match write_bundle(client_args, args, &key_pair, &from).await {
             // The member runs an older version.
@@ -66,17 +68,22 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ExportArgs) -> Result<(
             }
             result => result?,
         };
+
         // Over a one-way link, no confirmation ever arrives. So after a full export, tell this
         // cluster to start later bundles at this bundle's revision.
         if args.whole && written.manifest.one_way {
             let request = postcard_request("/v1/bundles/packed", &written.manifest);
             send_request(client_args, &request).await?;
         }
+
         print(format_summary(args, &written).as_bytes())?;
         if let Some(details) = details {
             let key_warning = key_warning(&details.summary, key_pair.public());
-            export_warnings(&details).iter().chain(&key_warning).for_each(|line| print_error(line));
+            for warning in export_warnings(&details).iter().chain(&key_warning) {
+                print_error(warning);
+            }
         }
+
         clear_obsolete(args, earlier, &written.manifest)
     })
     .await
@@ -89,9 +96,11 @@ fn format_summary(args: &ExportArgs, written: &WrittenBundle) -> String {
         0 => String::new(),
         more_parts => format!(" and {}", pluralize(more_parts, "more part")),
     };
-    let (name, first_file) = (&args.name, args.folder.join(&files[0]));
-    let (contents, revisions) =
-        (format_contents(manifest), format_revisions(manifest.since, manifest.revision));
+
+    let name = &args.name;
+    let contents = format_contents(manifest);
+    let revisions = format_revisions(manifest.since, manifest.revision);
+    let first_file = args.folder.join(&files[0]);
     let first_file = first_file.display();
     format!("{name}: {contents} ({revisions}); {bytes} bytes in {first_file}{more_parts}\n")
 }
@@ -99,7 +108,8 @@ fn format_summary(args: &ExportArgs, written: &WrittenBundle) -> String {
 /// Returns a warning if the key file has another key than the courier's earlier bundles used. This
 /// is not an error, because the first export after a key replacement looks the same.
 fn key_warning(courier: &Summary, key: PublicKey) -> Option<String> {
-    let (name, known) = (&courier.name, courier.own_key.filter(|known| *known != key)?);
+    let name = &courier.name;
+    let known = courier.own_key.filter(|known| *known != key)?;
     Some(format!(
         "the key file has the key {key}, but earlier bundles used {known}; check --key-file. If \
          the key was replaced, {name} must run `holm courier rekey` to import this bundle"
@@ -126,19 +136,24 @@ fn clear_obsolete(
         let is_confirmed = !new.one_way && label.revision <= new.since;
         label.to == new.to && (label.since >= new.since || is_confirmed)
     });
+
     let bundles = pluralize(earlier.len() as u64, "obsolete bundle");
     if earlier.is_empty() {
         return Ok(());
-    } else if !args.delete {
+    }
+    if !args.delete {
         print_error(&format!("the directory holds {bundles}; `export --delete` removes those"));
         return Ok(());
     }
+
     let mut directory = Directory(args.folder.clone());
-    let errors = earlier.iter().flat_map(|(_, files)| files).filter_map(|file| {
-        let error = directory.remove(file).err()?;
-        Some(format!("{} can't be deleted: {error}", printable_name(file)))
-    });
-    report_errors(errors.collect())?;
+    let mut errors = Vec::new();
+    for file in earlier.iter().flat_map(|(_, files)| files) {
+        if let Err(error) = directory.remove(file) {
+            errors.push(format!("{} can't be deleted: {error}", printable_name(file)));
+        }
+    }
+    report_errors(errors)?;
     print(format!("deleted {bundles}\n").as_bytes())
 }
 
@@ -155,15 +170,19 @@ async fn write_bundle(
     let request = ClientRequest::get(path);
     let progress = Spinner::for_transfer(format!("exporting for {}", args.name));
     let mut download = Download::new(client_args, &request)?;
+
     loop {
         let writer = Writer::new(&mut directory, &args.name, key_pair);
         // Without `--part-bytes`, the size limit is `u64::MAX`, so the bundle is a single file.
         let mut writer = writer.with_part_bytes(args.part_bytes.unwrap_or(u64::MAX));
-        let (mut buffer, mut total_bytes) = (BytesMut::new(), 0);
+
+        let mut buffer = BytesMut::new();
+        let mut total_bytes = 0;
         let attempt = download.attempt(|bytes| {
             buffer.extend_from_slice(bytes);
             total_bytes += bytes.len() as u64;
             progress.set(total_bytes);
+
             // The response is a sequence of length-prefixed chunks. `writer` encrypts each complete
             // chunk into the bundle's files.
             while let Some(chunk) = decode_frame(&mut buffer)? {
@@ -171,6 +190,7 @@ async fn write_bundle(
             }
             Ok(())
         });
+
         if attempt.await? {
             return Ok(writer.finish()?);
         }
@@ -179,6 +199,9 @@ async fn write_bundle(
 
 /// Parses the maximum size of one file of a bundle.
 fn parse_part_size(text: &str) -> Result<u64, String> {
-    let bytes = Some(parse_size(text)?).filter(|bytes| *bytes >= PART_BYTES_MIN);
-    bytes.ok_or_else(|| format!("expected at least {PART_BYTES_MIN} bytes"))
+    let bytes = parse_size(text)?;
+    if bytes < PART_BYTES_MIN {
+        return Err(format!("expected at least {PART_BYTES_MIN} bytes"));
+    }
+    Ok(bytes)
 }

@@ -98,11 +98,13 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ImportArgs) -> Result<(
             "--force requires a single file; specify the most recently exported bundle".into()
         );
     }
+
     // A subdirectory may be an archive, which `--delete` must not empty.
     let directory = bundle_directory(&args.path, if args.delete { 0 } else { DIRECTORY_DEPTH_MAX });
     let (mut bundles, invalid_files) = find_bundles(&directory, &args.path)?;
     let key_pair = args.key.read()?;
     let is_empty = bundles.is_empty() && invalid_files.is_empty();
+
     // Skip this cluster's own bundles, which remain on a USB stick that travels in both directions.
     // A file that the user named explicitly is never skipped.
     let is_own = |label: &Label| label.from == key_pair.public() && args.path.is_dir();
@@ -114,6 +116,7 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ImportArgs) -> Result<(
             Leftover::new(vec![error.file.clone()], error.label.as_deref().copied(), error)
         })
         .collect();
+
     let mut importer = Importer {
         client_args,
         args,
@@ -125,20 +128,8 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ImportArgs) -> Result<(
         new_prefixes: BTreeMap::new(),
         errors: Vec::new(),
     };
-    // The rejected bundles to import again as a reset, by the sender's public key.
-    let mut to_reset = BTreeMap::<_, Vec<_>>::new();
-    for bundle in &bundles {
-        // First pass: `Refuse` rejects a bundle whose sender has a new history.
-        match importer.import(bundle, NewOrigin::Refuse).await {
-            Err(ImportError::Rejected(body, _)) if args.allows_reset(&body["error"]) => {
-                to_reset.entry(bundle.label().from).or_default().push(bundle);
-            }
-            result => importer.record_result(bundle, result)?,
-        }
-    }
-    for bundles in to_reset.values() {
-        importer.reset(bundles).await?;
-    }
+    importer.import_all(&bundles).await?;
+
     // The imports have already succeeded, so a failure of this read must not fail the command.
     let couriers =
         if is_empty { Vec::new() } else { fetch_couriers(client_args).await.unwrap_or_default() };
@@ -191,11 +182,33 @@ pub(super) fn find_bundles<'a>(
 /// failure. Succeeds if there are no errors.
 pub(super) fn report_errors(mut errors: Vec<String>) -> Result<(), Failure> {
     let last = errors.pop();
-    errors.iter().for_each(|error| print_error(error));
+    for error in &errors {
+        print_error(error);
+    }
     last.map_or(Ok(()), |last| Err(last.into()))
 }
 
 impl Importer<'_> {
+    /// Imports each bundle. A rejected bundle is then imported again as a reset, which replaces the
+    /// keys imported from its sender, if the flags allow that.
+    async fn import_all(&mut self, bundles: &[Bundle<'_>]) -> Result<(), Failure> {
+        // `Refuse` rejects a bundle whose sender has a new history.
+        let mut resets_by_sender = BTreeMap::<_, Vec<_>>::new();
+        for bundle in bundles {
+            match self.import(bundle, NewOrigin::Refuse).await {
+                Err(ImportError::Rejected(body, _)) if self.args.allows_reset(&body["error"]) => {
+                    resets_by_sender.entry(bundle.label().from).or_default().push(bundle);
+                }
+                result => self.record_result(bundle, result)?,
+            }
+        }
+
+        for bundles in resets_by_sender.values() {
+            self.reset(bundles).await?;
+        }
+        Ok(())
+    }
+
     /// Decrypts and verifies a bundle, and sends its chunks to the cluster. If the sender was
     /// recovered, restored, rolled back or re-created since the last import, `on_new_origin`
     /// selects whether the bundle is rejected or replaces the imported keys.
@@ -225,12 +238,14 @@ impl Importer<'_> {
             let response = self.client_args.send(&request).await;
             response.map_err(|failure| ImportError::NoResponse(failure.message))
         };
+
         // `--force` is sent only with the bundle's first chunk.
         let checks = ImportChecks { history, force: self.args.force && chunk.number == 0 };
         let plain_request = postcard_request(PATH, &chunk);
         let with_checks =
             (checks != ImportChecks::default()).then(|| postcard_request(PATH, &(&chunk, checks)));
         drop(chunk);
+
         let response = match with_checks {
             Some(request) => match send(request).await? {
                 // An older member rejects the appended checks as trailing bytes, so resend the
@@ -242,6 +257,7 @@ impl Importer<'_> {
             },
             None => send(plain_request).await?,
         };
+
         let body = response.json::<Value>().unwrap_or_default();
         let response = check_status(response).map_err(|text| ImportError::Rejected(body, text))?;
         response.json().ok_or_else(|| ImportError::NoResponse(NOT_HOLM_ERROR.to_owned()))
@@ -260,6 +276,7 @@ impl Importer<'_> {
             self.errors.push(format!("{} have different new origins; {hint}", names.join(", ")));
             return Ok(());
         }
+
         for bundle in bundles {
             let result = self.import(bundle, NewOrigin::Reset).await;
             self.record_result(bundle, result)?;
@@ -274,8 +291,10 @@ impl Importer<'_> {
         bundle: &Bundle,
         result: Result<ImportStatus, ImportError>,
     ) -> Result<(), Failure> {
-        let (name, label) = (printable_name(bundle.name()), *bundle.label());
+        let name = printable_name(bundle.name());
+        let label = *bundle.label();
         let files: Vec<_> = bundle.copies().map(String::from).collect();
+
         let leftover = match result {
             Ok(status) => return self.record_success(bundle, &status, &files),
             Err(ImportError::NoResponse(reason)) => {
@@ -283,9 +302,11 @@ impl Importer<'_> {
             }
             Err(ImportError::Invalid(error)) => Leftover::new(files, Some(label), &error),
             Err(ImportError::Rejected(body, text)) => {
+                // The sender has a new history, perhaps because it exports other prefixes now.
                 if body["error"] == OTHER_ORIGIN {
                     self.new_prefixes.insert(label.from, bundle.manifest(&self.key_pair)?.gives);
                 }
+
                 let cause = if body["error"] == OLD_BUNDLE || body["error"] == REPLACED_KEY {
                     Cause::Superseded(body["courier"].as_str().unwrap_or_default().to_owned())
                 } else {
@@ -311,10 +332,12 @@ impl Importer<'_> {
         let progress = progress
             .or_insert_with(|| Progress { deferred_summary: Some(line.clone()), responses: 0 });
         progress.responses += status.answers;
+
         if status.reset || status.keys + status.requests + status.refused + status.answers > 0 {
             progress.deferred_summary = None;
             print(line.as_bytes())?;
         }
+
         self.imported.insert(*bundle.label());
         if self.args.delete {
             self.delete(files);
@@ -337,20 +360,24 @@ impl Importer<'_> {
 
     /// Prints the deferred summaries, and for each sender the refused requests and any warnings.
     async fn report_couriers(&self, couriers: &[Summary]) -> Result<(), Failure> {
-        let mut summaries = self.couriers.values().flat_map(|progress| &progress.deferred_summary);
-        summaries.try_for_each(|line| print(line.as_bytes()))?;
+        for line in self.couriers.values().flat_map(|progress| &progress.deferred_summary) {
+            print(line.as_bytes())?;
+        }
+
         for courier in couriers {
             let name = &courier.name;
             let new_prefixes = self.new_prefixes.get(&courier.terms.key);
             if let Some((new, old)) = new_prefixes.zip(courier.remote_gives.as_ref())
                 && new != old
             {
-                let (new, old) = (format_prefixes(new), format_prefixes(old));
+                let new = format_prefixes(new);
+                let old = format_prefixes(old);
                 print_error(&format!(
                     "{name} now gives {new} instead of {old}; a reset removes all other keys \
                      imported from {name}"
                 ));
             }
+
             let Some(progress) = self.couriers.get(name) else { continue };
             if progress.responses > 0 {
                 let after = courier.answered.saturating_sub(progress.responses);
@@ -358,6 +385,7 @@ impl Importer<'_> {
                     print_error(&format!("can't check for refused requests: {}", failure.message));
                 }
             }
+
             if let Some(ahead) = courier.packed_at_ms.and_then(format_time_ahead) {
                 print_error(&format!("the clock of {name} is {ahead} ahead of this machine's"));
             }
@@ -374,8 +402,10 @@ impl Importer<'_> {
 
     /// Deletes or mentions each file that was not imported, or records an error for the file.
     fn handle_leftovers(&mut self, couriers: &[Summary]) -> Result<(), Failure> {
-        let (own_key, imported) = (self.key_pair.public(), &self.imported.clone());
+        let own_key = self.key_pair.public();
+        let imported = &self.imported.clone();
         let context = Context { own_key, couriers, imported, now_ms: now_ms() };
+
         for leftover in std::mem::take(&mut self.leftovers) {
             let message = context.explain(&leftover);
             match context.judge(&leftover) {
@@ -396,7 +426,9 @@ impl Importer<'_> {
                 _ => print_error(&format!("skipped {message}")),
             }
         }
-        if let Some(Summary { name, .. }) = context.courier(own_key).filter(|_| imported.is_empty())
+
+        if imported.is_empty()
+            && let Some(Summary { name, .. }) = context.courier(own_key)
         {
             let hint = "specify this cluster's own key with --key-file";
             self.errors
@@ -416,7 +448,8 @@ fn is_trailing_bytes_error(status: StatusCode, body: &[u8]) -> bool {
 /// the imported keys, the remote write requests that were applied or refused, and the responses to
 /// this cluster's requests.
 fn format_summary(summary: &ImportStatus, manifest: &Manifest) -> String {
-    let (revision, export_age) = (manifest.revision, format_age(manifest.packed_at_ms));
+    let revision = manifest.revision;
+    let export_age = format_age(manifest.packed_at_ms);
     let keys = match summary.keys {
         // `gives` lists the key prefixes that the sender exports.
         0 if manifest.gives.is_empty() => "no keys".to_owned(),
@@ -426,13 +459,20 @@ fn format_summary(summary: &ImportStatus, manifest: &Manifest) -> String {
             format!("{} as of revision {revision}, exported {export_age}", pluralize(keys, "key"))
         }
     };
-    let parts = [
-        summary.reset.then(|| "reset".to_owned()),
-        Some(keys),
-        (summary.requests > 0)
-            .then(|| format!("{} took effect", pluralize(summary.requests, "request"))),
-        (summary.refused > 0).then(|| format!("{} refused", pluralize(summary.refused, "request"))),
-        (summary.answers > 0).then(|| pluralize(summary.answers, "answer")),
-    ];
-    format!("{}: {}\n", summary.name, parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
+
+    let mut parts = Vec::new();
+    if summary.reset {
+        parts.push("reset".to_owned());
+    }
+    parts.push(keys);
+    if summary.requests > 0 {
+        parts.push(format!("{} took effect", pluralize(summary.requests, "request")));
+    }
+    if summary.refused > 0 {
+        parts.push(format!("{} refused", pluralize(summary.refused, "request")));
+    }
+    if summary.answers > 0 {
+        parts.push(pluralize(summary.answers, "answer"));
+    }
+    format!("{}: {}\n", summary.name, parts.join("; "))
 }

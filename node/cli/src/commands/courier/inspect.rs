@@ -34,16 +34,15 @@ pub(in crate::commands) fn run(args: &BundleArgs) -> Result<(), Failure> {
         let path = args.path.display();
         return Err(format!("{path} contains no bundle; check that the medium is mounted").into());
     }
+
     let key_pair = args.key.read_if_present()?;
-    let failures =
-        bundles.iter().filter_map(|bundle| print_bundle(args, bundle, key_pair.as_ref()).err());
-    report_errors(
-        invalid_files
-            .iter()
-            .map(ToString::to_string)
-            .chain(failures.map(|failure| failure.message))
-            .collect(),
-    )
+    let mut errors: Vec<_> = invalid_files.iter().map(ToString::to_string).collect();
+    for bundle in &bundles {
+        if let Err(failure) = print_bundle(args, bundle, key_pair.as_ref()) {
+            errors.push(failure.message);
+        }
+    }
+    report_errors(errors)
 }
 
 /// Prints a bundle's label, the unencrypted header with the sender, recipient, export time and
@@ -63,11 +62,13 @@ fn print_bundle(
         "exported",
         &format!("{}; {}", format_age(packed_at_ms), format_revisions(since, revision)),
     )?;
+
     // A bundle may be split into several files (parts), all of which must be present.
     bundle.check_parts()?;
     let Some(key_pair) = key_pair.filter(|key_pair| key_pair.public() == to) else {
         return print_field("contents", "not verified: requires the recipient's key (--key-file)");
     };
+
     // `check` decrypts each chunk and passes it to the closure, which prints the chunk if `--list`
     // is set. The closure can't return an error, so the first print error is saved.
     let mut list_result = Ok(());
@@ -77,6 +78,7 @@ fn print_bundle(
         }
     })?;
     list_result?;
+
     let one_way_suffix = if manifest.one_way { ", one way" } else { "" };
     // `gives` shows the key prefixes that the sender exports, and `holds` the numbers of keys,
     // requests and responses in the bundle.
@@ -88,32 +90,40 @@ fn print_bundle(
 /// Prints one line for each key or write request in a chunk of a bundle (a file from an air-gapped
 /// remote cluster). Prints nothing for other kinds of chunk.
 fn print_chunk(chunk: &Chunk) -> Result<(), Failure> {
+    match chunk {
+        Chunk::Keys(keys) => {
+            for entry in keys {
+                let key = table_cell(&entry.key);
+                let removed = if entry.value.is_none() { " (removed)" } else { "" };
+                print_field("key", &format!("{key}, revision {}{removed}", entry.revision))?;
+            }
+        }
+        Chunk::Requests(requests) => {
+            // The ignored field is the id of the sender's history when the request was made.
+            for (number, (_, request)) in requests {
+                print_field("request", &format!("{number}: {}", format_changes(request)))?;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Describes the changes of a write request, such as `put a, delete b`.
+fn format_changes(request: &Request) -> String {
     let put = |key: &String| format!("put {}", table_cell(key));
     let delete = |key: &String| format!("delete {}", table_cell(key));
-    match chunk {
-        Chunk::Keys(keys) => keys.iter().try_for_each(|entry| {
-            let removed = if entry.value.is_none() { " (removed)" } else { "" };
-            print_field(
-                "key",
-                &format!("{}, revision {}{removed}", table_cell(&entry.key), entry.revision),
-            )
-        }),
-        // The ignored field is the id of the sender's history when the request was made.
-        Chunk::Requests(requests) => requests.iter().try_for_each(|(number, (_, request))| {
-            let changes = match request {
-                // A `Write` changes one key, and is a deletion if it has no value. A `Change`
-                // changes several keys.
-                Request::Write(write) if write.value.is_some() => vec![put(&write.key)],
-                Request::Write(write) => vec![delete(&write.key)],
-                Request::Change(change) => {
-                    change.put.keys().map(put).chain(change.delete.iter().map(delete)).collect()
-                }
-                _ => Vec::new(),
-            };
-            print_field("request", &format!("{number}: {}", changes.join(", ")))
-        }),
-        _ => Ok(()),
-    }
+    let changes = match request {
+        // A `Write` changes one key, and is a deletion if it has no value. A `Change`
+        // changes several keys.
+        Request::Write(write) if write.value.is_some() => vec![put(&write.key)],
+        Request::Write(write) => vec![delete(&write.key)],
+        Request::Change(change) => {
+            change.put.keys().map(put).chain(change.delete.iter().map(delete)).collect()
+        }
+        _ => Vec::new(),
+    };
+    changes.join(", ")
 }
 
 fn print_field(name: &str, value: &str) -> Result<(), Failure> {

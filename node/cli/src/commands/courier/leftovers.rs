@@ -64,6 +64,7 @@ impl Leftover {
 }
 
 impl Context<'_> {
+    /// Decides whether files that were not imported can be deleted, or are a warning or an error.
     pub(super) fn judge(&self, leftover: &Leftover) -> Verdict {
         match (&leftover.cause, &leftover.label) {
             (_, Some(label)) if label.to != self.own_key => Verdict::Skipped,
@@ -80,12 +81,15 @@ impl Context<'_> {
     /// Returns the leftover's error message, or a better one if the sender or the recipient of a
     /// bundle for another key is known.
     pub(super) fn explain(&self, leftover: &Leftover) -> String {
-        let (name, own_key) = (leftover.name(), self.own_key);
+        let name = leftover.name();
+        let own_key = self.own_key;
+
         let misaddressed = leftover.label.filter(|label| label.to != own_key);
         let message = misaddressed.and_then(|Label { from, to, .. }| {
             if let Some(Summary { name: recipient, .. }) = self.courier(to) {
                 return Some(format!("{name}: encrypted for another recipient, {recipient}"));
             }
+
             let sender = &self.courier(from)?.name;
             Some(format!(
                 "{name}: encrypted for another recipient, {to}; check --key-file. If this \

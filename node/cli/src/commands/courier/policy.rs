@@ -40,15 +40,18 @@ pub(super) async fn add(client_args: &ClientArgs, args: &AddArgs) -> Result<(), 
     let policy =
         Policy { key: *key, gives: gives.clone(), accepts: accepts.clone(), one_way: *one_way };
     let before = if *replace { fetch_couriers(client_args).await? } else { Vec::new() };
+
     let path = format!("{}?replace={replace}", courier_path(name));
     let request = ClientRequest::idempotent(Method::PUT, path, serde_json::to_vec(&policy)?);
     send_request(client_args, &request).await?;
+
     let summary = format!(
         "{name} gets {}, and may change {}",
         format_prefixes(gives),
         format_prefixes(accepts)
     );
     print(format!("{summary}\n").as_bytes())?;
+
     let before = before.iter().find(|courier| courier.name == *name);
     let mut warnings = before.map_or_else(Vec::new, |before| replacement_warnings(before, &policy));
     warnings.extend(accepts.iter().filter_map(|prefix| pattern_warning("--accepts", prefix)));
@@ -56,7 +59,9 @@ pub(super) async fn add(client_args: &ClientArgs, args: &AddArgs) -> Result<(), 
     if let Ok(Some(details)) = fetch_details(client_args, name).await {
         warnings.extend(export_warnings(&details));
     }
-    warnings.iter().for_each(|warning| print_error(warning));
+    for warning in &warnings {
+        print_error(warning);
+    }
     Ok(())
 }
 
@@ -70,7 +75,9 @@ pub(super) async fn rekey(
         let hint = format!("specify the key that `holm courier key` prints at {name}");
         return Err(format!("this is the key of this cluster itself; {hint}").into());
     }
-    let (path, body) = (format!("{}/key", courier_path(name)), json!({ "key": key }).to_string());
+
+    let path = format!("{}/key", courier_path(name));
+    let body = json!({ "key": key }).to_string();
     send_request(client_args, &ClientRequest::idempotent(Method::PUT, path, body)).await?;
     print(
         format!("{name} has the key {key}; its prefixes, keys and requests are kept\n").as_bytes(),
@@ -79,7 +86,10 @@ pub(super) async fn rekey(
 
 /// Describes the consequences of replacing the policy of the courier `before` with `policy`.
 fn replacement_warnings(before: &Summary, policy: &Policy) -> Vec<String> {
-    let (name, old, mut warnings) = (&before.name, &before.terms, Vec::new());
+    let name = &before.name;
+    let old = &before.terms;
+    let mut warnings = Vec::new();
+
     let is_dropped = old.gives.iter().any(|prefix| !policy.gives(prefix))
         || old.accepts.iter().any(|prefix| !policy.accepts(prefix))
         || old.one_way && !policy.one_way;
@@ -99,6 +109,7 @@ fn replacement_warnings(before: &Summary, policy: &Policy) -> Vec<String> {
             warnings.push("`holm courier rekey` replaces a key and keeps the prefixes".to_owned());
         }
     }
+
     if old.exported_prefixes() != policy.exported_prefixes() || old.one_way != policy.one_way {
         warnings.push(format!(
             "{name} must import the next bundle with --reset, unless that bundle is its first"
@@ -117,8 +128,10 @@ pub(super) fn export_warnings(details: &CourierDetails) -> Vec<String> {
         )),
         None => pattern_warning("--gives", &empty.prefix),
     });
+
     let expiring = details.first_ttl_key.as_ref().map(|first| {
-        let (name, count) = (&details.summary.name, details.ttl_keys);
+        let name = &details.summary.name;
+        let count = details.ttl_keys;
         format!(
             "keys with a TTL are not exported, so {name} will lack `{first}` ({count} in total)"
         )
@@ -131,6 +144,7 @@ fn pattern_warning(flag: &str, prefix: &str) -> Option<String> {
     if !prefix.contains([',', '*']) {
         return None;
     }
+
     let items = prefix.split(',').map(str::trim).filter(|item| !item.is_empty());
     let intended: Vec<_> = items.map(|item| item.trim_end_matches('*').to_owned()).collect();
     let suggestion = format_flags(flag, &intended)

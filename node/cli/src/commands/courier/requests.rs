@@ -5,6 +5,7 @@ use super::{courier_path, pluralize};
 use crate::client::ClientRequest;
 use crate::commands::client::fetch_json;
 use crate::commands::{ClientArgs, Failure, Output, print, print_error, table_cell};
+use axum::http::StatusCode;
 use holm_server::http::store::couriers::requests::{RequestEntry, RequestOutcome, RequestPage};
 use holm_server::terminal::{align_columns, escape};
 
@@ -43,6 +44,7 @@ pub(super) async fn list(client_args: &ClientArgs, args: &RequestsArgs) -> Resul
         Ok(())
     })
     .await?;
+
     match args.output {
         Output::Json => Ok(()),
         Output::Table if rows.len() == 1 => print(b"no requests\n"),
@@ -64,10 +66,12 @@ pub(super) async fn answer(
         let hint = format!("export a bundle to {name}, then import a bundle from there");
         return Err(format!("{subject} waits for a courier; {hint}").into());
     };
+
     print(format!("{status} {}\n", entry.body).as_bytes())?;
-    if status != 200 {
+    if status != StatusCode::OK.as_u16() {
         return Err(format!("{name} refused {subject}: {}", format_refusal(&entry)).into());
     }
+
     // Scripts parse standard output, so the request is named on standard error.
     print_error(&format!("{name} applied {subject}"));
     Ok(())
@@ -81,14 +85,20 @@ pub(super) async fn report_refusals(
 ) -> Result<(), Failure> {
     let mut refused = 0_usize;
     for_each_request(client_args, name, after, |entry| {
-        refused += usize::from(entry.outcome == RequestOutcome::Refused);
-        if entry.outcome != RequestOutcome::Refused || refused > REFUSALS_SHOWN_MAX {
+        if entry.outcome != RequestOutcome::Refused {
             return Ok(());
         }
-        let (subject, reason) = (format_subject(entry), format_refusal(entry));
+        refused += 1;
+        if refused > REFUSALS_SHOWN_MAX {
+            return Ok(());
+        }
+
+        let subject = format_subject(entry);
+        let reason = format_refusal(entry);
         print(format!("{name} refused {subject}: {reason}\n").as_bytes())
     })
     .await?;
+
     if refused > REFUSALS_SHOWN_MAX {
         let more = pluralize((refused - REFUSALS_SHOWN_MAX) as u64, "more request");
         // A courier's name needs no quotes in a shell.
@@ -108,7 +118,10 @@ async fn for_each_request(
     loop {
         let request = ClientRequest::get(format!("{}/requests?after={after}", courier_path(name)));
         let page: RequestPage = fetch_json(client_args, &request).await?;
-        page.requests.iter().try_for_each(&mut visit)?;
+        for entry in &page.requests {
+            visit(entry)?;
+        }
+
         match page.requests.last() {
             Some(last) if page.more => after = last.request,
             _ => return Ok(()),
@@ -128,6 +141,7 @@ fn format_change(entry: &RequestEntry) -> Option<String> {
     let puts = keys.put.iter().map(|key| format!("put {}", table_cell(key)));
     let deletes = keys.delete.iter().map(|key| format!("delete {}", table_cell(key)));
     let shown = puts.chain(deletes).take(KEYS_SHOWN_MAX).collect::<Vec<_>>().join(", ");
+
     Some(match keys.put.len() + keys.delete.len() {
         0 => "no change".to_owned(),
         1..=KEYS_SHOWN_MAX => shown,

@@ -23,18 +23,23 @@ pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
     #[cfg(unix)]
     builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
     let temporary = builder.tempdir_in(parent_directory(dir))?;
-    let (root, client) = (temporary.path(), temporary.path().join("client"));
+    let root = temporary.path();
+
     let addresses = |member: &Member| ListenAddresses {
         listen: member.address.clone(),
         http: default_http_address(setup.topology(), member).replace(LOOPBACK, http_host(member)),
     };
     setup.write(root, addresses, "")?;
+
+    let client = root.join("client");
     create_private_directory(&client)?;
     let ca = Authority::create(&root.join("ca.key"), &client.join("ca.pem"))?;
     let token = Token::generate()?;
     let text = Zeroizing::new(format!("{}\n", token.reveal()));
     write_new(&client.join("admin.token"), text.as_bytes())?;
-    let (mut endpoints, mut expiry) = (Vec::new(), String::new());
+
+    let mut endpoints = Vec::new();
+    let mut expiry = String::new();
     // With a certificate from this CA, the witness could get clients to send it their tokens.
     for member in setup.topology().members.iter().filter(|member| !member.is_witness()) {
         expiry =
@@ -45,10 +50,14 @@ pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
         endpoints.push(format!("https://{}", addresses(member).http));
     }
     endpoints.dedup();
+
+    // The script must name the directory's path after the rename.
     let final_client = std::path::absolute(dir.join("client"))?;
     write_new(&client.join("env.sh"), client_script(&endpoints, &final_client).as_bytes())?;
+
     fs::rename(root, dir)?;
     sync_directory(parent_directory(dir))?;
+
     let script = shell_path(&dir.join("client/env.sh")).unwrap_or_else(|| "client/env.sh".into());
     Ok(format!(
         "\nclient/ has the CA certificate, the admin token and the client's settings:\n    \

@@ -18,11 +18,13 @@ pub(super) async fn export(
     prefix: &str,
     consistency: Consistency,
 ) -> Result<(), Failure> {
-    let (mut since, mut records) = (None, 0);
-    let (mut rounds, mut spool) = (Rounds::default(), Spool::default());
+    let mut since = None;
+    let mut records = 0;
+    let mut rounds = Rounds::default();
+    let mut spool = Spool::default();
+
     while StdoutWriter::has_reader() {
-        let page =
-            fetch_page(client_args, courier, (prefix, since.as_deref()), consistency).await?;
+        let page = fetch_page(client_args, courier, prefix, since.as_deref(), consistency).await?;
         if since.is_none() {
             print(header_line().as_bytes())?;
         } else if page.reset {
@@ -30,6 +32,7 @@ pub(super) async fn export(
                         keys were deleted meanwhile; run it again"
                 .into());
         }
+
         rounds.record(&page)?;
         let lines: String = page.keys.iter().map(to_line).collect();
         if rounds.count <= STREAMED_ROUNDS_MAX {
@@ -38,8 +41,11 @@ pub(super) async fn export(
             spool.write(&lines)?;
         }
         records += page.keys.len();
+
         if !page.more {
-            spool.into_lines()?.try_for_each(|line| print((line? + "\n").as_bytes()))?;
+            for line in spool.into_lines()? {
+                print((line? + "\n").as_bytes())?;
+            }
             if records == 0 && !prefix.is_empty() {
                 print_error(&format!("no key starts with `{prefix}`"));
             }

@@ -64,6 +64,7 @@ pub(super) fn to_line(value: &impl Serialize) -> String {
     if json.is_ascii() {
         return json + "\n";
     }
+
     let mut line = String::new();
     for unit in json.encode_utf16() {
         match u8::try_from(unit).ok().filter(u8::is_ascii) {
@@ -111,18 +112,22 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
+    /// Returns the next record, and checks any header or trailer before it.
     fn read_record(&mut self) -> Result<Option<Record>, String> {
         while let Some(line) = self.next_line()? {
             self.is_empty = false;
             match (line.holm_export, line.records, self.records_since_header) {
+                // A record.
                 (None, None, count) => {
                     self.records_since_header = count.map(|count| count + 1);
                     return line.into_record().map(Some);
                 }
+                // A header.
                 (Some(VERSION), _, None) => self.records_since_header = Some(0),
                 (Some(version), _, None) => {
                     return Err(format!("the export has format version {version}; upgrade holm"));
                 }
+                // A trailer with the right number of records.
                 (None, records, count) if records == count => self.records_since_header = None,
                 _ => {
                     return Err(format!("the export has missing or added lines; {TRUNCATED_HINT}"));
@@ -143,10 +148,12 @@ impl<R: BufRead> Reader<R> {
             if bytes.len() > LINE_BYTES_MAX {
                 return Err(format!("the line exceeds {LINE_BYTES_MAX} bytes; {RECORD_HINT}"));
             }
+
             let text = to_utf8(&bytes).map_err(|problem| format!("the text {problem}"))?;
             if text.trim().is_empty() {
                 continue;
             }
+
             // serde would also accept an array of the fields.
             let is_object = text.trim_start().starts_with('{');
             let line =
@@ -168,6 +175,9 @@ impl<R: BufRead> Reader<R> {
     fn read_line(&mut self) -> io::Result<Vec<u8>> {
         let mut input = (&mut self.input).take(LINE_BYTES_MAX as u64 + 1);
         let mut line = Vec::new();
+
+        // UTF-16 shows in the first two bytes, as a byte order mark or as the zero byte of an ASCII
+        // character.
         let line_feed = match self.line_feed {
             Some(line_feed) => line_feed,
             None => {
@@ -179,6 +189,8 @@ impl<R: BufRead> Reader<R> {
                 })
             }
         };
+
+        // In UTF-16, the same bytes at an odd offset belong to two other characters.
         while !(line.ends_with(line_feed) && line.len().is_multiple_of(line_feed.len())) {
             if input.read_until(line_feed[line_feed.len() - 1], &mut line)? == 0 {
                 break;
@@ -195,6 +207,7 @@ impl Line {
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
             return Err(format!("the key has {} bytes; use 1 to {KEY_BYTES_MAX}", key.len()));
         }
+
         let value = match (self.value, self.text, self.removed) {
             (None, None, true) => return Ok((key, None)),
             (None, Some(text), false) => text.into_bytes(),
@@ -204,6 +217,7 @@ impl Line {
                 return Err(format!("`{key}` needs one of value, text and removed; {RECORD_HINT}"));
             }
         };
+
         if value.len() > VALUE_BYTES_MAX {
             let length = value.len();
             return Err(format!("the value has {length} bytes; use at most {VALUE_BYTES_MAX}"));
@@ -219,13 +233,16 @@ impl Line {
 /// does not matter, and that the records of a valid export survive a round trip.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn fuzz(data: &[u8]) -> bool {
+    const BUFFER_BYTES: usize = 4_096;
+
     let read = |bytes: &[u8], buffer_bytes| {
         let mut reader = Reader::new(io::BufReader::with_capacity(buffer_bytes, bytes));
         std::iter::from_fn(|| reader.next_record().transpose()).collect::<Result<Vec<_>, _>>()
     };
-    let records = read(data, 4_096);
+    let records = read(data, BUFFER_BYTES);
     assert_eq!(read(data, 1), records);
     let Ok(records) = records else { return false };
+
     let to_json = |(key, put): &Record| match put {
         Some(Put { value, ttl_ms }) => {
             json!({ "key": key, "value": Base64::encode_string(value), "ttl_ms": ttl_ms })
@@ -235,7 +252,7 @@ pub(crate) fn fuzz(data: &[u8]) -> bool {
     let lines: String = records.iter().map(|record| to_line(&to_json(record))).collect();
     let export = [header_line(), lines, trailer_line(records.len(), 0)].concat();
     assert!(is_export(export.as_bytes()));
-    assert_eq!(read(export.as_bytes(), 4_096), Ok(records));
+    assert_eq!(read(export.as_bytes(), BUFFER_BYTES), Ok(records));
     true
 }
 

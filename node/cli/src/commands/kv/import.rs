@@ -1,6 +1,6 @@
 //! `holm kv import`: validates a whole export, then writes its keys in batches.
 
-use super::export_file::{Reader, Record};
+use super::export_file::Reader;
 use super::write_request;
 use crate::client::ClientRequest;
 use crate::commands::client::send_request;
@@ -18,6 +18,8 @@ use std::path::Path;
 
 /// An upper bound on the JSON around one record in a request.
 const RECORD_OVERHEAD_BYTES: usize = 128;
+/// The most bytes that JSON needs to escape one byte, as in `\u001f`.
+const ESCAPED_BYTES_MAX: usize = 6;
 
 /// Imports the file at `path`, or standard input if `path` is `-`.
 pub(super) async fn import(client_args: &ClientArgs, path: &Path) -> Result<(), Failure> {
@@ -25,6 +27,7 @@ pub(super) async fn import(client_args: &ClientArgs, path: &Path) -> Result<(), 
     let Input { name, file } = Input::open(path).map_err(|problem| format!("{problem}; {hint}"))?;
     let (file, total) =
         validate(file).map_err(|problem| format!("nothing was imported: {name}: {problem}"))?;
+
     let mut importer =
         Importer { client_args, batch: BTreeMap::new(), bytes: 0, added: 0, done: 0 };
     if let Err(Failure { code, message }) = importer.run(Reader::new(BufReader::new(file))).await {
@@ -34,6 +37,7 @@ pub(super) async fn import(client_args: &ClientArgs, path: &Path) -> Result<(), 
             message: format!("{progress}, and can be repeated: {message}"),
         });
     }
+
     print(format!("imported {total} record{}\n", if total == 1 { "" } else { "s" }).as_bytes())
 }
 
@@ -46,11 +50,13 @@ fn validate(mut input: File) -> Result<(File, u64), String> {
     let copy = start.is_none().then(tempfile::tempfile).transpose().map_err(|error| {
         format!("can't create a temporary file: {error}; set TMPDIR, or specify a file")
     })?;
+
     let mut reader = Reader::new(BufReader::new(Tee { input: &input, copy: copy.as_ref() }));
     let mut count = 0;
     while reader.next_record()?.is_some() {
         count += 1;
     }
+
     let mut file = copy.unwrap_or(input);
     file.seek(SeekFrom::Start(start.unwrap_or(0))).map_err(|error| error.to_string())?;
     Ok((file, count))
@@ -90,19 +96,20 @@ struct Importer<'a> {
 
 impl Importer<'_> {
     async fn run(&mut self, mut reader: Reader<BufReader<File>>) -> Result<(), Failure> {
-        while let Some(record) = reader.next_record()? {
-            self.add(record).await?;
+        while let Some((key, put)) = reader.next_record()? {
+            self.add(key, put).await?;
         }
         self.flush().await
     }
 
-    async fn add(&mut self, (key, put): Record) -> Result<(), Failure> {
+    /// Adds a write to the batch, or a deletion if `put` is `None`. Sends a full batch first.
+    async fn add(&mut self, key: String, put: Option<Put>) -> Result<(), Failure> {
         let value_bytes = put.as_ref().map_or(0, |put| Base64::encoded_len(&put.value));
-        // JSON may need six bytes to escape one byte of the key.
-        let bytes = 6 * key.len() + value_bytes + RECORD_OVERHEAD_BYTES;
+        let bytes = ESCAPED_BYTES_MAX * key.len() + value_bytes + RECORD_OVERHEAD_BYTES;
         if self.batch.len() == CHANGED_KEYS_MAX || self.bytes + bytes > VALUE_BYTES_MAX {
             self.flush().await?;
         }
+
         self.added += 1;
         match put {
             // In base64, this value exceeds the limit of a request body, so send it unencoded.
@@ -118,11 +125,14 @@ impl Importer<'_> {
         }
     }
 
+    /// Sends the batch as one transaction.
     async fn flush(&mut self) -> Result<(), Failure> {
         if self.batch.is_empty() {
             return Ok(());
         }
-        let (mut put, mut delete) = (Map::new(), Vec::new());
+
+        let mut put = Map::new();
+        let mut delete = Vec::new();
         for (key, record) in std::mem::take(&mut self.batch) {
             match record {
                 Some(Put { value, ttl_ms }) => {
@@ -135,6 +145,7 @@ impl Importer<'_> {
             }
         }
         self.bytes = 0;
+
         let body = json!({ "put": put, "delete": delete }).to_string();
         self.send(&ClientRequest::idempotent(Method::POST, "/v1/kv", body)).await
     }

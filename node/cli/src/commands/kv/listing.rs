@@ -26,28 +26,38 @@ pub(super) async fn list(
     client_args: &ClientArgs,
     courier: Option<&str>,
     prefix: &str,
-    (output, fields): (Output, Fields),
+    output: Output,
+    fields: Fields,
     consistency: Consistency,
 ) -> Result<(), Failure> {
-    let (mut listing, mut rounds, mut since) = (Listing::default(), Rounds::default(), None);
+    let mut listing = Listing::default();
+    let mut rounds = Rounds::default();
+    let mut since = None;
     loop {
         let mut page =
-            fetch_page(client_args, courier, (prefix, since.as_deref()), consistency).await?;
+            fetch_page(client_args, courier, prefix, since.as_deref(), consistency).await?;
         rounds.record(&page)?;
         if fields == Fields::Keys {
-            page.keys.iter_mut().for_each(|change| change.value = None);
+            for change in &mut page.keys {
+                change.value = None;
+            }
         }
+
         since = page.more.then(|| page.since.clone());
         listing.apply(page)?;
         if since.is_none() {
             break;
         }
     }
-    if let Some(name) = courier.filter(|_| listing.last_key.is_none()) {
+
+    if listing.last_key.is_none()
+        && let Some(name) = courier
+    {
         explain_empty_listing(client_args, name, prefix).await;
     }
+
     listing.for_each_batch(|keys| {
-        let text = if (output, fields) == (Output::Table, Fields::Keys) {
+        let text = if output == Output::Table && fields == Fields::Keys {
             keys.iter().map(|change| escape(&change.key) + "\n").collect()
         } else {
             format_changes(keys.iter(), output)?
@@ -67,10 +77,12 @@ struct Listing {
 }
 
 impl Listing {
+    /// Adds a page to the listing. A page with `reset` starts the listing again.
     fn apply(&mut self, page: Changes) -> Result<(), Failure> {
         if page.reset {
             *self = Self::default();
         }
+
         for change in page.keys {
             if Some(&change.key) <= self.last_key.as_ref() {
                 self.changes.insert(change.key.clone(), change);
@@ -88,14 +100,23 @@ impl Listing {
         mut visit: impl FnMut(Vec<Change>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let mut changes = self.changes.into_values().peekable();
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for line in self.sorted.into_lines()? {
             let line = line?;
             let listed: Change = serde_json::from_str(&line)?;
-            let earlier = std::iter::from_fn(|| changes.next_if(|change| change.key < listed.key));
-            batch.extend(earlier.filter(|change| !change.removed));
-            let latest = changes.next_if(|change| change.key == listed.key).or(Some(listed));
-            batch.extend(latest.filter(|change| !change.removed));
+
+            while let Some(earlier) = changes.next_if(|change| change.key < listed.key) {
+                if !earlier.removed {
+                    batch.push(earlier);
+                }
+            }
+
+            let latest = changes.next_if(|change| change.key == listed.key).unwrap_or(listed);
+            if !latest.removed {
+                batch.push(latest);
+            }
+
             bytes += line.len();
             if bytes >= BATCH_BYTES_MAX {
                 visit(std::mem::take(&mut batch))?;
@@ -115,6 +136,7 @@ pub(super) async fn print_ttl(
 ) -> Result<(), Failure> {
     let path = format!("/v1/kv?key={}", percent_encode(key));
     let page = fetch(client_args, courier, &path, consistency).await?;
+
     let missing = || format!("no such key: there is no key `{key}`; it may have expired");
     let ttl_ms = page.keys.first().ok_or_else(missing)?.ttl_ms;
     print(ttl_ms.map_or_else(|| "none\n".to_owned(), |ttl_ms| format!("{ttl_ms}ms\n")).as_bytes())
@@ -124,7 +146,8 @@ pub(super) async fn print_ttl(
 pub(super) async fn fetch_page(
     client_args: &ClientArgs,
     courier: Option<&str>,
-    (prefix, since): (&str, Option<&str>),
+    prefix: &str,
+    since: Option<&str>,
     consistency: Consistency,
 ) -> Result<Changes, Failure> {
     fetch(client_args, courier, &page_path(prefix, since), consistency).await
@@ -197,6 +220,7 @@ impl KeyMirror {
         if reset {
             self.unconfirmed = self.keys.keys().cloned().collect();
         }
+
         let mut changed = Vec::new();
         for change in keys {
             self.unconfirmed.remove(&change.key);
@@ -205,8 +229,9 @@ impl KeyMirror {
             // absent key. Compare values as well as revisions, because after a disaster recovery
             // the same revision may denote a different value.
             let is_known = current.map_or(change.removed, |current| {
-                (current.revision, &current.value) == (change.revision, &change.value)
+                current.revision == change.revision && current.value == change.value
             });
+
             if change.removed {
                 self.keys.remove(&change.key);
             } else {
@@ -216,12 +241,14 @@ impl KeyMirror {
                 changed.push(change);
             }
         }
+
         if !more {
             for key in std::mem::take(&mut self.unconfirmed) {
                 self.keys.remove(&key);
                 changed.push(Change { key, revision, value: None, ttl_ms: None, removed: true });
             }
         }
+
         self.since = Some(since);
         changed
     }
@@ -251,6 +278,7 @@ fn row(change: &Change) -> Vec<String> {
             text.map_or_else(|| format!("({length} bytes)"), |text| table_cell(text.trim_end()))
         }
     };
+
     let expiry = change.ttl_ms.map(|ttl_ms| format!("(expires in {})", format_ttl(ttl_ms)));
     // A key is never shortened, because keys often differ only at the end.
     vec![change.key.clone(), change.revision.to_string(), value, expiry.unwrap_or_default()]
@@ -258,12 +286,16 @@ fn row(change: &Change) -> Vec<String> {
 
 /// Formats a TTL in its two largest units, such as `1h 59m`, after rounding up to whole seconds.
 fn format_ttl(ttl_ms: u64) -> String {
+    const MINUTE_S: u64 = 60;
+    const HOUR_S: u64 = 60 * MINUTE_S;
+    const DAY_S: u64 = 24 * HOUR_S;
+
     let seconds = ttl_ms.div_ceil(1000);
     match seconds {
-        ..60 => format!("{seconds}s"),
-        60..3600 => format!("{}m {}s", seconds / 60, seconds % 60),
-        3600..86_400 => format!("{}h {}m", seconds / 3600, seconds / 60 % 60),
-        _ => format!("{}d {}h", seconds / 86_400, seconds / 3600 % 24),
+        ..MINUTE_S => format!("{seconds}s"),
+        MINUTE_S..HOUR_S => format!("{}m {}s", seconds / MINUTE_S, seconds % MINUTE_S),
+        HOUR_S..DAY_S => format!("{}h {}m", seconds / HOUR_S, seconds % HOUR_S / MINUTE_S),
+        _ => format!("{}d {}h", seconds / DAY_S, seconds % DAY_S / HOUR_S),
     }
 }
 

@@ -22,9 +22,11 @@ pub(super) struct Rounds {
 impl Rounds {
     /// Fails if `page` starts one round too many.
     pub(super) fn record(&mut self, page: &Changes) -> Result<(), Failure> {
+        // A new round begins with a page that has only changes made since the current one began.
         if page.reset || page.keys.iter().all(|change| change.revision > self.revision) {
             *self = Self { count: self.count + 1, revision: page.revision };
         }
+
         if page.more && self.count > ROUNDS_MAX {
             return Err("the keys change faster than they can be read; use a narrower prefix or \
                         a closer member, or `holm backup`"

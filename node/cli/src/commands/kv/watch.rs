@@ -42,6 +42,7 @@ async fn follow(
     let mut mirror = KeyMirror::default();
     let next_request =
         |mirror: &KeyMirror| with_courier(courier, ClientRequest::get(mirror.next_path(prefix)));
+
     // A member never holds the first request, which has no cursor.
     let mut response = client_args.send(&next_request(&mirror)).await?;
     loop {

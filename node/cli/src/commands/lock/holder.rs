@@ -40,11 +40,13 @@ pub(in crate::commands) async fn run(args: &LockArgs) -> Result<u8, Failure> {
     // Resolved before the wait, during which an upgrade may replace the file.
     let program = std::env::current_exe()
         .unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into());
+
     let not_started = |failure| Failure { code: EXIT_NOT_STARTED, ..failure };
     let lock = Lock::acquire(args).await.map_err(not_started)?.ok_or_else(|| Failure {
         code: EXIT_BUSY,
         message: format!("the lock `{}` is held; try again, or use a longer --wait", args.name),
     })?;
+
     let mut job = match lock.start(&program).await {
         Ok(job) => job,
         Err(failure) => {
@@ -52,16 +54,20 @@ pub(in crate::commands) async fn run(args: &LockArgs) -> Result<u8, Failure> {
             return Err(not_started(failure));
         }
     };
+
     let code = tokio::select! {
         biased;
         code = lock.supervise(&mut job) => code,
         () = lock.keep_alive() => None,
     };
+
+    // The lock is released only if no process of the command is left.
     if !job.kill().await {
         print_error("warning: a process of the command survived SIGKILL; end it yourself");
     } else if code.is_some() {
         lock.release().await;
     }
+
     code.ok_or_else(|| {
         let default = "no renewal succeeded in time; check the cluster, or use a longer --ttl";
         let cause = lock.error.take().unwrap_or_else(|| default.into());
@@ -89,12 +95,15 @@ struct Lock<'a> {
 impl<'a> Lock<'a> {
     /// Waits for the claim. Returns `None` after `--wait`.
     async fn acquire(args: &'a LockArgs) -> Result<Option<Self>, Failure> {
-        let (name, start) = (percent_encode(&args.name), now());
+        let name = percent_encode(&args.name);
+        let start = now();
         let has_time = || args.wait.is_none_or(|wait| now() < start + wait);
+
         // The idempotency key identifies the holder, so it is random despite `--idempotency-key`.
         let path = format!("/v1/claims/{name}?time_ms={}", args.ttl.as_millis());
         let claim = ClientRequest::idempotent(Method::PUT, path, "");
         let read = ClientRequest::get(format!("/v1/rendezvous/{name}"));
+
         loop {
             let renewed_at = Cell::new(now());
             let response = args.client_args.send_within(&claim, args.client_args.timeout).await?;
@@ -108,9 +117,11 @@ impl<'a> Lock<'a> {
                     return Ok(Some(lock));
                 }
             }
+
             if !has_time() {
                 return Ok(None);
             }
+
             // Unlike an attempt to acquire the claim, a read appends nothing to the log.
             for _ in (0..POLLS_MAX).take_while(|_| has_time()) {
                 sleep(POLL_INTERVAL).await;
@@ -122,13 +133,16 @@ impl<'a> Lock<'a> {
         }
     }
 
+    /// Starts the command, unless so much of the TTL has passed that it would be terminated.
     async fn start(&self, program: &Path) -> Result<Job, Failure> {
         let job = Job::spawn(program, self.args, self.token, self.deadline(KILL_PERCENT));
         let job = job.map_err(|error| format!("can't start {}: {error}", program.display()))?;
+
         if self.is_due(TERMINATE_PERCENT) {
             job.kill().await;
             return Err("acquiring the lock took most of its TTL; use a longer --ttl".into());
         }
+
         job.signal(Signal::CONT);
         Ok(job)
     }
@@ -136,19 +150,23 @@ impl<'a> Lock<'a> {
     /// Waits until the job has exited or must be killed. Returns the command's exit code, or `None`
     /// if the lock was lost.
     async fn supervise(&self, job: &mut Job) -> Option<u8> {
-        let (mut grace_end, mut is_lost) = (None, false);
+        let mut grace_end = None;
+        let mut is_lost = false;
         loop {
             job.tick().await;
             // The watchdog may have acted on the previous deadline while this process was stopped.
             if !job.extend(self.deadline(KILL_PERCENT)) {
                 return None;
             }
+
+            // SIGTERM is sent once: when the lock is lost, or to what the command has left running.
             is_lost |= job.exit_code.is_none() && self.is_due(TERMINATE_PERCENT);
             if grace_end.is_none() && (is_lost || job.exit_code.is_some()) {
                 job.signal(Signal::TERM);
                 grace_end =
                     Some(if is_lost { self.deadline(KILL_PERCENT) } else { now() + GRACE_PERIOD });
             }
+
             if grace_end.is_some_and(|end| job.is_gone || now() >= end) {
                 return job.exit_code.filter(|_| !is_lost);
             }
@@ -163,6 +181,7 @@ impl<'a> Lock<'a> {
             while !self.is_due(RENEW_PERCENT) {
                 sleep(self.deadline(RENEW_PERCENT).saturating_sub(now()).min(POLL_INTERVAL)).await;
             }
+
             match self.renew(timeout).await {
                 Ok(true) => {}
                 Ok(false) => return,
@@ -174,25 +193,33 @@ impl<'a> Lock<'a> {
     /// Renews the claim, and returns whether it is still valid.
     async fn renew(&self, timeout: Duration) -> Result<bool, Failure> {
         let path = format!("{}&time_ms={}", self.path(), self.args.ttl.as_millis());
-        let (request, sent_at) = (ClientRequest::idempotent(Method::PUT, path, ""), now());
+        let request = ClientRequest::idempotent(Method::PUT, path, "");
+        let sent_at = now();
         let response = self.args.client_args.send_within(&request, timeout).await?;
+
         let has_ended = response.status == StatusCode::PRECONDITION_FAILED;
         let response = check_status(response);
         self.error.set(response.as_ref().err().cloned());
-        if !has_ended {
-            // A proxy's own page with status 200 renews nothing.
-            let body = response?.json::<Value>();
-            body.filter(|body| body["token"] == self.token).ok_or(NOT_HOLM_ERROR)?;
-            self.renewed_at.set(sent_at);
+        if has_ended {
+            return Ok(false);
         }
-        Ok(!has_ended)
+
+        // A proxy's own page with status 200 renews nothing.
+        let body = response?.json::<Value>();
+        body.filter(|body| body["token"] == self.token).ok_or(NOT_HOLM_ERROR)?;
+        self.renewed_at.set(sent_at);
+        Ok(true)
     }
 
     async fn release(&self) {
         let request = ClientRequest { method: Method::DELETE, ..ClientRequest::get(self.path()) };
         let response = self.args.client_args.send(&request).await;
+
         // A retry gets 412 if an earlier attempt has succeeded.
-        if !response.is_ok_and(|response| matches!(response.status.as_u16(), 200 | 412)) {
+        let is_released = response.is_ok_and(|response| {
+            matches!(response.status, StatusCode::OK | StatusCode::PRECONDITION_FAILED)
+        });
+        if !is_released {
             print_error("warning: can't release the lock; it expires after its TTL");
         }
     }
@@ -201,6 +228,7 @@ impl<'a> Lock<'a> {
         format!("/v1/claims/{}?token={}", percent_encode(&self.args.name), self.token)
     }
 
+    /// Returns the time at which `percent` of the TTL has passed since the last renewal.
     fn deadline(&self, percent: u32) -> Duration {
         self.renewed_at.get() + self.args.ttl * percent / 100
     }

@@ -19,6 +19,13 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::signal::unix::{self, SignalKind};
 
+/// The exit codes follow the conventions of shells.
+const EXIT_NOT_EXECUTABLE: u8 = 126;
+const EXIT_NOT_FOUND: u8 = 127;
+const EXIT_SIGNAL_BASE: i32 = 128;
+
+/// The size of a deadline in the watchdog's pipe.
+const DEADLINE_BYTES: usize = size_of::<u64>();
 /// The interval between checks of the processes and the clock.
 const TICK: Duration = Duration::from_millis(25);
 const FORWARDED_SIGNALS: [Signal; 9] = [
@@ -58,23 +65,30 @@ impl Job {
         // In a container, process 1 may not reap orphans, whose zombies would stay in the group.
         #[cfg(target_os = "linux")]
         let _ = process::set_child_subreaper(Some(process::getpid()));
+
         let mut command = Command::new(program);
         command.args(["lock-helper", "exec", &std::process::id().to_string(), "--"]);
         command.env("HOLM_LOCK_NAME", &args.name).env("HOLM_LOCK_TOKEN", token.to_string());
         let group = Pid::from_child(&command.args(&args.command).spawn()?);
+
         // Installed after the spawn, so that the command inherits ignored signals, as from `nohup`.
-        let listen = |it: Signal| Ok((it, unix::signal(SignalKind::from_raw(it.as_raw()))?));
+        let listen =
+            |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         let signals = FORWARDED_SIGNALS.into_iter().map(listen).collect::<io::Result<_>>()?;
+
+        // The child stops itself once it has created its process group.
         let status = process::waitpid(Some(group), WaitOptions::UNTRACED)?;
         if !status.is_some_and(|(_, status)| status.stopped()) {
             return Err(io::Error::other("the child process exited early"));
         }
+
         let (reader, mut pipe) = io::pipe()?;
-        pipe.write_all(&deadline.as_millis().to_le_bytes()[..8])?;
+        pipe.write_all(&deadline.as_millis().to_le_bytes()[..DEADLINE_BYTES])?;
         let mut watchdog = Command::new(program);
         watchdog.args(["lock-helper", "watchdog", &group.as_raw_nonzero().to_string()]);
         watchdog.stdin(reader).stdout(Stdio::null()).process_group(0);
         let watchdog = Some(Pid::from_child(&watchdog.spawn()?));
+
         Ok(Self { group, watchdog, pipe, deadline, signals, exit_code: None, is_gone: false })
     }
 
@@ -82,27 +96,35 @@ impl Job {
     pub(super) fn extend(&mut self, deadline: Duration) -> bool {
         if deadline != self.deadline {
             // If the watchdog was killed, this process still enforces the deadline.
-            let _ = self.pipe.write_all(&deadline.as_millis().to_le_bytes()[..8]);
+            let _ = self.pipe.write_all(&deadline.as_millis().to_le_bytes()[..DEADLINE_BYTES]);
         }
-        now() < std::mem::replace(&mut self.deadline, deadline)
+
+        let previous = std::mem::replace(&mut self.deadline, deadline);
+        now() < previous
     }
 
     /// Waits up to [`TICK`] for a signal and forwards it, then reaps the children that have exited.
     pub(super) async fn tick(&mut self) {
         let received = poll_fn(|cx| {
-            let mut signals = self.signals.iter_mut();
-            let ready =
-                signals.find_map(|(it, stream)| stream.poll_recv(cx).is_ready().then_some(*it));
-            ready.map_or(Poll::Pending, Poll::Ready)
+            for (signal, stream) in &mut self.signals {
+                if stream.poll_recv(cx).is_ready() {
+                    return Poll::Ready(*signal);
+                }
+            }
+            Poll::Pending
         });
         if let Ok(signal) = tokio::time::timeout(TICK, received).await {
             self.signal(signal);
         }
+
         while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG) {
-            self.watchdog.take_if(|watchdog| *watchdog == pid);
+            if self.watchdog == Some(pid) {
+                self.watchdog = None;
+            }
             if pid == self.group {
-                let code = status.terminating_signal().map(|signal| 128 + signal);
-                self.exit_code = code.or(status.exit_status()).and_then(|it| it.try_into().ok());
+                let code = status.terminating_signal().map(|signal| EXIT_SIGNAL_BASE + signal);
+                self.exit_code =
+                    code.or(status.exit_status()).and_then(|code| code.try_into().ok());
             }
         }
         self.is_gone |= process::test_kill_process_group(self.group) == Err(Errno::SRCH);
@@ -122,6 +144,7 @@ impl Job {
             let _ = process::kill_process(pid, Signal::KILL);
             let _ = process::waitpid(Some(pid), WaitOptions::empty());
         }
+
         let deadline = now() + GRACE_PERIOD;
         while !self.is_gone && now() < deadline {
             self.tick().await;
@@ -164,29 +187,37 @@ impl Helper {
 fn exec(parent: i32, command: &[OsString]) -> Result<(), Failure> {
     // Unlike a background group of the same session, a new session may read from the terminal.
     process::setsid()?;
+
     // This covers `holm lock` and its watchdog being killed together.
     #[cfg(target_os = "linux")]
     process::set_parent_process_death_signal(Some(Signal::KILL))?;
     if Pid::as_raw(process::getppid()) != parent {
         return Err("`holm lock` has exited".into());
     }
+
     process::kill_process(process::getpid(), Signal::STOP)?;
     let error = Command::new(&command[0]).args(&command[1..]).exec();
-    let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
+
+    let is_missing = error.kind() == io::ErrorKind::NotFound;
+    let code = if is_missing { EXIT_NOT_FOUND } else { EXIT_NOT_EXECUTABLE };
     let hint = "check the command's path and permissions";
     Err(Failure { code, message: format!("can't run {}: {error}; {hint}", command[0].display()) })
 }
 
 /// Returns when the last deadline from standard input has passed, or the input has ended.
 fn wait_for_deadline() -> Result<(), Failure> {
-    let (stdin, mut deadline, mut bytes) = (io::stdin(), Duration::MAX, [0; 8]);
+    let stdin = io::stdin();
+    let mut deadline = Duration::MAX;
+    let mut bytes = [0; DEADLINE_BYTES];
+
     loop {
+        // The input is polled once more after the deadline, in case an extension is waiting.
         let is_due = now() >= deadline;
         let timeout = deadline.saturating_sub(now()).min(TICK).try_into()?;
         match poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&timeout)) {
             Ok(0) if !is_due => {}
             Err(Errno::INTR) => {}
-            Ok(1) if rustix::io::read(&stdin, &mut bytes) == Ok(8) => {
+            Ok(1) if rustix::io::read(&stdin, &mut bytes) == Ok(DEADLINE_BYTES) => {
                 deadline = Duration::from_millis(u64::from_le_bytes(bytes));
             }
             _ => return Ok(()),

@@ -27,6 +27,7 @@ pub(super) fn format_details(statuses: &BTreeMap<u64, &Status>, latest: &Status)
         append_route_table(&mut text, statuses);
         append_matrix(&mut text, statuses, &ids);
     }
+
     let mut messages = Vec::new();
     for (from, member) in peer_views(statuses) {
         messages.extend(format_link_errors(from, member));
@@ -37,6 +38,7 @@ pub(super) fn format_details(statuses: &BTreeMap<u64, &Status>, latest: &Status)
     }
     messages.extend(format_secrets(statuses));
     messages.push(format_key_shares(latest));
+
     append_line(&mut text, "");
     for message in messages {
         append_wrapped(&mut text, &message);
@@ -53,6 +55,7 @@ pub(super) fn format_timeouts(id: u64, timeouts: &Timeouts) -> String {
              (configured: {base} ms)"
         )
     };
+
     let Timeouts { election_timeout_ms, heartbeat_ms, request_timeout_ms, round_trip_ms, .. } =
         *timeouts;
     let own =
@@ -64,9 +67,11 @@ pub(super) fn format_timeouts(id: u64, timeouts: &Timeouts) -> String {
          round trip of {round_trip_ms} ms"
     );
     append_wrapped(&mut text, &own);
+
     for peer in &timeouts.peers {
-        if let (Some(effective), Some(base), Some(priority)) =
-            (peer.election_timeout_ms, peer.base_election_timeout_ms, peer.priority)
+        if let Some(effective) = peer.election_timeout_ms
+            && let Some(base) = peer.base_election_timeout_ms
+            && let Some(priority) = peer.priority
         {
             append_wrapped(&mut text, &describe(peer.node, effective, base, priority));
         }
@@ -110,6 +115,7 @@ fn append_matrix(text: &mut String, statuses: &BTreeMap<u64, &Status>, ids: &BTr
     // Each column is as wide as the largest id, plus two spaces between columns.
     let digits = ids.last().map_or(1, |id| id.to_string().len());
     let columns_per_band = (WIDTH - CORNER.len()) / (digits + 2);
+
     let columns: Vec<u64> = ids.iter().copied().collect();
     for column_ids in columns.chunks(columns_per_band.max(1)) {
         let names = column_ids.iter().map(u64::to_string);
@@ -131,6 +137,7 @@ fn matrix_cell(statuses: &BTreeMap<u64, &Status>, from: u64, to: u64) -> String 
     if from == to {
         return SELF.into();
     }
+
     if let Some(status) = statuses.get(&from) {
         let peer = status.members.iter().find(|member| member.node == to);
         return match peer.map(|member| member.route()) {
@@ -140,6 +147,7 @@ fn matrix_cell(statuses: &BTreeMap<u64, &Status>, from: u64, to: u64) -> String 
             _ => "?".into(),
         };
     }
+
     // `from` was not contacted. Each row of `status.links` lists the direct links that one member
     // has advertised.
     let mut rows = statuses.values().flat_map(|status| &status.links);
@@ -153,8 +161,10 @@ fn format_link_errors(from: u64, member: &MemberStatus) -> Option<String> {
     let lost = (!member.lost.is_empty()).then(|| format!("lost {}", format_counts(&member.lost)));
     let error = member.last_error.as_ref().map(|error| format!("last error: {error}"));
     let parts: Vec<_> = lost.into_iter().chain(error).collect();
-    (!parts.is_empty())
-        .then(|| format!("{from} to {} since startup: {}", member.node, parts.join("; ")))
+    if parts.is_empty() {
+        return None;
+    }
+    Some(format!("{from} to {} since startup: {}", member.node, parts.join("; ")))
 }
 
 fn format_counts(by_reason: &BTreeMap<String, u64>) -> String {
@@ -174,8 +184,9 @@ fn format_secrets(statuses: &BTreeMap<u64, &Status>) -> Vec<String> {
             None => groups.push((&status.secrets, vec![node])),
         }
     }
-    let format_group = |(secrets, members): (&[String], Vec<u64>)| {
-        let members = name_members(&members);
+
+    let format_group = |secrets: &[String], members: &[u64]| {
+        let members = name_members(members);
         match secrets {
             [] => format!("{members}: links are insecure"),
             [secret] => format!("{members}: links are encrypted, secret {secret}"),
@@ -186,16 +197,22 @@ fn format_secrets(statuses: &BTreeMap<u64, &Status>) -> Vec<String> {
             }
         }
     };
-    groups.into_iter().map(format_group).collect()
+    groups.iter().map(|(secrets, members)| format_group(secrets, members)).collect()
 }
 
 /// Formats a byte count with a decimal unit and at most three digits, such as `1.2 MB`.
 fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let (mut whole, mut tenths, mut unit) = (bytes, 0, 0);
+
+    let mut whole = bytes;
+    let mut tenths = 0;
+    let mut unit = 0;
     while whole >= 1000 {
-        (whole, tenths, unit) = (whole / 1000, whole % 1000 / 100, unit + 1);
+        tenths = whole % 1000 / 100;
+        whole /= 1000;
+        unit += 1;
     }
+
     if unit > 0 && whole < 10 {
         return format!("{whole}.{tenths} {}", UNITS[unit]);
     }
@@ -221,9 +238,14 @@ fn append_epochs(text: &mut String, statuses: &BTreeMap<u64, &Status>) {
             members.entry(epoch).or_default().push(status.node);
         }
     }
+
     // An epoch is reported as a string of digits.
     let was_recovered = members.keys().any(|epoch| epoch.bytes().any(|digit| digit != b'0'));
-    for (epoch, members) in members.iter().filter(|_| was_recovered) {
+    if !was_recovered {
+        return;
+    }
+
+    for (epoch, members) in &members {
         append_wrapped(text, &format!("epoch {epoch}: {}", name_members(members)));
     }
 }
@@ -231,8 +253,10 @@ fn append_epochs(text: &mut String, statuses: &BTreeMap<u64, &Status>) {
 /// Formats the percentage of the key space that rendezvous hashing assigns to each member, rounded
 /// from parts per million to one decimal.
 fn format_key_shares(status: &Status) -> String {
+    const PPM_PER_TENTH_PERCENT: u32 = 1_000;
+
     let share = |member: &MemberStatus| {
-        let tenths = (member.owns_ppm + 500) / 1_000;
+        let tenths = (member.owns_ppm + PPM_PER_TENTH_PERCENT / 2) / PPM_PER_TENTH_PERCENT;
         format!("{} {}.{} %", member.node, tenths / 10, tenths % 10)
     };
     let shares: Vec<String> = status.members.iter().map(share).collect();

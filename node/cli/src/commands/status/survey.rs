@@ -108,14 +108,19 @@ impl Survey {
     pub(super) async fn of_endpoints(client_args: &ClientArgs) -> Result<Self, Failure> {
         // An unusable token or certificate is an error of the command, not of an endpoint.
         client_args.client()?;
+
         let endpoints = client_args.endpoints();
         let requests = endpoints.iter().map(|endpoint| get(client_args, endpoint, "/v1/status"));
         let mut survey = Self::default();
         for (endpoint, response) in endpoints.iter().zip(join_all(requests).await) {
             let status = response.map(|EndpointStatus { status, witness, timeouts, other }| {
                 survey.other_fields.insert(status.node, other);
-                survey.witness_reports.extend(witness.map(|witness| (status.node, witness)));
-                survey.endpoint_timeouts.extend(timeouts.map(|timeouts| (status.node, timeouts)));
+                if let Some(witness) = witness {
+                    survey.witness_reports.insert(status.node, witness);
+                }
+                if let Some(timeouts) = timeouts {
+                    survey.endpoint_timeouts.insert(status.node, timeouts);
+                }
                 status
             });
             survey.endpoints.push((Reporter::Endpoint(endpoint.clone()), status));
@@ -144,6 +149,7 @@ impl Survey {
         {
             self.set_members(cluster);
         }
+
         // The leader is upgraded last, so it may be too old to report the members' builds.
         if self.versions.is_none()
             && let Some(endpoint) = self.endpoint_with_versions()
@@ -151,17 +157,20 @@ impl Survey {
             let cluster = get::<ClusterStatus>(client_args, endpoint, CLUSTER_PATH).await;
             self.versions = cluster.ok().and_then(|cluster| cluster.versions);
         }
+
         let statuses = self.statuses();
         let Some(collector) = self.collector.and_then(|id| statuses.get(&id)) else { return };
         // A member that repairs its log at startup serves nothing but its status.
         let knows_roles = collector.formed && collector.role() != Role::Repairing;
         self.baseline = statuses.iter().map(|(id, status)| (*id, Status::clone(status))).collect();
+
         if knows_roles {
             let list: Option<Members> =
                 get_from(client_args, source, "/v1/members?consistency=local").await;
             let members = list.iter().flat_map(|list| &list.members);
             self.roles = members.map(|member| (member.node, member.standing)).collect();
         }
+
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         while is_unsettled(self) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
@@ -170,16 +179,21 @@ impl Survey {
         }
     }
 
+    /// Records the statuses of all members, and the view of the member that has collected them.
     fn set_members(&mut self, cluster: ClusterStatus) {
         let view = |MemberView { node, status, error }| {
             (Reporter::Member(node), status.ok_or_else(|| error.unwrap_or_default()))
         };
         self.members = cluster.members.into_iter().map(view).collect();
-        (self.collector, self.store) = (Some(cluster.asked), cluster.store);
-        (self.timeouts, self.versions) =
-            (cluster.timeouts, cluster.versions.or(self.versions.take()));
+
+        self.collector = Some(cluster.asked);
+        self.store = cluster.store;
+        self.timeouts = cluster.timeouts;
+        self.versions = cluster.versions.or(self.versions.take());
         self.fault_tolerance = cluster.fault_tolerance;
-        self.witness_reports.extend(cluster.witness.map(|witness| (cluster.asked, witness)));
+        if let Some(witness) = cluster.witness {
+            self.witness_reports.insert(cluster.asked, witness);
+        }
     }
 
     /// Returns the state of the witness according to the member `id`, or else to the collector.
@@ -215,16 +229,19 @@ impl Survey {
         first.is_some_and(|first| first.cluster == status.cluster)
     }
 
+    /// Returns an endpoint that can list the members' builds: a data member that reports its own.
     fn endpoint_with_versions(&self) -> Option<&Endpoint> {
         self.endpoints.iter().find_map(|view| {
             let (Reporter::Endpoint(endpoint), Ok(status)) = view else { return None };
-            let is_witness =
-                self.witness_seen_by(status.node).is_some_and(|it| it.node == status.node);
-            self.other_fields.get(&status.node)?.get("build")?;
-            (self.is_same_cluster(status) && !is_witness).then_some(endpoint)
+            let is_witness = self
+                .witness_seen_by(status.node)
+                .is_some_and(|witness| witness.node == status.node);
+            let reports_build = self.other_fields.get(&status.node)?.get("build").is_some();
+            (reports_build && self.is_same_cluster(status) && !is_witness).then_some(endpoint)
         })
     }
 
+    /// Returns the endpoint whose status describes the cluster best, with that status.
     fn best_endpoint(&self) -> Option<(&Endpoint, &Status)> {
         let responses = self.endpoints.iter().filter_map(|view| match view {
             (Reporter::Endpoint(endpoint), Ok(status)) => Some((endpoint, status)),
@@ -260,6 +277,7 @@ async fn get_from<T: DeserializeOwned>(
     }
 }
 
+/// Requests a JSON document from one endpoint. Fails at once if the endpoint is unreachable.
 async fn get<T: DeserializeOwned>(
     client_args: &ClientArgs,
     endpoint: &Endpoint,
@@ -268,6 +286,7 @@ async fn get<T: DeserializeOwned>(
     let client = client_args.client().map_err(|failure| failure.message)?;
     let response = client.probe(endpoint, &ClientRequest::get(path), client_args.timeout).await;
     let response = response.map_err(|error| error.problem)?;
+
     let code = response.status;
     let response = check_status(response).map_err(|error| format!("{code}: {error}"))?;
     response.json().ok_or_else(|| format!("{code}: not a Holm status response"))

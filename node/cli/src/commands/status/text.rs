@@ -33,29 +33,38 @@ pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
         append_problems(&mut text, &find_endpoint_errors(survey));
         return text;
     };
+
     let (verdict, problems) = cluster.diagnose();
     append_wrapped(&mut text, &format_verdict(&cluster, verdict));
     if let Some(witness) = cluster.witness() {
         append_wrapped(&mut text, &describe_witness(witness));
     }
+
     let members = cluster.latest.members.iter().map(|member| member.node);
     let ids: BTreeSet<u64> = members.chain(cluster.statuses.keys().copied()).collect();
     let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
     rows.extend(ids.into_iter().map(|id| row(&cluster, id)));
     append_table(&mut text, &rows);
+
     // In a cluster of `holm serve`, the builds matter only during an upgrade.
-    let responding = survey.member_versions().filter(|it| cluster.statuses.contains_key(&it.node));
-    let is_mixed = responding.map(|it| &it.build).collect::<BTreeSet<_>>().len() > 1;
-    if is_mixed || survey.store.is_none() || detail == Detail::Verbose {
-        survey.versions.iter().for_each(|versions| append_versions(&mut text, versions));
+    let responding =
+        survey.member_versions().filter(|member| cluster.statuses.contains_key(&member.node));
+    let is_mixed = responding.map(|member| &member.build).collect::<BTreeSet<_>>().len() > 1;
+    let shows_versions = is_mixed || survey.store.is_none() || detail == Detail::Verbose;
+    if shows_versions && let Some(versions) = &survey.versions {
+        append_versions(&mut text, versions);
     }
+
     append_problems(&mut text, &problems);
+
     if detail == Detail::Verbose {
         text.push_str(&format_details(&cluster.statuses, cluster.latest));
         if let Some((id, timeouts)) = survey.collector.zip(survey.timeouts.as_ref()) {
             text.push_str(&format_timeouts(id, timeouts));
         }
-        survey.fault_tolerance.iter().for_each(|it| append_losses(&mut text, &it.losses));
+        if let Some(fault_tolerance) = &survey.fault_tolerance {
+            append_losses(&mut text, &fault_tolerance.losses);
+        }
         if let Some(store) = &survey.store {
             append_wrapped(&mut text, &describe_store(store));
         }
@@ -75,6 +84,7 @@ fn format_verdict(cluster: &Cluster<'_>, verdict: Verdict) -> String {
         Some(id) => format!("member {id} leads"),
         None => "no leader is known".into(),
     };
+
     let up = latest.members.iter().filter(|member| cluster.is_up(member.node)).count();
     let total = latest.members.len();
     let count = if total == 0 { String::new() } else { format!(", {up} of {total} members up") };
@@ -91,9 +101,12 @@ pub(in crate::commands) fn describe_witness(witness: &WitnessStatus) -> String {
     format!("member {} is the witness, and {state}", witness.node)
 }
 
+/// Formats the row of member `id`, with one cell for each of [`COLUMNS`].
 fn row(cluster: &Cluster<'_>, id: u64) -> Vec<String> {
     let number = |number: Option<u64>| number.map_or(UNKNOWN.into(), |number| number.to_string());
-    let (member, status) = (cluster.member(id), cluster.statuses.get(&id));
+    let member = cluster.member(id);
+    let status = cluster.statuses.get(&id);
+
     let is_witness = cluster.witness().is_some_and(|witness| witness.node == id);
     let role = match (status, cluster.role(id)) {
         (Some(status), MemberRole::Learner) if status.role() == Role::Follower => "learner",
@@ -103,6 +116,7 @@ fn row(cluster: &Cluster<'_>, id: u64) -> Vec<String> {
         (None, _) if cluster.is_up(id) => UNKNOWN,
         (None, _) => "unreachable",
     };
+
     // In an idle cluster, a member that is down has no lag, which would look like good health.
     let lag = member.and_then(|member| member.trails).filter(|_| cluster.is_up(id));
     let address = member.map(|member| member.address.as_deref().unwrap_or("only dials"));
@@ -118,9 +132,11 @@ fn row(cluster: &Cluster<'_>, id: u64) -> Vec<String> {
     ]
 }
 
+/// Appends a table that shows, for each possible loss, whether the quorum and the writes survive.
 fn append_losses(text: &mut String, losses: &[Loss]) {
     let cell = |is_kept| if is_kept { "kept" } else { "lost" }.to_owned();
-    let row = |it: &Loss| vec![it.to_string(), cell(it.keeps_quorum), cell(it.keeps_writes)];
+    let row =
+        |loss: &Loss| vec![loss.to_string(), cell(loss.keeps_quorum), cell(loss.keeps_writes)];
     let mut rows = vec![["AFTER LOSING", "QUORUM", "WRITES"].map(str::to_owned).to_vec()];
     rows.extend(losses.iter().map(row));
     append_table(text, &rows);
@@ -129,13 +145,16 @@ fn append_losses(text: &mut String, losses: &[Loss]) {
 /// Appends the version of the state, and one line for each build that members run.
 fn append_versions(text: &mut String, versions: &Versions) {
     append_line(text, &format!("\nthe state has version {}", versions.state_version));
+
     let mut builds = BTreeMap::<_, Vec<u64>>::new();
     for member in &versions.members {
         let build = member.build.as_deref().unwrap_or("unknown build");
         builds.entry((build, member.supported_state_version)).or_default().push(member.node);
     }
+
     for ((build, version), ids) in builds {
-        let support = version.map_or(String::new(), |it| format!(", supports state version {it}"));
+        let support =
+            version.map_or(String::new(), |version| format!(", supports state version {version}"));
         append_wrapped(text, &format!("{}: {build}{support}", name_members(&ids)));
     }
 }
@@ -162,11 +181,13 @@ pub(super) fn append_table(text: &mut String, rows: &[Vec<String>]) {
 /// Appends an escaped sentence, wrapped to [`WIDTH`] with indented continuation lines. A command in
 /// backticks stays on one line.
 pub(super) fn append_wrapped(text: &mut String, sentence: &str) {
-    let (mut row, mut is_in_command) = (String::new(), false);
+    let mut is_in_command = false;
     let is_break = |character: char| {
         is_in_command ^= character == '`';
         character == ' ' && !is_in_command
     };
+
+    let mut row = String::new();
     for word in escape(sentence).split(is_break) {
         if !row.trim().is_empty() && row.chars().count() + 1 + word.chars().count() > WIDTH {
             append_line(text, &row);
