@@ -290,9 +290,12 @@ struct Shard {
 impl FormatArgs {
     /// Returns the trace format selected by `--form` or by one of its shorthand flags.
     fn form(&self) -> Form {
-        let flags = [(self.json, Form::Json), (self.shiviz, Form::Shiviz)];
-        let flag = flags.into_iter().find(|(is_set, _)| *is_set).map(|(_, form)| form);
-        self.form.or(flag).unwrap_or(Form::Text)
+        match self.form {
+            Some(form) => form,
+            None if self.json => Form::Json,
+            None if self.shiviz => Form::Shiviz,
+            None => Form::Text,
+        }
     }
 }
 
@@ -320,11 +323,13 @@ impl RunOptions {
                     .to_owned(),
             );
         }
+
         if self.beyond_disks && self.world == World::Core {
             return Err(
                 "--beyond-disks requires the node simulator; run it with `cargo sim`".to_owned()
             );
         }
+
         if self.topology.is_none() || self.world == World::Core {
             return Ok(());
         }
@@ -374,14 +379,17 @@ impl Cli {
                 if specification_only {
                     _ = holm_sim::checkers::SPECIFICATION_ONLY.set(());
                 }
+
                 let scope = if everywhere { mutants::Scope::All } else { mutants::Scope::Own };
                 let strategy =
                     if guided { mutants::Strategy::Guided } else { mutants::Strategy::Seeds };
                 if guided && world != World::Core {
                     return Err("--guided requires the core simulator; add --world core".to_owned());
                 }
+
                 let columns = mutants::Columns { shrink, messages };
-                mutants::print_table((world, scope), strategy, (seeds, starts), &only, columns)
+                let budget = mutants::Budget { seeds, starts };
+                mutants::print_table(world, scope, strategy, budget, &only, columns)
             }
         }
     }
@@ -434,6 +442,7 @@ fn read_topology(path: &str) -> Result<FixedTopology, String> {
     let path = Path::new(path);
     let text = std::fs::read_to_string(path)
         .map_err(|error| format!("reading {} failed: {error}; name a topology", path.display()))?;
+
     let converted =
         Topology::parse(&text).and_then(|topology| FixedTopology::from_topology(&topology));
     converted.map_err(|error| error.in_file(path).to_string())
@@ -443,9 +452,9 @@ fn read_topology(path: &str) -> Result<FixedTopology, String> {
 fn parse_shard(text: &str) -> Result<Shard, String> {
     let parsed = text
         .split_once('/')
-        .and_then(|(first, count)| Some((first.parse().ok()?, count.parse().ok()?)))
-        .filter(|(first, count): &(u64, u64)| first < count);
-    let (first, count) =
-        parsed.ok_or_else(|| format!("`{text}` is not a shard; write I/N, as in 0/4 to 3/4"))?;
-    Ok(Shard { first, count })
+        .and_then(|(first, count)| {
+            Some(Shard { first: first.parse().ok()?, count: count.parse().ok()? })
+        })
+        .filter(|shard| shard.first < shard.count);
+    parsed.ok_or_else(|| format!("`{text}` is not a shard; write I/N, as in 0/4 to 3/4"))
 }

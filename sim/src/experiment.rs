@@ -128,9 +128,10 @@ impl Experiment {
     /// into [`scenarios`](Self::scenarios); the result is `None` if it is out of range.
     #[must_use]
     pub fn trace(&self, subject: Subject, scenario: usize, seed: u64) -> Option<Trace> {
+        let (_, scenario) = self.scenarios.get(scenario)?;
         let mut trace = Trace::recording();
         // A violation becomes the last line of the trace.
-        let _ = (subject.measure)(&self.scenarios.get(scenario)?.1, seed, &mut trace);
+        let _ = (subject.measure)(scenario, seed, &mut trace);
         Some(trace)
     }
 
@@ -145,11 +146,13 @@ impl Experiment {
         let bar = ProgressBar::new(seeds * subjects.len() as u64)
             .with_style(style.expect("the template is valid"))
             .with_finish(indicatif::ProgressFinish::AndClear);
+
         let mut all = Vec::new();
         for (name, scenario) in &self.scenarios {
             for subject in subjects {
                 let mut series = Series::new(name, subject.name, subjects.len(), scenario);
                 bar.set_message(series.label.clone());
+
                 let end = scenario.first_seed + scenario.seeds;
                 for first in (scenario.first_seed..end).step_by(BATCH_SEEDS.into()) {
                     let seeds = first..end.min(first + u64::from(BATCH_SEEDS));
@@ -184,6 +187,7 @@ fn measure_in_parallel(
         });
         results.collect::<Vec<_>>()
     };
+
     let mut results: Vec<_> = std::thread::scope(|scope| {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();

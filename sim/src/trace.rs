@@ -259,21 +259,22 @@ impl Trace {
     pub(crate) fn record_lost(&mut self, undelivered: &[(usize, u64)], delay_micros: u64) {
         let Some(lines) = &mut self.lines else { return };
         let end = lines.last().map_or(0, |line| line.t);
+
         let mut lost = Vec::new();
-        for (line_index, message_id) in undelivered {
+        for &(line_index, id) in undelivered {
             // Messages sent after a violation have no line.
-            let sent = lines.get(*line_index);
+            let sent = lines.get(line_index);
             let Some(&Line { t, what: TraceEvent::Sent { kind, from, to, .. } }) = sent else {
                 continue;
             };
-            let (id, why) = (*message_id, "it never arrived");
             if t + delay_micros < end {
                 lost.push(Line {
                     t: t + delay_micros,
-                    what: TraceEvent::Lost { id, kind, from, to, why },
+                    what: TraceEvent::Lost { id, kind, from, to, why: "it never arrived" },
                 });
             }
         }
+
         lines.extend(lost);
         // A stable sort keeps the order of simultaneous events, and the violation last.
         lines.sort_by_key(|line| line.t);

@@ -17,7 +17,9 @@ const SEEDS_FOR_COVERAGE: u64 = 20;
 /// seed, and the coverage totals.
 pub(super) fn sweep(seeds: Range<u64>) -> CommandResult {
     silence_panics();
-    let (count, mut totals) = (seeds.end - seeds.start, BTreeMap::<String, u64>::new());
+
+    let count = seeds.end - seeds.start;
+    let mut totals = BTreeMap::<String, u64>::new();
     for seed in seeds {
         let outcome = couriers::run(seed, Tracing::Kept);
         if count == 1 || outcome.violation.is_some() {
@@ -26,25 +28,29 @@ pub(super) fn sweep(seeds: Range<u64>) -> CommandResult {
         if let Some(violation) = outcome.violation {
             return Err(format!("seed {seed}: {violation}"));
         }
+
         for (event, occurrences) in outcome.coverage.others {
             *totals.entry(event).or_default() += occurrences;
         }
     }
+
     report(&totals, count)
 }
 
 /// Prints the coverage totals of `count` seeds that have passed. A long sweep fails if an expected
 /// event never occurred.
 pub(super) fn report(totals: &BTreeMap<String, u64>, count: u64) -> CommandResult {
-    totals
-        .iter()
-        .try_for_each(|(event, occurrences)| print(&format!("{occurrences:>9}  {event}\n")))?;
+    for (event, occurrences) in totals {
+        print(&format!("{occurrences:>9}  {event}\n"))?;
+    }
+
     let missing: Vec<_> =
         couriers::EXPECTED.iter().copied().filter(|event| !totals.contains_key(*event)).collect();
     if count >= SEEDS_FOR_COVERAGE && !missing.is_empty() {
         let missing = missing.join(", ");
         return Err(format!("insufficient coverage: these events never occurred: {missing}"));
     }
+
     print(&format!("{count} seeds; 0 failing\n"))?;
     Ok(ExitCode::SUCCESS)
 }

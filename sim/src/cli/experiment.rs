@@ -18,19 +18,23 @@ pub(super) fn run(
     let experiment = Experiment::read(file).map_err(|error| error.to_string())?;
     let out = out.unwrap_or_else(|| file.file_stem().unwrap_or_default().into());
     let unwritable = |error| format!("cannot write to {}: {error}; choose --out", out.display());
+
     // Fail before the runs, which may take long.
     std::fs::create_dir_all(&out).map_err(unwritable)?;
+
     let holm = Subject::of::<Holm>();
     if let Some(seed) = view {
         let index = find_scenario(&experiment, scenario)?;
         let trace = experiment.trace(holm, index, seed).expect("the scenario exists").json();
         let page = holm_sim::view::page(&trace).map_err(|error| error.to_string())?;
+
         let path = out.join(format!("scenario-{}-seed-{seed}.html", index + 1));
         std::fs::write(path.with_extension("jsonl"), trace).map_err(unwritable)?;
         std::fs::write(&path, page).map_err(unwritable)?;
         print(&format!("{}: open it in a browser\n", path.display()))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let report = experiment.run(&[holm]).map_err(|error| error.to_string())?;
     report.write(&out).map_err(unwritable)?;
     print(&format!("{report}\nwrote {}\n", out.join("report.html").display()))?;
@@ -43,6 +47,7 @@ fn find_scenario(experiment: &Experiment, wanted: Option<&str>) -> Result<usize,
     let wanted = wanted.or((names.len() == 1).then_some("1"));
     let by_name = names.iter().position(|name| Some(*name) == wanted);
     let index = by_name.or_else(|| wanted?.parse::<usize>().ok()?.checked_sub(1));
+
     index.filter(|index| *index < names.len()).ok_or_else(|| {
         let list = (1..).zip(names).map(|(number, name)| format!("\n{number:>4}  {name}"));
         format!("pass --scenario with one of these numbers or names:{}", list.collect::<String>())

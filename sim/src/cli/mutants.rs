@@ -48,6 +48,15 @@ struct SearchResult {
     messages: Vec<(u64, String)>,
 }
 
+/// The effort to spend on each mutation.
+#[derive(Clone, Copy)]
+pub(super) struct Budget {
+    /// The maximum number of runs in one search.
+    pub(super) seeds: u64,
+    /// The number of searches, each from a different first seed.
+    pub(super) starts: u64,
+}
+
 /// The optional columns of the table.
 #[derive(Clone, Copy)]
 pub(super) struct Columns {
@@ -62,7 +71,7 @@ pub(super) struct Columns {
 fn search_mutation(
     bug: Mutant,
     strategy: Strategy,
-    (seeds, starts): (u64, u64),
+    Budget { seeds, starts }: Budget,
     should_shrink: bool,
 ) -> SearchResult {
     let mut result = SearchResult::default();
@@ -74,19 +83,23 @@ fn search_mutation(
                 None => bug.run(start * SEED_SPACING + run_index),
             };
             result.reached += reached;
-            let counts =
-                |it: &Violation| SPECIFICATION_ONLY.get().is_none() || it.checker == SPECIFICATION;
+
+            let counts = |violation: &Violation| {
+                SPECIFICATION_ONLY.get().is_none() || violation.checker == SPECIFICATION
+            };
             violation.filter(counts).map(|violation| (run_index + 1, violation))
         });
-        let Some((run_index, Violation { checker, says })) = caught else { break };
+        let Some((runs, Violation { checker, says })) = caught else { break };
+
         if should_shrink && start == 0 && strategy == Strategy::Seeds {
             // The first search starts at seed 0, so the failing seed is the number of runs minus 1.
-            result.events = bug.shrink(run_index - 1);
+            result.events = bug.shrink(runs - 1);
         }
-        result.seeds.push(run_index);
-        result.messages.push((start * SEED_SPACING + run_index - 1, says));
+        result.seeds.push(runs);
+        result.messages.push((start * SEED_SPACING + runs - 1, says));
         *result.checkers.entry(checker).or_default() += 1;
     }
+
     result.seeds.sort_unstable();
     result
 }
@@ -112,40 +125,44 @@ pub(super) enum Scope {
 /// Tests all selected mutations and prints a Markdown table with one row each. Fails if a search
 /// misses its mutation, if a seed fails without any mutation, or if a violation has `Debug` output.
 pub(super) fn print_table(
-    (world, selection): (World, Scope),
+    world: World,
+    selection: Scope,
     strategy: Strategy,
-    (seeds, starts): (u64, u64),
+    Budget { seeds, starts }: Budget,
     only: &str,
     columns: Columns,
 ) -> CommandResult {
     silence_panics();
+
     let all = all(world, selection)?.into_iter();
     let bugs: Vec<Mutant> =
         all.filter(|bug| bug.name().0.to_lowercase().contains(&only.to_lowercase())).collect();
-    let (next_index, (sender, results)) = (AtomicUsize::new(0), mpsc::channel());
-    let (mut missed, mut problems) = (0, Vec::new());
-    let [events, numbers] =
-        if columns.shrink { [" events: shrunk from | to |", "---:|---:|"] } else { [""; 2] };
-    let [message, text] = if columns.messages { [" first violation |", "---|"] } else { [""; 2] };
-    println!(
-        "| bug | of | caught by (of {starts} starts) | seeds: median | most |{events}{message}"
-    );
-    println!("|---|---|---|---:|---:|{numbers}{text}");
+    print_header(starts, columns);
+
+    let next_index = AtomicUsize::new(0);
+    let (sender, results) = mpsc::channel();
+    let mut missed = 0;
+    let mut problems = Vec::new();
     std::thread::scope(|scope| {
         for _ in 0..THREADS {
-            let (sender, next_index, bugs) = (sender.clone(), &next_index, &bugs);
+            let sender = sender.clone();
+            let next_index = &next_index;
+            let bugs = &bugs;
             scope.spawn(move || {
                 while let Some(bug) = bugs.get(next_index.fetch_add(1, Ordering::Relaxed)) {
                     // `is_none` marks the control case without a mutation, which needs only one
                     // search.
                     let starts = if bug.is_none() { 1 } else { starts };
-                    let result = search_mutation(*bug, strategy, (seeds, starts), columns.shrink);
+                    let budget = Budget { seeds, starts };
+                    let result = search_mutation(*bug, strategy, budget, columns.shrink);
                     if sender.send((*bug, result)).is_err() {
                         return;
                     }
                 }
             });
         }
+
+        // The results end only when all senders are gone.
         drop(sender);
         for (bug, result) in results {
             let (name, component) = bug.name();
@@ -154,18 +171,27 @@ pub(super) fn print_table(
             } else {
                 format_row(&result, starts, seeds)
             };
+
             // The control case must never fail, and a mutation must be caught by every search.
-            missed += usize::from(!bug.is_none() && (result.seeds.len() as u64) < starts);
+            if !bug.is_none() && (result.seeds.len() as u64) < starts {
+                missed += 1;
+            }
             if bug.is_none() && !result.seeds.is_empty() {
                 problems.push("a seed failed without any mutation".to_owned());
             }
+
             println!("| {name} | {component} | {row} |{}", format_columns(&result, columns));
-            problems.extend(result.messages.iter().find_map(|(seed, message)| {
-                let word = find_debug_output(message)?;
-                Some(format!("{name}, seed {seed}: `Debug` output at `{word}` in: {message}"))
-            }));
+            for (seed, message) in &result.messages {
+                if let Some(word) = find_debug_output(message) {
+                    let problem =
+                        format!("{name}, seed {seed}: `Debug` output at `{word}` in: {message}");
+                    problems.push(problem);
+                    break;
+                }
+            }
         }
     });
+
     if SPECIFICATION_ONLY.get().is_some() {
         let total = bugs.iter().filter(|bug| !bug.is_none()).count();
         println!("\ntrace validation alone catches {} of {total} mutations", total - missed);
@@ -173,6 +199,19 @@ pub(super) fn print_table(
         problems.push(format!("a mutation was not caught within {seeds} seeds"));
     }
     if problems.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(problems.join("\n")) }
+}
+
+/// Prints the titles and the alignments of the Markdown table's columns.
+fn print_header(starts: u64, columns: Columns) {
+    let events = if columns.shrink { " events: shrunk from | to |" } else { "" };
+    let message = if columns.messages { " first violation |" } else { "" };
+    println!(
+        "| bug | of | caught by (of {starts} starts) | seeds: median | most |{events}{message}"
+    );
+
+    let events_alignment = if columns.shrink { "---:|---:|" } else { "" };
+    let message_alignment = if columns.messages { "---|" } else { "" };
+    println!("|---|---|---|---:|---:|{events_alignment}{message_alignment}");
 }
 
 /// Formats the optional cells of a table row.
@@ -197,12 +236,13 @@ fn format_row(result: &SearchResult, starts: u64, seeds: u64) -> String {
     let caught = result.seeds.len() as u64;
     let caught_by = if caught == 0 && result.reached == 0 {
         format!("unreached in {seeds} seeds")
-    // An earlier search may have caught the mutation, but one search missed it.
     } else if caught < starts {
+        // An earlier search may have caught the mutation, but one search missed it.
         format!("{}; not in {seeds} seeds from another start", checkers.join(", "))
     } else {
         checkers.join(", ")
     };
+
     let median = result.seeds.get(result.seeds.len() / 2).map_or("-".to_owned(), u64::to_string);
     let max = result.seeds.last().map_or("-".to_owned(), u64::to_string);
     format!("{caught_by} | {median} | {max}")
@@ -242,6 +282,7 @@ fn all(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
 #[expect(clippy::unnecessary_wraps, reason = "without madsim there are none")]
 fn node_mutants(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
     use holm_sim::node_sim::Bug as OfNode;
+
     let transport = holm_transport::Mutation::ALL.iter().map(|bug| OfNode::Transport(*bug));
     let node = holm_runtime::Mutation::ALL.iter().map(|bug| OfNode::Node(*bug));
     let mut all: Vec<_> = transport.chain(node).collect();
@@ -251,6 +292,7 @@ fn node_mutants(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
     } else {
         all.extend(NEED_TRANSPORT.map(OfNode::Core));
     }
+
     all.retain(|bug| world == World::Node || bug.needs_couriers());
     Ok(all.into_iter().map(Mutant::OfNode).collect())
 }
@@ -269,6 +311,7 @@ pub(super) fn replay(
     let world = if matches!(schedule, AnySchedule::Core(_)) { World::Core } else { World::Node };
     let mut mutants = all(world, Scope::All)?.into_iter();
     let mutant = mutants.find(|mutant| mutant.name().0.eq_ignore_ascii_case(name));
+
     let (outcome, _) = match (mutant, schedule.clone()) {
         (Some(Mutant::Core(bug)), AnySchedule::Core(plan)) => {
             raft::with_mutation(Some(bug), || core_sim::replay(plan, tracing))

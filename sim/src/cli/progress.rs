@@ -21,10 +21,12 @@ impl ShrinkDisplay {
     }
 
     pub(super) fn update(&mut self, progress: ShrinkProgress) {
-        let (ShrinkProgress { tried, actions, .. }, tries_max) = (progress, self.tries_max);
+        let ShrinkProgress { tried, actions, .. } = progress;
+        let tries_max = self.tries_max;
         let line = format!(
             "shrinking: {tried} of at most {tries_max} runs tried, actions left: {actions}"
         );
+
         if !self.bar.is_hidden() {
             self.bar.set_message(line);
         } else if self.last_line.is_none_or(|time| time.elapsed() >= LINE_INTERVAL) {

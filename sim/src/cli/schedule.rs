@@ -43,6 +43,7 @@ impl AnySchedule {
         if options.topology.is_some() {
             return Err("a schedule has its own islands and links; omit --topology".to_owned());
         }
+
         // clap requires either a seed or a file, so the default path is never used.
         let path = source.file.as_deref().unwrap_or(Path::new(""));
         let text = std::fs::read_to_string(path).map_err(|error| {
@@ -104,6 +105,7 @@ impl AnySchedule {
         if let Some(name) = &options.mutation {
             return super::mutants::replay(name, self, tracing);
         }
+
         match self {
             Self::Core(plan) => Ok(core_sim::replay(plan.clone(), tracing)),
             #[cfg(madsim)]
@@ -126,6 +128,7 @@ impl AnySchedule {
         if self.run(Tracing::Off, options)?.violation.is_none() {
             return Err(format!("seed {} violates no invariant: {}", self.seed(), self.summary()));
         }
+
         let shrunk = match self {
             Self::Core(plan) => shrink(plan, Self::Core, tries_max, options),
             Self::Node(plan) => shrink(plan, Self::Node, tries_max, options),
@@ -144,7 +147,8 @@ fn shrink<P: Schedule>(
 ) -> Option<Shrunk<AnySchedule>> {
     let run = |plan| wrap(plan).run(Tracing::Off, options).expect("the original schedule runs");
     let mut display = ShrinkDisplay::new(tries_max);
-    let shrunk = shrink_with_progress(&run, plan, tries_max, &mut |it| display.update(it))?;
+    let shrunk =
+        shrink_with_progress(&run, plan, tries_max, &mut |progress| display.update(progress))?;
     let Shrunk { plan, checker, says, tried } = shrunk;
     Some(Shrunk { plan: wrap(plan), checker, says, tried })
 }

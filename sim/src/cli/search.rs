@@ -2,9 +2,10 @@
 
 use super::CommandResult;
 use super::single::silence_panics;
-use holm_sim::core_sim;
 use holm_sim::core_sim::Tracing;
+use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::search::Search;
+use holm_sim::{Outcome, core_sim};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::path::Path;
 use std::process::ExitCode;
@@ -21,40 +22,47 @@ pub(super) fn search(seed: u64, runs: u64, jobs: usize, out: &Path) -> CommandRe
     let bar = ProgressBar::new(runs);
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} runs, {per_sec}, {eta}");
     bar.set_style(style.map_err(|error| error.to_string())?);
-    let (runs_started, has_failed, failure) =
-        (AtomicU64::new(0), AtomicBool::new(false), Mutex::new(None));
+
+    let runs_started = AtomicU64::new(0);
+    let has_failed = AtomicBool::new(false);
+    let failure = Mutex::new(None);
+    let search_from = |first_seed| {
+        let mut search = Search::new(first_seed);
+        while runs_started.fetch_add(1, Ordering::Relaxed) < runs
+            && !has_failed.load(Ordering::Relaxed)
+        {
+            let (plan, outcome) = search.step();
+            bar.inc(1);
+            if outcome.violation.is_some() {
+                has_failed.store(true, Ordering::Relaxed);
+                failure.lock().expect("lock is not poisoned").get_or_insert((plan, outcome));
+            }
+        }
+    };
+
     std::thread::scope(|scope| {
         for job in 0..jobs.max(1) as u64 {
-            let (bar, runs_started, has_failed, failure) =
-                (&bar, &runs_started, &has_failed, &failure);
-            scope.spawn(move || {
-                let mut search = Search::new(seed + job * SEED_SPACING);
-                while runs_started.fetch_add(1, Ordering::Relaxed) < runs
-                    && !has_failed.load(Ordering::Relaxed)
-                {
-                    let (plan, outcome) = search.step();
-                    bar.inc(1);
-                    if outcome.violation.is_some() {
-                        has_failed.store(true, Ordering::Relaxed);
-                        failure
-                            .lock()
-                            .expect("lock is not poisoned")
-                            .get_or_insert((plan, outcome));
-                    }
-                }
-            });
+            scope.spawn(move || search_from(seed + job * SEED_SPACING));
         }
     });
     bar.finish_and_clear();
+
     let Some((plan, outcome)) = failure.into_inner().expect("lock is not poisoned") else {
         println!("{runs} runs: no violation found");
         return Ok(ExitCode::SUCCESS);
     };
+    report_failure(plan, outcome, out)
+}
+
+/// Writes a failing schedule to `out`, and prints its violation.
+fn report_failure(plan: Plan, outcome: Outcome, out: &Path) -> CommandResult {
     let written = std::fs::write(out, plan.text());
     written.map_err(|error| format!("writing {} failed: {error}; name a file", out.display()))?;
+
     // The failure must reproduce outside the search.
     let replayed = core_sim::replay(plan, Tracing::Off).violation;
     debug_assert_eq!(replayed, outcome.violation);
+
     let violation = outcome.violation.map(|violation| violation.to_string()).unwrap_or_default();
     println!(
         "BROKEN: {violation}\n{}: the failing schedule; minimize it with `shrink`",

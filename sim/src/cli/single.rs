@@ -52,6 +52,7 @@ fn run_and_print(schedule: &AnySchedule, options: &RunOptions) -> CommandResult 
         let second_run = schedule.run(Tracing::Kept, options)?;
         compare_traces(outcome.seed, &outcome.trace.json(), &second_run.trace.json())?;
     }
+
     print(&format!("{}\n\n{}\n{outcome}\n", Trace::COLUMNS, outcome.trace.text()))?;
     Ok(exit_code(&outcome))
 }
@@ -62,6 +63,7 @@ pub(super) fn shrink(source: &ScheduleSource, tries: u64, options: &RunOptions) 
     silence_panics();
     let original = AnySchedule::load(source, options)?;
     let shrunk = original.shrink(tries, options)?;
+
     eprintln!("{} schedules tried", shrunk.tried);
     eprintln!("before: {}", original.summary());
     eprintln!("after:  {}", shrunk.plan.summary());
@@ -81,12 +83,15 @@ pub(super) fn regress(
     silence_panics();
     let original = AnySchedule::load(source, options)?;
     let shrunk = original.shrink(tries, options)?;
+
     let name = format!("{}-{}.schedule", shrunk.checker.replace(' ', "-"), original.seed());
     let path = directory.join(original.subdirectory()).join(name);
+
     let text = shrunk.plan.text();
     let (header, rest) = text.split_once('\n').unwrap_or((&text, ""));
     let message = shrunk.says.lines().next().unwrap_or_default();
     let contents = format!("{header}\n# {}: {message}\n{rest}", shrunk.checker);
+
     let created = path.parent().map_or(Ok(()), std::fs::create_dir_all);
     created.and_then(|()| std::fs::write(&path, contents)).map_err(|error| {
         format!("writing {} failed: {error}; choose a writable directory", path.display())
@@ -112,6 +117,7 @@ pub(super) fn view(
 ) -> CommandResult {
     options.validate()?;
     silence_panics();
+
     let (trace, name) = match (source.seed, source.file.as_deref()) {
         (Some(seed), _) => (
             json_trace(&AnySchedule::generate(seed, options), options)?,
@@ -123,10 +129,12 @@ pub(super) fn view(
             (load_trace(path, options)?, PathBuf::from(path.file_name().unwrap_or_default()))
         }
     };
+
     let page = page(&trace).map_err(|error| {
         let file = source.file.as_deref().unwrap_or(Path::new("the trace"));
         format!("{}, {error}", file.display())
     })?;
+
     let out = out.unwrap_or_else(|| name.with_extension("html"));
     std::fs::write(&out, page)
         .map_err(|error| format!("writing {} failed: {error}; name a file", out.display()))?;
@@ -144,6 +152,7 @@ fn load_trace(path: &Path, options: &RunOptions) -> Result<String, String> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         format!("reading {} failed: {error}; name a schedule or a trace", path.display())
     })?;
+
     let first_line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
     if first_line.starts_with("holm-") && first_line.contains("schedule") {
         return json_trace(&AnySchedule::parse(&text, path)?, options);

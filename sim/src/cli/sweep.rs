@@ -65,43 +65,48 @@ pub(super) fn sweep(
 ) -> CommandResult {
     options.validate()?;
     silence_panics();
+
     let count = (seeds.end - seeds.start).saturating_sub(shard.first).div_ceil(shard.count);
     let bar = ProgressBar::new(count);
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {per_sec}, {eta} {msg}");
     bar.set_style(style.map_err(|error| error.to_string())?);
+
+    let seed_at = |position: u64| seeds.start + shard.first + position * shard.count;
     let next = AtomicU64::new(0);
     let (sender, outcomes) = mpsc::channel::<(u64, Result<Outcome, String>)>();
     let is_restricted = options.witness || options.world == super::World::Couriers;
     let mut totals = Totals { is_restricted, ..Totals::default() };
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (sender, next, seeds) = (sender.clone(), &next, seeds.clone());
+            let sender = sender.clone();
+            let next = &next;
             scope.spawn(move || {
                 loop {
                     let position = next.fetch_add(1, Ordering::Relaxed);
                     if position >= count {
                         return;
                     }
-                    let seed = seeds.start + shard.first + position * shard.count;
-                    if sender.send((position, run_seed(seed, options))).is_err() {
+                    if sender.send((position, run_seed(seed_at(position), options))).is_err() {
                         return;
                     }
                 }
             });
         }
         drop(sender);
+
         // Seeds finish out of order, so buffer the outcomes and report them in seed order.
-        let (mut buffered, mut next_to_report) = (BTreeMap::new(), 0);
+        let mut buffered = BTreeMap::new();
+        let mut next_to_report = 0;
         for (position, outcome) in outcomes {
             buffered.insert(position, outcome);
             while let Some(outcome) = buffered.remove(&next_to_report) {
-                let seed = seeds.start + shard.first + next_to_report * shard.count;
-                totals.record(seed, outcome, (format, options.mode()), &bar);
+                totals.record(seed_at(next_to_report), outcome, format, options.mode(), &bar);
                 next_to_report += 1;
             }
         }
     });
     bar.finish_and_clear();
+
     #[cfg(madsim)]
     if options.world == super::World::Couriers
         && format == Format::Table
@@ -118,8 +123,9 @@ fn run_seed(seed: u64, options: &RunOptions) -> Result<Outcome, String> {
     if !options.twice {
         return schedule.run(Tracing::Off, options);
     }
-    let (first, second) =
-        (schedule.run(Tracing::Kept, options)?, schedule.run(Tracing::Kept, options)?);
+
+    let first = schedule.run(Tracing::Kept, options)?;
+    let second = schedule.run(Tracing::Kept, options)?;
     compare_traces(seed, &first.trace.json(), &second.trace.json())?;
     Ok(first)
 }
@@ -139,11 +145,13 @@ pub(super) fn merge(seeds: Option<Range<u64>>, files: &[PathBuf]) -> CommandResu
                     path.display()
                 )
             };
+
             let json: Value = serde_json::from_str(text).map_err(|e| line_error(&e.to_string()))?;
             let seed = json["seed"].as_u64().ok_or_else(|| line_error("no `seed`"))?;
             if !seen_seeds.insert(seed) {
                 return Err(line_error(&format!("`seed` {seed} appears twice")));
             }
+
             totals.add(&json).map_err(|problem| line_error(&problem))?;
             if let Some(violation) = json["violation"].as_object() {
                 let part = |key: &str| violation[key].as_str().unwrap_or_default().to_owned();
@@ -152,6 +160,7 @@ pub(super) fn merge(seeds: Option<Range<u64>>, files: &[PathBuf]) -> CommandResu
             }
         }
     }
+
     let mut missing = seeds.into_iter().flatten().filter(|seed| !seen_seeds.contains(seed));
     if let Some(first) = missing.next() {
         let others = missing.count();
@@ -167,7 +176,8 @@ impl Totals {
         &mut self,
         seed: u64,
         outcome: Result<Outcome, String>,
-        (format, mode): (Format, Mode),
+        format: Format,
+        mode: Mode,
         bar: &ProgressBar,
     ) {
         bar.inc(1);
@@ -179,10 +189,12 @@ impl Totals {
                 return;
             }
         };
+
         let json = outcome.json();
         if format == Format::Json {
             bar.suspend(|| println!("{json}"));
         }
+
         // A violation is expected, and no failure, if `mode` lets the disks of a majority fail.
         if let Some(checker) = outcome.expected_violation(mode) {
             *self.expected_violations.entry(checker).or_default() += 1;
@@ -191,6 +203,7 @@ impl Totals {
             self.failing.insert(seed, outcome.to_string());
             bar.set_message(format!("{} failing", self.failing.len()));
         }
+
         let parsed = serde_json::from_str(&json).map_err(|error| error.to_string());
         let added = parsed.and_then(|json| self.add(&json));
         debug_assert_eq!(added, Ok(()), "an outcome's JSON is readable");
@@ -202,12 +215,14 @@ impl Totals {
             let value = json[key].as_u64().ok_or_else(|| format!("no `{key}`"))?;
             *self.sums.entry(key).or_default() += value;
         }
+
         let coverage = Coverage::parse(&json["coverage"])?;
         if self.world.is_some_and(|world| world != coverage.world) {
             return Err(
                 "`coverage` is from a different simulator than the previous lines".to_owned()
             );
         }
+
         self.world = Some(coverage.world);
         self.coverage.world = coverage.world;
         self.coverage += &coverage;
@@ -226,10 +241,12 @@ impl Totals {
             }
             println!("{count} seeds: {}; {} failing", sums.join(", "), self.failing.len());
         }
+
         if !self.failing.is_empty() {
             let seeds: Vec<String> = self.failing.keys().map(ToString::to_string).collect();
             return Err(format!("failing seeds: {}", seeds.join(" ")));
         }
+
         // Coverage is required only of sweeps long enough to reach it, and rare events only of very
         // long ones. `Mode::Within` means that all faults are within Holm's fault model.
         let mut missing: Vec<String> =
@@ -242,6 +259,8 @@ impl Totals {
         if needs_coverage && count >= SEEDS_FOR_COVERAGE && !missing.is_empty() {
             return Err(format!("never occurred in {count} seeds: {}", missing.join(", ")));
         }
+
+        // Faults beyond the fault model must do harm, or the checkers would prove nothing.
         let stale = self.sums.get("stale_leases").copied().unwrap_or(0);
         if mode == Mode::BeyondDrift && count >= SEEDS_FOR_COVERAGE && stale == 0 {
             return Err("no lease read was stale, although clocks drifted beyond the bound".into());

@@ -2,6 +2,7 @@
 //! for a leader, and is retried at each new leader until it gets a response or times out.
 
 use super::scenario::Scenario;
+use super::units::MICROS_PER_SECOND;
 use crate::common::violation::Violation;
 use crate::protocol::Protocol;
 use crate::protocol::black_box::Cluster;
@@ -17,6 +18,13 @@ pub(super) enum Kind {
     Read,
 }
 
+impl Kind {
+    /// Returns the number of the client that sends this kind of request in traces.
+    const fn client(self) -> u64 {
+        self as u64 + 1
+    }
+}
+
 /// A command or a read. Times are in microseconds.
 pub(super) struct Request {
     pub(super) kind: Kind,
@@ -24,6 +32,13 @@ pub(super) struct Request {
     /// The time of the first response, which may follow the timeout.
     pub(super) completed_at: Option<u64>,
     attempts: u64,
+}
+
+impl Request {
+    /// Returns whether the request has neither completed nor timed out.
+    const fn is_pending(&self, now: u64, timeout: u64) -> bool {
+        self.completed_at.is_none() && now <= self.offered_at + timeout
+    }
 }
 
 pub(super) struct Clients<'a> {
@@ -44,8 +59,16 @@ pub(super) struct Clients<'a> {
 
 impl<'a> Clients<'a> {
     pub(super) fn new(scenario: &'a Scenario) -> Self {
-        let (requests, counts, attempts, commits) = Default::default();
-        Self { scenario, requests, counts, attempts, commits, term: None, unsent: 0, oldest: 0 }
+        Self {
+            scenario,
+            requests: Vec::new(),
+            counts: [0; 2],
+            attempts: Vec::new(),
+            commits: Vec::new(),
+            term: None,
+            unsent: 0,
+            oldest: 0,
+        }
     }
 
     /// Runs the cluster until the time `end`, and offers the requests that become due.
@@ -58,12 +81,16 @@ impl<'a> Clients<'a> {
         loop {
             let rates = [(Kind::Command, workload.rate), (Kind::Read, workload.read_rate)];
             let due = rates.into_iter().filter_map(|(kind, rate)| {
-                Some(((self.counts[kind as usize] * 1_000_000).checked_div(rate)?, kind))
+                // With a rate of zero, no request is ever due.
+                let time = (self.counts[kind as usize] * MICROS_PER_SECOND).checked_div(rate)?;
+                Some((time, kind))
             });
             let next = due.min().filter(|(time, _)| *time < end);
+
             while cluster.run_next(next.map_or(end, |(time, _)| time))? {
                 self.poll(cluster)?;
             }
+
             let Some((offered_at, kind)) = next else { return Ok(()) };
             self.counts[kind as usize] += 1;
             // A backlog from the first election would distort the measurements.
@@ -85,43 +112,78 @@ impl<'a> Clients<'a> {
 
     /// Sends the leader the pending requests that it has not received, and records the responses.
     fn poll(&mut self, cluster: &mut Cluster<impl Protocol>) -> Result<(), Violation> {
-        let (now, workload) = (cluster.now, &self.scenario.workload);
-        let is_pending =
-            |it: &Request| it.completed_at.is_none() && now <= it.offered_at + workload.timeout.0;
-        self.oldest += self.requests[self.oldest..].iter().take_while(|it| !is_pending(it)).count();
+        let now = cluster.now;
+        let timeout = self.scenario.workload.timeout.0;
+        while let Some(request) = self.requests.get(self.oldest)
+            && !request.is_pending(now, timeout)
+        {
+            self.oldest += 1;
+        }
+
+        // A new leader may lack what its predecessor received, so it gets all pending requests.
         let term = cluster.observer.elections.keys().next_back().copied();
         if term != self.term {
-            (self.term, self.unsent) = (term, self.oldest);
+            self.term = term;
+            self.unsent = self.oldest;
         }
+
+        self.send_pending(cluster, now)?;
+        self.record_responses(cluster, now);
+        Ok(())
+    }
+
+    /// Sends the leader, if there is one, the pending requests that it has not received.
+    fn send_pending(
+        &mut self,
+        cluster: &mut Cluster<impl Protocol>,
+        now: u64,
+    ) -> Result<(), Violation> {
+        let workload = &self.scenario.workload;
         while let Some(request) = self.requests.get_mut(self.unsent)
             && let Some(at) = cluster.available_leader()
         {
+            let index = self.unsent;
             self.unsent += 1;
-            if !is_pending(request) || request.attempts == ATTEMPTS_MAX {
+            if !request.is_pending(now, workload.timeout.0) || request.attempts == ATTEMPTS_MAX {
                 continue;
             }
-            let (op, client, again) =
-                (self.unsent as u64, request.kind as u64 + 1, request.attempts);
-            let what = if request.kind == Kind::Read { "read" } else { "put" };
-            let event = || TraceEvent::Asks { op, client, what, key: 0, value: 0, at, again };
-            cluster.trace.record(now, event);
+
+            cluster.trace.record(now, || TraceEvent::Asks {
+                op: index as u64 + 1,
+                client: request.kind.client(),
+                what: if request.kind == Kind::Read { "read" } else { "put" },
+                key: 0,
+                value: 0,
+                at,
+                again: request.attempts,
+            });
+
             request.attempts += 1;
-            self.attempts.push((self.unsent - 1, now));
+            self.attempts.push((index, now));
             match request.kind {
                 Kind::Command => cluster.propose(Some(at), workload.bytes)?,
                 Kind::Read => cluster.read(at)?,
             }
         }
-        for (index, started_at) in cluster.observer.responses.drain(..).map(|it| self.attempts[it])
-        {
+        Ok(())
+    }
+
+    /// Records the responses that the cluster has given since the last call.
+    fn record_responses(&mut self, cluster: &mut Cluster<impl Protocol>, now: u64) {
+        for attempt in cluster.observer.responses.drain(..) {
+            let (index, started_at) = self.attempts[attempt];
             let request = &mut self.requests[index];
-            self.commits.extend((request.kind == Kind::Command).then_some((started_at, now)));
+            if request.kind == Kind::Command {
+                self.commits.push((started_at, now));
+            }
+
+            // A retried request may get several responses, of which only the first counts.
             if request.completed_at.is_none() {
                 request.completed_at = Some(now);
-                let (op, client) = (index as u64 + 1, request.kind as u64 + 1);
+                let op = index as u64 + 1;
+                let client = request.kind.client();
                 cluster.trace.record(now, || TraceEvent::Answered { op, client, value: 0 });
             }
         }
-        Ok(())
     }
 }

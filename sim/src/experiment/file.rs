@@ -24,13 +24,19 @@ struct Head {
 }
 
 /// The choices that lead to a scenario, and its keys.
-type Combination = (Vec<Choice>, Table);
+#[derive(Clone)]
+struct Combination {
+    choices: Vec<Choice>,
+    keys: Table,
+}
+
 /// The path of a key, and its values.
 type VariedKey = (Vec<String>, Vec<Value>);
 
 pub(super) fn parse(text: &str) -> Result<Experiment, FileError> {
     let head: Head = toml::from_str(text).map_err(|error| FileError::toml(text, &error))?;
-    let mut combinations = vec![(Vec::new(), head.base)];
+
+    let mut combinations = vec![Combination { choices: Vec::new(), keys: head.base }];
     if !head.variants.is_empty() {
         let variants = (1..).zip(head.variants).map(|(number, mut variant)| {
             let name = variant.remove("name").map(|name| describe(&name));
@@ -39,35 +45,41 @@ pub(super) fn parse(text: &str) -> Result<Experiment, FileError> {
         });
         combinations = multiply(combinations, &variants.collect::<Vec<_>>(), "variants")?;
     }
+
     for (path, values) in varied_keys(head.vary, &[])? {
         let key = without_controls(&path.join("."));
         let choice = |value: Value| {
             let name = Choice { key: key.clone(), value: describe(&value) };
+            // The path `a.b` gives the table `{ a = { b = value } }`.
             let nest = |value, key: &String| Value::Table(Table::from_iter([(key.clone(), value)]));
             (name, path.iter().rev().fold(value, nest).try_into().expect("the path is not empty"))
         };
         let choices: Vec<_> = values.into_iter().map(choice).collect();
         combinations = multiply(combinations, &choices, &format!("vary.{key}"))?;
     }
-    let scenario = |(choices, table): Combination| {
-        let name = Choice::name(&choices);
-        let mut scenario = Scenario::from_table(table).map_err(|mut error| {
-            if !name.is_empty() {
-                error.problem = format!("{} (in the scenario `{name}`)", error.problem);
-            }
-            (error.key, error.problem) =
-                (without_controls(&error.key), without_controls(&error.problem));
-            error
-        })?;
-        scenario.choices = choices;
-        Ok((name, scenario))
-    };
+
     Ok(Experiment {
         title: without_controls(head.title.as_deref().unwrap_or("Experiment")),
         description: head.description,
         text: text.replace("\r\n", "\n"),
-        scenarios: combinations.into_iter().map(scenario).collect::<Result<_, FileError>>()?,
+        scenarios: combinations.into_iter().map(build_scenario).collect::<Result<_, _>>()?,
     })
+}
+
+/// Validates the keys of one combination, and returns the scenario with its name.
+fn build_scenario(combination: Combination) -> Result<(String, Scenario), FileError> {
+    let name = Choice::name(&combination.choices);
+    let mut scenario = Scenario::from_table(combination.keys).map_err(|mut error| {
+        if !name.is_empty() {
+            error.problem = format!("{} (in the scenario `{name}`)", error.problem);
+        }
+        error.key = without_controls(&error.key);
+        error.problem = without_controls(&error.problem);
+        error
+    })?;
+
+    scenario.choices = combination.choices;
+    Ok((name, scenario))
 }
 
 /// Replaces control characters, which would act on a terminal.
@@ -103,13 +115,17 @@ fn multiply(
         let problem = format!("gives more than {SCENARIOS_MAX} scenarios");
         return Err(FileError::new(key, problem, "split the experiment"));
     }
-    let combine = |(names, table): &Combination, (name, overrides): &(Choice, Table)| {
-        let (mut names, mut table) = (names.clone(), table.clone());
-        names.push(name.clone());
-        merge(&mut table, overrides);
-        (names, table)
-    };
-    Ok(combinations.iter().flat_map(|base| choices.iter().map(|it| combine(base, it))).collect())
+
+    let mut product = Vec::new();
+    for base in &combinations {
+        for (choice, overrides) in choices {
+            let mut combination = base.clone();
+            combination.choices.push(choice.clone());
+            merge(&mut combination.keys, overrides);
+            product.push(combination);
+        }
+    }
+    Ok(product)
 }
 
 /// Overrides the keys of `table`. Tables are merged, and all other values are replaced.
@@ -117,11 +133,14 @@ fn merge(table: &mut Table, overrides: &Table) {
     for (key, value) in overrides {
         match (table.get_mut(key), value) {
             (Some(Value::Table(inner)), Value::Table(value)) => merge(inner, value),
-            _ => drop(table.insert(key.clone(), value.clone())),
+            _ => {
+                table.insert(key.clone(), value.clone());
+            }
         }
     }
 }
 
+/// Formats a value for the name of a scenario.
 fn describe(value: &Value) -> String {
     let list = |parts: Vec<String>| parts.join(" ");
     match value {

@@ -1,7 +1,7 @@
 //! The report of an experiment as one HTML page without scripts.
 
-use super::plot::{self, Line};
-use super::report::{Distribution, Metric, Report, Series, VERSION};
+use super::plot::{self, Line, Point};
+use super::report::{Distribution, Metric, Report, Series, Statistic, VERSION};
 use super::scenario::Choice;
 use super::statistics::Estimate;
 
@@ -24,10 +24,12 @@ pub(super) fn render(report: &Report) -> String {
     let introduction = paragraphs.map(str::to_owned).chain(notes);
     let introduction: Vec<_> =
         introduction.map(|text| format!("<p>{}</p>\n", escape(&text))).collect();
+
     let sections: Vec<_> = report.metrics.iter().map(|metric| section(report, metric)).collect();
     let seeds = report.series.iter().map(|Series { label, seeds, .. }| {
         format!("<li>{}: seeds {} to {}\n", escape(label), seeds.start(), seeds.end())
     });
+
     format!(
         "<!doctype html>\n<html lang='en'><meta charset='utf-8'>\n\
          <meta name='viewport' content='width=device-width'>\n\
@@ -49,40 +51,26 @@ pub(super) fn render(report: &Report) -> String {
 /// Renders the plots and the table of one metric.
 fn section(report: &Report, metric: &Metric) -> String {
     let Metric { name, unit, meaning } = metric;
-    let (all, title) = (report.distributions(name), format!("{name} ({unit})"));
+    let all = report.distributions(name);
+    let title = format!("{name} ({unit})");
     let heading = title[..1].to_uppercase() + &escape(&title[1..]);
-    let is_latency = all[0].1.throughput.is_some();
-    let is_zero = |it: &Distribution| it.values.count() > 0 && it.values.mean() == 0.0;
-    if !is_latency && all.iter().all(|(_, it)| is_zero(it) && it.unrecovered == 0) {
+
+    let (_, first) = all[0];
+    let is_zero = |Distribution { values, unrecovered, .. }: &Distribution| {
+        values.count() > 0 && values.mean() == 0.0 && *unrecovered == 0
+    };
+    if !first.is_latency() && all.iter().all(|(_, distribution)| is_zero(distribution)) {
         return format!("<h2>{heading}</h2>\n<p>{meaning} It is 0 in every run.</p>\n");
     }
-    let mut plots = String::new();
-    let statistics: &[_] = if is_latency { &[(1, "p50"), (2, "p99")] } else { &[(0, "mean")] };
-    let choices = &all[0].0.choices;
-    // The variants form the axis only if no setting varies.
-    let has_settings = choices.iter().any(|choice| choice.key != Choice::VARIANT);
-    let is_axis =
-        |at: &usize| if has_settings { choices[*at].key != Choice::VARIANT } else { *at == 0 };
-    for axis in (0..choices.len()).filter(is_axis) {
-        for (statistic, label) in statistics {
-            plots += &against_setting(&all, axis, *statistic, &format!("{label} {title}"));
-        }
+
+    let mut plots = against_each_setting(&all, &title);
+    plots += &against_time(&all, &title);
+    if *unit == "ms" {
+        plots += &cumulative_distribution(&all, &title);
     }
-    let timelines = all.iter().map(|(series, it)| {
-        let times = (0..).map(|number| (f64::from(number) + 0.5) * series.interval);
-        (series.label.clone(), times.zip(&it.timeline).map(|(x, y)| point(x, *y)).collect())
-    });
-    let titles = ["time after the warm-up (s)", &format!("mean {title}")];
-    plots += &plot::lines(titles, &[], &timelines.collect::<Vec<_>>());
-    let times = all.iter().filter(|(_, it)| *unit == "ms" && it.values.count() > 0);
-    let cumulative = times.map(|(series, it)| {
-        let recovered = it.values.count() as f64 / (it.values.count() + it.unrecovered) as f64;
-        let point = |rank: u64| Some([it.values.quantile(rank * 10), rank as f64 * recovered, 0.0]);
-        (series.label.clone(), (0..=100).map(point).collect())
-    });
-    plots += &plot::lines([&title, "cumulative share (%)"], &[], &cumulative.collect::<Vec<_>>());
     let plots =
         format!("<div>{}</div><figure>{plots}</figure>", report.plot(name).unwrap_or_default());
+
     let rows = report.table(name).into_iter().enumerate().map(|(number, cells)| {
         let tag = if number == 0 { "<th>" } else { "<td>" };
         cells.iter().fold("\n<tr>".to_owned(), |row, cell| row + tag + &escape(cell))
@@ -91,8 +79,64 @@ fn section(report: &Report, metric: &Metric) -> String {
     format!("<h2>{heading}</h2>\n<p>{meaning}</p>\n<div><table>{rows}</table></div>\n{plots}\n")
 }
 
-fn point(x: f64, y: Estimate) -> Option<[f64; 3]> {
-    Some([x, y.mean()?, y.margin().unwrap_or(0.0)])
+/// Plots the mean of each series in each interval of the measured time.
+fn against_time(all: &[(&Series, &Distribution)], title: &str) -> String {
+    let lines = all.iter().map(|(series, distribution)| {
+        let midpoints = (0..).map(|number| (f64::from(number) + 0.5) * series.interval);
+        let points = midpoints.zip(&distribution.timeline).map(|(x, y)| point(x, *y)).collect();
+        Line { label: series.label.clone(), points }
+    });
+    let lines: Vec<_> = lines.collect();
+    plot::lines("time after the warm-up (s)", &format!("mean {title}"), &[], &lines)
+}
+
+/// Plots the cumulative distribution of each series that has values.
+fn cumulative_distribution(all: &[(&Series, &Distribution)], title: &str) -> String {
+    const PERMILLE_PER_PERCENT: u64 = 10;
+
+    let mut lines = Vec::new();
+    for (series, Distribution { values, unrecovered, .. }) in all {
+        if values.count() == 0 {
+            continue;
+        }
+
+        // A fault without a recovery has no value, so the line then ends below 100%.
+        let recovered = values.count() as f64 / (values.count() + unrecovered) as f64;
+        let point = |percent: u64| {
+            let x = values.quantile(percent * PERMILLE_PER_PERCENT);
+            Some(Point { x, y: percent as f64 * recovered, margin: 0.0 })
+        };
+        lines.push(Line { label: series.label.clone(), points: (0..=100).map(point).collect() });
+    }
+    plot::lines(title, "cumulative share (%)", &[], &lines)
+}
+
+/// Returns the point for an estimate, or `None` if the estimate has no samples.
+fn point(x: f64, y: Estimate) -> Option<Point> {
+    Some(Point { x, y: y.mean()?, margin: y.margin().unwrap_or(0.0) })
+}
+
+/// Plots a metric against each setting that varies: p50 and p99 of a latency, or else the mean.
+fn against_each_setting(all: &[(&Series, &Distribution)], title: &str) -> String {
+    let (Series { choices, .. }, first) = all[0];
+    let statistics: &[_] = if first.is_latency() {
+        &[(Statistic::P50, "p50"), (Statistic::P99, "p99")]
+    } else {
+        &[(Statistic::Mean, "mean")]
+    };
+
+    // The variants form the axis only if no setting varies.
+    let has_settings = choices.iter().any(|choice| choice.key != Choice::VARIANT);
+    let is_axis =
+        |at: &usize| if has_settings { choices[*at].key != Choice::VARIANT } else { *at == 0 };
+
+    let mut plots = String::new();
+    for axis in (0..choices.len()).filter(is_axis) {
+        for (statistic, label) in statistics {
+            plots += &against_setting(all, axis, *statistic, &format!("{label} {title}"));
+        }
+    }
+    plots
 }
 
 /// Plots a statistic of the runs against the choice at the index `axis`, with one line for each
@@ -100,23 +144,30 @@ fn point(x: f64, y: Estimate) -> Option<[f64; 3]> {
 fn against_setting(
     all: &[(&Series, &Distribution)],
     axis: usize,
-    statistic: usize,
+    statistic: Statistic,
     title: &str,
 ) -> String {
-    let (mut values, mut lines) = (Vec::new(), Vec::<Line>::new());
+    let mut values = Vec::new();
+    let mut lines = Vec::<Line>::new();
     for (series, distribution) in all {
         let value = series.choices[axis].value.as_str();
         let x = values.iter().position(|known| *known == value).unwrap_or(values.len());
-        values.extend((x == values.len()).then_some(value));
+        if x == values.len() {
+            values.push(value);
+        }
+
         // The mean of only the runs that recovered would be too low.
-        let point = point(x as f64, distribution.per_run[statistic]);
+        let point = point(x as f64, distribution.per_run[statistic as usize]);
         let point = point.filter(|_| distribution.unrecovered == 0);
+
         let label = Choice::name(&[&series.choices[..axis], &series.choices[axis + 1..]].concat());
-        match lines.iter_mut().find(|line| line.0 == label) {
-            Some((_, points)) => points.push(point),
-            None => lines.push((label, vec![point])),
+        match lines.iter_mut().find(|line| line.label == label) {
+            Some(line) => line.points.push(point),
+            None => lines.push(Line { label, points: vec![point] }),
         }
     }
-    let key = &all[0].0.choices[axis].key;
-    if values.len() > 1 { plot::lines([key, title], &values, &lines) } else { String::new() }
+
+    let (first_series, _) = all[0];
+    let key = &first_series.choices[axis].key;
+    if values.len() > 1 { plot::lines(key, title, &values, &lines) } else { String::new() }
 }

@@ -8,9 +8,18 @@ const LINES_MAX: usize = COLORS.len();
 /// The palette of Okabe and Ito, which people with color blindness can tell apart.
 const COLORS: [&str; 7] =
     ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000"];
-const WIDTH: f64 = 520.0;
-const ROW_HEIGHT: f64 = 20.0;
+/// The lowest tick of a logarithmic axis, and the smallest step of a linear one.
+const DECADE_MIN: f64 = 0.001;
+/// An axis is logarithmic if its values differ by more than this factor.
+const LINEAR_RATIO_MAX: f64 = 100.0;
+const LINEAR_STEPS_MAX: u32 = 8;
+
+// All lengths are in pixels.
 const CHARACTER_WIDTH: f64 = 6.6;
+/// The distance from the middle of a text to its baseline.
+const BASELINE_OFFSET: f64 = 4.0;
+/// The distance from the x axis to the baseline of its labels.
+const TICK_LABEL_OFFSET: f64 = 15.0;
 
 /// Formats a number with four significant digits, and all digits before the point.
 pub(super) fn figure(value: f64) -> String {
@@ -29,16 +38,25 @@ impl Axis {
     fn new(values: &[f64]) -> Self {
         let min = values.iter().copied().fold(f64::MAX, f64::min);
         let max = values.iter().copied().fold(0.0, f64::max);
-        let decades = || std::iter::successors(Some(0.001), |decade| Some(decade * 10.0));
-        let mut ticks: Vec<f64> = if min > 0.0 && max > min * 100.0 {
-            decades().skip_while(|it| it * 10.0 <= min).take_while(|it| it / 10.0 < max).collect()
+
+        let decades = || std::iter::successors(Some(DECADE_MIN), |decade| Some(decade * 10.0));
+        let mut ticks: Vec<f64> = if min > 0.0 && max > min * LINEAR_RATIO_MAX {
+            decades()
+                .skip_while(|tick| tick * 10.0 <= min)
+                .take_while(|tick| tick / 10.0 < max)
+                .collect()
         } else {
             let mut steps = decades().flat_map(|decade| [decade, 2.0 * decade, 5.0 * decade]);
-            let step =
-                steps.find(|step| step * 8.0 >= max && max > 0.0 || *step >= 1.0 && max == 0.0);
-            let step = step.expect("the steps have no end");
-            (0..=8).map(|it| f64::from(it) * step).take_while(|it| it - step < max).collect()
+            let is_large_enough = |step: &f64| {
+                if max > 0.0 { step * f64::from(LINEAR_STEPS_MAX) >= max } else { *step >= 1.0 }
+            };
+            let step = steps.find(is_large_enough).expect("the steps have no end");
+            (0..=LINEAR_STEPS_MAX)
+                .map(|number| f64::from(number) * step)
+                .take_while(|tick| tick - step < max)
+                .collect()
         };
+
         if ticks.len() < 2 {
             ticks.push(1.0);
         }
@@ -47,8 +65,10 @@ impl Axis {
 
     /// Returns the position of a value, from 0 to 1.
     fn share(&self, value: f64) -> f64 {
-        let (first, last) = (self.ticks[0], self.ticks[self.ticks.len() - 1]);
+        let first = self.ticks[0];
+        let last = self.ticks[self.ticks.len() - 1];
         let value = value.max(first);
+        // Only a logarithmic axis starts above zero.
         if first > 0.0 { (value / first).ln() / (last / first).ln() } else { value / last }
     }
 
@@ -57,7 +77,7 @@ impl Axis {
     }
 }
 
-fn document(title: &str, (width, height): (f64, f64), content: &str) -> String {
+fn document(title: &str, width: f64, height: f64, content: &str) -> String {
     format!(
         "<svg xmlns='http://www.w3.org/2000/svg' role='img' width='{width:.0}' \
          height='{height:.0}' viewBox='0 0 {width:.0} {height:.0}' font-family='sans-serif' \
@@ -68,12 +88,12 @@ fn document(title: &str, (width, height): (f64, f64), content: &str) -> String {
 }
 
 /// Draws a vertical line of the grid, with its label below.
-fn grid_line(x: f64, (top, bottom): (f64, f64), label: &str) -> String {
-    let label = text((x, bottom + 15.0), "middle", label);
+fn grid_line(x: f64, top: f64, bottom: f64, label: &str) -> String {
+    let label = text(x, bottom + TICK_LABEL_OFFSET, "middle", label);
     format!("<path d='M{x:.1} {top}V{bottom}' stroke='#ddd'/>{label}")
 }
 
-fn text((x, y): (f64, f64), anchor: &str, content: &str) -> String {
+fn text(x: f64, y: f64, anchor: &str, content: &str) -> String {
     format!("<text x='{x:.1}' y='{y:.1}' text-anchor='{anchor}'>{}</text>\n", escape(content))
 }
 
@@ -85,95 +105,207 @@ fn label_width<'a>(labels: impl Iterator<Item = &'a str>) -> f64 {
 /// Plots one row for each series: a line from the minimum to the maximum, a bar from p50 to p90, a
 /// dot at p50 and a mark at p99.
 pub(super) fn percentiles(metric: &Metric, rows: &[Summary]) -> String {
-    let left = label_width(rows.iter().map(|row| row.series.as_str())) + 20.0;
+    const WIDTH: f64 = 520.0;
+    const REMARK_WIDTH: f64 = 140.0;
+    const PADDING: f64 = 10.0;
+    const FIRST_ROW_Y: f64 = 24.0;
+    const ROW_HEIGHT: f64 = 20.0;
+    const HALF_MARK_HEIGHT: f64 = 5.0;
+    const BOTTOM_WITHOUT_ROWS: f64 = 18.0;
+    const TITLE_OFFSET: f64 = 34.0;
+    const FOOTER_HEIGHT: f64 = 42.0;
+
+    let left = label_width(rows.iter().map(|row| row.series.as_str())) + 2.0 * PADDING;
     let measured = rows.iter().filter(|row| row.count > 0);
     let axis = Axis::new(&measured.flat_map(|row| row.percentiles).collect::<Vec<_>>());
     let x = |value| left + WIDTH * axis.share(value);
-    let bottom = 18.0 + ROW_HEIGHT * rows.len() as f64;
-    let grid = axis.ticks.iter().map(|tick| grid_line(x(*tick), (10.0, bottom), &figure(*tick)));
-    let (mut content, mut y, color) = (grid.collect::<String>(), 24.0, COLORS[0]);
+    let bottom = BOTTOM_WITHOUT_ROWS + ROW_HEIGHT * rows.len() as f64;
+    let grid = axis.ticks.iter().map(|tick| grid_line(x(*tick), PADDING, bottom, &figure(*tick)));
+    let mut content: String = grid.collect();
+
+    let color = COLORS[0];
+    let mut y = FIRST_ROW_Y;
     for row in rows {
-        content += &text((left - 10.0, y + 4.0), "end", &row.series);
+        content += &text(left - PADDING, y + BASELINE_OFFSET, "end", &row.series);
         if row.count > 0 {
             let [min, p50, p90, p99, max] = row.percentiles.map(x);
             content += &format!(
                 "<g stroke='{color}'><path d='M{min:.1} {y}H{max:.1}M{p99:.1} {}v10'/>\
                  <path d='M{p50:.1} {y}H{p90:.1}' stroke-width='6'/>\
                  <circle cx='{p50:.1}' cy='{y}' r='4' fill='#fff' stroke-width='2'/></g>\n",
-                y - 5.0
+                y - HALF_MARK_HEIGHT
             );
         }
-        let remark = match (row.unrecovered, row.failed) {
-            (0, 0) => None,
-            (0, failed) => {
-                Some(format!("{}% failed", figure(1e2 * failed as f64 / row.count as f64)))
-            }
-            (never, _) => Some(format!("never in {never} of {}", never + row.count)),
-        };
-        content.extend(remark.map(|it| text((left + WIDTH + 10.0, y + 4.0), "start", &it)));
+        if let Some(remark) = failure_remark(row) {
+            content += &text(left + WIDTH + PADDING, y + BASELINE_OFFSET, "start", &remark);
+        }
         y += ROW_HEIGHT;
     }
+
     let title = axis.title(&format!("{} ({})", metric.name, metric.unit));
-    content += &text((left + WIDTH / 2.0, bottom + 34.0), "middle", &title);
-    document(&title, (left + WIDTH + 140.0, bottom + 42.0), &content)
+    content += &text(left + WIDTH / 2.0, bottom + TITLE_OFFSET, "middle", &title);
+    document(&title, left + WIDTH + REMARK_WIDTH, bottom + FOOTER_HEIGHT, &content)
 }
 
-/// A label and its points: x, y and the margin of error of y. `None` is a gap.
-pub(super) type Line = (String, Vec<Option<[f64; 3]>>);
+/// Describes the faults without a recovery, or else the failed requests, if there are any.
+fn failure_remark(row: &Summary) -> Option<String> {
+    match (row.unrecovered, row.failed) {
+        (0, 0) => None,
+        (0, failed) => Some(format!("{}% failed", figure(1e2 * failed as f64 / row.count as f64))),
+        (never, _) => Some(format!("never in {never} of {}", never + row.count)),
+    }
+}
 
-/// Plots lines, in several plots with equal axes if there are more lines than colors. `titles` are
-/// those of x and y. With `categories`, each x is an index into them.
-pub(super) fn lines(titles: [&str; 2], categories: &[&str], lines: &[Line]) -> String {
-    let points = || lines.iter().flat_map(|(_, points)| points).flatten();
+/// One line of a plot.
+pub(super) struct Line {
+    pub(super) label: String,
+    /// `None` is a gap.
+    pub(super) points: Vec<Option<Point>>,
+}
+
+pub(super) struct Point {
+    pub(super) x: f64,
+    pub(super) y: f64,
+    /// The margin of error of `y`.
+    pub(super) margin: f64,
+}
+
+/// Plots lines, in several plots with equal axes if there are more lines than colors. With
+/// `categories`, each x is an index into them.
+pub(super) fn lines(x_title: &str, y_title: &str, categories: &[&str], lines: &[Line]) -> String {
+    let points = || lines.iter().flat_map(|line| &line.points).flatten();
     if points().next().is_none() {
         return String::new();
     }
-    let x_axis = Axis::new(&points().map(|[x, ..]| *x).collect::<Vec<_>>());
-    let y_axis = Axis::new(&points().flat_map(|[_, y, it]| [*y, y + it]).collect::<Vec<_>>());
-    let (left, top, bottom, count) = (52.0, 28.0, 208.0, categories.len() as f64);
-    let width = (count * (label_width(categories.iter().copied()) + 8.0)).max(390.0);
-    let x =
-        |it: f64| left + width * if count > 0.0 { (it + 0.5) / count } else { x_axis.share(it) };
-    let y = |it: f64| bottom - (bottom - top) * y_axis.share(it);
-    let mut grid = text((4.0, 14.0), "start", &y_axis.title(titles[1]));
-    let x_title = if count > 0.0 { titles[0].to_owned() } else { x_axis.title(titles[0]) };
-    grid += &text((left + width / 2.0, bottom + 32.0), "middle", &x_title);
-    let numbers = x_axis.ticks.iter().filter(|_| count == 0.0).map(|tick| (*tick, figure(*tick)));
-    let names = (0..).zip(categories).map(|(tick, name)| (f64::from(tick), (*name).to_owned()));
-    grid.extend(numbers.chain(names).map(|(at, label)| grid_line(x(at), (top, bottom), &label)));
-    for &tick in &y_axis.ticks {
-        grid += &format!("<path d='M{left} {:.1}h{width:.0}' stroke='#ddd'/>", y(tick));
-        grid += &text((left - 6.0, y(tick) + 4.0), "end", &figure(tick));
+
+    let x_values: Vec<_> = points().map(|point| point.x).collect();
+    let y_values: Vec<_> = points().flat_map(|point| [point.y, point.y + point.margin]).collect();
+    let category_width = label_width(categories.iter().copied()) + PlotArea::CATEGORY_GAP;
+    let area = PlotArea {
+        x_axis: Axis::new(&x_values),
+        y_axis: Axis::new(&y_values),
+        categories,
+        width: (categories.len() as f64 * category_width).max(PlotArea::WIDTH_MIN),
+    };
+
+    let grid = area.draw_grid(x_title, y_title);
+    let title = format!("{y_title} against {x_title}");
+    let plots = lines.len().div_ceil(LINES_MAX);
+    lines.chunks(lines.len().div_ceil(plots)).map(|lines| area.draw(&title, &grid, lines)).collect()
+}
+
+/// The rectangle in which lines are drawn, with its axes.
+struct PlotArea<'a> {
+    x_axis: Axis,
+    y_axis: Axis,
+    /// If there are categories, they replace `x_axis`.
+    categories: &'a [&'a str],
+    width: f64,
+}
+
+impl PlotArea<'_> {
+    const LEFT: f64 = 52.0;
+    const TOP: f64 = 28.0;
+    const BOTTOM: f64 = 208.0;
+    const WIDTH_MIN: f64 = 390.0;
+    const CATEGORY_GAP: f64 = 8.0;
+
+    /// Returns the horizontal position of a value, or that of the middle of a category.
+    fn x(&self, value: f64) -> f64 {
+        let share = match self.categories.len() {
+            0 => self.x_axis.share(value),
+            count => (value + 0.5) / count as f64,
+        };
+        Self::LEFT + self.width * share
     }
-    let opacity = if count > 0.0 { 1.0 } else { 0.35 };
-    let plot = |lines: &[Line]| {
-        let (mut content, mut legend_y) = (grid.clone(), bottom + 48.0);
-        for ((label, points), color) in lines.iter().zip(COLORS) {
-            let (mut path, mut marks) = (String::new(), String::new());
-            for run in points.split(Option::is_none) {
-                for (number, &[at, mean, margin]) in run.iter().flatten().enumerate() {
-                    let (x, [low, y, high]) = (x(at), [mean - margin, mean, mean + margin].map(y));
-                    path += &format!("{}{x:.1} {y:.1}", if number == 0 { 'M' } else { 'L' });
-                    if low - high >= 1.0 {
-                        marks += &format!("<path d='M{x:.1} {low:.1}h2h-4h2V{high:.1}h2h-4'/>");
-                    }
-                    if count > 0.0 || run.len() == 1 {
-                        marks += &format!("<circle cx='{x:.1}' cy='{y:.1}' r='2.5'/>");
-                    }
-                }
+
+    /// Returns the vertical position of a value.
+    fn y(&self, value: f64) -> f64 {
+        Self::BOTTOM - (Self::BOTTOM - Self::TOP) * self.y_axis.share(value)
+    }
+
+    /// Draws the titles of the axes, and the grid with its labels.
+    fn draw_grid(&self, x_title: &str, y_title: &str) -> String {
+        const Y_TITLE_LEFT: f64 = 4.0;
+        const Y_TITLE_BASELINE: f64 = 14.0;
+        const X_TITLE_OFFSET: f64 = 32.0;
+        const LABEL_GAP: f64 = 6.0;
+
+        let is_numeric = self.categories.is_empty();
+        let x_title = if is_numeric { self.x_axis.title(x_title) } else { x_title.to_owned() };
+        let center = Self::LEFT + self.width / 2.0;
+        let mut grid = text(Y_TITLE_LEFT, Y_TITLE_BASELINE, "start", &self.y_axis.title(y_title));
+        grid += &text(center, Self::BOTTOM + X_TITLE_OFFSET, "middle", &x_title);
+
+        if is_numeric {
+            for &tick in &self.x_axis.ticks {
+                grid += &grid_line(self.x(tick), Self::TOP, Self::BOTTOM, &figure(tick));
             }
-            if !label.is_empty() {
-                path += &format!("M{left} {legend_y}h18");
-                content += &text((left + 24.0, legend_y + 4.0), "start", label);
-                legend_y += 16.0;
+        } else {
+            for (index, name) in (0..).zip(self.categories) {
+                grid += &grid_line(self.x(f64::from(index)), Self::TOP, Self::BOTTOM, name);
+            }
+        }
+
+        for &tick in &self.y_axis.ticks {
+            let y = self.y(tick);
+            grid += &format!("<path d='M{} {y:.1}h{:.0}' stroke='#ddd'/>", Self::LEFT, self.width);
+            grid += &text(Self::LEFT - LABEL_GAP, y + BASELINE_OFFSET, "end", &figure(tick));
+        }
+        grid
+    }
+
+    /// Returns an SVG document with the lines on top of `grid`, and their legend below.
+    fn draw(&self, title: &str, grid: &str, lines: &[Line]) -> String {
+        const LEGEND_OFFSET: f64 = 48.0;
+        const LEGEND_LABEL_X: f64 = PlotArea::LEFT + 24.0;
+        const LEGEND_ROW_HEIGHT: f64 = 16.0;
+        const NUMERIC_MARK_OPACITY: f64 = 0.35;
+
+        let opacity = if self.categories.is_empty() { NUMERIC_MARK_OPACITY } else { 1.0 };
+        let mut content = grid.to_owned();
+        let mut legend_y = Self::BOTTOM + LEGEND_OFFSET;
+        for (line, color) in lines.iter().zip(COLORS) {
+            let (mut path, marks) = self.draw_points(&line.points);
+            if !line.label.is_empty() {
+                path += &format!("M{} {legend_y}h18", Self::LEFT);
+                content += &text(LEGEND_LABEL_X, legend_y + BASELINE_OFFSET, "start", &line.label);
+                legend_y += LEGEND_ROW_HEIGHT;
             }
             content += &format!(
                 "<g stroke='{color}' fill='none'><path d='{path}' stroke-width='2'/>\
                  <g opacity='{opacity}'>{marks}</g></g>\n"
             );
         }
-        let width = left + 24.0 + width.max(label_width(lines.iter().map(|line| &*line.0)));
-        document(&format!("{} against {}", titles[1], titles[0]), (width, legend_y), &content)
-    };
-    lines.chunks(lines.len().div_ceil(lines.len().div_ceil(LINES_MAX))).map(plot).collect()
+
+        let legend_width = label_width(lines.iter().map(|line| line.label.as_str()));
+        document(title, LEGEND_LABEL_X + self.width.max(legend_width), legend_y, &content)
+    }
+
+    /// Returns the SVG path data that connects the points, and their error bars and dots.
+    fn draw_points(&self, points: &[Option<Point>]) -> (String, String) {
+        const ERROR_BAR_HEIGHT_MIN: f64 = 1.0;
+
+        let mut path = String::new();
+        let mut marks = String::new();
+        for segment in points.split(Option::is_none) {
+            for (number, point) in segment.iter().flatten().enumerate() {
+                let x = self.x(point.x);
+                let y = self.y(point.y);
+                path += &format!("{}{x:.1} {y:.1}", if number == 0 { 'M' } else { 'L' });
+
+                let low = self.y(point.y - point.margin);
+                let high = self.y(point.y + point.margin);
+                if low - high >= ERROR_BAR_HEIGHT_MIN {
+                    marks += &format!("<path d='M{x:.1} {low:.1}h2h-4h2V{high:.1}h2h-4'/>");
+                }
+
+                // A point without neighbors would be invisible without a dot.
+                if !self.categories.is_empty() || segment.len() == 1 {
+                    marks += &format!("<circle cx='{x:.1}' cy='{y:.1}' r='2.5'/>");
+                }
+            }
+        }
+        (path, marks)
+    }
 }

@@ -5,6 +5,7 @@ use super::file::without_controls;
 use super::run::Measurements;
 use super::scenario::{Choice, Scenario};
 use super::statistics::{Estimate, Histogram};
+use super::units::MICROS_PER_SECOND;
 use super::{Experiment, html, plot};
 use std::fmt;
 use std::io;
@@ -13,6 +14,21 @@ use std::path::Path;
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The number of intervals into which a timeline divides the measured time.
 const INTERVALS: usize = 50;
+/// The factor from a metric's unit to its stored values.
+const THOUSANDTHS_PER_UNIT: u64 = 1_000;
+const P50_PERMILLE: u64 = 500;
+const P99_PERMILLE: u64 = 990;
+/// The first columns of each metric's table. Columns of counts follow.
+const FIGURE_COLUMNS: [&str; 7] = ["", "mean", "min", "p50", "p90", "p99", "max"];
+
+/// The columns of the CSV files, after the scenario and the protocol.
+const SUMMARY_COLUMNS: &str =
+    "metric,unit,count,unrecovered,mean,min,p50,p90,p99,max,failed,ci95,version";
+const RUN_COLUMNS: &str = "\
+    seed,commits,latency_p50_ms,latency_p99_ms,failover_max_ms,unrecovered,leaderless_ms,\
+    elections,bytes_sent,offered,failed,commits_per_s,reads,read_p50_ms,read_p99_ms,\
+    reads_offered,reads_failed,reads_per_s,version";
+const TIMELINE_COLUMNS: &str = "metric,unit,start_s,mean,ci95";
 
 /// The results of [`Experiment::run`]. `Display` shows the percentiles of all metrics.
 pub struct Report {
@@ -81,7 +97,66 @@ pub(super) struct Distribution {
     pub(super) throughput: Option<Estimate>,
 }
 
+/// An index into [`Distribution::per_run`].
+#[derive(Clone, Copy)]
+pub(super) enum Statistic {
+    Mean,
+    P50,
+    P99,
+}
+
+/// The outcomes of one run's requests of one kind, in total and for each interval of the timeline.
+struct RequestTally {
+    /// The latency of each request that was offered in the measured time, in microseconds.
+    latencies: Vec<u64>,
+    failed: u64,
+    responses: [u64; INTERVALS],
+    latencies_ms: [Estimate; INTERVALS],
+    failure_percentages: [Estimate; INTERVALS],
+}
+
+impl RequestTally {
+    fn new(scenario: &Scenario, kind: Kind, requests: &[Request]) -> Self {
+        let timeout = scenario.workload.timeout.0;
+        let interval_of = |time: u64| {
+            let since_warmup = time.checked_sub(scenario.warmup.0)?;
+            let interval = since_warmup * INTERVALS as u64 / scenario.duration.0;
+            usize::try_from(interval).ok().filter(|interval| *interval < INTERVALS)
+        };
+
+        let mut tally = Self {
+            latencies: Vec::new(),
+            failed: 0,
+            responses: [0; INTERVALS],
+            latencies_ms: [Estimate::default(); INTERVALS],
+            failure_percentages: [Estimate::default(); INTERVALS],
+        };
+        for request in requests.iter().filter(|request| request.kind == kind) {
+            if let Some(interval) = request.completed_at.and_then(interval_of) {
+                tally.responses[interval] += 1;
+            }
+
+            let Some(interval) = interval_of(request.offered_at) else { continue };
+            let latency = request.completed_at.map_or(u64::MAX, |at| at - request.offered_at);
+            let has_failed = latency > timeout;
+            if has_failed {
+                tally.failed += 1;
+            }
+            tally.failure_percentages[interval].add(if has_failed { 100.0 } else { 0.0 });
+
+            // A failure counts as the timeout, so that it can't improve any figure.
+            tally.latencies.push(latency.min(timeout));
+            tally.latencies_ms[interval].add(latency.min(timeout) as f64 / 1e3);
+        }
+        tally
+    }
+}
+
 impl Distribution {
+    pub(super) const fn is_latency(&self) -> bool {
+        self.throughput.is_some()
+    }
+
     /// Adds the values of one run, and returns their mean, p50 and p99.
     fn add(&mut self, values: impl IntoIterator<Item = u64>) -> Option<[f64; 3]> {
         let mut run = Histogram::default();
@@ -89,16 +164,23 @@ impl Distribution {
             run.add(value);
             self.values.add(value);
         }
-        let figures =
-            (run.count() > 0).then(|| [run.mean(), run.quantile(500), run.quantile(990)])?;
-        self.per_run.iter_mut().zip(figures).for_each(|(estimate, figure)| estimate.add(figure));
+        if run.count() == 0 {
+            return None;
+        }
+
+        let figures = [run.mean(), run.quantile(P50_PERMILLE), run.quantile(P99_PERMILLE)];
+        for (estimate, figure) in self.per_run.iter_mut().zip(figures) {
+            estimate.add(figure);
+        }
         Some(figures)
     }
 
     fn add_timeline(&mut self, run: [Option<f64>; INTERVALS]) {
         self.timeline.resize(INTERVALS, Estimate::default());
         for (estimate, value) in self.timeline.iter_mut().zip(run) {
-            value.inspect(|value| estimate.add(*value));
+            if let Some(value) = value {
+                estimate.add(value);
+            }
         }
     }
 
@@ -124,6 +206,7 @@ impl Series {
         };
         let subject =
             (subjects > 1).then(|| Choice { key: Choice::VARIANT.into(), value: protocol.into() });
+
         Self {
             label,
             note: scenario.note.clone(),
@@ -136,6 +219,7 @@ impl Series {
         }
     }
 
+    /// Returns the distribution of the metric `name`, and creates it on first use.
     fn distribution(
         &mut self,
         name: &str,
@@ -161,32 +245,45 @@ impl Series {
             distribution.add(failovers.clone());
             distribution.unrecovered += unrecovered as u64;
         }
+
         let meaning = "The total time per run in which the newest leader is down or has resigned.";
         self.distribution("time without a leader", "ms", meaning).add([run.leaderless]);
+
         let commands = self.add_requests(scenario, Kind::Command, &run.requests);
         let has_reads = scenario.workload.read_rate > 0;
         let reads = has_reads.then(|| self.add_requests(scenario, Kind::Read, &run.requests));
+
         let meaning = "The number of leaders that were elected per run.";
-        self.distribution("elections", "leaders", meaning).add([run.elections * 1_000]);
+        self.distribution("elections", "leaders", meaning)
+            .add([run.elections * THOUSANDTHS_PER_UNIT]);
+
         let bytes = run.bytes_to_sites.iter().sum();
         let meaning = "Per run: the commands, and 64 bytes per message. Relaying counts once.";
         self.distribution("bytes sent", "kB", meaning).add([bytes]);
-        let sites = scenario.sites.keys().map(|name| without_controls(name));
-        for (site, bytes) in sites.zip(&run.bytes_to_sites).filter(|_| scenario.sites.len() > 1) {
-            let meaning = "The part of the bytes that is addressed to the site's members.";
-            self.distribution(&format!("bytes sent to {site}"), "kB", meaning).add([*bytes]);
+        if scenario.sites.len() > 1 {
+            let sites = scenario.sites.keys().map(|name| without_controls(name));
+            for (site, bytes) in sites.zip(&run.bytes_to_sites) {
+                let meaning = "The part of the bytes that is addressed to the site's members.";
+                self.distribution(&format!("bytes sent to {site}"), "kB", meaning).add([*bytes]);
+            }
         }
+
         let millis = |micros: u64| (micros as f64 / 1e3).to_string();
+        let [completed, p50, p99, offered, failed, throughput] = commands;
         let columns = [
             self.csv_prefix.clone(),
             seed.to_string(),
-            commands[..3].join(","),
+            completed,
+            p50,
+            p99,
             failovers.max().map(millis).unwrap_or_default(),
             unrecovered.to_string(),
             millis(run.leaderless),
             run.elections.to_string(),
             bytes.to_string(),
-            commands[3..].join(","),
+            offered,
+            failed,
+            throughput,
             reads.unwrap_or_default().join(","),
             VERSION.to_owned(),
         ];
@@ -196,46 +293,42 @@ impl Series {
     /// Adds one run's requests of one kind. Returns their columns of `runs.csv`: completed, p50,
     /// p99, offered, failed and throughput.
     fn add_requests(&mut self, scenario: &Scenario, kind: Kind, all: &[Request]) -> [String; 6] {
-        let (duration, timeout) = (scenario.duration.0, scenario.workload.timeout.0);
-        let interval_of = |time: u64| {
-            let interval = time.checked_sub(scenario.warmup.0)? * INTERVALS as u64 / duration;
-            usize::try_from(interval).ok().filter(|interval| *interval < INTERVALS)
-        };
-        let (mut latencies, mut failed, mut responses) = (Vec::new(), 0, [0; INTERVALS]);
-        let [mut mean_latencies, mut failure_rates] = [[Estimate::default(); INTERVALS]; 2];
-        for request in all.iter().filter(|request| request.kind == kind) {
-            request.completed_at.and_then(interval_of).inspect(|it| responses[*it] += 1);
-            let Some(interval) = interval_of(request.offered_at) else { continue };
-            let latency = request.completed_at.map_or(u64::MAX, |at| at - request.offered_at);
-            failed += u64::from(latency > timeout);
-            failure_rates[interval].add(if latency > timeout { 100.0 } else { 0.0 });
-            // A failure counts as the timeout, so that it can't improve any figure.
-            latencies.push(latency.min(timeout));
-            mean_latencies[interval].add(latency.min(timeout) as f64 / 1e3);
-        }
-        let (offered, seconds) = (latencies.len() as u64, self.interval);
-        let thousandths = responses.iter().sum::<u64>() * 1_000_000_000 / duration;
-        let rate = thousandths as f64 / 1e3;
+        let RequestTally { latencies, failed, responses, latencies_ms, failure_percentages } =
+            RequestTally::new(scenario, kind, all);
+        let offered = latencies.len() as u64;
+        let seconds = self.interval;
+        let total_responses: u64 = responses.iter().sum();
+        let rate_thousandths =
+            total_responses * THOUSANDTHS_PER_UNIT * MICROS_PER_SECOND / scenario.duration.0;
+        let rate = rate_thousandths as f64 / THOUSANDTHS_PER_UNIT as f64;
+
         let [latency, throughput, failures] = match kind {
             Kind::Command => ["commit latency", "throughput", "failed commands"],
             Kind::Read => ["read latency", "read throughput", "failed reads"],
         };
+
         let meaning = "From the time a request is due to its response, including elections and \
                        retries. A failed request counts as the timeout, and ≥ marks a lower bound.";
         let latency = self.distribution(latency, "ms", meaning);
         let figures = latency.add(latencies);
-        latency.add_timeline(mean_latencies.map(Estimate::mean));
+        latency.add_timeline(latencies_ms.map(Estimate::mean));
         latency.failed += failed;
         latency.throughput.get_or_insert_default().add(rate);
+
         let meaning = "The responses per second of the measured time, including late ones.";
         let throughput = self.distribution(throughput, "1/s", meaning);
-        throughput.add([thousandths]);
+        throughput.add([rate_thousandths]);
         throughput.add_timeline(responses.map(|count| Some(count as f64 / seconds)));
+
         let meaning = "The share of a run's requests that got no response within the timeout.";
         let failures = self.distribution(failures, "%", meaning);
-        failures.add((offered > 0).then(|| (failed * 100_000).div_ceil(offered)));
-        failures.add_timeline(failure_rates.map(Estimate::mean));
-        let [_, p50, p99] = figures.map(|all| all.map(|it| it.to_string())).unwrap_or_default();
+        if offered > 0 {
+            failures.add([(failed * 100 * THOUSANDTHS_PER_UNIT).div_ceil(offered)]);
+        }
+        failures.add_timeline(failure_percentages.map(Estimate::mean));
+
+        let [_, p50, p99] =
+            figures.map(|figures| figures.map(|figure| figure.to_string())).unwrap_or_default();
         let completed = (offered - failed).to_string();
         [completed, p50, p99, offered.to_string(), failed.to_string(), rate.to_string()]
     }
@@ -251,6 +344,7 @@ impl Report {
         }
         // The first scenario may have no faults.
         metrics.sort_by_key(|metric| metric.name != "failover");
+
         let Experiment { title, description, text, .. } = experiment;
         Self {
             title: title.clone(),
@@ -263,13 +357,15 @@ impl Report {
 
     /// Returns the series that have the metric with this name.
     pub(super) fn distributions(&self, name: &str) -> Vec<(&Series, &Distribution)> {
-        let all = self
-            .series
-            .iter()
-            .flat_map(|series| series.distributions.iter().map(move |it| (series, it)));
-        all.filter(|(_, (metric, _))| metric.name == name)
-            .map(|(series, it)| (series, &it.1))
-            .collect()
+        let mut found = Vec::new();
+        for series in &self.series {
+            for (metric, distribution) in &series.distributions {
+                if metric.name == name {
+                    found.push((series, distribution));
+                }
+            }
+        }
+        found
     }
 
     /// Returns the distribution of a metric in each series that has it. The metrics are `failover`,
@@ -283,7 +379,7 @@ impl Report {
     /// series has the metric.
     #[must_use]
     pub fn plot(&self, metric: &str) -> Option<String> {
-        let metric = self.metrics.iter().find(|it| it.name == metric)?;
+        let metric = self.metrics.iter().find(|known| known.name == metric)?;
         Some(plot::percentiles(metric, &self.summary(&metric.name).collect::<Vec<_>>()))
     }
 
@@ -295,22 +391,30 @@ impl Report {
             "failover" => &["recovered", "never"],
             _ => &["runs"],
         };
-        let header = [&["", "mean", "min", "p50", "p90", "p99", "max"], counts].concat();
+        let header = [&FIGURE_COLUMNS, counts].concat();
+
         let rows = self.distributions(metric).into_iter().map(|(series, distribution)| {
             let row = distribution.summary(series);
             let mut cells = [vec![series.label.clone()], row.figures()].concat();
-            let is_timeout = row.percentiles.map(|value| value >= row.percentiles[4]);
+
+            // Failed requests count as the timeout, which is then the maximum. That makes the mean,
+            // and each percentile that has reached the maximum, a lower bound.
+            let [.., max] = row.percentiles;
+            let is_timeout = row.percentiles.map(|value| value >= max);
             for (cell, is_bound) in cells[1..].iter_mut().zip([true].iter().chain(&is_timeout)) {
                 if row.failed > 0 && *is_bound {
                     cell.insert(0, '≥');
                 }
             }
+
             cells.push(row.count.to_string());
             if let Some(throughput) = distribution.throughput.and_then(Estimate::mean) {
                 cells.extend([row.count - row.failed, row.failed].map(|count| count.to_string()));
                 cells.push(plot::figure(throughput));
             }
-            cells.extend((metric == "failover").then(|| row.unrecovered.to_string()));
+            if metric == "failover" {
+                cells.push(row.unrecovered.to_string());
+            }
             cells
         });
         [header.into_iter().map(Into::into).collect()].into_iter().chain(rows).collect()
@@ -322,14 +426,11 @@ impl Report {
     /// # Errors
     /// Fails if a file can't be written.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
-        let [mut summary, mut runs, mut timeline] = [
-            "metric,unit,count,unrecovered,mean,min,p50,p90,p99,max,failed,ci95,version",
-            "seed,commits,latency_p50_ms,latency_p99_ms,failover_max_ms,unrecovered,leaderless_ms,\
-             elections,bytes_sent,offered,failed,commits_per_s,reads,read_p50_ms,read_p99_ms,\
-             reads_offered,reads_failed,reads_per_s,version",
-            "metric,unit,start_s,mean,ci95",
-        ]
-        .map(|columns| format!("scenario,protocol,{columns}\n"));
+        let header = |columns| format!("scenario,protocol,{columns}\n");
+        let mut summary = header(SUMMARY_COLUMNS);
+        let mut runs = header(RUN_COLUMNS);
+        let mut timeline = header(TIMELINE_COLUMNS);
+
         let figure = |value: Option<f64>| value.map(plot::figure).unwrap_or_default();
         for series in &self.series {
             runs += &series.rows;
@@ -338,9 +439,10 @@ impl Report {
                 let row @ Summary { count, unrecovered, failed, .. } =
                     &distribution.summary(series);
                 let figures = row.figures().join(",");
-                let margin = figure(distribution.per_run[0].margin());
+                let margin = figure(distribution.per_run[Statistic::Mean as usize].margin());
                 summary +=
                     &format!("{key},{count},{unrecovered},{figures},{failed},{margin},{VERSION}\n");
+
                 for (number, estimate) in (0..).zip(&distribution.timeline) {
                     let start = f64::from(number) * series.interval;
                     let figures = [Some(start), estimate.mean(), estimate.margin()].map(figure);
@@ -348,6 +450,7 @@ impl Report {
                 }
             }
         }
+
         std::fs::create_dir_all(directory)?;
         std::fs::write(directory.join("summary.csv"), summary)?;
         std::fs::write(directory.join("runs.csv"), runs)?;
@@ -369,13 +472,19 @@ impl Summary {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}\nHolm {VERSION}", self.title)?;
-        let width = self.series.iter().map(|it| it.label.chars().count()).max().unwrap_or(0);
+
+        let width =
+            self.series.iter().map(|series| series.label.chars().count()).max().unwrap_or(0);
         for Metric { name, unit, .. } in &self.metrics {
             writeln!(f, "\n{name} ({unit})")?;
             for row in self.table(name) {
                 write!(f, "  {:width$}", row[0])?;
-                row[1..7].iter().try_for_each(|figure| write!(f, " {figure:>6}"))?;
-                row[7..].iter().try_for_each(|count| write!(f, " {count:>9}"))?;
+                for figure in &row[1..FIGURE_COLUMNS.len()] {
+                    write!(f, " {figure:>6}")?;
+                }
+                for count in &row[FIGURE_COLUMNS.len()..] {
+                    write!(f, " {count:>9}")?;
+                }
                 writeln!(f)?;
             }
         }

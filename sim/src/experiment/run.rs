@@ -14,6 +14,8 @@ use std::collections::BTreeSet;
 
 /// The interval at which a fault that is due checks for a leader, in microseconds.
 const POSTPONE_MICROS: u64 = 1_000;
+/// Distinguishes the random times of the faults from other uses of the seed.
+const FAULT_TIMES_STREAM: u64 = 12;
 
 /// The results of one run, after its warm-up. Times are in microseconds.
 pub(super) struct Measurements {
@@ -45,10 +47,12 @@ pub(super) fn measure<P: Protocol>(
     trace_header(scenario, &plan, trace);
     let mut cluster = Cluster::<P>::new(plan, scenario.options());
     cluster.trace = std::mem::take(trace);
-    // 12 distinguishes the times of the faults from other uses of the seed.
-    let (random, clients) = (Random::new(seed, 12), Clients::new(scenario));
+
+    let random = Random::new(seed, FAULT_TIMES_STREAM);
+    let clients = Clients::new(scenario);
     let mut run = Run { scenario, cluster, random, clients };
     let result = catch_panic(|| run.measure()).flatten();
+
     *trace = run.cluster.trace;
     if let Err(Violation { checker, says }) = &result {
         trace.record(run.cluster.now, || TraceEvent::Violation { checker, says: says.clone() });
@@ -56,6 +60,7 @@ pub(super) fn measure<P: Protocol>(
     result
 }
 
+/// Records the events that begin a trace: the members, their sites and the first configuration.
 fn trace_header(scenario: &Scenario, plan: &Plan, trace: &mut Trace) {
     trace.record(0, || TraceEvent::Holm {
         version: VERSION,
@@ -65,27 +70,37 @@ fn trace_header(scenario: &Scenario, plan: &Plan, trace: &mut Trace) {
         links: plan.links.iter().map(|link| (link.from, link.to)).collect(),
         faults_end: scenario.warmup.0 + scenario.duration.0,
     });
+
     trace.record(0, || TraceEvent::Note { says: Choice::name(&scenario.choices) });
     for site in BTreeSet::from_iter(scenario.member_sites()) {
         let says = || format!("island {} is the site {site}", scenario.island(site));
         trace.record(0, || TraceEvent::Note { says: says() });
     }
+
     let voters = (1..=plan.settings.members).collect();
-    let (outgoing, learners) = Default::default();
-    trace.record(0, || TraceEvent::Configured { index: 1, voters, outgoing, learners });
+    trace.record(0, || TraceEvent::Configured {
+        index: 1,
+        voters,
+        outgoing: Vec::new(),
+        learners: Vec::new(),
+    });
     trace.record(0, || TraceEvent::Phase { phase: "warm-up" });
 }
 
 impl<P: Protocol> Run<'_, P> {
     fn measure(&mut self) -> Result<Measurements, Violation> {
         let Scenario { warmup, duration, .. } = self.scenario;
-        let (start, end) = (warmup.0, warmup.0 + duration.0);
+        let start = warmup.0;
+        let end = start + duration.0;
         self.clients.advance(&mut self.cluster, start)?;
+
         self.cluster.observer.bytes_to.fill(0);
         self.cluster.trace.record(start, || TraceEvent::Phase { phase: "measurement" });
         let fault_times = self.inject_faults(start, end)?;
         self.clients.advance(&mut self.cluster, end)?;
-        let measurements = self.extract((start, end), &fault_times);
+        let measurements = self.extract(start, end, &fault_times);
+
+        // Requests that are still pending get their whole timeout.
         self.cluster.trace.record(end, || TraceEvent::Phase { phase: "drain" });
         self.clients.drain(&mut self.cluster)?;
         Ok(Measurements { requests: std::mem::take(&mut self.clients.requests), ..measurements })
@@ -95,19 +110,28 @@ impl<P: Protocol> Run<'_, P> {
     /// waits until there is a leader, and is skipped with its successors if none emerges.
     fn inject_faults(&mut self, start: u64, end: u64) -> Result<BTreeSet<u64>, Violation> {
         // Each fault with `at` begins a chain, which the faults with `after` continue.
-        let (mut queue, mut times) = (BTreeSet::new(), BTreeSet::new());
+        // An entry has the time, the fault's index, and the leader when the chain began.
+        let mut queue = BTreeSet::new();
         let faults = &self.scenario.faults;
         for (index, fault) in faults.iter().enumerate() {
-            queue.extend(fault.at.map(|at| (start + at.sample(&mut self.random), index, None)));
+            if let Some(at) = fault.at {
+                queue.insert((start + at.sample(&mut self.random), index, None));
+            }
         }
+
+        let mut times = BTreeSet::new();
         while let Some((time, index, leader)) = queue.pop_first().filter(|(time, ..)| *time < end) {
             self.clients.advance(&mut self.cluster, time)?;
             let Some(leader) = leader.or_else(|| self.cluster.observer.leader()) else {
                 queue.insert((time + POSTPONE_MICROS, index, None));
                 continue;
             };
+
             self.inject(&faults[index], leader)?;
-            times.extend(faults[index].measure.unwrap_or(true).then_some(time));
+            if faults[index].measure.unwrap_or(true) {
+                times.insert(time);
+            }
+
             if let Some(after) = faults.get(index + 1).and_then(|next| next.after) {
                 queue.insert((time + after.sample(&mut self.random), index + 1, Some(leader)));
             }
@@ -115,19 +139,23 @@ impl<P: Protocol> Run<'_, P> {
         Ok(times)
     }
 
+    /// Begins a fault on each of its targets. Names such as `follower-1` are relative to `leader`.
     fn inject(&mut self, fault: &Fault, leader: u64) -> Result<(), Violation> {
         let resolve = |names: &Names| -> BTreeSet<u64> {
             names.0.iter().flat_map(|name| self.scenario.members_named(name, leader)).collect()
         };
-        let (targets, mut others) = (resolve(&fault.target), resolve(&fault.from));
+        let targets = resolve(&fault.target);
+        let mut others = resolve(&fault.from);
         if others.is_empty() {
             let members = 1..=self.scenario.member_sites().len() as u64;
             others = members.filter(|member| !targets.contains(member)).collect();
         }
+
         let lasting = fault.duration.map_or(u64::MAX, |span| span.sample(&mut self.random));
         if fault.kind == FaultKind::NoRelay {
             return self.cluster.begin(Action::NoRelay { lasting });
         }
+
         let actions = targets.into_iter().flat_map(|member| match fault.kind {
             FaultKind::Crash => vec![Action::PowerCut { member, lasting }],
             FaultKind::Kill => vec![Action::Kill { member, lasting }],
@@ -137,26 +165,33 @@ impl<P: Protocol> Run<'_, P> {
                 others.iter().map(|&b| Action::Part { a: member, b, lasting }).collect()
             }
         });
-        actions.into_iter().try_for_each(|action| self.cluster.begin(action))
+        for action in actions {
+            self.cluster.begin(action)?;
+        }
+        Ok(())
     }
 
     /// Returns the measurements that end with the measured time: all but the requests.
-    fn extract(&self, (start, end): (u64, u64), fault_times: &BTreeSet<u64>) -> Measurements {
-        let (scenario, observer) = (self.scenario, &self.cluster.observer);
+    fn extract(&self, start: u64, end: u64, fault_times: &BTreeSet<u64>) -> Measurements {
+        let scenario = self.scenario;
+        let observer = &self.cluster.observer;
+
         let failover = |time: &u64| {
             let first = self.clients.commits.iter().find(|(proposed_at, _)| proposed_at >= time);
             first.map(|(_, committed_at)| committed_at - time)
         };
-        let overlap = |(from, to): &(u64, u64)| end.min(*to).saturating_sub(start.max(*from));
+        let overlap = |from: u64, to: u64| end.min(to).saturating_sub(start.max(from));
+
         let member_sites = scenario.member_sites();
         let bytes_to = |site: &String| {
             let members = member_sites.iter().zip(&observer.bytes_to);
             members.filter(|(name, _)| *name == site).map(|(_, bytes)| bytes).sum()
         };
+
         Measurements {
             requests: Vec::new(),
             failovers: fault_times.iter().map(failover).collect(),
-            leaderless: observer.leaderless.iter().map(overlap).sum(),
+            leaderless: observer.leaderless.iter().map(|&(from, to)| overlap(from, to)).sum(),
             elections: observer.elections.values().filter(|(_, time)| *time > start).count() as u64,
             bytes_to_sites: scenario.sites.keys().map(bytes_to).collect(),
         }

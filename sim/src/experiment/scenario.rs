@@ -1,6 +1,6 @@
 //! One scenario of an experiment: its keys, their validation, and its conversion into a plan.
 
-use super::units::{Bandwidth, Micros, Millionths, Span};
+use super::units::{Bandwidth, MICROS_PER_MILLI, MICROS_PER_SECOND, Micros, Millionths, Span};
 use crate::common::schedule;
 use crate::core_sim::action::Action;
 use crate::core_sim::plan;
@@ -15,6 +15,12 @@ const FIRST_SEED_MAX: u64 = 1_000_000_000_000_000_000;
 const READS_MAX: u64 = 10_000_000;
 const MEMBERS_MAX: u64 = 64;
 const ELECTION_TICKS_MAX: u64 = 100_000;
+const COMMANDS_PER_SECOND_MAX: u64 = 1_000_000;
+const COMMAND_BYTES_MIN: u64 = 8;
+/// The size of the smallest cluster with a witness, including the witness.
+const MEMBERS_WITH_WITNESS_MIN: u64 = 3;
+/// The default number of heartbeats per election timeout.
+const HEARTBEATS_PER_TIMEOUT: u64 = 5;
 /// The limit on the memory for the logs of one run, which are never compacted.
 const LOG_BYTES_MAX: u64 = 4 << 30;
 /// An upper estimate of the memory that a member needs for a command besides its data.
@@ -155,39 +161,34 @@ impl TryFrom<toml::Value> for Names {
 
 impl Default for Scenario {
     fn default() -> Self {
-        let (choices, note, settings, sites, links, workload, faults) = Default::default();
-        let (warmup, duration) = (Micros(2_000_000), Micros(10_000_000));
-        let (seeds, first_seed) = (100, 0);
         Self {
-            choices,
-            seeds,
-            first_seed,
-            warmup,
-            duration,
-            note,
-            settings,
-            sites,
-            links,
-            workload,
-            faults,
+            choices: Vec::new(),
+            seeds: 100,
+            first_seed: 0,
+            warmup: Micros(2_000_000),
+            duration: Micros(10_000_000),
+            note: String::new(),
+            settings: Settings::default(),
+            sites: BTreeMap::new(),
+            links: BTreeMap::new(),
+            workload: Workload::default(),
+            faults: Vec::new(),
         }
     }
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        let (tick, election_timeout) = (Micros(10_000), Micros(150_000));
-        let disk = Span { low: 500, high: 1_500 };
         Self {
-            tick,
-            election_timeout,
+            tick: Micros(10_000),
+            election_timeout: Micros(150_000),
             heartbeat: None,
             pre_vote: true,
             adaptive: true,
             relay: true,
             lease_reads: false,
             transport: Transport::Tcp,
-            disk,
+            disk: Span { low: 500, high: 1_500 },
         }
     }
 }
@@ -218,8 +219,10 @@ impl Scenario {
             let key = text.trim_end().rsplit_once("\nin `").map_or("", |(_, key)| key);
             FileError::new(key.trim_end_matches('`'), error.message(), "")
         })?;
+
         scenario.check_sites()?;
         scenario.check_settings()?;
+        scenario.check_workload()?;
         scenario.check_faults()?;
         Ok(scenario)
     }
@@ -228,9 +231,13 @@ impl Scenario {
         let members = self.sites.values().fold(0_u64, |sum, site| sum.saturating_add(site.members));
         let problem = format!("there are {members} members; list sites with 1 to {MEMBERS_MAX}");
         require((1..=MEMBERS_MAX).contains(&members), "sites", &problem)?;
-        let witnesses: u64 = self.sites.values().filter(|it| it.witness).map(|it| it.members).sum();
+
+        let witnesses: u64 =
+            self.sites.values().filter(|site| site.witness).map(|site| site.members).sum();
         let problem = "a cluster has at most one witness, beside at least two other members";
-        require(witnesses == 0 || (witnesses == 1 && members >= 3), "sites", problem)?;
+        let is_valid = witnesses == 0 || (witnesses == 1 && members >= MEMBERS_WITH_WITNESS_MIN);
+        require(is_valid, "sites", problem)?;
+
         for (name, link) in &self.links {
             let key = format!("links.{name}.between");
             for site in &link.between {
@@ -243,10 +250,12 @@ impl Scenario {
             let problem = "a link joins two sites; set the delay within a site in the site's table";
             require(link.between[0] != link.between[1], &key, problem)?;
         }
+
         for (name, site) in &self.sites {
             let has_link = self.links.values().any(|link| link.between.contains(name));
+            let needs_link = site.members > 0 && site.members < members;
             let problem = "has no link to another site; add one under [links]";
-            require(has_link || site.members % members == 0, &format!("sites.{name}"), problem)?;
+            require(has_link || !needs_link, &format!("sites.{name}"), problem)?;
         }
         Ok(())
     }
@@ -256,8 +265,10 @@ impl Scenario {
         require((1..=SEEDS_MAX).contains(&self.seeds), "seeds", &problem)?;
         require(self.first_seed <= FIRST_SEED_MAX, "first_seed", "expected at most 10^18")?;
         require(self.duration.0 > 0, "duration", "expected more than 0s")?;
+
         let Settings { tick: Micros(tick), election_timeout, heartbeat, .. } = self.settings;
-        require(tick > 0 && tick % 1_000 == 0, "settings.tick", "expected whole milliseconds")?;
+        let is_whole_millis = tick > 0 && tick % MICROS_PER_MILLI == 0;
+        require(is_whole_millis, "settings.tick", "expected whole milliseconds")?;
         for (key, Micros(value)) in [
             ("election_timeout", election_timeout),
             ("heartbeat", heartbeat.unwrap_or(Micros(tick))),
@@ -265,20 +276,28 @@ impl Scenario {
             let is_valid = value % tick == 0 && (1..=ELECTION_TICKS_MAX).contains(&(value / tick));
             let problem = format!(
                 "expected 1 to {ELECTION_TICKS_MAX} times settings.tick, which is {} ms",
-                tick / 1_000
+                tick / MICROS_PER_MILLI
             );
             require(is_valid, &format!("settings.{key}"), &problem)?;
         }
+
         let (election_ticks, heartbeat_ticks) = self.ticks();
         let problem = "must be longer than the heartbeat interval, which is at least one tick";
-        require(heartbeat_ticks < election_ticks, "settings.election_timeout", problem)?;
+        require(heartbeat_ticks < election_ticks, "settings.election_timeout", problem)
+    }
+
+    fn check_workload(&self) -> Result<(), FileError> {
         let Workload { rate, bytes, read_rate, timeout } = self.workload;
         require(timeout.0 > 0, "workload.timeout", "expected more than 0s")?;
-        require(rate <= 1_000_000, "workload.rate", "expected at most 1000000 commands a second")?;
-        require(bytes >= 8, "workload.bytes", "a command has at least 8 bytes")?;
-        let seconds = (self.warmup.0 + self.duration.0).div_ceil(1_000_000);
+        let problem = "expected at most 1000000 commands a second";
+        require(rate <= COMMANDS_PER_SECOND_MAX, "workload.rate", problem)?;
+        require(bytes >= COMMAND_BYTES_MIN, "workload.bytes", "a command has at least 8 bytes")?;
+
+        let seconds = (self.warmup.0 + self.duration.0).div_ceil(MICROS_PER_SECOND);
         let problem = format!("one run would exceed {READS_MAX} reads; lower the rate or duration");
         require(read_rate.saturating_mul(seconds) <= READS_MAX, "workload.read_rate", &problem)?;
+
+        // Each member keeps every command, because the logs are never compacted.
         let copies = rate * seconds * self.member_sites().len() as u64;
         let log_bytes = copies.max(1).saturating_mul(bytes.saturating_add(COMMAND_OVERHEAD_BYTES));
         let problem = "the logs of one run would exceed 4 GiB; lower the rate, size or duration";
@@ -286,19 +305,23 @@ impl Scenario {
     }
 
     fn check_faults(&self) -> Result<(), FileError> {
+        // The latest time at which the current fault can be due.
         let mut latest = 0;
         for (number, fault) in (1..).zip(&self.faults) {
             let key = format!("faults {number}");
             let has_time = fault.at.is_some() != (fault.after.is_some() && number > 1);
             let is_exclusive = fault.at.is_none() || fault.after.is_none();
             require(has_time && is_exclusive, &key, "needs `at`, or `after` an earlier fault")?;
+
             latest = fault.at.map_or(latest + fault.after.unwrap_or_default().high, |at| at.high);
             require(latest < self.duration.0, &key, "may begin after the end; raise `duration`")?;
+
             let needs_target = fault.kind != FaultKind::NoRelay;
             let problem = "every kind except no-relay needs a `target`";
             require(fault.target.0.is_empty() != needs_target, &key, problem)?;
             let problem = "only a cut has `from`";
             require(fault.from.0.is_empty() || fault.kind == FaultKind::Cut, &key, problem)?;
+
             for name in fault.target.0.iter().chain(&fault.from.0) {
                 let leader = (1..).find(|id| Some(*id) != self.witness()).unwrap_or(1);
                 let problem = format!(
@@ -314,7 +337,8 @@ impl Scenario {
     /// Returns the election timeout and the heartbeat interval in ticks.
     fn ticks(&self) -> (u64, u64) {
         let Settings { tick, election_timeout, heartbeat, .. } = self.settings;
-        let heartbeat = heartbeat.map_or(election_timeout.0 / 5, |heartbeat| heartbeat.0);
+        let heartbeat =
+            heartbeat.map_or(election_timeout.0 / HEARTBEATS_PER_TIMEOUT, |heartbeat| heartbeat.0);
         (election_timeout.0 / tick.0, (heartbeat / tick.0).max(1))
     }
 
@@ -331,7 +355,8 @@ impl Scenario {
 
     /// Returns the island number of a site that has members.
     pub(super) fn island(&self, site: &str) -> u64 {
-        let earlier = self.sites.iter().filter(|(name, it)| name.as_str() < site && it.members > 0);
+        let earlier =
+            self.sites.iter().filter(|(name, other)| name.as_str() < site && other.members > 0);
         let data = schedule::Site::Data(earlier.count() as u64 + 1);
         if self.sites[site].witness { schedule::Site::Witness } else { data }.island()
     }
@@ -344,9 +369,11 @@ impl Scenario {
     /// Returns the ids of the members that `name` stands for while `leader` leads.
     pub(super) fn members_named(&self, name: &str, leader: u64) -> Vec<u64> {
         let sites: BTreeMap<u64, &str> = (1..).zip(self.member_sites()).collect();
-        let at_site = |site| sites.iter().filter(|(_, it)| **it == site).map(|it| *it.0).collect();
+        let at_site =
+            |wanted| sites.iter().filter(|(_, site)| **site == wanted).map(|(id, _)| *id).collect();
         let mut followers =
             sites.keys().filter(|id| ![Some(leader), self.witness()].contains(&Some(**id)));
+
         match name.to_lowercase().as_str() {
             _ if self.sites.contains_key(name) => at_site(name),
             "leader" => vec![leader],
@@ -360,36 +387,53 @@ impl Scenario {
 
     /// Returns the plan of a seed, without the faults and the workload.
     pub(super) fn plan(&self, seed: u64) -> Plan {
-        let (sites, settings) = (self.member_sites(), &self.settings);
-        let (mut links, mut happenings) = (Vec::new(), Vec::new());
-        for ((a, one), (b, other)) in (1..)
-            .zip(&sites)
-            .flat_map(|first| (1..first.0).zip(&sites).map(move |second| (first, second)))
-        {
-            let joins =
-                |link: &&Link| link.between == [*one, *other] || link.between == [*other, *one];
-            let (delay, bandwidth, loss) =
-                match (&self.sites[*one], self.links.values().find(joins)) {
-                    (site, _) if one == other => (site.delay, site.bandwidth, site.loss),
-                    (_, Some(link)) => (link.delay, link.bandwidth, link.loss),
-                    (_, None) => continue,
-                };
-            links.push(plan::Link { from: a, to: b, low: delay.low, high: delay.high });
-            for (from, to) in [(a, b), (b, a)] {
-                let lasting = u64::MAX;
-                let narrow =
-                    bandwidth.map(|Bandwidth(bytes)| Action::Narrow { from, to, bytes, lasting });
-                let lossy = loss.map(|Millionths(millionths)| Action::Lossy {
-                    from,
-                    to,
-                    millionths,
-                    lasting,
-                });
-                happenings.extend(narrow.into_iter().chain(lossy).map(|action| (0, action)));
+        let sites = self.member_sites();
+        let mut plan = Plan {
+            settings: self.plan_settings(seed, sites.len() as u64),
+            islands: sites.iter().map(|site| self.island(site)).collect(),
+            links: Vec::new(),
+            happenings: Vec::new(),
+        };
+
+        for (a, site_a) in (1..).zip(&sites) {
+            for (b, site_b) in (1..a).zip(&sites) {
+                self.connect(&mut plan, a, site_a, b, site_b);
             }
         }
-        let ((election_ticks, heartbeat_ticks), members) = (self.ticks(), sites.len() as u64);
+        plan
+    }
+
+    /// Adds the link between members `a` and `b` to the plan, unless their sites have no link.
+    fn connect(&self, plan: &mut Plan, a: u64, site_a: &str, b: u64, site_b: &str) {
+        let joins =
+            |link: &&Link| link.between == [site_a, site_b] || link.between == [site_b, site_a];
+        let (delay, bandwidth, loss) = if site_a == site_b {
+            let site = &self.sites[site_a];
+            (site.delay, site.bandwidth, site.loss)
+        } else {
+            let Some(link) = self.links.values().find(joins) else { return };
+            (link.delay, link.bandwidth, link.loss)
+        };
+        plan.links.push(plan::Link { from: a, to: b, low: delay.low, high: delay.high });
+
+        // A plan's links have only delays, so the other properties are faults that never end.
+        let lasting = u64::MAX;
+        for (from, to) in [(a, b), (b, a)] {
+            if let Some(Bandwidth(bytes)) = bandwidth {
+                plan.happenings.push((0, Action::Narrow { from, to, bytes, lasting }));
+            }
+            if let Some(Millionths(millionths)) = loss {
+                plan.happenings.push((0, Action::Lossy { from, to, millionths, lasting }));
+            }
+        }
+    }
+
+    /// Converts the scenario's settings into those of the simulator.
+    fn plan_settings(&self, seed: u64, members: u64) -> plan::Settings {
+        let settings = &self.settings;
+        let (election_ticks, heartbeat_ticks) = self.ticks();
         let variation = if settings.adaptive { Variation::Adaptive } else { Variation::None };
+
         let mut settings = plan::Settings {
             seed,
             members,
@@ -404,7 +448,6 @@ impl Scenario {
             ..plan::Settings::default()
         };
         settings.set_variation(variation);
-        let islands = sites.iter().map(|site| self.island(site)).collect();
-        Plan { settings, islands, links, happenings }
+        settings
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+const SIGNIFICANT_DIGITS: u32 = 4;
+
 /// A histogram whose memory does not grow with the number of values. Values are added in
 /// thousandths of the unit in which they are returned.
 #[derive(Default)]
@@ -13,8 +15,11 @@ pub(super) struct Histogram {
 
 impl Histogram {
     pub(super) fn add(&mut self, value: u64) {
-        let step = 10_u64.pow(value.checked_ilog10().unwrap_or(0).saturating_sub(3));
-        *self.counts.entry((value + step / 2) / step * step).or_default() += 1;
+        let digits = value.checked_ilog10().unwrap_or(0) + 1;
+        let step = 10_u64.pow(digits.saturating_sub(SIGNIFICANT_DIGITS));
+        let rounded = (value + step / 2) / step * step;
+
+        *self.counts.entry(rounded).or_default() += 1;
         self.sum += u128::from(value);
     }
 
@@ -29,11 +34,13 @@ impl Histogram {
     /// Returns the lowest value that at least `permille` thousandths of the values do not exceed.
     pub(super) fn quantile(&self, permille: u64) -> f64 {
         let mut missing = (self.count() * permille).div_ceil(1_000);
-        let is_enough = |(_, count): &(&u64, &u64)| {
-            missing = missing.saturating_sub(**count);
-            missing == 0
-        };
-        self.counts.iter().find(is_enough).map_or(0.0, |(value, _)| *value as f64 / 1e3)
+        for (value, count) in &self.counts {
+            missing = missing.saturating_sub(*count);
+            if missing == 0 {
+                return *value as f64 / 1e3;
+            }
+        }
+        0.0
     }
 }
 
@@ -59,13 +66,18 @@ impl Estimate {
 
     /// Returns half the width of the mean's 95% confidence interval, by Student's t-distribution.
     pub(super) fn margin(self) -> Option<f64> {
+        // The 97.5% quantiles of the distribution, by its degrees of freedom.
+        const T_ONE_DEGREE: f64 = 12.706;
+        const T_TWO_DEGREES: f64 = 4.303;
+        // The Cornish-Fisher expansion, whose error is below 0.2% from three degrees on.
+        const COEFFICIENTS: [f64; 5] = [1.59, 2.556, 2.822, 2.372, 1.96];
+
         let degrees = f64::from(self.count) - 1.0;
         let t = match self.count {
             0 | 1 => return None,
-            2 => 12.706,
-            3 => 4.303,
-            // The Cornish-Fisher expansion, whose error is below 0.2% from here on.
-            _ => [1.59, 2.556, 2.822, 2.372, 1.96].iter().fold(0.0, |sum, it| sum / degrees + it),
+            2 => T_ONE_DEGREE,
+            3 => T_TWO_DEGREES,
+            _ => COEFFICIENTS.iter().fold(0.0, |sum, coefficient| sum / degrees + coefficient),
         };
         Some(t * (self.squared_deviations / degrees / f64::from(self.count)).sqrt())
     }

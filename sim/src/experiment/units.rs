@@ -4,6 +4,10 @@ use crate::Random;
 use serde::Deserialize;
 use std::time::Duration;
 
+pub(super) const MICROS_PER_MILLI: u64 = 1_000;
+pub(super) const MICROS_PER_SECOND: u64 = 1_000_000;
+const MILLIONTHS_PER_UNIT: u64 = 1_000_000;
+const BITS_PER_BYTE: u64 = 8;
 /// The longest duration, in microseconds: a day.
 const MICROS_MAX: u64 = 86_400_000_000;
 
@@ -55,8 +59,10 @@ fn text_of<'a>(value: &'a toml::Value, example: &str) -> Result<&'a str, String>
 /// Splits a text into its leading decimal number, in millionths, and its unit.
 fn split_number(text: &str) -> Option<(u64, &str)> {
     let text = text.trim();
-    let unit = text.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
+    let unit = text.trim_start_matches(|symbol: char| symbol.is_ascii_digit() || symbol == '.');
     let number = &text[..text.len() - unit.len()];
+
+    // Padding or cutting the fraction to six digits gives millionths, without rounding errors.
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let millionths = format!("{whole}{:0<6.6}", fraction).parse().ok();
     Some((millionths.filter(|_| !number.is_empty())?, unit.trim()))
@@ -76,7 +82,8 @@ impl TryFrom<toml::Value> for Span {
     fn try_from(value: toml::Value) -> Result<Self, String> {
         let text = text_of(&value, "5ms..10ms")?;
         let (low, high) = text.split_once("..").unwrap_or((text, text));
-        let (low, high) = (parse_micros(low)?, parse_micros(high)?);
+        let low = parse_micros(low)?;
+        let high = parse_micros(high)?;
         if low <= high { Ok(Self { low, high }) } else { Err(format!("{text:?} is descending")) }
     }
 }
@@ -86,22 +93,34 @@ impl TryFrom<toml::Value> for Bandwidth {
 
     fn try_from(value: toml::Value) -> Result<Self, String> {
         let text = text_of(&value, "10Mbit/s")?;
-        let bytes_per_milli = split_number(text).and_then(|(millionths, unit)| {
-            let unit = unit.strip_suffix("/s").or_else(|| unit.strip_suffix("ps")).unwrap_or(unit);
-            let (prefix, base) = unit.split_at_checked(1)?;
-            let power = "kmg".find(&prefix.to_lowercase())?;
-            // The case matters only in `b` and `B`.
-            let bits = match base {
-                "B" => 8,
-                _ if base == "b" || base.eq_ignore_ascii_case("bit") => 1,
-                _ => return None,
-            };
-            let bits_per_milli = millionths.checked_mul([1, 1_000, 1_000_000][power] * bits)?;
-            Some(bits_per_milli / 8_000_000).filter(|bytes| *bytes > 0)
-        });
         let expected = "a bandwidth of at least 8 kbit/s, such as \"10Mbit/s\" or \"1MB/s\"";
-        bytes_per_milli.map(Self).ok_or_else(|| format!("{text:?} is not {expected}"))
+        parse_bytes_per_milli(text).map(Self).ok_or_else(|| format!("{text:?} is not {expected}"))
     }
+}
+
+/// Parses a bandwidth such as `10Mbit/s` into a positive number of bytes per millisecond.
+fn parse_bytes_per_milli(text: &str) -> Option<u64> {
+    let (millionths, unit) = split_number(text)?;
+    let unit = unit.strip_suffix("/s").or_else(|| unit.strip_suffix("ps")).unwrap_or(unit);
+    let (prefix, base) = unit.split_at_checked(1)?;
+
+    // A thousand per second is one per millisecond.
+    let per_milli = match prefix {
+        "k" | "K" => 1,
+        "m" | "M" => 1_000,
+        "g" | "G" => 1_000_000,
+        _ => return None,
+    };
+
+    // The case matters only in `b` and `B`.
+    let bits = match base {
+        "B" => BITS_PER_BYTE,
+        _ if base == "b" || base.eq_ignore_ascii_case("bit") => 1,
+        _ => return None,
+    };
+
+    let bytes = millionths.checked_mul(per_milli * bits)? / (BITS_PER_BYTE * MILLIONTHS_PER_UNIT);
+    (bytes > 0).then_some(bytes)
 }
 
 impl TryFrom<toml::Value> for Millionths {
@@ -110,7 +129,9 @@ impl TryFrom<toml::Value> for Millionths {
     fn try_from(value: toml::Value) -> Result<Self, String> {
         let text = text_of(&value, "1%")?;
         match split_number(text) {
-            Some((millionths @ ..=100_000_000, "%")) => Ok(Self(millionths / 100)),
+            Some((millionths, "%")) if millionths <= 100 * MILLIONTHS_PER_UNIT => {
+                Ok(Self(millionths / 100))
+            }
             _ => Err(format!("{text:?} is not a percentage from \"0%\" to \"100%\"")),
         }
     }

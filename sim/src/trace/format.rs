@@ -3,6 +3,8 @@
 use super::{Line, State, TraceEvent};
 use std::collections::BTreeMap;
 
+const MICROS_PER_SECOND: u64 = 1_000_000;
+
 pub(super) const COLUMNS: &str = "\
 seconds      simulated time
 who          the member, client (c1) or `-` for the simulation as a whole
@@ -13,7 +15,8 @@ the rest     a member's state: role, term, leader, log (start, last], durable, c
 /// Formats one event as a line of text: time, actor, verb and details.
 pub(super) fn line(line: &Line) -> String {
     let (actor, verb, details) = columns(&line.what);
-    let (seconds, micros) = (line.t / 1_000_000, line.t % 1_000_000);
+    let seconds = line.t / MICROS_PER_SECOND;
+    let micros = line.t % MICROS_PER_SECOND;
     format!("{seconds:>4}.{micros:06} {actor:<4} {verb:<9} {details}\n")
 }
 
@@ -92,6 +95,7 @@ pub(super) fn format_log(lines: &[Line]) -> String {
     // The messages in flight, by number: the sender's vector clock, the receiver and a description.
     let mut sent: BTreeMap<u64, (VectorClock, u64, String)> = BTreeMap::new();
     let mut out = format!("{EXPRESSION}\n\n");
+
     // Advances the host's vector clock, merging the clock of a received message, then writes the
     // event and returns the new clock.
     let mut append_event =
@@ -102,11 +106,13 @@ pub(super) fn format_log(lines: &[Line]) -> String {
                 *entry = (*entry).max(*count);
             }
             *clock.entry(host.clone()).or_default() += 1;
+
             let entries: Vec<String> =
                 clock.iter().map(|(host, count)| format!("\"{host}\":{count}")).collect();
             out.push_str(&format!("{host} {{{}}}\n{event}\n", entries.join(", ")));
             clock.clone()
         };
+
     let node = |node: u64| format!("n{node}");
     for line in lines {
         match &line.what {

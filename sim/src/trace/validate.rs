@@ -125,6 +125,7 @@ pub fn check(text: &str) -> Result<(), TraceError> {
         validator.check_line(line, text).map_err(|what| TraceError { line, what })?;
         count = line;
     }
+
     if count == 0 {
         return Err(TraceError { line: 1, what: MISSING_HEADER.to_owned() });
     }
@@ -150,6 +151,7 @@ impl Validator {
             if line == 1 { MISSING_HEADER.to_owned() } else { invalid_json }
         })?;
         let object = value.as_object().ok_or("not a JSON object; write one object per line")?;
+
         // The key `e` holds the kind of event, and `t` the time. The kind `holm` is the header,
         // which must be the first line and no other.
         let kind = object.get("e").and_then(Value::as_str).unwrap_or_default();
@@ -161,18 +163,21 @@ impl Validator {
             let kinds: Vec<&str> = KINDS.iter().map(|(known, _)| *known).collect();
             return Err(format!("`e` is `{kind}`; expected one of {}", kinds.join(", ")));
         };
+
         if line == 1 {
             self.check_header(object)?;
         }
         self.check_time(object)?;
         for (key, value_type) in *keys {
-            self.key(object, key, *value_type)?;
+            self.check_key(object, key, *value_type)?;
         }
+
         let is_known =
             |key: &str| ["t", "e"].contains(&key) || keys.iter().any(|(own, _)| *own == key);
         if let Some(key) = object.keys().find(|key| !is_known(key)) {
             return Err(format!("`{kind}` has no key `{key}`; remove it"));
         }
+
         if self.has_violation {
             return Err("a line follows the violation, which must be last; remove it".to_owned());
         }
@@ -189,6 +194,7 @@ impl Validator {
                  with this build, from its seed or schedule"
             ));
         }
+
         let places = object.get("members").and_then(Value::as_array);
         let node = |place: &Value| place.get("node").and_then(Value::as_u64);
         self.members = places.into_iter().flatten().filter_map(node).collect();
@@ -208,7 +214,7 @@ impl Validator {
 
     /// Checks that `key` is present in a line, unless it is optional, and that its value has the
     /// expected type.
-    fn key(
+    fn check_key(
         &self,
         object: &Map<String, Value>,
         key: &str,
@@ -218,6 +224,7 @@ impl Validator {
             let optional = matches!(value_type, Relays);
             return if optional { Ok(()) } else { Err(format!("`{key}` is missing; add it")) };
         };
+
         let all = |is_valid_item: &dyn Fn(&Value) -> bool| {
             value.as_array().is_some_and(|values| values.iter().all(is_valid_item))
         };
@@ -225,6 +232,7 @@ impl Validator {
             value.as_array().is_some_and(|pair| pair.len() == 2 && pair.iter().all(is_valid_item))
         };
         let place = |value: &Value| value["node"].is_u64() && value["island"].is_u64();
+
         let (is_valid, expected) = match value_type {
             Number => (value.is_u64(), "a whole number"),
             Text => (value.is_string(), "a string"),
