@@ -83,9 +83,9 @@ impl Ledger {
     /// Moves `cents` from the account `from` to the account `to`. A rejected transfer changes
     /// nothing.
     fn transfer(&mut self, from: &str, to: String, cents: u64) -> Reply {
-        let (Some(payer), Some(payee)) = (self.balance(from), self.balance(&to)) else {
-            return Reply::NoSuchAccount;
-        };
+        let Some(payer) = self.balance(from) else { return Reply::NoSuchAccount };
+        let Some(payee) = self.balance(&to) else { return Reply::NoSuchAccount };
+
         let Some(payer_balance) = payer.checked_sub(cents) else {
             return Reply::NotEnough { balance: payer };
         };
@@ -93,6 +93,7 @@ impl Ledger {
             return Reply::Done { balance: payer };
         }
         let Some(payee_balance) = payee.checked_add(cents) else { return Reply::TooMuch };
+
         let accounts = Arc::make_mut(&mut self.accounts);
         accounts.insert(from.to_owned(), payer_balance);
         accounts.insert(to, payee_balance);

@@ -40,6 +40,7 @@ impl Statement {
     fn encode(&self) -> Result<Vec<u8>, String> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend(VERSION.to_le_bytes());
+
         for (name, cents) in &*self.accounts {
             let length = u16::try_from(name.len());
             let length = length.map_err(|_| format!("a name has {} bytes", name.len()))?;
@@ -60,12 +61,14 @@ impl Statement {
         if version != VERSION {
             return Err(format!("the statement has version {version}, not {VERSION}"));
         }
+
         let mut accounts = BTreeMap::new();
         while !rest.is_empty() {
             let (length, tail) = rest.split_first_chunk().ok_or_else(truncated)?;
             let length = usize::from(u16::from_le_bytes(*length));
             let (name, tail) = tail.split_at_checked(length).ok_or_else(truncated)?;
             let (cents, tail) = tail.split_first_chunk().ok_or_else(truncated)?;
+
             let name = std::str::from_utf8(name)
                 .map_err(|error| format!("invalid account name: {error}"))?;
             accounts.insert(name.to_owned(), u64::from_le_bytes(*cents));

@@ -59,22 +59,28 @@ impl StateMachine for Guests {
                 let until = self.now.saturating_add(Duration::from_secs(seconds));
                 self.until.insert(name, until);
             }
-            Command::Goes { name } => _ = self.until.remove(&name),
+            Command::Goes { name } => {
+                self.until.remove(&name);
+            }
         }
         self.until.len()
     }
+
     fn snapshot(&self) -> Self {
         self.clone()
     }
+
     fn restore(snapshot: Self) -> Self {
         snapshot
     }
+
     /// Advances the state's clock to the log time of `to`, and removes the guests whose stay has
     /// expired.
     fn advance(&mut self, to: Position) {
         self.now = to.time;
         self.until.retain(|_, until| *until > to.time);
     }
+
     /// Returns the time at which the next stay expires.
     fn due(&self) -> Option<Duration> {
         self.until.values().min().copied()
@@ -109,14 +115,17 @@ async fn run(args: &[String]) -> Result<(), Box<dyn std::error::Error>> {
         let addresses = (1..=3).map(|member| format!("127.0.0.1:760{member}"));
         return Ok(Config::init(http, "guests", Topology::from_addresses(addresses))?);
     }
+
     let http = tokio::net::TcpListener::bind(http).await?;
     let node = Node::open_or_form(Config::from_dir(directory)?, Guests::default()).await?;
     let routes = Router::new().route("/guests", get(list).post(change)).with_state(node.clone());
+
     tokio::select! {
         served = axum::serve(http, routes).into_future() => served?,
         signal = tokio::signal::ctrl_c() => signal?,
         stop = node.stopped() => return Err(stop.to_string().into()),
     }
+
     node.shutdown().await; // A leader transfers its leadership first.
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::{fs::File, io::stdin, path::Path};
 #[tokio::main]
 async fn main() -> StateResult<()> {
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
+
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["init", dir, _, ..] => Config::init(dir, "sqlite", Topology::from_addresses(&args[2..]))?,
@@ -26,8 +27,14 @@ async fn main() -> StateResult<()> {
             let builder = NodeBuilder::from_dir(dir)?.form_if_new(verb == "run");
             let builder = builder.build_name(concat!("sqlite ", env!("CARGO_PKG_VERSION")));
             let node = builder.open(Durable::new(Sqlite::open(dir.as_ref())?)).await?;
+
             let handle = node.clone();
-            tokio::spawn(async move { admin.serve(&handle).await.map_err(|it| eprintln!("{it}")) });
+            tokio::spawn(async move {
+                if let Err(error) = admin.serve(&handle).await {
+                    eprintln!("{error}");
+                }
+            });
+
             tokio::select! {
                 reason = node.stopped() => Err(format!("the member has stopped: {reason}"))?,
                 result = serve_input(&node) => result?,
@@ -43,7 +50,14 @@ async fn main() -> StateResult<()> {
 /// Responds to each line of standard input. A thread reads it, because a read can't be cancelled.
 async fn serve_input(node: &Node<Durable<Sqlite>>) -> StateResult<()> {
     let (sender, mut lines) = tokio::sync::mpsc::channel(1);
-    std::thread::spawn(move || stdin().lines().try_for_each(|line| sender.blocking_send(line)));
+    std::thread::spawn(move || {
+        for line in stdin().lines() {
+            if sender.blocking_send(line).is_err() {
+                return;
+            }
+        }
+    });
+
     while let Some(line) = lines.recv().await {
         let response = respond(node, &line?).await;
         println!("{}", response.unwrap_or_else(|error| format!("error: {error}")));
@@ -51,6 +65,7 @@ async fn serve_input(node: &Node<Durable<Sqlite>>) -> StateResult<()> {
     Ok(())
 }
 
+/// Executes a dot command, or proposes the line as an SQL statement. Returns the text to print.
 async fn respond(node: &Node<Durable<Sqlite>>, line: &str) -> StateResult<String> {
     let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
     Ok(match first {
@@ -60,10 +75,12 @@ async fn respond(node: &Node<Durable<Sqlite>>, line: &str) -> StateResult<String
         ".readmit" => node.change_members(Readmit { node: rest.parse()? }, None).await?.to_string(),
         ".backup" => {
             let (index, file) = node.backup_to(<_>::default(), File::create_new(rest)?).await?;
-            file.sync_all().map(|()| index.to_string())?
+            file.sync_all()?;
+            index.to_string()
         }
         _ => {
-            let key = first.strip_prefix('@').map(|key| key.to_owned().into()); // Idempotency key
+            // A leading `@KEY` is the statement's idempotency key.
+            let key = first.strip_prefix('@').map(|key| key.to_owned().into());
             let sql = if key.is_some() { rest } else { line }.to_owned();
             let options = ProposeOptions { key, timeout: None };
             format!("{:?}", node.propose_with((sql, Vec::new()), options).await?.reply?)
