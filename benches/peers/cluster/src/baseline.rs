@@ -17,6 +17,10 @@ use std::time::{Duration, Instant};
 
 /// The length of a batch's header, and of an acknowledgement, which holds the batch's number.
 const WORD: usize = size_of::<u64>();
+/// The arbitrary content of a batch.
+const FILLER_BYTE: u8 = 7;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Runs one member of the baseline cluster. Member 1 is the leader, and the others are followers.
 pub(crate) fn run(args: &MemberArgs) -> Result<(), String> {
@@ -31,15 +35,19 @@ fn follow(args: &MemberArgs) -> io::Result<()> {
     let listener = TcpListener::bind(args.address(args.id))?;
     let (mut leader, _) = listener.accept()?;
     leader.set_nodelay(true)?;
+
     // A batch arrives as its length (a u64) followed by its bytes. The acknowledgement is the
     // number of batches received so far.
-    let (mut length, mut batch, mut batch_count) = ([0; WORD], Vec::new(), 0_u64);
+    let mut length = [0; WORD];
+    let mut batch = Vec::new();
+    let mut batch_count = 0_u64;
     loop {
         if leader.read_exact(&mut length).is_err() {
             return Ok(());
         }
         batch.resize(usize::try_from(u64::from_le_bytes(length)).unwrap_or(0), 0);
         leader.read_exact(&mut batch)?;
+
         file.append(&batch)?;
         batch_count += 1;
         leader.write_all(&batch_count.to_le_bytes())?;
@@ -63,8 +71,10 @@ fn lead(args: &MemberArgs) -> io::Result<()> {
         stream.set_nodelay(true)?;
         peers.push(Peer { stream, durable: 0 });
     }
+
     // Tell the parent process that member 1 leads, in the format `leader ID TIMESTAMP`.
     println!("leader 1 0");
+
     let mut last_batch = 0;
     for line in input_lines() {
         match line.parse::<Load>() {
@@ -75,13 +85,13 @@ fn lead(args: &MemberArgs) -> io::Result<()> {
     Ok(())
 }
 
-/// Connects to `address`, retrying for up to five seconds.
+/// Connects to `address`, retrying for up to [`CONNECT_TIMEOUT`].
 fn connect(address: &str) -> io::Result<TcpStream> {
     let started_at = Instant::now();
     loop {
         match TcpStream::connect(address) {
-            Err(_) if started_at.elapsed() < Duration::from_secs(5) => {
-                std::thread::sleep(Duration::from_millis(5));
+            Err(_) if started_at.elapsed() < CONNECT_TIMEOUT => {
+                std::thread::sleep(CONNECT_RETRY_DELAY);
             }
             connected => return connected,
         }
@@ -98,33 +108,38 @@ fn run_load(
     last_batch: &mut u64,
     load: Load,
 ) -> io::Result<LoadResult> {
-    // A frame is the length of the batch, followed by that many arbitrary filler bytes (7).
+    // A frame is the length of the batch, followed by that many bytes.
     let bytes = load.clients * VALUE_BYTES;
     let mut frame = u64::try_from(bytes).unwrap_or(0).to_le_bytes().to_vec();
-    frame.resize(WORD + bytes, 7);
-    let started_at = Instant::now();
-    let (measure_from, measure_until) =
-        (started_at + load.warm_up, started_at + load.warm_up + load.measured);
-    let (mut latencies, mut batches) = (Vec::new(), 0_u64);
+    frame.resize(WORD + bytes, FILLER_BYTE);
+
+    let measure_from = Instant::now() + load.warm_up;
+    let measure_until = measure_from + load.measured;
+    let mut latencies = Vec::new();
+    let mut batches = 0_u64;
     loop {
         let sent_at = Instant::now();
         if sent_at >= measure_until {
             break;
         }
+
         *last_batch += 1;
         for peer in &mut *peers {
             peer.stream.write_all(&frame)?;
         }
         file.append(&frame[WORD..])?;
+        // The leader and one follower are a majority.
         while peers.iter().all(|peer| peer.durable < *last_batch) {
             receive_acknowledgements(peers)?;
         }
+
         batches += 1;
         let acknowledged_at = Instant::now();
         if (measure_from..=measure_until).contains(&acknowledged_at) {
             latencies.push(nanos(acknowledged_at - sent_at));
         }
     }
+
     latencies.sort_unstable();
     let quantile = |permille| percentile(&latencies, permille);
     let requests_in = |batches: usize| u64::try_from(batches * load.clients).unwrap_or(0);
@@ -144,6 +159,7 @@ fn receive_acknowledgements(peers: &mut [Peer]) -> io::Result<()> {
     let mut ready: Vec<_> =
         peers.iter().map(|peer| PollFd::new(&peer.stream, PollFlags::IN)).collect();
     poll(&mut ready, None)?;
+
     let ready: Vec<_> = ready.iter().map(|fd| !fd.revents().is_empty()).collect();
     for (peer, _) in peers.iter_mut().zip(ready).filter(|(_, ready)| *ready) {
         let mut response = [0; WORD];
@@ -171,10 +187,12 @@ impl PlainFile {
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let file = File::create_new(path)?;
         fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES)?;
+
         let page = [0; PAGE_BYTES];
         for offset in (0..FILE_BYTES).step_by(PAGE_BYTES) {
             file.write_all_at(&page, offset)?;
         }
+
         file.sync_all()?;
         fadvise(&file, 0, None, Advice::DontNeed)?;
         Ok(Self { file, offset: 0 })
@@ -187,12 +205,15 @@ impl PlainFile {
         if self.offset.saturating_add(length) > FILE_BYTES {
             self.offset = 0;
         }
-        let (end, page) = (self.offset + length, PAGE_BYTES as u64);
+        let end = self.offset + length;
+
         // If the write reaches into a new page, fill the rest of that page with zeros, as Holm's
         // log does. For a partial write, the kernel may first read the page from the disk.
+        let page = PAGE_BYTES as u64;
         let starts_new_page = end > self.offset.next_multiple_of(page);
         let zeroes = if starts_new_page { end.next_multiple_of(page) - end } else { 0 };
         let zeroes = &[0; PAGE_BYTES][..usize::try_from(zeroes).unwrap_or(0)];
+
         if pwritev(&self.file, &[bytes, zeroes].map(IoSlice::new), self.offset)? < bytes.len() {
             return Err(io::ErrorKind::WriteZero.into());
         }

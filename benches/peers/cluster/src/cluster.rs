@@ -20,6 +20,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const RESULT_GRACE: Duration = Duration::from_secs(20);
 /// The pause between two checks for a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const LOG_TAIL_LINES: usize = 5;
 
 /// The running processes of a cluster. Dropping the cluster kills them and removes their directory.
 pub(crate) struct Cluster {
@@ -55,10 +56,12 @@ impl Cluster {
     ) -> Result<Self, String> {
         let failed = |error: std::io::Error| format!("{}: {error}", subject.name());
         let directory = tempfile::Builder::new().prefix("holm-cluster-").tempdir_in(directory);
+
         // Each member needs two ports: one for its peers (`members`), and one for its clients.
         let ports = free_ports(2 * usize::try_from(subject.members()).unwrap_or(0));
         let mut members = ports.map_err(failed)?;
         let clients = members.split_off(members.len() / 2);
+
         let executables = executables.clone();
         let directory = directory.map_err(failed)?;
         let mut cluster = Self {
@@ -70,11 +73,13 @@ impl Cluster {
             no_snapshots,
             directory,
         };
+
         for id in 1..=subject.members() {
             std::fs::create_dir(cluster.dir(id)).map_err(failed)?;
             cluster.processes.push(None);
             cluster.launch(id, false)?;
         }
+
         cluster.leader()?;
         Ok(cluster)
     }
@@ -85,7 +90,7 @@ impl Cluster {
 
     /// Spawns the process of member `id`, with its error output in a log file.
     fn launch(&mut self, id: u64, restarted: bool) -> Result<(), String> {
-        let (dir, log) = (self.dir(id), self.directory.path().join(format!("member{id}.log")));
+        let dir = self.dir(id);
         let start = Start {
             id,
             dir: &dir,
@@ -98,6 +103,8 @@ impl Cluster {
         if self.executables.is_instrumented {
             command = crate::counts::instrument(&command, &dir);
         }
+
+        let log = self.directory.path().join(format!("member{id}.log"));
         let process = Process::start(command, &log);
         let process = process.map_err(|error| format!("{}: {error}", self.subject.name()))?;
         self.processes[position(id)] = Some(process);
@@ -120,6 +127,7 @@ impl Cluster {
         let endpoints: Vec<_> =
             self.clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let program = self.executables.holm.as_ref().and_then(|path| path.canonicalize().ok());
+
         let mut command = Command::new(program.unwrap_or("holm".into()));
         command.args(line.split(' ')).env("HOLM_ENDPOINT", endpoints.join(","));
         command.current_dir(self.directory.path());
@@ -174,6 +182,7 @@ impl Cluster {
     pub(crate) fn agreed_leader(&self) -> Option<u64> {
         let running: Vec<u64> = self.ids().filter(|id| self.process(*id).is_some()).collect();
         let leader_seen_by = |id: &u64| self.process(*id).map(|process| process.leader().leader);
+
         match self.subject {
             Subject::Redis => {
                 let port = self.port(1);
@@ -201,6 +210,7 @@ impl Cluster {
     pub(crate) fn load(&mut self, load: Load) -> Result<Measurement, String> {
         let leader = self.leader()?;
         let cpu_before = self.cpu();
+
         let timeout = load.warm_up + load.measured + RESULT_GRACE;
         let result = match self.subject.clients() {
             Clients::Outside(protocol) => outside::load(protocol, self.port(leader), load),
@@ -211,6 +221,7 @@ impl Cluster {
             }
         };
         let result = result.map_err(|e| format!("{}: {e}{}", self.subject.name(), self.logs()))?;
+
         Ok(Measurement {
             result,
             cpu: self.cpu().saturating_sub(cpu_before),
@@ -239,19 +250,20 @@ impl Cluster {
         self.processes.iter().flatten().map(Process::anonymous_bytes).max().unwrap_or(0)
     }
 
-    /// Returns the last five lines of each member's log, for error messages.
+    /// Returns the last lines of each member's log, for error messages.
     fn logs(&self) -> String {
         let tail = |id| {
             let text =
                 std::fs::read_to_string(self.directory.path().join(format!("member{id}.log")));
             let text = text.unwrap_or_default();
-            let lines: Vec<&str> = text.lines().rev().take(5).collect();
+            let lines: Vec<&str> = text.lines().rev().take(LOG_TAIL_LINES).collect();
             format!("\n--- member {id}: {}", lines.into_iter().rev().collect::<Vec<_>>().join("\n"))
         };
         self.ids().map(tail).collect()
     }
 }
 
+/// Returns the index of member `id` in the cluster's lists.
 fn position(id: u64) -> usize {
     usize::try_from(id - 1).unwrap_or(0)
 }
@@ -288,6 +300,7 @@ impl Process {
         let mut child = command.spawn()?;
         let input = child.stdin.take();
         let out = child.stdout.take().ok_or_else(|| io::Error::other("no standard output"))?;
+
         let (sender, responses) = mpsc::channel();
         let leader = Arc::new(Mutex::new(KnownLeader::default()));
         let latest = Arc::clone(&leader);
@@ -300,6 +313,7 @@ impl Process {
                 }
             }
         });
+
         Ok(Self { child, input, responses, leader })
     }
 

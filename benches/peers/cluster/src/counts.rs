@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 
 const UNITS: [&str; 2] = ["instructions", "system calls"];
 const DURATION: Duration = Duration::from_secs(2);
+const WARM_UP: Duration = Duration::from_millis(500);
+const ENTRIES_PER_APPEND: usize = 64;
 const APPENDS: u64 = 1_000;
 const CASES: [(&str, Workload, usize); 5] = [
     ("put", Workload::Put, 1),
@@ -37,35 +39,48 @@ pub(crate) fn instrument(command: &Command, directory: &Path) -> Command {
 pub(crate) fn run(subjects: &[Subject], executables: &Executables, directory: &Path) -> Result<()> {
     let executables = Executables { is_instrumented: true, ..executables.clone() };
     for subject in subjects {
-        let (mut cluster, mut dumps) =
-            (Cluster::start(*subject, &executables, directory, true)?, 0);
+        let mut cluster = Cluster::start(*subject, &executables, directory, true)?;
+        let mut dumps = 0;
         let mut dump = |cluster: &Cluster, case: &str| {
             dumps += 1;
             dump(cluster, dumps, &format!("{subject:?} {case}"))
         };
+
         // Members exchange their capabilities and limits first.
         std::thread::sleep(2 * DURATION);
         dump(&cluster, "warm-up")?;
+
         let started_at = Instant::now();
         std::thread::sleep(DURATION);
-        let idle = dump(&cluster, "idle")?.map(|it| it / started_at.elapsed().as_secs_f64());
+        let idle = dump(&cluster, "idle")?.map(|total| total / started_at.elapsed().as_secs_f64());
         report("idle second", subject.name(), idle);
+
         for (case, work, clients) in CASES {
             let load = Load { work, clients, warm_up: Duration::ZERO, measured: DURATION };
-            cluster.load(Load { measured: DURATION / 4, ..load })?;
+            cluster.load(Load { measured: WARM_UP, ..load })?;
             dump(&cluster, "warm-up")?;
+
             let requests = count(cluster.load(load)?.result.total);
             report(case, subject.name(), dump(&cluster, case)?.map(|total| total / requests));
         }
     }
+
+    report_log_append(&executables, directory)
+}
+
+/// Reports the counts of one append to the write-ahead log.
+fn report_log_append(executables: &Executables, directory: &Path) -> Result<()> {
     let count_appends = |appends: u64| {
-        let (directory, mut own) =
-            (tempfile::tempdir_in(directory)?, Command::new(&executables.own));
+        let directory = tempfile::tempdir_in(directory)?;
+        let mut own = Command::new(&executables.own);
         own.args(["append", &appends.to_string()]).arg(directory.path().join("log"));
         run_to_completion(&mut instrument(&own, directory.path()))?;
         read_totals(&directory.path().join("callgrind"))
     };
-    let (start, totals) = (count_appends(0)?, count_appends(APPENDS)?);
+
+    // A run without appends gives the fixed costs.
+    let start = count_appends(0)?;
+    let totals = count_appends(APPENDS)?;
     let per_append = |unit: usize| (totals[unit] - start[unit]) / count(APPENDS);
     report("log append", Subject::HolmHttp.name(), [0, 1].map(per_append));
     Ok(())
@@ -75,8 +90,9 @@ pub(crate) fn run(subjects: &[Subject], executables: &Executables, directory: &P
 pub(crate) fn append(appends: u64, directory: &Path) -> Result<()> {
     let disk = Arc::new(RealDisk::open(directory)?);
     let mut wal = Wal::create(disk, Options::default(), Identity::default())?;
-    for first in (0..appends).map(|append| 1 + 64 * append) {
-        let entries: [Entry; 64] = std::array::from_fn(|position| {
+
+    for first in (0..appends).map(|append| 1 + ENTRIES_PER_APPEND as u64 * append) {
+        let entries: [Entry; ENTRIES_PER_APPEND] = std::array::from_fn(|position| {
             let id = EntryId::new(Term(1), Index(first + position as u64));
             let data = Workload::Put.value().into();
             Entry { id, time: LogTime(0), kind: EntryKind::Command, data }
@@ -89,12 +105,16 @@ pub(crate) fn append(appends: u64, directory: &Path) -> Result<()> {
 
 /// Returns the members' counts since the previous dump, and keeps their profiles under `name`.
 fn dump(cluster: &Cluster, number: u32, name: &str) -> Result<[f64; 2]> {
-    let (mut sums, output) = ([0.0; 2], holm_benches::output_directory()?);
+    let output = holm_benches::output_directory()?;
+    let mut sums = [0.0; 2];
     for id in cluster.ids() {
         let process = cluster.process(id).ok_or("a member has stopped")?.id();
         run_to_completion(Command::new("vgdb").args([&format!("--pid={process}"), "dump"]))?;
+
         let profile = cluster.dir(id).join(format!("callgrind.{number}"));
-        std::iter::zip(&mut sums, read_totals(&profile)?).for_each(|(sum, total)| *sum += total);
+        for (sum, total) in std::iter::zip(&mut sums, read_totals(&profile)?) {
+            *sum += total;
+        }
         std::fs::copy(profile, output.join(format!("{name} {id}.callgrind").replace(' ', "-")))?;
     }
     Ok(sums)
@@ -108,14 +128,18 @@ fn run_to_completion(command: &mut Command) -> Result<()> {
 /// Sums a profile's costs, without the system calls for the clock, which only valgrind causes.
 fn read_totals(profile: &Path) -> Result<[f64; 2]> {
     let text = std::fs::read_to_string(profile)?;
-    let (mut lines, mut totals, mut units) = (text.lines(), [0.0; 2], 0);
+    let mut lines = text.lines();
+    let mut totals = [0.0; 2];
+    // The number of leading `UNITS` that count in the current function.
+    let mut units = 0;
+
     while let Some(line) = lines.next() {
         if line.starts_with("fn=") {
             units = if line.contains("clock_gettime") { 1 } else { 2 };
         } else if line.starts_with("calls=") {
             // The next line repeats the callee's costs.
             lines.next();
-        } else if line.starts_with(|it: char| it.is_ascii_digit() || "+-*".contains(it)) {
+        } else if line.starts_with(|first: char| first.is_ascii_digit() || "+-*".contains(first)) {
             for (total, cost) in totals[..units].iter_mut().zip(line.split(' ').skip(1)) {
                 *total += cost.parse::<f64>()?;
             }

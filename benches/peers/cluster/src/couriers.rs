@@ -14,6 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const VALUE_BYTES: usize = 16 << 10;
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Exports 16, 64 and 256 MiB of random values from one cluster into files (`holm courier pack`),
 /// imports the files into another cluster (`holm courier take`), and prints the time and memory of
@@ -22,10 +23,13 @@ pub(crate) fn run(executables: &Executables, directory: &Path) -> Result<(), Box
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     println!("\nseconds, and peak memory of the command; then a member's memory before and after");
     println!("  MiB   pack s    MB   take s    MB    source MB  target MB");
+
     for mebibytes in [16, 64, 256] {
         let start = || Cluster::start(Subject::HolmHttp, executables, directory, false);
-        let (source, target) = (start()?, start()?);
+        let source = start()?;
+        let target = start()?;
         let medium = tempfile::tempdir_in(directory.canonicalize()?)?;
+
         // Register each cluster's public key with the other cluster. `--gives k` selects the keys
         // that start with `k` for export.
         for (one, other) in [(&source, &target), (&target, &source)] {
@@ -33,19 +37,23 @@ pub(crate) fn run(executables: &Executables, directory: &Path) -> Result<(), Box
             measure(one.holm("courier add other --gives k --key").arg(key.trim()))?;
         }
         runtime.block_on(fill(source.port(1), (mebibytes << 20) / VALUE_BYTES))?;
+
         let megabytes = || [&source, &target].map(|cluster| cluster.anonymous_bytes() / 1_000_000);
         let before = megabytes();
         let pack = measure(source.holm("courier pack other").arg(medium.path()))?;
         let take = measure(target.holm("courier take").arg(medium.path()))?;
         let after = megabytes();
-        let [source, target] =
-            [0, 1].map(|position| format!("{}, {}", before[position], after[position]));
-        let [pack, take] = [("export", pack), ("import", take)].map(|(step, (seconds, peak))| {
+
+        let source = format!("{}, {}", before[0], after[0]);
+        let target = format!("{}, {}", before[1], after[1]);
+        let record = |step: &str, Cost { seconds, peak_mb }: Cost| {
             let case = format!("courier {step}, {mebibytes} MiB");
             csv::record(&case, "holm", "seconds", &[seconds]);
-            csv::record(&case, "holm", "peak memory, MB", &[peak]);
-            format!("{seconds:>8.1} {peak:>5.0}")
-        });
+            csv::record(&case, "holm", "peak memory, MB", &[peak_mb]);
+            format!("{seconds:>8.1} {peak_mb:>5.0}")
+        };
+        let pack = record("export", pack);
+        let take = record("import", take);
         println!("{mebibytes:>5} {pack} {take} {source:>11} {target:>10}");
     }
     Ok(())
@@ -66,17 +74,26 @@ async fn fill(port: u16, keys: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs a command, and returns its run time in seconds and its peak memory in MB.
-fn measure(command: &mut Command) -> Result<(f64, f64), Box<dyn Error>> {
-    let (started_at, mut child, mut peak) =
-        (Instant::now(), command.stdout(Stdio::null()).spawn()?, 0);
+/// The run time and the peak memory of a command.
+struct Cost {
+    seconds: f64,
+    peak_mb: f64,
+}
+
+/// Runs a command, which must succeed.
+fn measure(command: &mut Command) -> Result<Cost, Box<dyn Error>> {
+    let started_at = Instant::now();
+    let mut child = command.stdout(Stdio::null()).spawn()?;
+
+    let mut peak = 0;
     while child.try_wait()?.is_none() {
-        std::thread::sleep(Duration::from_millis(5));
+        std::thread::sleep(MEMORY_SAMPLE_INTERVAL);
         // `VmHWM` is the peak resident memory of the process.
         peak = peak.max(memory(child.id(), "VmHWM:"));
     }
+
     if !child.wait()?.success() {
         return Err(format!("{command:?} failed").into());
     }
-    Ok((started_at.elapsed().as_secs_f64(), count(peak) / 1e6))
+    Ok(Cost { seconds: started_at.elapsed().as_secs_f64(), peak_mb: count(peak) / 1e6 })
 }

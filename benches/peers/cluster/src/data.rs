@@ -21,6 +21,7 @@ const FILL_BATCH_KEYS: usize = 100;
 const FILL_CONNECTIONS: usize = 16;
 /// The number of changes of which all watchers are notified.
 const CHANGES: usize = 20;
+const CHANGE_INTERVAL: Duration = Duration::from_millis(300);
 /// The number of clients that run two-key transactions.
 const TRANSACTION_CLIENTS: usize = 64;
 const TRANSACTION_DURATION: Duration = Duration::from_secs(3);
@@ -56,14 +57,19 @@ pub(crate) fn run(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
     println!("\ndistributed data, with {} watchers and {} keys", sizes.waiting, sizes.keys);
-    let start =
-        |it: &Subject| Ok((*it, Cluster::start(*it, executables, directory, false)?, vec![]));
+
+    let start = |subject: &Subject| {
+        Ok((*subject, Cluster::start(*subject, executables, directory, false)?, vec![]))
+    };
     let mut clusters = subjects.iter().map(start).collect::<Result<Vec<_>, String>>()?;
+
     for position in (0..rounds).flat_map(|_| 0..subjects.len()) {
         let (subject, cluster, figures) = &mut clusters[position];
         let describe = |error: io::Error| format!("{}: {error}", subject.name());
-        let (leader, is_etcd) = (cluster.leader()?, *subject == Subject::Etcd);
+        let leader = cluster.leader()?;
+        let is_etcd = *subject == Subject::Etcd;
         let changes = runtime.block_on(changes(cluster.port(leader), is_etcd)).map_err(describe)?;
+
         let latencies =
             runtime.block_on(watch_latencies(cluster.clients(), is_etcd, sizes.waiting));
         let mut latencies = latencies.map_err(describe)?;
@@ -71,6 +77,7 @@ pub(crate) fn run(
         let quantile = |permille| count(percentile(&latencies, permille)) / 1e6;
         figures.push([changes, quantile(500), quantile(990)]);
     }
+
     for (subject, mut cluster, figures) in clusters {
         let report = |case, unit, rounds: Vec<f64>| {
             csv::record(case, subject.name(), unit, &rounds);
@@ -80,12 +87,16 @@ pub(crate) fn run(
         report("two-key transactions", "per second", column(0));
         report("notification", "p50, ms", column(1));
         report("notification", "p99, ms", column(2));
-        let (ports, leader) = (cluster.clients().to_vec(), cluster.leader()?);
+
+        let ports = cluster.clients().to_vec();
+        let leader = cluster.leader()?;
         if subject == Subject::HolmHttp && sizes.idle > 0 {
             idle(&mut cluster, &runtime, &ports, sizes.idle)?;
         }
+
         let listing = list(cluster.port(leader), subject == Subject::Etcd, sizes.keys);
-        let time = runtime.block_on(listing).map_err(|it| format!("{}: {it}", subject.name()))?;
+        let time =
+            runtime.block_on(listing).map_err(|error| format!("{}: {error}", subject.name()))?;
         report("listing", "seconds", vec![time.as_secs_f64()]);
     }
     Ok(())
@@ -112,7 +123,8 @@ fn field<'a>(response: &'a str, name: &str) -> &'a str {
 
 /// Benchmarks the number of two-key transactions per second.
 async fn changes(port: u16, is_etcd: bool) -> io::Result<f64> {
-    let (deadline, mut clients) = (Instant::now() + TRANSACTION_DURATION, JoinSet::new());
+    let deadline = Instant::now() + TRANSACTION_DURATION;
+    let mut clients = JoinSet::new();
     for client in 0..TRANSACTION_CLIENTS {
         clients.spawn(async move {
             let mut done = 0_u64;
@@ -125,6 +137,7 @@ async fn changes(port: u16, is_etcd: bool) -> io::Result<f64> {
                 }
                 return Ok(done);
             }
+
             let mut connection = HttpConnection::open(port).await?;
             let [one, other] = &keys;
             let body = format!(
@@ -138,6 +151,7 @@ async fn changes(port: u16, is_etcd: bool) -> io::Result<f64> {
             io::Result::Ok(done)
         });
     }
+
     let mut done = 0;
     while let Some(client) = clients.join_next().await {
         done += client.map_err(io::Error::other)??;
@@ -153,6 +167,7 @@ async fn watch_latencies(ports: &[u16], is_etcd: bool, watchers: usize) -> io::R
     for (_, port) in (0..watchers).zip(ports.iter().copied().cycle()) {
         clients.spawn(listen(port, is_etcd, notify.clone()));
     }
+
     // Returns the time at which the next watcher was notified, or the error of a failed watcher.
     let mut next = async || {
         tokio::select! {
@@ -163,15 +178,18 @@ async fn watch_latencies(ports: &[u16], is_etcd: bool, watchers: usize) -> io::R
             },
         }
     };
+
     // Each watcher's first response shows that the watcher is ready, and is not measured.
     for _ in 0..watchers {
         next().await?;
     }
+
     let mut latencies = Vec::new();
     let mut writer = Writer::open(ports[0], is_etcd).await?;
     for _ in 0..CHANGES {
         // Give all watchers time to send their next request.
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        tokio::time::sleep(CHANGE_INTERVAL).await;
+
         let started_at = Instant::now();
         writer.write("news").await?;
         for _ in 0..watchers {
@@ -197,6 +215,7 @@ async fn listen(
             notify.send(Instant::now()).map_err(io::Error::other)?;
         }
     }
+
     let mut connection = HttpConnection::open(port).await?;
     let mut path = "/v1/kv?key=news".to_owned();
     loop {
@@ -243,25 +262,31 @@ fn idle(
     let cpu_per_write = |measured: &crate::cluster::Measurement| {
         count(measured.cpu) / count(measured.result.total.max(1)) / 1e3
     };
-    let (mut cpu_without, mut cpu_with) = (Vec::new(), Vec::new());
+
     // Run one unmeasured load to fill the store. Memory is compared only in the first round,
     // because members keep the memory of the watcher connections that earlier rounds closed.
     cluster.load(BACKGROUND_LOAD)?;
     let mut memory = None;
+    let mut cpu_without = Vec::new();
+    let mut cpu_with = Vec::new();
     for _ in 0..ROUNDS {
         let baseline = cluster.load(BACKGROUND_LOAD)?;
         let watchers = runtime.block_on(open_idle_watchers(ports, clients));
         let watchers = watchers.map_err(|error| error.to_string())?;
         let with_watchers = cluster.load(BACKGROUND_LOAD)?;
         drop(watchers);
+
         memory =
             memory.or(Some(with_watchers.anonymous_bytes.saturating_sub(baseline.anonymous_bytes)));
         cpu_without.push(cpu_per_write(&baseline));
         cpu_with.push(cpu_per_write(&with_watchers));
     }
-    let (cpu_without, cpu_with) = (median(cpu_without), median(cpu_with));
+
+    let cpu_without = median(cpu_without);
+    let cpu_with = median(cpu_with);
     let overhead_percent = (cpu_with / cpu_without - 1.0) * 100.0;
     csv::record("idle watchers", Subject::HolmHttp.name(), "CPU overhead, %", &[overhead_percent]);
+
     let watchers_per_member = clients.div_ceil(ports.len());
     let bytes = count(memory.unwrap_or(0)) / count(u64::try_from(watchers_per_member).unwrap_or(1));
     println!(
@@ -293,6 +318,7 @@ async fn open_idle_watchers(ports: &[u16], clients: usize) -> io::Result<Vec<Htt
 /// Writes `keys` keys, and returns the time that it takes to list them.
 async fn list(port: u16, is_etcd: bool, keys: usize) -> io::Result<Duration> {
     fill(port, is_etcd, keys, |_| "v".into(), None).await?;
+
     let started_at = Instant::now();
     let mut listed_keys = 0;
     if is_etcd {
@@ -312,6 +338,7 @@ async fn list(port: u16, is_etcd: bool, keys: usize) -> io::Result<Duration> {
             }
         }
     }
+
     if listed_keys != keys {
         return Err(io::Error::other(format!("{listed_keys} of {keys} keys were listed")));
     }
@@ -333,6 +360,7 @@ pub(crate) async fn fill(
         clients.spawn(async move {
             let mut writer = Writer::open(port, is_etcd).await?;
             let ttl = ttl_ms.map_or_else(String::new, |ms| format!(",\"ttl_ms\":{ms}"));
+
             // The connections take turns: each one writes every `FILL_CONNECTIONS`-th batch.
             for first in (0..keys).step_by(FILL_BATCH_KEYS).skip(client).step_by(FILL_CONNECTIONS) {
                 let range = first..(first + FILL_BATCH_KEYS).min(keys);
@@ -353,6 +381,7 @@ pub(crate) async fn fill(
             io::Result::Ok(())
         });
     }
+
     while let Some(client) = clients.join_next().await {
         client.map_err(io::Error::other)??;
     }

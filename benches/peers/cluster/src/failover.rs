@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 const SETTLE: Duration = Duration::from_millis(700);
 /// The maximum time to wait for a new leader.
 const LEADERLESS_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// For each subject (system under benchmark), kills the leader `kills` times, and prints the median
 /// and maximum time without a leader.
@@ -30,6 +31,7 @@ pub(crate) fn run(
             let leader = cluster.leader()?;
             std::thread::sleep(SETTLE);
             times.push(kill(&mut cluster, *subject, leader)?);
+
             if *subject == Subject::Openraft {
                 // The openraft subject cannot reopen its log, so start a new cluster.
                 cluster = Cluster::start(*subject, executables, directory, false)?;
@@ -37,6 +39,7 @@ pub(crate) fn run(
                 cluster.restart(leader)?;
             }
         }
+
         csv::record("failover", subject.name(), "ms", &times);
         let max = times.iter().copied().fold(0.0, f64::max);
         println!("{:<26} median {:>6.0}  max {max:>6.0}", subject.name(), median(times));
@@ -48,6 +51,7 @@ pub(crate) fn run(
 fn kill(cluster: &mut Cluster, subject: Subject, leader: u64) -> Result<f64, String> {
     let killed_at = clock();
     cluster.kill(leader)?;
+
     let started_at = Instant::now();
     let elected_at = loop {
         // Holm and openraft members print each new leader with a timestamp, whereas etcd must be
@@ -63,10 +67,11 @@ fn kill(cluster: &mut Cluster, subject: Subject, leader: u64) -> Result<f64, Str
         if subject == Subject::Etcd && cluster.agreed_leader().is_some_and(|new| new != leader) {
             break clock();
         }
+
         if started_at.elapsed() > LEADERLESS_MAX {
             return Err(format!("{}: no leader after {LEADERLESS_MAX:?}", subject.name()));
         }
-        std::thread::sleep(Duration::from_millis(1));
+        std::thread::sleep(POLL_INTERVAL);
     };
     Ok(count(elected_at.saturating_sub(killed_at)) / 1e6)
 }

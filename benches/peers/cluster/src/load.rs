@@ -11,6 +11,11 @@ use std::time::{Duration, Instant};
 pub(crate) const VALUE_BYTES: usize = 128;
 /// The number of distinct keys that are written in rotation.
 pub(crate) const KEYS: u64 = 10_000;
+/// A warm-up takes the measured time divided by this number.
+pub(crate) const WARM_UP_DIVISOR: u32 = 4;
+/// The distance between the first keys of two clients, which is prime.
+const CLIENT_KEY_STRIDE: u64 = 7919;
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The kind of request that a load sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -88,19 +93,20 @@ pub(crate) struct LoadResult {
 /// multiplication by a prime gives each client a different starting key.
 pub(crate) fn key(client: usize, number: u64) -> String {
     let client = u64::try_from(client).unwrap_or(0);
-    format!("k{:06}", (client.wrapping_mul(7919).wrapping_add(number)) % KEYS)
+    format!("k{:06}", (client.wrapping_mul(CLIENT_KEY_STRIDE).wrapping_add(number)) % KEYS)
 }
 
 /// Runs all clients for the duration of the load, and aggregates their counts and latencies.
 pub(crate) async fn drive<C: Client>(clients: Vec<C>, load: Load) -> LoadResult {
-    let started_at = Instant::now();
-    let (measure_from, deadline) =
-        (started_at + load.warm_up, started_at + load.warm_up + load.measured);
+    let measure_from = Instant::now() + load.warm_up;
+    let deadline = measure_from + load.measured;
     let tasks: Vec<_> = clients
         .into_iter()
         .map(|client| tokio::spawn(run_client(client, measure_from, deadline)))
         .collect();
-    let (mut result, mut latencies) = (LoadResult::default(), Vec::new());
+
+    let mut result = LoadResult::default();
+    let mut latencies = Vec::new();
     for task in tasks {
         let Ok((counts, client_latencies)) = task.await else {
             result.failed += 1;
@@ -112,9 +118,12 @@ pub(crate) async fn drive<C: Client>(clients: Vec<C>, load: Load) -> LoadResult 
         latencies.extend(client_latencies);
     }
     result.nanos = nanos(load.measured);
+
     latencies.sort_unstable();
     let quantile = |permille| u64::from(percentile(&latencies, permille));
-    (result.p50, result.p99, result.p999) = (quantile(500), quantile(990), quantile(999));
+    result.p50 = quantile(500);
+    result.p99 = quantile(990);
+    result.p999 = quantile(999);
     result
 }
 
@@ -125,11 +134,13 @@ async fn run_client<C: Client>(
     measure_from: Instant,
     deadline: Instant,
 ) -> (LoadResult, Vec<u32>) {
-    let (mut counts, mut latencies) = (LoadResult::default(), Vec::new());
+    let mut counts = LoadResult::default();
+    let mut latencies = Vec::new();
     let mut sent_at = Instant::now();
     while sent_at < deadline {
         let succeeded = client.send_request(counts.total + counts.failed).await;
         let completed_at = Instant::now();
+
         if succeeded {
             // `total` counts all successful requests, and `done` only those within the measurement
             // period.
@@ -142,7 +153,7 @@ async fn run_client<C: Client>(
         } else {
             counts.failed += 1;
             // Pause, so that requests that fail immediately do not cause a busy loop.
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         sent_at = Instant::now();
     }
@@ -169,7 +180,8 @@ pub(crate) fn count(count: u64) -> f64 {
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let work = format!("{:?}", self.work).to_lowercase();
-        let (warm_up, measured) = (self.warm_up.as_millis(), self.measured.as_millis());
+        let warm_up = self.warm_up.as_millis();
+        let measured = self.measured.as_millis();
         write!(f, "load {work} {} {warm_up} {measured}", self.clients)
     }
 }
@@ -184,6 +196,7 @@ impl FromStr for Load {
         let ["load", work, clients, warm_up, measured] = words[..] else {
             return Err(parse_error());
         };
+
         let work = Workload::from_str(work, false)?;
         let millis =
             |text: &str| text.parse().map(Duration::from_millis).map_err(|_| parse_error());

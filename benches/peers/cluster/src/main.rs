@@ -48,11 +48,14 @@ fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Run(args) => run::run(&args),
         Command::Append { count, directory } => {
-            counts::append(count, &directory).map_err(|it| it.to_string())
+            counts::append(count, &directory).map_err(|error| error.to_string())
         }
         Command::Member(args) => member::run(args),
-        Command::SqliteMember(args) => durable::member::run(&args).map_err(|it| it.to_string()),
+        Command::SqliteMember(args) => {
+            durable::member::run(&args).map_err(|error| error.to_string())
+        }
     };
+
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -68,6 +68,7 @@ pub(crate) fn run(args: MemberArgs) -> Result<(), String> {
     if args.kind == Kind::Floor {
         return crate::baseline::run(&args);
     }
+
     let runtime = match args.workers {
         0 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         workers => {
@@ -76,6 +77,7 @@ pub(crate) fn run(args: MemberArgs) -> Result<(), String> {
         }
     };
     let runtime = runtime.map_err(|error| format!("no runtime: {error}"))?;
+
     runtime.block_on(async {
         match args.kind {
             Kind::Holm => holm::run(&args).await,
@@ -93,7 +95,14 @@ pub(crate) fn input_lines() -> impl Iterator<Item = String> {
 /// Runs each load that arrives on standard input with fresh clients, and prints its result.
 pub(crate) async fn run_loads<C: Client>(clients: impl Fn(Load) -> Vec<C>) -> Result<(), String> {
     let (sender, mut lines) = mpsc::unbounded_channel();
-    std::thread::spawn(move || input_lines().try_for_each(|line| sender.send(line)));
+    std::thread::spawn(move || {
+        for line in input_lines() {
+            if sender.send(line).is_err() {
+                return;
+            }
+        }
+    });
+
     while let Some(line) = lines.recv().await {
         let load: Load = line.parse()?;
         let result: LoadResult = drive(clients(load), load).await;

@@ -35,6 +35,9 @@ pub(crate) use serve::{ClientReply, ClientRequest};
 
 pub(crate) type Raft = ::openraft::Raft<Types, Machine>;
 
+/// The time that the other members get to start before member 1 forms the cluster.
+const INITIALIZE_DELAY: Duration = Duration::from_millis(200);
+
 /// A command for the state machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -63,21 +66,31 @@ pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
         ..Config::default()
     };
     let config = Arc::new(config.validate().map_err(|error| error.to_string())?);
+
     let log = FileLog::create(&args.dir).map_err(|error| error.to_string())?;
     let machine = Machine::default();
     let raft = Raft::new(args.id, config, Network, log, machine.clone());
     let raft = raft.await.map_err(|error| error.to_string())?;
+
     serve::members(raft.clone(), &args.address(args.id)).await.map_err(|e| e.to_string())?;
     let client_address = format!("127.0.0.1:{}", args.clients);
     let served = serve::clients(raft.clone(), machine.clone(), &client_address).await;
     served.map_err(|error| error.to_string())?;
+
     if args.id == 1 {
         // The other members may not be listening yet: openraft retries.
         let node = |id| (id, BasicNode::new(args.address(id)));
         let members: BTreeMap<u64, BasicNode> = args.ids().map(node).collect();
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        tokio::time::sleep(INITIALIZE_DELAY).await;
         raft.initialize(members).await.map_err(|error| error.to_string())?;
     }
+
+    report_leader_changes(&raft);
+    run_loads(|load| clients(&raft, &machine, load)).await
+}
+
+/// Spawns a task that reports each new leader to the parent process.
+fn report_leader_changes(raft: &Raft) {
     let mut metrics = raft.metrics();
     tokio::spawn(async move {
         let mut last_leader = None;
@@ -92,7 +105,6 @@ pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
             }
         }
     });
-    run_loads(|load| clients(&raft, &machine, load)).await
 }
 
 /// Confirms leadership with a quorum (ReadIndex), so that the local state can be read linearizably.
@@ -119,8 +131,10 @@ impl Client for Task {
     /// Writes or reads through the local openraft node, as the workload requires. `number` selects
     /// the key. Returns whether the request succeeded.
     async fn send_request(&mut self, number: u64) -> bool {
-        let (key, value) = (key(self.client, number), self.work.value());
+        let key = key(self.client, number);
+        let value = self.work.value();
         let put = move |key| Request::Put { key, value: value.to_vec() };
+
         let request = match self.work {
             Workload::Add => Request::Add { name: "bench".into(), by: 1 },
             Workload::Put | Workload::Put16 => put(key),
@@ -228,6 +242,7 @@ impl RaftStateMachine<Types> for Machine {
                     }
                 }
             });
+
             if let Some(responder) = responder {
                 responder.send(reply);
             }

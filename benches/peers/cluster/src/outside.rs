@@ -26,6 +26,7 @@ pub(crate) enum Protocol {
 pub(crate) fn load(protocol: Protocol, port: u16, load: Load) -> Result<LoadResult, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
+
     let result = runtime.block_on(async {
         let connect = || TcpStream::connect(("127.0.0.1", port));
         match protocol {
@@ -83,6 +84,7 @@ impl Client for Frames {
             Workload::Read => ClientRequest::Read { key },
             _ => return false,
         };
+
         if self.framed.write(&request).await.is_err() {
             return false;
         }

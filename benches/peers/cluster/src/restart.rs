@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 /// The number of clients that write the entries.
 const FILL_CLIENTS: usize = 256;
+/// The duration of each load that writes the entries.
+const FILL_LOAD_MS: u64 = 1_000;
 const IDLE: Duration = Duration::from_secs(3);
 
 /// Runs the restart benchmark for each subject, with and without snapshots.
@@ -45,6 +47,7 @@ fn measure(
     let mut cluster = Cluster::start(subject, executables, directory, no_snapshots)?;
     std::thread::sleep(IDLE);
     let idle = cluster.anonymous_bytes();
+
     let mut written = 0;
     let load = |millis| Load {
         work: Workload::Put,
@@ -53,9 +56,10 @@ fn measure(
         measured: Duration::from_millis(millis),
     };
     while written < entries {
-        written += cluster.load(load(1000))?.result.total;
+        written += cluster.load(load(FILL_LOAD_MS))?.result.total;
     }
     let full = cluster.anonymous_bytes();
+
     for id in cluster.ids() {
         cluster.kill(id)?;
     }
@@ -65,10 +69,12 @@ fn measure(
     }
     cluster.leader()?;
     let leader_after = started_at.elapsed();
+
     // Repeat a 1 ms load with one client until a write succeeds.
     let single = Load { clients: 1, ..load(1) };
     while cluster.load(single)?.result.total == 0 {}
     let write_after = started_at.elapsed();
+
     let megabytes = |bytes| count(bytes) / 1e6;
     let case = if no_snapshots { "restart without snapshots" } else { "restart" };
     for (unit, value) in [
@@ -79,6 +85,7 @@ fn measure(
     ] {
         csv::record(case, subject.name(), unit, &[value]);
     }
+
     println!(
         "{:<26} {:<22} idle {:>6.1} MB  full {:>6.1} MB  again {:>6.1} MB  leader {:>6.2} s  \
          back {:>6.2} s  ({written} entries)",

@@ -2,7 +2,7 @@
 //! subjects alternate within each round.
 
 use crate::cluster::Cluster;
-use crate::load::{Load, Workload};
+use crate::load::{Load, WARM_UP_DIVISOR, Workload};
 use crate::subject::{Executables, Subject};
 use crate::{counts, couriers, data, durable, failover, restart, scale, speed};
 use clap::{Args, ValueEnum};
@@ -122,6 +122,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
         is_instrumented: false,
     };
     holm_benches::csv::create("cluster").map_err(|error| error.to_string())?;
+
     let requested = if args.subjects.is_empty() { &Subject::ALL[..] } else { &args.subjects };
     let mut subjects = Vec::new();
     for subject in requested {
@@ -133,36 +134,44 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
     let selected = |supported: &[Subject]| -> Vec<Subject> {
         supported.iter().copied().filter(|subject| subjects.contains(subject)).collect()
     };
+
     if args.parts.contains(&Part::Speed) {
         measure_speed(args, &executables, &subjects)?;
     }
+
     if args.parts.contains(&Part::Counts) {
         let measured = selected(&[Subject::HolmHttp, Subject::HolmRelease]);
         counts::run(&measured, &executables, &args.directory).map_err(|error| error.to_string())?;
     }
+
     if args.parts.contains(&Part::Failover) {
         let measured =
             selected(&[Subject::Holm, Subject::HolmOther, Subject::Openraft, Subject::Etcd]);
         failover::run(&measured, &executables, &args.directory, args.kills)?;
     }
+
     if args.parts.contains(&Part::Restart) {
         let measured = selected(&[Subject::Holm, Subject::Etcd]);
         restart::run(&measured, &executables, &args.directory, args.entries)?;
     }
+
     if args.parts.contains(&Part::Data) {
         let measured = selected(&[Subject::HolmHttp, Subject::HolmRelease, Subject::Etcd]);
         let sizes = data::Sizes { keys: args.keys, waiting: args.waiting, idle: args.idle };
         data::run(&measured, &executables, &args.directory, sizes, args.rounds)?;
     }
+
     if args.parts.contains(&Part::Scale) && !selected(&[Subject::HolmHttp]).is_empty() {
         let seconds = Duration::from_secs(args.seconds);
         let value = if args.random { scale::random_value } else { scale::same_value };
         let keys = scale::Keys { expiring: args.expiring, value };
         scale::run(&executables, &args.directory, &args.scales, seconds, keys)?;
     }
+
     if args.parts.contains(&Part::Couriers) {
         couriers::run(&executables, &args.directory).map_err(|error| error.to_string())?;
     }
+
     if args.parts.contains(&Part::Durable) {
         let measured = Duration::from_millis(args.millis);
         let result = durable::run(&args.directory, args.database_mb, args.rounds, measured);
@@ -178,11 +187,14 @@ fn measure_speed(
     subjects: &[Subject],
 ) -> Result<(), String> {
     let start = |subject: &Subject| {
-        Cluster::start(*subject, executables, &args.directory, false).map(|it| (*subject, it))
+        Cluster::start(*subject, executables, &args.directory, false)
+            .map(|cluster| (*subject, cluster))
     };
     let mut clusters = subjects.iter().map(start).collect::<Result<Vec<_>, _>>()?;
+
     let measured = Duration::from_millis(args.millis);
-    let load = |work, clients| Load { work, clients, warm_up: measured / 4, measured };
+    let load =
+        |work, clients| Load { work, clients, warm_up: measured / WARM_UP_DIVISOR, measured };
     let loads =
         args.work.iter().flat_map(|work| args.clients.iter().map(|count| load(*work, *count)));
     speed::run(&mut clusters, &loads.collect::<Vec<_>>(), args.rounds)

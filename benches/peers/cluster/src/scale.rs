@@ -22,6 +22,11 @@ use tokio::task::JoinSet;
 const SMALL_KEYS: u64 = 10_000;
 const TURN: Duration = Duration::from_secs(10);
 const SMALL_TURN: Duration = Duration::from_secs(2);
+/// The CPU time from which the large cluster counts as busy during the small cluster's turn.
+const BUSY_CPU_TIME: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(120);
+const REPLACE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Prints the table header, and runs the scale benchmark for each key count.
 pub(crate) fn run(
@@ -33,11 +38,13 @@ pub(crate) fn run(
 ) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
+
     println!("\n{CLIENTS} clients write keys of 100 bytes for {} s, over HTTP", time.as_secs());
     println!(
         "      keys   filled s   writes/s  vs 10,000     longest pause ms   new terms   MB   \
          back s   wiped s   snapshot MB   received s   copied s   longest sync ms"
     );
+
     for keys in scales {
         measure(&runtime, executables, directory, *keys, time, kind)?;
     }
@@ -70,9 +77,10 @@ fn measure(
     let small_leader = small.leader()?;
     let small_writers = Writers::fill(small.port(small_leader), SMALL_KEYS, kind);
     let small_writers = runtime.block_on(small_writers).map_err(error_text)?;
-    let turns = alternate_writes(runtime, &cluster, [writers, small_writers], time);
+    let turns = alternate_writes(runtime, &cluster, writers, small_writers, time);
     let (written, small_written, longest_sync) = turns.map_err(error_text)?;
     drop(small);
+
     let leader = cluster.leader()?;
     let new_terms = term(cluster.port(leader)) - term_before;
     let memory = cluster.anonymous_bytes();
@@ -84,7 +92,7 @@ fn measure(
     let port = cluster.port(follower);
     let caught_up = |started_at: Instant| {
         while http_status(port, "applied").is_none_or(|applied| applied < commit) {
-            std::thread::sleep(Duration::from_millis(10));
+            std::thread::sleep(POLL_INTERVAL);
         }
         started_at.elapsed().as_secs_f64()
     };
@@ -97,16 +105,18 @@ fn measure(
     cluster.restart(follower)?;
     let started_at = Instant::now();
     replace(&cluster, follower, cluster.port(leader))?;
+
     let replaced_at = Instant::now();
     let has_snapshot = || http_status(port, "snapshot") > Some(0);
     // A leader that still has its whole log sends no snapshot.
     let is_behind = || http_status(port, "applied") < Some(commit);
     while !has_snapshot() && is_behind() {
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(POLL_INTERVAL);
     }
     let receive_seconds = replaced_at.elapsed().as_secs_f64();
     let wipe_seconds = caught_up(started_at);
     let (megabytes, copy_seconds) = copy_snapshot(&cluster.dir(leader)).map_err(error_text)?;
+
     for (unit, value) in [
         ("puts per second", written.rate()),
         ("longest stall, ms", written.longest_pause.as_secs_f64() * 1e3),
@@ -116,6 +126,7 @@ fn measure(
     ] {
         csv::record(&format!("scale, {keys} keys"), Subject::HolmHttp.name(), unit, &[value]);
     }
+
     println!(
         "{keys:>10} {:>10.1} {:>8.0} {:>11.2} {:>20.0} {new_terms:>11} {:>4.0} \
          {restart_seconds:>8.1} {wipe_seconds:>9.1} {megabytes:>13.0} {receive_seconds:>12.1} \
@@ -136,7 +147,8 @@ fn measure(
 fn alternate_writes(
     runtime: &Runtime,
     cluster: &Cluster,
-    [mut writers, mut small_writers]: [Writers; 2],
+    mut writers: Writers,
+    mut small_writers: Writers,
     mut time: Duration,
 ) -> std::io::Result<(WriteStats, WriteStats, Duration)> {
     let probe = tempfile::tempfile_in(cluster.dir(1))?;
@@ -147,17 +159,21 @@ fn alternate_writes(
             probing.join().expect("the probe thread does not panic").map(|sync| (written, sync))
         })
     };
-    let (mut written, mut small_written) = (WriteStats::default(), WriteStats::default());
+
+    let mut written = WriteStats::default();
+    let mut small_written = WriteStats::default();
     let mut longest = Duration::ZERO;
     while !time.is_zero() {
         let (turn_stats, sync) = turn(&mut writers, time.min(TURN))?;
         written.add(turn_stats);
-        (longest, time) = (longest.max(sync), time.saturating_sub(TURN));
+        longest = longest.max(sync);
+        time = time.saturating_sub(TURN);
+
         let before = cluster.cpu();
         let (turn_stats, _) = turn(&mut small_writers, SMALL_TURN)?;
         // Discard the small cluster's turn if the large cluster was busy during it, for example
         // with a snapshot.
-        if Duration::from_nanos(cluster.cpu().saturating_sub(before)) < SMALL_TURN / 10 {
+        if Duration::from_nanos(cluster.cpu().saturating_sub(before)) < BUSY_CPU_TIME {
             small_written.add(turn_stats);
         }
     }
@@ -168,14 +184,15 @@ fn alternate_writes(
 fn replace(cluster: &Cluster, follower: u64, port: u16) -> Result<(), String> {
     let started_at = Instant::now();
     let line = format!("members replace {follower} --timeout 60s --endpoint 127.0.0.1:{}", port);
+
     // The command is refused until the wiped follower has connected to the leader.
     while let output = cluster.holm(&line).output().map_err(|error| error.to_string())?
         && !output.status.success()
     {
-        if started_at.elapsed() > Duration::from_secs(120) {
+        if started_at.elapsed() > REPLACE_TIMEOUT {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }
-        std::thread::sleep(Duration::from_millis(100));
+        std::thread::sleep(REPLACE_RETRY_DELAY);
     }
     Ok(())
 }
@@ -184,13 +201,14 @@ fn replace(cluster: &Cluster, follower: u64, port: u16) -> Result<(), String> {
 /// slowest sync. The file is on the members' disk, so the result estimates the members' own disk
 /// stalls.
 fn longest_sync(file: &std::fs::File, time: Duration) -> std::io::Result<Duration> {
-    let (started_at, mut longest) = (Instant::now(), Duration::ZERO);
+    let started_at = Instant::now();
+    let mut longest = Duration::ZERO;
     while started_at.elapsed() < time {
         let sync_started_at = Instant::now();
         file.write_all_at(&[1], 0)?;
         file.sync_data()?;
         longest = longest.max(sync_started_at.elapsed());
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(longest)
 }
@@ -203,6 +221,7 @@ fn copy_snapshot(member: &Path) -> std::io::Result<(f64, f64)> {
     let newest =
         names.filter(|name| name.starts_with("snapshot-") && name.ends_with(".holm")).max();
     let Some(newest) = newest else { return Ok((0.0, 0.0)) };
+
     let started_at = Instant::now();
     let bytes = std::fs::copy(member.join("data").join(newest), member.join("copy"))?;
     std::fs::File::open(member.join("copy"))?.sync_data()?;
@@ -213,6 +232,8 @@ const CLIENTS: u64 = 64;
 const TTL_MS: u64 = 86_400_000;
 /// Approximately the maximum number of idempotency keys that one client address may use.
 const KEYED: u64 = 237_000;
+/// The multiplier of the linear congruential generators.
+const LCG_MULTIPLIER: u64 = 0x5851_f42d_4c95_7f2d;
 
 /// The properties of the keys that are written.
 #[derive(Clone, Copy)]
@@ -228,11 +249,15 @@ pub(crate) fn same_value(_: u64) -> String {
 
 /// Generates 100 pseudo-random letters from a seed.
 pub(crate) fn random_value(mut seed: u64) -> String {
+    const LETTERS: u8 = 26;
+    const LOWER_CASE_BIT: u8 = b'a' - b'A';
+
     let letter = |_| {
         // Step a linear congruential generator. Its top byte selects the letter, and one bit of the
         // next byte selects the case.
-        seed = seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
-        char::from(b'A' + seed.to_be_bytes()[0] % 26 + (seed.to_be_bytes()[1] & 32))
+        seed = seed.wrapping_mul(LCG_MULTIPLIER).wrapping_add(1);
+        let [top, next, ..] = seed.to_be_bytes();
+        char::from(b'A' + top % LETTERS + (next & LOWER_CASE_BIT))
     };
     (0..100).map(letter).collect()
 }
@@ -264,6 +289,7 @@ impl Writers {
     async fn fill(port: u16, keys: u64, kind: Keys) -> io::Result<Self> {
         let count = usize::try_from(keys).map_err(io::Error::other)?;
         fill(port, false, count, kind.value, kind.expiring.then_some(TTL_MS)).await?;
+
         // With expiring keys, each client also gets an equal share of the idempotency keys.
         let keyed = 0..if kind.expiring { KEYED / CLIENTS } else { 0 };
         let writer =
@@ -277,12 +303,16 @@ impl Writers {
         let tasks: JoinSet<_> =
             self.0.drain(..).map(|writer| writer.write_until(started_at + time)).collect();
         let (writers, responses): (_, Vec<_>) = tasks.join_all().await.into_iter().unzip();
-        let (ended, mut times) = (Instant::now(), responses.concat());
+        let ended = Instant::now();
+        let mut times = responses.concat();
         let count = times.len() as u64;
+
+        // The times before the first and after the last response are pauses too.
         times.extend([started_at, ended]);
         times.sort_unstable();
         let longest_pause =
             times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
+
         self.0 = writers;
         WriteStats { count, time: ended - started_at, longest_pause }
     }
@@ -306,7 +336,8 @@ impl Writer {
     /// Encodes a PUT request for a random key, with an idempotency key while any remain.
     fn request(&mut self) -> Vec<u8> {
         // Step a linear congruential generator, whose high bits select the key.
-        self.random = self.random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
+        self.random = self.random.wrapping_mul(LCG_MULTIPLIER).wrapping_add(1);
+
         let query = if self.kind.expiring { format!("?ttl_ms={TTL_MS}") } else { String::new() };
         let path = format!("/v1/kv/list%2F{:08}{query}", (self.random >> 33) % self.keys);
         let key =

@@ -20,16 +20,21 @@ pub(crate) fn run(
     for round in 1..=rounds {
         for load @ Load { work, clients, .. } in loads.iter().copied() {
             eprintln!("round {round} of {rounds}: {work:?} at {clients} clients");
-            for (subject, cluster) in clusters.iter_mut().filter(|it| it.0.supports(work)) {
+            for (subject, cluster) in
+                clusters.iter_mut().filter(|(subject, _)| subject.supports(work))
+            {
                 let measured = cluster.load(load)?;
                 eprintln!("    {}: {:.0}/s", subject.name(), rate(load, &measured));
                 results.0.push((*subject, load, measured));
             }
         }
     }
+
     let subjects: Vec<Subject> = clusters.iter().map(|(subject, _)| *subject).collect();
     let groups: Vec<&[Load]> = loads.chunk_by(|one, other| one.work == other.work).collect();
-    groups.iter().for_each(|loads| results.print(&subjects, loads));
+    for loads in &groups {
+        results.print(&subjects, loads);
+    }
     results.plot(&subjects, &groups).map_err(|error| error.to_string())
 }
 
@@ -52,8 +57,15 @@ const fn title(work: Workload) -> &'static str {
 
 impl Results {
     /// Returns one figure of each round of a load.
-    fn of(&self, subject: Subject, load: Load, figure: impl Fn(&Measurement) -> f64) -> Vec<f64> {
-        let rounds = self.0.iter().filter(|round| (round.0, round.1) == (subject, load));
+    fn per_round(
+        &self,
+        subject: Subject,
+        load: Load,
+        figure: impl Fn(&Measurement) -> f64,
+    ) -> Vec<f64> {
+        let rounds = self.0.iter().filter(|(round_subject, round_load, _)| {
+            *round_subject == subject && *round_load == load
+        });
         rounds.map(|(.., measurement)| figure(measurement)).collect()
     }
 
@@ -63,34 +75,44 @@ impl Results {
         println!("\n{}: clients; per second, and interquartile range; relative to", title(work));
         println!("the baseline; p50, p99, p99.9 of a request in microseconds; server CPU time per");
         println!("operation in microseconds; anonymous memory of a member in MB");
+
         for subject in subjects.iter().filter(|subject| subject.supports(work)) {
-            loads.iter().for_each(|load| self.print_row(*subject, *load));
+            for load in loads {
+                self.print_row(*subject, *load);
+            }
         }
     }
 
+    /// Prints the medians of one subject under one load, and records each round in the CSV file.
     fn print_row(&self, subject: Subject, load: Load) {
         let case = format!("{}, {} clients", title(load.work), load.clients);
         let record = |unit: &str, figure: &dyn Fn(&Measurement) -> f64| {
-            let rounds = self.of(subject, load, figure);
+            let rounds = self.per_round(subject, load, figure);
             csv::record(&case, subject.name(), unit, &rounds);
             rounds
         };
-        let Some(summary) = Summary::of(record("per second", &|it| rate(load, it))) else { return };
+        let Some(summary) = Summary::of(record("per second", &|round| rate(load, round))) else {
+            return;
+        };
+
         // The baseline only replicates and syncs puts. A ratio to other work would mean nothing.
-        let baseline = Summary::of(self.of(Subject::Floor, load, |it| rate(load, it)))
+        let baseline = Summary::of(self.per_round(Subject::Floor, load, |round| rate(load, round)))
             .filter(|_| !matches!(subject, Subject::Redis | Subject::HolmMemory));
-        let operations = |it: &Measurement| count(it.result.total.max(1) * load.work.batch_size());
-        let failed: f64 = self.of(subject, load, |it| count(it.result.failed)).iter().sum();
+
+        let operations =
+            |round: &Measurement| count(round.result.total.max(1) * load.work.batch_size());
+        let failed: f64 =
+            self.per_round(subject, load, |round| count(round.result.failed)).iter().sum();
         println!(
             "{:<28}{:>4}{summary}{:>6}{:>8.0}{:>8.0}{:>8.0}{:>7.1}{:>7.1}{}",
             subject.name(),
             load.clients,
-            baseline.map_or("-".into(), |it| format!("{:.2}", summary.median / it.median)),
-            median(record("p50, us", &|it| count(it.result.p50) / 1e3)),
-            median(record("p99, us", &|it| count(it.result.p99) / 1e3)),
-            median(record("p99.9, us", &|it| count(it.result.p999) / 1e3)),
-            median(record("CPU time, us", &|it| count(it.cpu) / operations(it) / 1e3)),
-            median(record("memory, MB", &|it| count(it.anonymous_bytes) / 1e6)),
+            baseline.map_or("-".into(), |base| format!("{:.2}", summary.median / base.median)),
+            median(record("p50, us", &|round| count(round.result.p50) / 1e3)),
+            median(record("p99, us", &|round| count(round.result.p99) / 1e3)),
+            median(record("p99.9, us", &|round| count(round.result.p999) / 1e3)),
+            median(record("CPU time, us", &|round| count(round.cpu) / operations(round) / 1e3)),
+            median(record("memory, MB", &|round| count(round.anonymous_bytes) / 1e6)),
             if failed > 0.0 { format!("  {failed} FAILED") } else { String::new() },
         );
     }
@@ -105,20 +127,24 @@ impl Results {
                 Workload::Batch128 => ", batches",
                 _ => continue,
             };
+
             for subject in subjects.iter().filter(|subject| subject.supports(loads[0].work)) {
                 let point = |load: &Load| {
-                    let p50 = self.of(*subject, *load, |it| count(it.result.p50) / 1e6);
-                    (median(self.of(*subject, *load, |it| rate(*load, it))), median(p50))
+                    let p50 =
+                        self.per_round(*subject, *load, |round| count(round.result.p50) / 1e6);
+                    let rates = self.per_round(*subject, *load, |round| rate(*load, round));
+                    (median(rates), median(p50))
                 };
                 // A load whose requests outlast the measurement has no figures.
                 let points: Vec<_> =
-                    loads.iter().map(point).filter(|point| point.0 > 0.0).collect();
+                    loads.iter().map(point).filter(|(rate, _)| *rate > 0.0).collect();
                 lines.push((format!("{}{suffix}", subject.name()), points));
             }
         }
         if lines.is_empty() {
             return Ok(());
         }
+
         let lines: Vec<_> = lines.iter().map(|(name, points)| (&**name, points.clone())).collect();
         let axes = [
             Axis::Logarithmic("replicated puts of 128 bytes per second"),

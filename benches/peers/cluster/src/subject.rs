@@ -189,6 +189,7 @@ impl Subject {
             Self::Hashicorp => executables.hashicorp.as_ref(),
             _ => None,
         };
+
         let mut command = Command::new(program.unwrap_or(&executables.own));
         let ports: Vec<String> = start.members.iter().map(ToString::to_string).collect();
         command.args(["member", kind, "--id", &start.id.to_string()]);
@@ -200,6 +201,7 @@ impl Subject {
         ]);
         command.arg("--dir").arg(start.dir);
         command.args(["--workers", &executables.workers.to_string()]);
+
         for (flag, is_on) in [
             ("--memory", self == Self::HolmMemory),
             ("--sealed", self == Self::HolmSealed),
@@ -225,15 +227,18 @@ fn holm_serve(program: Option<&Path>, start: &Start<'_>, position: usize) -> Com
         // Thresholds that a benchmark never reaches (10⁹ entries, 1 TiB) disable snapshots.
         text += "snapshot_entries = 1000000000\nsnapshot_log_bytes = 1099511627776\n";
     }
+
     text += "[[islands]]\nname = \"loopback\"\n";
     for (id, port) in (1..).zip(start.members) {
         text += &format!(
             "[[members]]\nid = {id}\nisland = \"loopback\"\naddress = \"127.0.0.1:{port}\"\n"
         );
     }
+
     let file = start.dir.join("holm.toml");
     // If the write fails, holm reports that it cannot read the file.
     let _ = std::fs::write(&file, text);
+
     let mut command = Command::new(program.unwrap_or(Path::new("holm")));
     command.arg("serve").arg("--config").arg(file).arg("--stop-with-stdin");
     if !start.restarted {
@@ -245,11 +250,11 @@ fn holm_serve(program: Option<&Path>, start: &Start<'_>, position: usize) -> Com
 /// Builds the command that starts one etcd member.
 fn etcd(executables: &Executables, start: &Start<'_>, position: usize) -> Command {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
-    let (peer, client) = (url(start.members[position]), url(start.clients[position]));
-    let members: Vec<String> = (1..)
-        .zip(start.members)
-        .map(|(id, port): (u64, _)| format!("m{id}={}", url(*port)))
-        .collect();
+    let peer = url(start.members[position]);
+    let client = url(start.clients[position]);
+    let members: Vec<String> =
+        (1_u64..).zip(start.members).map(|(id, port)| format!("m{id}={}", url(*port))).collect();
+
     let mut command = Command::new(executables.etcd.as_deref().unwrap_or(Path::new("etcd")));
     command.arg("--data-dir").arg(start.dir.join("data"));
     command.args(["--name", &format!("m{}", start.id), "--logger", "zap"]);

@@ -15,6 +15,10 @@ use tempfile::TempDir;
 
 /// The longest wait for one step, such as a backup.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const MEMBERS: u64 = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(2);
+/// The unit of `st_blocks`.
+const BLOCK_BYTES: u64 = 512;
 
 /// The running members by id. Dropping the cluster kills them and removes their directories.
 pub(super) struct SqliteCluster {
@@ -34,9 +38,10 @@ impl SqliteCluster {
     /// Forms a new cluster, and creates the tables.
     pub(super) fn form(parent: &Path) -> Outcome<Self> {
         let mut cluster = Self::init(parent)?;
-        for id in 1..=3 {
+        for id in 1..=MEMBERS {
             cluster.start(id, &[])?;
         }
+
         for sql in SCHEMA {
             cluster.retry(1, &format!("execute {sql}"))?;
         }
@@ -75,6 +80,7 @@ impl SqliteCluster {
             let log = fs::read_to_string(self.dir(id).with_extension("log"));
             format!("member {id}: {error}: {}", log.unwrap_or_default())
         })?;
+
         let is_error = response.starts_with("error");
         Ok(if is_error { Err(format!("member {id}: `{line}`: {response}")) } else { Ok(response) })
     }
@@ -91,24 +97,26 @@ impl SqliteCluster {
                 Err(_) if started_at.elapsed() < STEP_TIMEOUT => {}
                 response => return Ok(response?),
             }
-            std::thread::sleep(Duration::from_millis(2));
+            std::thread::sleep(RETRY_DELAY);
         }
     }
 
     /// Returns the id of the leader.
     pub(super) fn leader(&mut self) -> Outcome<u64> {
         loop {
-            for id in 1..=3 {
+            for id in 1..=MEMBERS {
                 if self.members.get(&id).is_some_and(|member| member.leader().leader == id) {
                     return Ok(id);
                 }
             }
+
+            // A linearizable read succeeds only once there is a leader.
             self.retry(1, "query SELECT 1")?;
         }
     }
 
     pub(super) fn follower(&mut self) -> Outcome<u64> {
-        Ok(self.leader()? % 3 + 1)
+        Ok(self.leader()? % MEMBERS + 1)
     }
 
     /// Runs a load with clients in the leader's process.
@@ -119,14 +127,17 @@ impl SqliteCluster {
 
     /// Waits until all members have applied all writes.
     pub(super) fn catch_up(&mut self) -> Outcome<()> {
-        (1..=3).try_for_each(|id| self.retry(id, "query SELECT 1").map(drop))
+        for id in 1..=MEMBERS {
+            self.retry(id, "query SELECT 1")?;
+        }
+        Ok(())
     }
 
     /// Returns the largest private writable memory and the largest resident anonymous memory of any
     /// member since the previous call, in bytes.
     pub(super) fn take_peaks(&mut self) -> Outcome<[u64; 2]> {
         let mut peaks = [0; 2];
-        for id in 1..=3 {
+        for id in 1..=MEMBERS {
             for (peak, word) in peaks.iter_mut().zip(self.request(id, "peaks")?.split(' ')) {
                 *peak = word.parse::<u64>()?.max(*peak);
             }
@@ -149,6 +160,6 @@ fn allocated_bytes(path: &Path) -> io::Result<u64> {
         fs::read_dir(path)?.map(|entry| allocated_bytes(&entry?.path())).sum()
     } else {
         // A running member may remove a file at any time.
-        Ok(fs::metadata(path).map_or(0, |metadata| metadata.blocks() * 512))
+        Ok(fs::metadata(path).map_or(0, |metadata| metadata.blocks() * BLOCK_BYTES))
     }
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 /// The longest wait of a query for the member to catch up.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(200);
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The largest private writable memory and resident anonymous memory since the last report.
 static PEAKS: [(&str, AtomicU64); 2] =
@@ -41,14 +42,16 @@ pub(crate) struct SqliteArgs {
 pub(crate) fn run(args: &SqliteArgs) -> Outcome<()> {
     let limit = Some(HEAP_BYTES_MAX);
     setrlimit(Resource::Data, Rlimit { current: limit, maximum: limit })?;
+
     std::thread::spawn(|| {
         loop {
             for (name, peak) in &PEAKS {
                 peak.fetch_max(memory(std::process::id(), name), Ordering::Relaxed);
             }
-            std::thread::sleep(Duration::from_millis(10));
+            std::thread::sleep(MEMORY_SAMPLE_INTERVAL);
         }
     });
+
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(1).enable_all().build()?.block_on(async {
         if let Some(file) = &args.restore {
@@ -59,9 +62,11 @@ pub(crate) fn run(args: &SqliteArgs) -> Outcome<()> {
             }
             restore_from(&BackupFile::open(file)?, "bench", &members).await?;
         }
+
         let builder = Node::builder(Config::from_dir(&args.dir)?).form_if_new(!args.join);
         let node = builder.open(Durable::new(Sqlite::open(&args.dir)?)).await?;
         report_leader_changes(node.status());
+
         for line in input_lines() {
             let response = respond(&node, &line).await;
             println!("{}", response.unwrap_or_else(|error| format!("error: {error}")));
@@ -70,8 +75,10 @@ pub(crate) fn run(args: &SqliteArgs) -> Outcome<()> {
     })
 }
 
+/// Executes one line from the parent process, and returns the response.
 async fn respond(node: &Node<Durable<Sqlite>>, line: &str) -> Outcome<String> {
     let (command, argument) = line.split_once(' ').unwrap_or((line, ""));
+
     Ok(match command {
         "peaks" => {
             let peaks = PEAKS.each_ref().map(|(_, peak)| peak.swap(0, Ordering::Relaxed));
@@ -98,7 +105,8 @@ async fn respond(node: &Node<Durable<Sqlite>>, line: &str) -> Outcome<String> {
         },
         // The line is the kind of the writes, followed by a `Load`.
         _ => {
-            let (writes, load) = (Writes::from_str(command, true)?, argument.parse::<Load>()?);
+            let writes = Writes::from_str(command, true)?;
+            let load = argument.parse::<Load>()?;
             let task = |_| Ok(Task { node: node.clone(), writer: Writer::new(writes)? });
             let clients = (0..load.clients).map(task).collect::<Outcome<_>>()?;
             drive(clients, load).await.to_string()

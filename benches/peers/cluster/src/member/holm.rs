@@ -19,6 +19,7 @@ pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
         member.key = args.sealed.then(|| pair(id).public());
         topology.members.push(member);
     }
+
     // `sealed` selects encrypted links. All members derive the same secret from fixed bytes.
     let security = if args.sealed {
         let secret = Secret::generate(&mut |bytes| bytes.fill(7));
@@ -26,6 +27,7 @@ pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
     } else {
         Security::Insecure
     };
+
     let mut config = Config::new("bench", args.id, topology, security);
     config.listen = Some(Listen::Address(args.address(args.id)));
     config.start = if args.restarted { Start::Join } else { Start::Bootstrap };
@@ -35,10 +37,13 @@ pub(crate) async fn run(args: &MemberArgs) -> Result<(), String> {
     }
     if args.no_snapshots {
         // Thresholds that are never reached disable snapshots.
-        (config.snapshot_entries, config.snapshot_log_bytes) = (u64::MAX, u64::MAX);
+        config.snapshot_entries = u64::MAX;
+        config.snapshot_log_bytes = u64::MAX;
     }
+
     let node = Node::open(config, Store::default()).await.map_err(|error| error.to_string())?;
     report_leader_changes(node.status());
+
     let stopped = node.clone();
     tokio::select! {
         done = run_loads(|load| clients(&node, load)) => done,
@@ -65,8 +70,10 @@ impl Client for Task {
     /// Proposes or reads through the local node, as the workload requires. `number` selects the
     /// key. Returns whether the request succeeded.
     async fn send_request(&mut self, number: u64) -> bool {
-        let (key, value) = (key(self.client, number), self.work.value());
+        let key = key(self.client, number);
+        let value = self.work.value();
         let put = move |key| Command::Put { key, value: Bytes::from_static(value), expect: None };
+
         match self.work {
             Workload::Add => {
                 let command = Command::Add { name: "bench".into(), by: 1 };

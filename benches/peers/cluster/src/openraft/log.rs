@@ -39,14 +39,18 @@ impl FileLog {
     pub(crate) fn create(dir: &Path) -> io::Result<Self> {
         let votes = PlainFile::create(&dir.join("votes"))?;
         let mut file = PlainFile::create(&dir.join("log"))?;
+
         let (writes, waiting) = mpsc::channel::<PendingWrite>();
         std::thread::spawn(move || {
-            let (mut bytes, mut callbacks) = (Vec::new(), Vec::new());
+            let mut bytes = Vec::new();
+            let mut callbacks = Vec::new();
             while let Ok(first) = waiting.recv() {
+                // Group commit: all waiting writes share one sync.
                 for (record_bytes, callback) in std::iter::once(first).chain(waiting.try_iter()) {
                     bytes.extend_from_slice(&record_bytes);
                     callbacks.push(callback);
                 }
+
                 let done = file.append(&bytes);
                 bytes.clear();
                 for callback in callbacks.drain(..) {
@@ -54,6 +58,7 @@ impl FileLog {
                 }
             }
         });
+
         let log = Log { entries: BTreeMap::new(), purged: None, vote: None, votes };
         Ok(Self { log: Arc::new(Mutex::new(log)), writes })
     }
@@ -112,6 +117,7 @@ impl RaftLogStorage<Types> for FileLog {
                 log.entries.insert(entry.log_id().index, entry);
             }
         }
+
         self.writes.send((bytes, callback)).map_err(io::Error::other)
     }
 

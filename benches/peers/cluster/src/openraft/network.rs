@@ -16,6 +16,10 @@ use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
+const READ_BUFFER_BYTES: usize = 64 << 10;
+/// The size of a frame's length prefix.
+const LENGTH_BYTES: usize = size_of::<u32>();
+
 /// Makes openraft's `AppendError` serializable.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Rejection(#[serde(with = "AppendErrorFields")] pub(crate) AppendError<Types>);
@@ -47,18 +51,19 @@ pub(crate) struct Framed {
 impl Framed {
     pub(crate) fn new(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
-        Ok(Self { stream: BufReader::with_capacity(64 << 10, stream), buffer: Vec::new() })
+        Ok(Self { stream: BufReader::with_capacity(READ_BUFFER_BYTES, stream), buffer: Vec::new() })
     }
 
     /// Sends `value` as one frame: its length as a little-endian u32, then its postcard encoding.
     pub(crate) async fn write(&mut self, value: &impl Serialize) -> io::Result<()> {
         self.buffer.clear();
         // Reserve space for the length, which is known only after encoding.
-        self.buffer.extend([0; 4]);
+        self.buffer.extend([0; LENGTH_BYTES]);
         let buffer = std::mem::take(&mut self.buffer);
         self.buffer = postcard::to_extend(value, buffer).map_err(io::Error::other)?;
-        let length = u32::try_from(self.buffer.len() - 4).map_err(io::Error::other)?;
-        self.buffer[..4].copy_from_slice(&length.to_le_bytes());
+
+        let length = u32::try_from(self.buffer.len() - LENGTH_BYTES).map_err(io::Error::other)?;
+        self.buffer[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
         self.stream.get_mut().write_all(&self.buffer).await
     }
 

@@ -56,7 +56,8 @@ pub(crate) async fn clients(raft: Raft, machine: Machine, address: &str) -> io::
     let listener = TcpListener::bind(address).await?;
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (raft, machine) = (raft.clone(), machine.clone());
+            let raft = raft.clone();
+            let machine = machine.clone();
             tokio::spawn(
                 async move { serve_client(&raft, &machine, &mut Framed::new(stream)?).await },
             );

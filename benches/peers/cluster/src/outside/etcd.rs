@@ -5,7 +5,17 @@ use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
 use http::{Method, Request};
 use std::io;
+use std::time::Duration;
 use tokio::net::TcpStream;
+
+/// A gRPC frame starts with a compression flag and the message's length as a u32.
+const GRPC_HEADER_BYTES: usize = 5;
+const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
+/// The low bits of a protobuf tag are the wire type, and the other bits are the field number.
+const WIRE_TYPE_BITS: u32 = 3;
+const WIRE_TYPE_MASK: u64 = (1 << WIRE_TYPE_BITS) - 1;
+const LENGTH_DELIMITED: u8 = 2;
+const VARINT_BYTES_MAX: usize = 10;
 
 /// A persistent connection.
 pub(crate) struct Connection {
@@ -34,12 +44,14 @@ impl Connection {
             .expect("a valid request");
         let mut requests = self.requests.clone().ready().await?;
         let (response, mut body) = requests.send_request(request, false)?;
+
         // The gRPC frame header is a compression flag (0: none) and the message length as a u32.
-        let mut frame = BytesMut::with_capacity(5 + message.len());
+        let mut frame = BytesMut::with_capacity(GRPC_HEADER_BYTES + message.len());
         frame.put_u8(0);
         frame.put_u32(u32::try_from(message.len()).expect("short"));
         frame.put_slice(message);
         body.send_data(frame.freeze(), true)?;
+
         let mut body = response.await?.into_body();
         let mut response_bytes = BytesMut::new();
         while let Some(data) = body.data().await {
@@ -62,15 +74,18 @@ impl Connection {
     pub(crate) async fn put_in_transaction(&mut self, keys: &[String]) -> io::Result<()> {
         let mut message = Vec::new();
         for key in keys {
-            let (mut put, mut operation) = (Vec::new(), Vec::new());
             // In a `PutRequest`, field 1 is the key and field 2 is the value.
+            let mut put = Vec::new();
             put_bytes(&mut put, 1, key.as_bytes());
             put_bytes(&mut put, 2, b"v");
+
             // Wrap the put in a `RequestOp` (field 2, `request_put`), and add that to the
             // `TxnRequest` (field 2, `success`).
+            let mut operation = Vec::new();
             put_bytes(&mut operation, 2, &put);
             put_bytes(&mut message, 2, &operation);
         }
+
         self.call("KV/Txn", &message).await.map(drop).map_err(io::Error::other)
     }
 
@@ -81,17 +96,20 @@ impl Connection {
         put_bytes(&mut message, 1, prefix.as_bytes());
         put_bytes(&mut message, 2, &prefix_end(prefix));
         let response = self.call("KV/Range", &message).await.map_err(io::Error::other)?;
-        // Skip the five-byte gRPC header. Field 2 of a `RangeResponse` occurs once per key.
-        let parsed = fields(response.get(5..).unwrap_or_default());
-        Ok(parsed.iter().filter(|(field, _, _)| *field == 2).count())
+
+        // Field 2 of a `RangeResponse` occurs once per key.
+        let parsed = fields(response.get(GRPC_HEADER_BYTES..).unwrap_or_default());
+        Ok(parsed.iter().filter(|field| field.number == 2).count())
     }
 
     /// Opens a gRPC stream that watches one key.
     pub(crate) async fn watch(self, key: &str) -> io::Result<Watch> {
-        let (mut create, mut message) = (Vec::new(), Vec::new());
         // The key is field 1 of a `WatchCreateRequest`, which is field 1 of a `WatchRequest`.
+        let mut create = Vec::new();
         put_bytes(&mut create, 1, key.as_bytes());
+        let mut message = Vec::new();
         put_bytes(&mut message, 1, &create);
+
         let request = Request::builder()
             .method(Method::POST)
             .uri("http://127.0.0.1/etcdserverpb.Watch/Watch")
@@ -102,12 +120,14 @@ impl Connection {
         let mut requests = self.requests.ready().await.map_err(io::Error::other)?;
         let sent = requests.send_request(request, false).map_err(io::Error::other)?;
         let (response, mut request_stream) = sent;
+
         // The gRPC frame header is a compression flag (0: none) and the message length as a u32.
         let mut frame = BytesMut::new();
         frame.put_u8(0);
         frame.put_u32(u32::try_from(message.len()).expect("short"));
         frame.put_slice(&message);
         request_stream.send_data(frame.freeze(), false).map_err(io::Error::other)?;
+
         let responses = response.await.map_err(io::Error::other)?.into_body();
         Ok(Watch { responses, _request_stream: request_stream })
     }
@@ -145,6 +165,7 @@ impl Client for Connection {
         let mut message = Vec::new();
         // Protobuf field 1 is the key in both requests, and field 2 is the value of a put.
         put_bytes(&mut message, 1, key.as_bytes());
+
         let response = match self.work {
             Workload::Put => {
                 put_bytes(&mut message, 2, &[7; VALUE_BYTES]);
@@ -155,20 +176,20 @@ impl Client for Connection {
             // etcd has no counters, and its batches are not measured.
             _ => return false,
         };
-        // An error response has no message, so only a success is longer than the five-byte gRPC
-        // header.
-        response.is_ok_and(|response| response.len() > 5)
+
+        // An error response has no message.
+        response.is_ok_and(|response| response.len() > GRPC_HEADER_BYTES)
     }
 }
 
 /// Appends a length-delimited protobuf field.
 fn put_bytes(message: &mut Vec<u8>, field: u8, bytes: &[u8]) {
-    // The tag is the field number, followed by wire type 2 (length-delimited) in the low 3 bits.
-    message.push(field << 3 | 2);
+    message.push(field << WIRE_TYPE_BITS | LENGTH_DELIMITED);
     put_varint(message, bytes.len());
     message.extend(bytes);
 }
 
+/// Appends a protobuf varint: seven bits per byte, with the top bit set in all but the last byte.
 fn put_varint(message: &mut Vec<u8>, mut number: usize) {
     while number >= 0x80 {
         message.push(u8::try_from(number & 0x7f).expect("seven bits") | 0x80);
@@ -182,37 +203,49 @@ pub(crate) fn leads(port: u16) -> bool {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
         return false;
     };
+
     let status = async {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
         let mut connection = Connection::new(stream, Workload::Read, 0).await.ok()?;
         let response = connection.call("Maintenance/Status", &[]).await.ok()?;
+
         // After the five-byte gRPC header comes a `StatusResponse`. Field 1 is its header, whose
         // field 2 is the member's own id, and field 4 is the leader's id.
-        let status = fields(response.get(5..)?);
-        let header = status.iter().find(|(field, _, _)| *field == 1)?.2;
-        let member_id = fields(header).iter().find(|(field, _, _)| *field == 2)?.1;
-        let leader = status.iter().find(|(field, _, _)| *field == 4)?.1;
+        let status = fields(response.get(GRPC_HEADER_BYTES..)?);
+        let header = status.iter().find(|field| field.number == 1)?.bytes;
+        let member_id = fields(header).iter().find(|field| field.number == 2)?.value;
+        let leader = status.iter().find(|field| field.number == 4)?.value;
         Some(member_id == leader)
     };
-    let timed = async { tokio::time::timeout(std::time::Duration::from_millis(300), status).await };
+
+    let timed = async { tokio::time::timeout(STATUS_TIMEOUT, status).await };
     runtime.block_on(timed).ok().flatten().unwrap_or(false)
 }
 
-/// Parses a protobuf message into `(field number, varint value, bytes)` triples. Only varint and
-/// length-delimited (wire type 2) fields are supported. `bytes` is empty for a varint field.
-fn fields(mut message: &[u8]) -> Vec<(u64, u64, &[u8])> {
+/// One field of a protobuf message.
+struct Field<'a> {
+    number: u64,
+    /// The value of a varint field, or the length of `bytes`.
+    value: u64,
+    /// Empty for a varint field.
+    bytes: &'a [u8],
+}
+
+/// Parses a protobuf message. Only varint and length-delimited fields are supported.
+fn fields(mut message: &[u8]) -> Vec<Field<'_>> {
     let mut parsed = Vec::new();
     while let Some((tag, rest)) = varint(message) {
         let Some((value, rest)) = varint(rest) else { break };
         message = rest;
+
         let mut bytes: &[u8] = &[];
-        // The low 3 bits of a tag are the wire type, and the other bits are the field number.
-        if tag & 7 == 2 {
+        if tag & WIRE_TYPE_MASK == u64::from(LENGTH_DELIMITED) {
             let length = usize::try_from(value).unwrap_or(usize::MAX);
             let Some((field_bytes, rest)) = message.split_at_checked(length) else { break };
-            (bytes, message) = (field_bytes, rest);
+            bytes = field_bytes;
+            message = rest;
         }
-        parsed.push((tag >> 3, value, bytes));
+        parsed.push(Field { number: tag >> WIRE_TYPE_BITS, value, bytes });
     }
     parsed
 }
@@ -220,7 +253,7 @@ fn fields(mut message: &[u8]) -> Vec<(u64, u64, &[u8])> {
 /// Decodes a protobuf varint, and returns it with the remaining bytes.
 fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
-    for (position, byte) in bytes.iter().enumerate().take(10) {
+    for (position, byte) in bytes.iter().enumerate().take(VARINT_BYTES_MAX) {
         value |= u64::from(byte & 0x7f) << (7 * position);
         if byte & 0x80 == 0 {
             return Some((value, &bytes[position + 1..]));

@@ -7,6 +7,12 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+const OK: u16 = 200;
+const NOT_FOUND: u16 = 404;
+/// The blank line that ends the head of a response.
+const HEAD_END: &[u8] = b"\r\n\r\n";
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// A persistent connection.
 pub(crate) struct Connection {
     stream: TcpStream,
@@ -31,12 +37,12 @@ impl Connection {
     pub(crate) async fn round_trip(&mut self, request: &[u8]) -> io::Result<&[u8]> {
         request.clone_into(&mut self.request);
         let status = self.exchange().await?;
-        // The body starts after the four bytes of the blank line that ends the headers.
-        let end = self.response.windows(4).position(|window| window == b"\r\n\r\n").unwrap_or(0);
-        if status != 200 {
+        if status != OK {
             return Err(io::Error::other(String::from_utf8_lossy(&self.response).into_owned()));
         }
-        Ok(&self.response[end + 4..])
+
+        let end = head_length(&self.response).unwrap_or(0);
+        Ok(&self.response[end + HEAD_END.len()..])
     }
 
     /// Sends a request without waiting for the response.
@@ -48,6 +54,7 @@ impl Connection {
     fn write_request(&mut self, number: u64) {
         let request = &mut self.request;
         request.clear();
+
         match self.work {
             Workload::Add => request.extend(
                 b"POST /v1/counters/bench?add=1 HTTP/1.1\r\nHost: b\r\nContent-Length: 0\r\n\r\n",
@@ -76,6 +83,7 @@ impl Connection {
     /// Sends the buffered request, reads the whole response, and returns its status code.
     async fn exchange(&mut self) -> io::Result<u16> {
         self.stream.write_all(&self.request).await?;
+
         self.response.clear();
         loop {
             if self.stream.read_buf(&mut self.response).await? == 0 {
@@ -92,29 +100,42 @@ impl Client for Connection {
     async fn send_request(&mut self, number: u64) -> bool {
         self.write_request(number);
         // A 404 is the correct response for a key that was never written.
-        self.exchange().await.is_ok_and(|it| it == 200 || (it, self.work) == (404, Workload::Read))
+        self.exchange()
+            .await
+            .is_ok_and(|status| status == OK || status == NOT_FOUND && self.work == Workload::Read)
     }
+}
+
+/// Returns the position of [`HEAD_END`], or `None` if the head is still incomplete.
+fn head_length(response: &[u8]) -> Option<usize> {
+    response.windows(HEAD_END.len()).position(|window| window == HEAD_END)
 }
 
 /// Returns the status code of a response, or `None` if the response is still incomplete.
 fn complete_status(response: &[u8]) -> Option<u16> {
-    let end = response.windows(4).position(|window| window == b"\r\n\r\n")?;
+    let end = head_length(response)?;
     let head = std::str::from_utf8(&response[..end]).ok()?;
     let length = head.lines().find_map(|line| {
         let (name, value) = line.split_once(':')?;
         name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse().ok())?
     });
-    let body = response.len() - end - 4;
+
+    let body_bytes = response.len() - end - HEAD_END.len();
+    if body_bytes < length.unwrap_or(0_usize) {
+        return None;
+    }
+
     // The status code is bytes 9 to 11 of the status line, as in `HTTP/1.1 200 OK`.
-    (body >= length.unwrap_or(0_usize)).then(|| head.get(9..12)?.parse().ok())?
+    head.get(9..12)?.parse().ok()
 }
 
 /// Sends one GET request on a new connection, and returns the whole response.
 fn get_once(port: u16, path: &str) -> io::Result<String> {
     let mut stream = std::net::TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(Duration::from_millis(500)))?;
+    stream.set_read_timeout(Some(STATUS_TIMEOUT))?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
+
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     Ok(response)

@@ -23,6 +23,7 @@ impl Connection {
     /// Sends the buffered command, and returns whether Redis responded with success.
     async fn exchange(&mut self) -> io::Result<bool> {
         self.stream.write_all(&self.request).await?;
+
         self.response.clear();
         loop {
             if self.stream.read_buf(&mut self.response).await? == 0 {
@@ -56,6 +57,7 @@ impl Client for Connection {
             // cluster.
             _ => return false,
         }
+
         self.exchange().await.unwrap_or(false)
     }
 }
