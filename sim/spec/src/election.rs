@@ -21,14 +21,18 @@ impl Cluster {
         let member = &mut self.members[me];
         require(term > member.state.term, "terms never decrease")?;
         require(term <= self.latest_term, "only a campaign begins a term")?;
+
         member.past.push((term, member.position()));
-        (member.state.term, member.state.vote, member.role) = (term, None, Role::Follower);
+        member.state.term = term;
+        member.state.vote = None;
+        member.role = Role::Follower;
         Ok(())
     }
 
     /// A pre-vote has the guards of a vote, but does not bind the voter (thesis §9.6).
     pub(crate) fn pre_vote(&mut self, me: Id, to: Id, log: Entry) -> Check {
         self.may_elect(me, &Candidacy { log, ..Candidacy::default() }, Guard::VoteCoversLoss)?;
+
         self.covers_peer_commits(me, log)?;
         if to != me {
             self.counts_in_elections(me, to)?;
@@ -44,20 +48,26 @@ impl Cluster {
         self.guard(Guard::WitnessNeverCampaigns, !is_witness, "a witness never campaigns")?;
         let candidacy = Candidacy { log, is_transfer, ..Candidacy::default() };
         self.may_elect(me, &candidacy, Guard::CampaignCoversLoss)?;
+
         // A reverted member could otherwise repeat its vote, and lead the same term twice.
         let has_reports = is_transfer || !self.members[me].awaits_new_peer();
         self.guard(Guard::ElectionAwaitsReports, has_reports, "a campaign waits for new peers")?;
+
         let is_checked = is_transfer
             || self.is_quorum(log, |id| id == me || self.members[me].pre_voters.contains(&id));
         self.guard(Guard::CampaignNeedsPreVotes, is_checked, "a quorum grants pre-votes first")?;
 
         self.latest_term = self.latest_term.max(term + 1);
         self.enter_term(me, term + 1)?;
+
         // After a rollback, the votes of an earlier campaign in this term may still be in flight.
         let candidacy = self.candidacies.entry((term + 1, me)).or_default();
-        (candidacy.log, candidacy.is_transfer) = (log, is_transfer);
+        candidacy.log = log;
+        candidacy.is_transfer = is_transfer;
+
         let member = &mut self.members[me];
-        (member.state.vote, member.role) = (Some(me), Role::Candidate(BTreeSet::new()));
+        member.state.vote = Some(me);
+        member.role = Role::Candidate(BTreeSet::new());
         member.granted.insert(term + 1, me);
         Ok(())
     }
@@ -70,6 +80,7 @@ impl Cluster {
         self.may_elect(me, candidacy, Guard::VoteCoversLoss)?;
         self.covers_peer_commits(me, candidacy.log)?;
         self.counts_in_elections(me, candidate)?;
+
         self.members[me].state.vote = Some(candidate);
         self.members[me].granted.insert(term, candidate);
         self.raise_bound(
@@ -82,11 +93,14 @@ impl Cluster {
 
     /// The guards that a voter and a candidate share.
     fn may_elect(&self, me: Id, candidacy: &Candidacy, covers_loss: Guard) -> Check {
-        let (member, log) = (&self.members[me], candidacy.log);
+        let member = &self.members[me];
+        let log = candidacy.log;
         self.is_running(me)?;
+
         require(log >= member.state.log, "a candidate's log is as up to date as the voter's")?;
         require(member.last_acknowledged().index > 0, "a member with an empty disk never votes")?;
         self.guard(covers_loss, log >= member.last_acknowledged(), "lost entries count in votes")?;
+
         let is_free = candidacy.is_transfer || self.now >= member.promised_until;
         self.guard(Guard::PromiseIsKept, is_free, "a member keeps its promise not to vote")
     }
@@ -94,8 +108,10 @@ impl Cluster {
     pub(crate) fn send_vote(&mut self, me: Id, term: Term, candidate: Id) -> Check {
         let Member { disk, granted, .. } = &self.members[me];
         require(granted.get(&term) == Some(&candidate), "a member votes once per term")?;
+
         let is_durable = disk.term > term || (disk.term, disk.vote) == (term, Some(candidate));
         require(is_durable, "a vote is durable before it is sent")?;
+
         self.candidacies.entry((term, candidate)).or_default().votes.insert(me);
         Ok(())
     }
@@ -104,6 +120,7 @@ impl Cluster {
         let term = self.members[me].state.term;
         require(self.has_voted(term, voter, me), "only sent votes count")?;
         self.counts_in_elections(me, voter)?;
+
         let Role::Candidate(votes) = &mut self.members[me].role else { return Err(CANDIDATE) };
         votes.insert(voter);
         self.raise_bound(me, voter, Bound { vote: Some((term, me)), ..Bound::default() });
@@ -124,8 +141,11 @@ impl Cluster {
         let new = Leadership { leader: Some(me), witness_end: log.index, ..Leadership::default() };
         let leadership = Leadership { inherited, log, commit, configurations, ..new };
         self.has_second_leader |= self.leaderships.insert(term, leadership).is_some();
+
         let member = &mut self.members[me];
-        (member.role, member.state.log, member.is_repairing) = (Role::Leader, log, false);
+        member.role = Role::Leader;
+        member.state.log = log;
+        member.is_repairing = false;
         Ok(())
     }
 
@@ -139,6 +159,7 @@ impl Cluster {
         let is_data_voter = self.is_voter(log, to) && !self.members[to].is_witness;
         require(is_data_voter && to != me, "a transfer's target is another data voter")?;
         require(self.matched(me, to) >= log.index, "a transfer's target has the whole log")?;
+
         self.progress_mut(log.term, to).is_successor = true;
         Ok(())
     }
@@ -146,7 +167,8 @@ impl Cluster {
     /// Whether `voter` has sent its vote of `term` to `candidate`.
     #[must_use]
     pub fn has_voted(&self, term: Term, voter: Id, candidate: Id) -> bool {
-        self.candidacies.get(&(term, candidate)).is_some_and(|it| it.votes.contains(&voter))
+        let candidacy = self.candidacies.get(&(term, candidate));
+        candidacy.is_some_and(|candidacy| candidacy.votes.contains(&voter))
     }
 }
 

@@ -7,18 +7,22 @@ impl Cluster {
     /// rollback goes undetected.
     pub fn check_safety(&self) -> Check {
         require(!self.has_second_leader, "election safety")?;
+
         let mut committed = Entry::default();
         for leader in self.leaderships.values() {
             require(self.contains(leader.inherited, committed), "leader completeness")?;
             committed = committed.max(self.prefix(leader.log, leader.commit));
         }
+
         for member in &self.members {
             let last = self.prefix(member.state.log, member.commit);
             let agrees = last.index == member.commit && self.contains(self.committed, last);
             require(agrees, "state machine safety")?;
             require(!(member.is_witness && member.role == Role::Leader), "a leader has data")?;
-            for (id, bound) in member.bounds.iter().filter(|it| !self.members[*it.0].is_reverted) {
-                require(!self.is_behind(*id, *bound), "only a reverted member is behind a bound")?;
+
+            for (&id, &bound) in &member.bounds {
+                let is_true = self.members[id].is_reverted || !self.is_behind(id, bound);
+                require(is_true, "only a reverted member is behind a bound")?;
             }
         }
         Ok(())
@@ -35,9 +39,11 @@ impl Cluster {
     pub fn check_witness(&self) -> Check {
         let ids = || 0..self.members.len();
         let log = |id: Id| self.members[id].disk.log;
-        for witness in self.members.iter().filter(|it| it.is_witness).map(|it| it.state.log) {
-            let is_current = |id: Id| !self.members[id].is_witness && log(id) >= witness;
-            let is_voter = |id| self.is_voter(log(id), id) || self.is_voter(witness, id);
+
+        for witness in self.members.iter().filter(|member| member.is_witness) {
+            let witness_log = witness.state.log;
+            let is_current = |id: Id| !self.members[id].is_witness && log(id) >= witness_log;
+            let is_voter = |id| self.is_voter(log(id), id) || self.is_voter(witness_log, id);
             let has_candidate = ids().any(|id| is_current(id) && is_voter(id));
             require(has_candidate, "a data voter is as up to date as the witness")?;
 

@@ -47,8 +47,11 @@ impl Cluster {
     /// Returns the longest common prefix of two logs.
     #[must_use]
     pub fn common(&self, mut one: Entry, mut other: Entry) -> Entry {
+        // Drop the entries of the later term, until both logs end in the same term.
         while one.term != other.term {
-            (one, other) = (one.min(other), self.inherited(one.term.max(other.term)));
+            let later_term = one.term.max(other.term);
+            one = one.min(other);
+            other = self.inherited(later_term);
         }
         one.min(other)
     }
@@ -70,7 +73,8 @@ impl Cluster {
     }
 
     pub(crate) fn is_voter(&self, log: Entry, id: Id) -> bool {
-        self.configuration(log).is_some_and(|(_, it)| it.old.contains(&id) || it.new.contains(&id))
+        self.configuration(log)
+            .is_some_and(|(_, voters)| voters.old.contains(&id) || voters.new.contains(&id))
     }
 
     /// Whether the leader of a term from `first` to `last` lacks `entry`, and so may replace it.
@@ -78,6 +82,7 @@ impl Cluster {
         self.leaderships.range(first..=last).any(|(_, leader)| !self.contains(leader.log, entry))
     }
 
+    /// Returns the log that the leader of `term` had at its election.
     fn inherited(&self, term: Term) -> Entry {
         self.leaderships.get(&term).map_or_else(Entry::default, |leader| leader.inherited)
     }

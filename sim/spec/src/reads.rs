@@ -18,7 +18,9 @@ impl Cluster {
         require((1..=rounds.len()).contains(&round), "a response names a round of its term")?;
         let is_recorded = duration <= self.members[me].recorded_promise;
         self.guard(Guard::PromiseIsRecorded, is_recorded, "a promise is recorded beforehand")?;
-        let (start, progress) = (rounds[round - 1], self.progress_mut(log.term, me));
+
+        let start = rounds[round - 1];
+        let progress = self.progress_mut(log.term, me);
         progress.round = progress.round.max(round);
         progress.promised_until = progress.promised_until.max(start + duration);
         self.members[me].promised_until = self.members[me].promised_until.max(self.now + duration);
@@ -32,10 +34,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// The pair holds the leader's latest round and its commit index when the read arrived.
-    pub(crate) fn read(&self, me: Id, (round, floor): (usize, Index), index: Index) -> Check {
+    /// `arrival` holds the leader's latest round and its commit index when the read arrived.
+    pub(crate) fn read(&self, me: Id, arrival: (usize, Index), index: Index) -> Check {
+        let (round, floor) = arrival;
         let Leadership { log, commit, inherited, .. } = *self.established(me)?;
         require((floor.max(inherited.index + 1)..=commit).contains(&index), READ_INDEX)?;
+
         let confirms = |id| id == me || self.progress(log.term, id).round > round;
         require(self.is_quorum(log, confirms), "a quorum confirms a round that follows the read")
     }
@@ -50,11 +54,14 @@ impl Cluster {
         require(index == *commit, READ_INDEX)?;
         let has_successor = followers.iter().any(|follower| follower.is_successor);
         self.guard(Guard::TransferEndsLease, !has_successor, "a transfer ends the lease")?;
+
         let promises =
-            |id: Id| id == me || followers.get(id).is_some_and(|f| clock < f.promised_until);
+            |id: Id| id == me || followers.get(id).is_some_and(|peer| clock < peer.promised_until);
         if self.is_quorum(*log, promises) {
             return Ok(());
         }
+
+        // There is no lease. Two guards forbid the read, so that each can be switched off alone.
         if configurations.iter().any(|(_, voters)| voters.is_quorum(promises)) {
             self.guard(Guard::LeaseOfCurrentVoters, false, "a lease relies on the current voters")
         } else {

@@ -65,9 +65,11 @@ impl Cluster {
         let Leadership { log, commit, .. } = *self.established(me)?;
         let (entry, current) = self.configuration(log).expect("a quorum has elected the leader");
         require(entry.index <= commit, "a change waits until the previous one is committed")?;
+
         let added = || next.new.iter().filter(|id| !current.new.contains(id));
         let removed = current.new.iter().filter(|id| !next.new.contains(id));
-        let overlaps = match (current.old != current.new, next.old != next.new) {
+        let is_joint = |voters: &Configuration| voters.old != voters.new;
+        let overlaps = match (is_joint(current), is_joint(&next)) {
             (false, false) => added().count() + removed.count() <= 1,
             (false, true) | (true, false) => next.old == current.new,
             (true, true) => false,
@@ -75,6 +77,7 @@ impl Cluster {
         require(overlaps, "a change of several voters goes through a joint configuration")?;
         require(added().all(|id| self.matched(me, *id) > 0), "a new voter has a log")?;
         require(next.new.iter().any(|id| !self.members[*id].is_witness), "a data voter remains")?;
+
         self.append(me)?;
         let leadership = self.leadership_mut(log.term);
         leadership.configurations.push((leadership.log, next));
@@ -86,13 +89,16 @@ impl Cluster {
     pub(crate) fn send(&mut self, me: Id, to: Id, index: Index) -> Check {
         let Leadership { log, commit, witness_mode, .. } = *self.leading(me)?;
         require(index <= log.index, "a leader sends only its own log")?;
+
         if self.members[to].is_witness && index > commit {
             let rule = "on standby, the witness receives only committed entries";
             self.guard(Guard::WitnessStandby, witness_mode == WitnessMode::Active, rule)?;
+
             let completes = self.is_quorum(log, |id| id == to || self.matched(me, id) >= index);
             let rule = "the witness receives an uncommitted entry only to complete a quorum";
             self.guard(Guard::WitnessCompletesQuorum, completes, rule)?;
         }
+
         let progress = self.progress_mut(log.term, to);
         progress.sent = progress.sent.max(index);
         Ok(())
@@ -104,14 +110,17 @@ impl Cluster {
         require(index > inherited.index, "replicas count only for entries of the current term")?;
         let is_durable = self.is_quorum(log, |id| self.matched(me, id) >= index);
         require(is_durable, "a committed entry is durable on a quorum")?;
-        (self.members[me].commit, self.leadership_mut(log.term).commit) = (index, index);
+
+        self.members[me].commit = index;
+        self.leadership_mut(log.term).commit = index;
         self.committed = self.committed.max(Entry { index, ..log });
         Ok(())
     }
 
     /// A message without a consistency check, such as a heartbeat. `learn_commit` receives it.
     pub(crate) fn send_commit(&self, me: Id, term: Term, to: Id, index: Index) -> Check {
-        let leadership = self.leaderships.get(&term).filter(|it| it.leader == Some(me));
+        let leadership =
+            self.leaderships.get(&term).filter(|leadership| leadership.leader == Some(me));
         let limit = leadership.ok_or(LEADER)?.commit.min(self.progress(term, to).acknowledged);
         require(index <= limit, "a heartbeat commits only committed and acknowledged entries")
     }
@@ -120,7 +129,8 @@ impl Cluster {
     pub(crate) fn set_witness_mode(&mut self, me: Id, mode: WitnessMode) -> Check {
         let log = self.leading(me)?.log;
         let leadership = self.leadership_mut(log.term);
-        (leadership.witness_mode, leadership.witness_end) = (mode, log.index);
+        leadership.witness_mode = mode;
+        leadership.witness_end = log.index;
         Ok(())
     }
 
@@ -129,6 +139,7 @@ impl Cluster {
         let data_quorum_has = |index| {
             self.is_quorum(log, |id| !self.members[id].is_witness && self.matched(me, id) >= index)
         };
+
         require(witness_mode == WitnessMode::Standby, "redundancy needs a witness on standby")?;
         require(data_quorum_has(commit), "a quorum of data voters has the committed entries")?;
         let rule = "a quorum of data voters has every entry that the witness may have";
@@ -144,24 +155,31 @@ impl Cluster {
         require(self.members[me].state.log.index == 0, "only an empty log is bootstrapped")?;
         let is_same = self.leaderships.values().next().is_none_or(|first| *first == root);
         require(is_same, "all logs begin with the same entry")?;
+
         self.leaderships.insert(log.term, root);
         self.latest_term = self.latest_term.max(log.term);
         self.committed = self.committed.max(log);
+
         let state = &mut self.members[me].state;
-        (state.term, state.log) = (state.term.max(log.term), log);
+        state.term = state.term.max(log.term);
+        state.log = log;
         Ok(())
     }
 
     /// Only a conflict truncates the log. Committed entries match without a comparison.
     pub(crate) fn accept(&mut self, me: Id, last: Entry) -> Check {
-        let (leader, Member { state, commit, .. }) = (self.following(me)?, &self.members[me]);
-        let (term, is_known) = (state.term, self.contains(state.log, last));
+        let leader = self.following(me)?;
+        let Member { state, commit, .. } = &self.members[me];
+        let term = state.term;
+        let is_known = self.contains(state.log, last);
         let matches = (is_known && last.index <= *commit) || self.contains(leader.log, last);
         require(matches, "a follower accepts only the log of its term's leader")?;
+
         if !is_known {
             require(last.index <= self.progress(term, me).sent, "only sent entries arrive")?;
             self.members[me].state.log = last;
         }
+
         let verified = self.members[me].verified.entry(term).or_default();
         *verified = last.index.max(*verified);
         Ok(())
@@ -172,10 +190,12 @@ impl Cluster {
         let Member { disk, verified, commit, .. } = &self.members[me];
         require(verified.get(&term) >= Some(&index), "only accepted entries are acknowledged")?;
         require(disk.term >= term, "the term is durable before an acknowledgement")?;
+
         let entry = self.prefix(self.leaderships[&term].log, index);
         let is_durable = self.contains(disk.log, entry) || index <= self.durable(me).min(*commit);
         let is_final = is_durable || self.is_superseded(entry, term, disk.term);
         require(is_final, "entries are durable before they are acknowledged")?;
+
         let progress = self.progress_mut(term, me);
         progress.acknowledged = progress.acknowledged.max(index);
         Ok(())
@@ -183,15 +203,18 @@ impl Cluster {
 
     /// A corruption can undo a truncation, so a salvaged log may differ from the acknowledged one.
     pub(crate) fn learn_commit(&mut self, me: Id, index: Index) -> Check {
-        let (leader, member) = (self.following(me)?, &self.members[me]);
+        let leader = self.following(me)?;
+        let member = &self.members[me];
         require(member.commit < index && index <= member.state.log.index, COMMIT_ADVANCES)?;
         require(index <= leader.commit, "a follower commits only what its leader has committed")?;
+
         if index > member.verified_index() {
             let acknowledged = self.progress(member.state.term, me).acknowledged;
             require(index <= acknowledged, "a follower commits only matching entries")?;
             let rule = "during a repair, only entries verified since the restart are committed";
             self.guard(Guard::RepairCommitsVerified, !member.is_repairing, rule)?;
         }
+
         self.members[me].commit = index;
         Ok(())
     }
@@ -203,7 +226,10 @@ impl Cluster {
         require(commit < last.index, COMMIT_ADVANCES)?;
         require(last.term <= state.term, "no entry is from a later term")?;
         require(self.contains(self.committed, last), "a snapshot holds only committed entries")?;
-        self.members[me].state.log = if self.contains(state.log, last) { state.log } else { last };
+
+        if !self.contains(state.log, last) {
+            self.members[me].state.log = last;
+        }
         self.members[me].commit = last.index;
         Ok(())
     }
@@ -218,22 +244,30 @@ const LEADER: &str = "only the term's leader takes this step";
 const COMMIT_ADVANCES: &str = "the commit index only advances, and stays within the log";
 
 impl Cluster {
+    /// Requires that `me` is a leader, and returns its leadership.
     pub(crate) fn leading(&self, me: Id) -> Result<&Leadership, &'static str> {
         require(self.members[me].role == Role::Leader, LEADER)?;
         Ok(&self.leaderships[&self.members[me].state.term])
     }
 
+    /// Like `leading`, for a leader that has committed an entry of its own term.
     pub(crate) fn established(&self, me: Id) -> Result<&Leadership, &'static str> {
-        let leadership = Some(self.leading(me)?).filter(|it| it.commit > it.inherited.index);
-        leadership.ok_or("a leader first commits an entry of its own term")
+        let leadership = self.leading(me)?;
+        let has_committed = leadership.commit > leadership.inherited.index;
+        require(has_committed, "a leader first commits an entry of its own term")?;
+        Ok(leadership)
     }
 
+    /// Requires that `me` follows the leader of its term, and returns that leadership.
     pub(crate) fn following(&self, me: Id) -> Result<&Leadership, &'static str> {
         let Member { state, role, has_followed, .. } = &self.members[me];
         self.is_running(me)?;
         require(*role == Role::Follower && *has_followed, "only a follower takes this step")?;
+
         let leadership = self.leaderships.get(&state.term);
-        leadership.filter(|it| it.leader.is_some_and(|id| id != me)).ok_or("the term has a leader")
+        leadership
+            .filter(|leadership| leadership.leader.is_some_and(|id| id != me))
+            .ok_or("the term has a leader")
     }
 
     /// Returns the highest match index that the leader `me` may have for the member `id`.
@@ -246,7 +280,8 @@ impl Cluster {
     /// Returns the messages between the leader of `term` and the member `id`.
     #[must_use]
     pub fn progress(&self, term: Term, id: Id) -> Progress {
-        self.leaderships.get(&term).and_then(|it| it.followers.get(id)).copied().unwrap_or_default()
+        let leadership = self.leaderships.get(&term);
+        leadership.and_then(|leadership| leadership.followers.get(id)).copied().unwrap_or_default()
     }
 
     pub(crate) fn progress_mut(&mut self, term: Term, id: Id) -> &mut Progress {

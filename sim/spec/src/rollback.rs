@@ -39,7 +39,7 @@ pub struct Report {
 }
 
 impl Cluster {
-    /// A restart follows.
+    /// Replaces the member's disk with an older copy. A restart follows.
     pub(crate) fn revert(&mut self, me: Id, disk: Record) -> Check {
         let is_witness = self.members[me].is_witness;
         self.members[me] = Member { disk, is_witness, is_reverted: true, ..Member::default() };
@@ -49,19 +49,24 @@ impl Cluster {
     /// The evidence comes from the peer's own messages, from the leader or from a report.
     pub(crate) fn remember(&mut self, me: Id, peer: Id, bound: Bound) -> Check {
         let (term, index) = bound.acknowledged;
-        let led = self.leaderships.get(&term).filter(|it| it.leader == Some(peer));
-        let held = led.map_or(self.progress(term, peer).acknowledged, |it| it.log.index);
+        let led = self.leaderships.get(&term).filter(|leadership| leadership.leader == Some(peer));
+        let held =
+            led.map_or(self.progress(term, peer).acknowledged, |leadership| leadership.log.index);
         let has_voted = bound.vote.is_none_or(|(term, to)| self.has_voted(term, peer, to));
         let is_true = index <= held && has_voted && bound.committed <= self.committed;
+
         // A leader also sends a reverted member its old acknowledgement, under the current term.
         let rule = "a bound holds only true votes and acknowledgements";
         require(is_true || self.members[peer].is_reverted, rule)?;
+
         self.raise_bound(me, peer, bound);
         Ok(())
     }
 
     pub(crate) fn connect(&mut self, me: Id, peer: Id) -> Check {
         self.disconnect(me, peer)?;
+
+        // Poll the new peer and, if both ends are voters, all other connected peers.
         let member = &self.members[me];
         let are_voters = [me, peer].iter().all(|id| self.is_voter(member.state.log, *id));
         let polled = member.connections.keys().copied().filter(|_| are_voters).chain([peer]);
@@ -71,14 +76,18 @@ impl Cluster {
             committed: self.prefix(sender.state.log, sender.commit),
         };
         let awaited = polled.map(|id| (id, report(&self.members[id]))).collect();
-        let (expected, committed) = (member.bound(peer), Entry::default());
-        self.members[me].connections.insert(peer, Connection { awaited, expected, committed });
+
+        let connection =
+            Connection { awaited, expected: member.bound(peer), committed: Entry::default() };
+        self.members[me].connections.insert(peer, connection);
         Ok(())
     }
 
     pub(crate) fn disconnect(&mut self, me: Id, peer: Id) -> Check {
         self.members[me].connections.remove(&peer);
-        self.members[me].connections.values_mut().for_each(|it| _ = it.awaited.remove(&peer));
+        for connection in self.members[me].connections.values_mut() {
+            connection.awaited.remove(&peer);
+        }
         Ok(())
     }
 
@@ -86,8 +95,12 @@ impl Cluster {
         let connections = &mut self.members[me].connections;
         let connection = connections.get_mut(&peer).ok_or(POLL)?;
         let report = connection.awaited.remove(&from).ok_or(POLL)?;
+
         connection.expected = connection.expected.join(report.on_new_peer);
-        connections.entry(from).and_modify(|it| it.committed = it.committed.max(report.committed));
+        if let Some(sender) = connections.get_mut(&from) {
+            sender.committed = sender.committed.max(report.committed);
+        }
+
         self.raise_bound(me, peer, report.on_new_peer);
         self.raise_bound(me, me, report.on_requester);
         Ok(())
@@ -115,10 +128,11 @@ impl Cluster {
     /// The guards for a peer's vote or vote request.
     pub(crate) fn counts_in_elections(&self, me: Id, peer: Id) -> Check {
         let connection = self.members[me].connections.get(&peer);
-        let is_polled = connection.is_some_and(|it| it.awaited.is_empty());
+        let is_polled = connection.is_some_and(|connection| connection.awaited.is_empty());
         let has_reports = is_polled && !self.members[me].awaits_new_peer();
         self.guard(Guard::ElectionAwaitsReports, has_reports, "elections wait for all reports")?;
-        let passes = connection.is_none_or(|it| !self.is_behind(peer, it.expected));
+
+        let passes = connection.is_none_or(|connection| !self.is_behind(peer, connection.expected));
         self.guard(Guard::PeerIsChecked, passes, "a peer that is behind its bound is ignored")
     }
 
@@ -128,21 +142,27 @@ impl Cluster {
         self.guard(Guard::ElectionCoversPeerCommits, covers, rule)
     }
 
-    /// A term that the member has entered since its start must not hide a loss in an earlier one.
+    /// Whether the member `id` lacks a vote or an entry that `bound` proves it once had.
     pub(crate) fn is_behind(&self, id: Id, bound: Bound) -> bool {
-        let (member, log) = (&self.members[id], self.members[id].position().log);
+        let member = &self.members[id];
+        let log = member.position().log;
+
+        // A term that the member has entered since its start must not hide an earlier loss.
         let at_end_of = |term| match member.past.iter().find(|(next, _)| *next > term) {
             Some((_, state)) if !self.disabled.contains(&Guard::PastTermsAreChecked) => *state,
             _ => member.position(),
         };
+
         let has_lost_vote = bound.vote.is_some_and(|(term, candidate)| {
             let state = at_end_of(term);
             state.term < term || (state.term == term && state.vote != Some(candidate))
         });
+
         let state = at_end_of(bound.acknowledged.0);
         has_lost_vote || (state.term, state.log.index) < bound.acknowledged || log < bound.committed
     }
 
+    /// Raises the bound that `me` remembers for `peer`. A member stops if it is behind its own.
     pub(crate) fn raise_bound(&mut self, me: Id, peer: Id, bound: Bound) {
         self.members[me].is_stopped |= peer == me && self.is_behind(me, bound);
         let known = self.members[me].bounds.entry(peer).or_default();
@@ -152,9 +172,15 @@ impl Cluster {
     /// A restarted member may report less than it knew before.
     pub(crate) fn drop_reports_of(&mut self, id: Id) {
         for Member { connections, .. } in &mut self.members {
-            connections.entry(id).and_modify(|it| it.committed = Entry::default());
-            let reports = connections.values_mut().filter_map(|it| it.awaited.get_mut(&id));
-            reports.for_each(|report| *report = Report::default());
+            if let Some(connection) = connections.get_mut(&id) {
+                connection.committed = Entry::default();
+            }
+
+            for connection in connections.values_mut() {
+                if let Some(report) = connection.awaited.get_mut(&id) {
+                    *report = Report::default();
+                }
+            }
         }
     }
 }
@@ -174,8 +200,9 @@ impl Member {
         Record { log: Entry { term, index: index.max(self.state.log.index) }, ..self.state }
     }
 
+    /// Whether a newly connected peer has yet to send its own report.
     pub(crate) fn awaits_new_peer(&self) -> bool {
-        self.connections.iter().any(|(peer, it)| it.awaited.contains_key(peer))
+        self.connections.iter().any(|(peer, connection)| connection.awaited.contains_key(peer))
     }
 }
 

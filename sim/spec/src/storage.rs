@@ -18,15 +18,20 @@ pub struct Record {
 impl Cluster {
     /// A write may omit the newest entries, as it does on a full disk.
     pub(crate) fn write(&mut self, me: Id, record: Record) -> Check {
-        let (state, previous) = (self.members[me].state, self.members[me].written());
+        let state = self.members[me].state;
+        let previous = self.members[me].written();
         let is_current = (record.term, record.vote) == (state.term, state.vote);
         require(is_current, "a write includes the current term and vote")?;
         require(self.contains(state.log, record.log), "a write leaves a prefix of the log")?;
+
         let kept = self.common(previous.log, record.log);
         let first_dropped = self.prefix(previous.log, kept.index + 1);
         let has_conflict = || self.is_superseded(first_dropped, previous.term, record.term);
         require(kept == previous.log || has_conflict(), "only a conflict truncates the log")?;
-        self.members[me].writes.extend((record != previous).then_some(record));
+
+        if record != previous {
+            self.members[me].writes.push(record);
+        }
         Ok(())
     }
 
@@ -40,8 +45,11 @@ impl Cluster {
     /// A crash and the next start. The crash may tear any write in flight, which stores the term
     /// and the vote first. A received snapshot has its own file, and may be ahead of every write.
     pub(crate) fn restart(&mut self, me: Id, state: Record, commit: Index) -> Check {
-        let (member, log) = (&self.members[me], state.log);
-        let is_possible = |(before, after): (&Record, &Record)| {
+        let member = &self.members[me];
+        let log = state.log;
+
+        // Whether a crash during the write from `before` to `after` can leave `state`.
+        let is_possible = |before: &Record, after: &Record| {
             let term = after.term.max(log.term).max(member.lost.term);
             let kept = self.common(before.log, after.log);
             let is_torn = self.contains(after.log, log) && self.contains(log, kept);
@@ -49,13 +57,15 @@ impl Cluster {
             (state.term, state.vote) == (term, after.vote.filter(|_| term == after.term))
                 && (log == before.log || is_torn || is_snapshot)
         };
+
         let records = || iter::once(&member.disk).chain(&member.writes);
-        let is_recovered =
-            iter::once(&member.disk).chain(records()).zip(records()).any(is_possible);
+        let mut transitions = iter::once(&member.disk).chain(records()).zip(records());
+        let is_recovered = transitions.any(|(before, after)| is_possible(before, after));
         require(
             is_recovered,
             "a restart recovers all that was durable, and only what was written",
         )?;
+
         let is_committed = self.contains(self.committed, self.prefix(log, commit));
         require(is_committed && commit <= log.index, "a recovered commit index is true")?;
 
@@ -82,8 +92,12 @@ impl Cluster {
     pub(crate) fn corrupt(&mut self, me: Id, log: Entry, lost: Entry) -> Check {
         let rule = "a salvaged log records the last entry that was durable";
         self.guard(Guard::LossIsRecorded, lost.max(log) >= self.durable_log(me), rule)?;
+
         let member = &mut self.members[me];
-        iter::once(&mut member.disk).chain(&mut member.writes).for_each(|record| record.log = log);
+        member.disk.log = log;
+        for write in &mut member.writes {
+            write.log = log;
+        }
         member.lost = member.lost.max(lost);
         Ok(())
     }
@@ -101,6 +115,7 @@ impl Cluster {
         let is_replaced = self.prefix(member.state.log, member.verified_index()) >= member.lost;
         let rule = "a repair lasts until the verified log is as up to date as the lost one";
         self.guard(Guard::RepairCoversLoss, is_replaced, rule)?;
+
         self.members[me].is_repairing = false;
         Ok(())
     }
@@ -129,6 +144,7 @@ impl Member {
         if self.is_repairing { self.state.log.max(self.lost) } else { self.state.log }
     }
 
+    /// Returns the index up to which the log is known to match that of the current leader.
     pub(crate) fn verified_index(&self) -> Index {
         self.verified.get(&self.state.term).map_or(self.commit, |index| self.commit.max(*index))
     }
