@@ -10,4 +10,5 @@ pub(crate) mod outcome;
 pub(crate) mod random;
 pub(crate) mod restart_states;
 pub(crate) mod schedule;
+pub(crate) mod units;
 pub(crate) mod violation;

@@ -86,12 +86,14 @@ impl Contact {
     /// follower's response to this leader. `status` is the member's status after handling the
     /// message.
     pub fn record_message(&mut self, message: MessageInfo, status: &StatusSummary, now: u64) {
-        let previous_term = self.term_and_role.0;
+        let (previous_term, _) = self.term_and_role;
         self.record_status(status, now);
+
         // A message from an earlier term is stale, and does not reset the timer.
         if message.resets_timer && message.term >= previous_term {
             self.timer_reset = now;
         }
+
         if message.is_response && status.role == "leader" && message.term == status.term {
             self.record_response(message.from, now);
         }
@@ -140,35 +142,64 @@ impl Contact {
         may_campaign: MayCampaign,
     ) -> Check {
         self.record_status(status, now);
+
         // A reset of the election timer may be noticed late.
         let limit_ticks = 2 * election_ticks + 2 * TOLERANCE_TICKS;
         if status.role == "leader" {
-            if self.configuration_since.0 != entry_index {
-                self.configuration_since = (entry_index, now);
+            self.check_leader(me, now, limit_ticks, entry_index, configuration)
+        } else {
+            // Time during which the member cannot campaign does not count.
+            if may_campaign != MayCampaign::Yes {
+                self.timer_reset = now;
             }
-            // A leader checks its quorum once per election timeout, against the current
-            // configuration.
-            let period_start = self.timer_reset.max(self.configuration_since.1);
-            if now - period_start <= limit_ticks {
-                return Ok(());
-            }
-            let is_active = |member| {
-                let last_response = self.last_responses.iter().find(|(other, _)| *other == member);
-                member == me
-                    || last_response.is_some_and(|(_, last_tick)| now - last_tick <= limit_ticks)
-            };
-            return ensure(is_quorum(configuration, is_active).into(), Self::LEADER, || {
-                let active = describe::members_where(configuration, is_active);
-                format!(
-                    "member {me} still leads after {limit_ticks} ticks with only {active} active",
-                    me = me.node
-                )
-            });
+            self.check_voter(me, now, limit_ticks, status, configuration)
         }
-        // Time during which the member cannot campaign does not count.
-        if may_campaign != MayCampaign::Yes {
-            self.timer_reset = now;
+    }
+
+    /// Checks that a quorum has responded to the leader `me` within the last `limit_ticks`.
+    fn check_leader(
+        &mut self,
+        me: MemberId,
+        now: u64,
+        limit_ticks: u64,
+        configuration_index: Index,
+        configuration: &Configuration,
+    ) -> Check {
+        let (known_index, first_seen) = &mut self.configuration_since;
+        if *known_index != configuration_index {
+            *known_index = configuration_index;
+            *first_seen = now;
         }
+
+        // A leader checks its quorum once per election timeout, against the current configuration.
+        let period_start = self.timer_reset.max(*first_seen);
+        if now - period_start <= limit_ticks {
+            return Ok(());
+        }
+
+        let is_active = |member| {
+            let last_response = self.last_responses.iter().find(|(other, _)| *other == member);
+            member == me
+                || last_response.is_some_and(|(_, last_tick)| now - last_tick <= limit_ticks)
+        };
+        ensure(is_quorum(configuration, is_active).into(), Self::LEADER, || {
+            let active = describe::members_where(configuration, is_active);
+            format!(
+                "member {me} still leads after {limit_ticks} ticks with only {active} active",
+                me = me.node
+            )
+        })
+    }
+
+    /// Checks that a voter has not remained a follower for over `limit_ticks` without a leader.
+    fn check_voter(
+        &self,
+        me: MemberId,
+        now: u64,
+        limit_ticks: u64,
+        status: &StatusSummary,
+        configuration: &Configuration,
+    ) -> Check {
         let is_waiting_voter = status.role == "follower" && configuration.is_voter(me);
         let idle_ticks = now - self.timer_reset;
         ensure((!is_waiting_voter || idle_ticks <= limit_ticks).into(), Self::VOTER, || {

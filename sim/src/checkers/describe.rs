@@ -1,6 +1,7 @@
 //! Phrases for the messages of violations, and a test for `Debug` output in such a message.
 
 use super::replication::voter_halves;
+use crate::common::units::SECOND;
 use holm_raft_core::{Configuration, MemberId};
 use std::fmt::Display;
 
@@ -25,6 +26,7 @@ fn join<T: Display>(items: impl IntoIterator<Item = T>, conjunction: &str) -> St
         let omitted = items.split_off(LIST_ITEMS_MAX - 1).len();
         items.push(format!("{omitted} more"));
     }
+
     match items.pop() {
         None => "none".to_owned(),
         Some(last) if items.is_empty() => last,
@@ -71,7 +73,7 @@ pub fn voters(configuration: &Configuration) -> String {
 /// Formats a simulated time in microseconds as in the first column of a trace.
 #[must_use]
 pub fn seconds(micros: u64) -> String {
-    format!("{}.{:06} s", micros / 1_000_000, micros % 1_000_000)
+    format!("{}.{:06} s", micros / SECOND, micros % SECOND)
 }
 
 /// Formats an optional value, or returns the phrase `absent`.
@@ -82,9 +84,10 @@ pub fn or_else(value: Option<impl Display>, absent: &str) -> String {
 /// Formats a key or a value in backticks, with escapes for bytes that are not printable ASCII.
 #[must_use]
 pub fn bytes(bytes: &[u8]) -> String {
-    match bytes.get(..VALUE_BYTES_MAX).filter(|_| bytes.len() > VALUE_BYTES_MAX) {
-        Some(start) => format!("`{}…` ({} bytes)", start.escape_ascii(), bytes.len()),
-        None => format!("`{}`", bytes.escape_ascii()),
+    if bytes.len() > VALUE_BYTES_MAX {
+        format!("`{}…` ({} bytes)", bytes[..VALUE_BYTES_MAX].escape_ascii(), bytes.len())
+    } else {
+        format!("`{}`", bytes.escape_ascii())
     }
 }
 
@@ -100,6 +103,7 @@ pub fn find_debug_output(message: &str) -> Option<&str> {
             || word.starts_with("b\"")
             || ["{", "[", "..="].iter().any(|mark| word.contains(mark))
     };
+
     message.split('`').step_by(2).flat_map(str::split_whitespace).find(is_debug_output)
 }
 

@@ -28,15 +28,16 @@ const RESPONSES: &str = "responses wait for durability";
 /// # Errors
 /// Fails if an acknowledged term, vote or entry is missing or different.
 pub fn check_recovery(me: MemberId, before: &LogModel, recovered: &LogModel) -> Check {
-    let (acknowledged, recovered_state) = (before.acked.hard_state, recovered.hard_state);
+    let acknowledged = before.acked.hard_state;
+    let recovered_state = recovered.hard_state;
     ensure(preserves_hard_state(acknowledged, recovered_state).into(), NAME, || {
         format!(
             "member {me} had acknowledged {acknowledged} but recovered {recovered_state}",
             me = me.node
         )
     })?;
-    // Compare the logs up to the last index that had to survive. `chain` is the hash of all entries
-    // up to an index, and is unavailable for compacted indexes.
+
+    // The log must reach the last index that had to survive.
     let durable_index = before.guaranteed_index();
     let is_long_enough = recovered.last().index >= durable_index;
     ensure(is_long_enough.into(), NAME, || {
@@ -46,6 +47,8 @@ pub fn check_recovery(me: MemberId, before: &LogModel, recovered: &LogModel) -> 
             me = me.node
         )
     })?;
+
+    // `chain` is the hash of all entries up to an index, and is unavailable for compacted indexes.
     let is_comparable =
         durable_index >= recovered.start.index && durable_index >= before.start.index;
     let is_same = !is_comparable || recovered.chain(durable_index) == before.chain(durable_index);
@@ -55,6 +58,7 @@ pub fn check_recovery(me: MemberId, before: &LogModel, recovered: &LogModel) -> 
             me = me.node
         )
     })?;
+
     // Recovery must not move the log's start past everything that the member ever held.
     let is_start_ahead = recovered.start.index > before.start.index.max(before.last().index);
     ensure((!is_start_ahead).into(), NAME, || {
@@ -102,7 +106,8 @@ pub fn check_recovered_was_written(
     recovered: &LogModel,
     (crash, tail): (Crash, Tail),
 ) -> Check {
-    let (end, hard_state) = (recovered.end(), recovered.hard_state);
+    let end = recovered.end();
+    let hard_state = recovered.hard_state;
     ensure(before.is_possible_after_crash(end, hard_state).into(), WRITTEN, || {
         format!(
             "member {me} had written up to {} with {} (durable: up to {} with {}), but recovered {} \
@@ -115,6 +120,7 @@ pub fn check_recovered_was_written(
             me = me.node
         )
     })?;
+
     // A term is written before its entries, so no recovered entry may have a later term.
     let is_term_persisted = recovered.last().term <= hard_state.term;
     ensure(is_term_persisted.into(), WRITTEN, || {
@@ -125,6 +131,7 @@ pub fn check_recovered_was_written(
             me = me.node
         )
     })?;
+
     // A process kill leaves completed writes in the page cache, so only a failed write or a power
     // cut before a sync can tear the tail.
     let is_clean_kill = crash == Crash::Kill && before.has_no_failed_write();
@@ -232,11 +239,14 @@ pub fn check_outgoing(message: &Message, log: &LogModel) -> Check {
 /// Checks that the sender's vote for `candidate` in the message's term is durable, or that a later
 /// term is durable. `log` is the sender's log, and `log.acked` its durable state.
 fn check_vote_is_durable(message: &Message, candidate: MemberId, log: &LogModel) -> Check {
-    let (term, durable) = (message.term, log.acked.hard_state);
+    let term = message.term;
+    let durable = log.acked.hard_state;
     let is_durable =
         durable.term > term || (durable.term == term && is_vote_for(durable.vote, candidate));
+
     ensure(is_durable.into(), RESPONSES, || {
-        let (voter, candidate) = (message.from.node, candidate.node);
+        let voter = message.from.node;
+        let candidate = candidate.node;
         let vote = describe::members(durable.vote.map(|vote| vote.node));
         format!(
             "member {voter} votes for member {candidate} in term {term}, but its durable state is \

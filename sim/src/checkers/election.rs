@@ -78,10 +78,13 @@ impl OneVote {
             Body::Vote { .. } => message.from,
             _ => return Ok(()),
         };
-        let (voter, term) = (message.from, message.term);
+
+        let Message { from: voter, term, .. } = *message;
         let first_vote = *self.votes.entry((term, voter)).or_insert(candidate);
         ensure((first_vote == candidate).into(), Self::NAME, || {
-            let [voter, first, second] = [voter, first_vote, candidate].map(|member| member.node);
+            let voter = voter.node;
+            let first = first_vote.node;
+            let second = candidate.node;
             format!("member {voter} votes for members {first} and {second} in term {term}")
         })
     }
@@ -136,6 +139,7 @@ impl UpToDate {
             return Ok(());
         }
         let Some(last) = self.candidates.get(&(message.term, message.to)) else { return Ok(()) };
+
         let own_last = log.last_acknowledged();
         ensure((*last >= own_last).into(), Self::NAME, || {
             format!(
@@ -155,7 +159,9 @@ pub fn check_new_leader(term: Term, me: MemberId, log: &LogModel, committed: &Co
     // Compare the hashes of both logs up to the last entry committed before `term`. If the leader
     // has compacted that entry, compare at the start of the leader's log.
     let index = committed.last_before(term).max(log.start.index.min(committed.last()));
-    let (leader_hash, committed_hash) = (log.chain_with_unwritten(index), committed.chain(index));
+    let leader_hash = log.chain_with_unwritten(index);
+    let committed_hash = committed.chain(index);
+
     ensure((leader_hash == committed_hash).into(), COMPLETENESS, || {
         format!(
             "member {me} is leader in term {term} but lacks committed entries up to {index}",
@@ -171,13 +177,15 @@ pub fn check_new_leader(term: Term, me: MemberId, log: &LogModel, committed: &Co
 /// Fails if the target never had the leader's whole log. Entries that the target has since lost to
 /// corruption count, because the leader may not know of the loss yet.
 pub fn check_transfer(me: MemberId, log: &LogModel, target: (MemberId, &LogModel)) -> Check {
-    let last = log.end().0;
-    ensure((target.1.last_acknowledged() >= last).into(), TRANSFER, || {
+    let (target_id, target_log) = target;
+    let last = log.last();
+
+    ensure((target_log.last_acknowledged() >= last).into(), TRANSFER, || {
         format!(
             "member {me}, whose log ends with {last}, transfers leadership to member {}, whose \
              log ends with {}",
-            target.0.node,
-            target.1.last(),
+            target_id.node,
+            target_log.last(),
             me = me.node
         )
     })

@@ -31,10 +31,12 @@ impl ExactlyOnce {
             return;
         }
         self.applied = entry.id.index;
+
         if entry.kind != EntryKind::Command {
             return;
         }
         let Some(command) = Command::decode(&entry.data) else { return };
+
         // `apply` increments `effects` only if the command takes effect, which a duplicate does
         // not.
         let effects = self.machine.effects;
@@ -52,10 +54,12 @@ impl ExactlyOnce {
     /// Fails if the attempt also appears as another entry, or its proposer received a conflicting
     /// outcome.
     pub fn record_entry(&mut self, attempt: u64, id: EntryId) -> Check {
-        let first_id = *self.attempt_mut(attempt).0.get_or_insert(id);
+        let (entry_id, _) = self.attempt_mut(attempt);
+        let first_id = *entry_id.get_or_insert(id);
         ensure((first_id == id).into(), Self::OUTCOME, || {
             format!("proposal attempt {attempt} was appended twice, as {first_id} and {id}")
         })?;
+
         self.check_outcome(attempt)
     }
 
@@ -65,7 +69,8 @@ impl ExactlyOnce {
     /// Fails if the outcome contradicts the entry at which the attempt was applied.
     pub fn record_outcome(&mut self, attempt: u64, outcome: ProposalOutcome) -> Check {
         if outcome != ProposalOutcome::Unknown {
-            self.attempt_mut(attempt).1 = Some(outcome);
+            let (_, reported) = self.attempt_mut(attempt);
+            *reported = Some(outcome);
         }
         self.check_outcome(attempt)
     }

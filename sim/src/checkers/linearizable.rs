@@ -96,7 +96,8 @@ impl History {
     pub(crate) fn end_request(&mut self, handle: Handle, response: u64, member: u64, micros: u64) {
         self.end(handle, response);
         if let Some((request, end)) = self.details_mut(handle) {
-            (request.member, *end) = (member, Some(micros));
+            request.member = member;
+            *end = Some(micros);
         }
     }
 
@@ -117,11 +118,9 @@ impl History {
     /// Returns the number of operations, and the number of operations with a response.
     #[must_use]
     pub fn counts(&self) -> (u64, u64) {
-        let all = self.keys.values().flatten();
-        let (count, completed) = all.fold((0, 0), |(count, completed), operation| {
-            (count + 1, completed + u64::from(operation.ended.is_some()))
-        });
-        (count, completed)
+        let operations = || self.keys.values().flatten();
+        let completed = operations().filter(|operation| operation.ended.is_some());
+        (operations().count() as u64, completed.count() as u64)
     }
 
     /// Returns the operations on each key, in invocation order.
@@ -152,6 +151,8 @@ impl History {
 
 /// The search for a valid order is aborted after this many steps.
 const STEPS_MAX: u64 = 2_000_000;
+/// The steps per call for the first search, which does not track visited states.
+const QUICK_STEPS_PER_CALL: u64 = 4;
 
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,12 +175,15 @@ pub fn first_violation(operations: &[Operation], steps_max: u64) -> Option<Opera
     let mut response_times: Vec<u64> =
         operations.iter().filter_map(|operation| Some(operation.ended?.0)).collect();
     response_times.sort_unstable();
+
     // Checks the history as it was after the first `response_count` responses.
     let search_prefix = |response_count: usize| {
         search(&as_of(operations, response_times[response_count - 1]), steps_max)
     };
+
     // Binary search for the smallest number of responses that has no valid order.
-    let (mut possible, mut impossible) = (0, response_times.len());
+    let mut possible = 0;
+    let mut impossible = response_times.len();
     if impossible == 0 || !matches!(search_prefix(impossible), Verdict::Impossible { .. }) {
         return None;
     }
@@ -191,6 +195,7 @@ pub fn first_violation(operations: &[Operation], steps_max: u64) -> Option<Opera
             Verdict::Unknown => return None,
         }
     }
+
     let end = response_times[impossible - 1];
     operations
         .iter()
@@ -256,9 +261,10 @@ pub fn find_order<O, A: PartialEq, S: Clone + Ord>(
     steps_max: u64,
 ) -> Verdict {
     calls.sort_by_key(|call| call.begun);
+
     // Most histories need little backtracking, so first try without the cost of tracking visited
     // states.
-    let quick_steps_max = (calls.len() as u64 * 4).min(steps_max);
+    let quick_steps_max = (calls.len() as u64 * QUICK_STEPS_PER_CALL).min(steps_max);
     let search = Search { calls: &calls, next: &next };
     match search.run(initial_state.clone(), quick_steps_max, None) {
         Verdict::Unknown => search.run(initial_state, steps_max, Some(BTreeSet::new())),
@@ -268,6 +274,32 @@ pub fn find_order<O, A: PartialEq, S: Clone + Ord>(
 
 /// A bit set of the calls that the search has linearized so far.
 type CallSet = Vec<u64>;
+
+/// The number of calls in each word of a [`CallSet`].
+const WORD_BITS: usize = 64;
+
+/// A call that can be linearized next.
+struct Candidate<S> {
+    position: usize,
+    next_state: S,
+    /// The order of preference among the candidates, lowest first.
+    rank: usize,
+}
+
+/// A linearized call, with what is needed to backtrack over it.
+struct Choice<S> {
+    position: usize,
+    previous_state: S,
+    rank: usize,
+}
+
+/// The kinds of candidates, in order of preference.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Priority {
+    KeepsState,
+    ChangesState,
+    NoResponse,
+}
 
 struct Search<'a, O, A, F> {
     /// The calls in invocation order.
@@ -290,13 +322,16 @@ impl<O, A: PartialEq, F> Search<'_, O, A, F> {
         F: Fn(&S, &O) -> (S, A),
     {
         let completed_count = self.calls.iter().filter(|call| call.ended.is_some()).count();
-        let mut linearized: CallSet = vec![0; self.calls.len().div_ceil(64)];
-        let (mut state, mut steps, mut longest, mut linearized_responses) =
-            (initial_state, 0, 0, 0);
-        // The order so far: each call, the state before the call, and the rank at which to resume
-        // after backtracking.
-        let mut order: Vec<(usize, S, usize)> = Vec::new();
+        let mut steps = 0;
+        let mut longest = 0;
+
+        // The partial order, and the state that it leads to.
+        let mut order: Vec<Choice<S>> = Vec::new();
+        let mut linearized: CallSet = vec![0; self.calls.len().div_ceil(WORD_BITS)];
+        let mut linearized_responses = 0;
+        let mut state = initial_state;
         let mut min_rank = 0;
+
         loop {
             if linearized_responses == completed_count {
                 return Verdict::Possible;
@@ -305,7 +340,8 @@ impl<O, A: PartialEq, F> Search<'_, O, A, F> {
             if steps > steps_max {
                 return Verdict::Unknown;
             }
-            if let Some((position, next_state, rank)) =
+
+            if let Some(Candidate { position, next_state, rank }) =
                 self.next_candidate(&linearized, &state, min_rank)
             {
                 set_bit(&mut linearized, position);
@@ -313,7 +349,8 @@ impl<O, A: PartialEq, F> Search<'_, O, A, F> {
                     .as_mut()
                     .is_none_or(|seen| seen.insert((linearized.clone(), next_state.clone())));
                 if is_new {
-                    order.push((position, std::mem::replace(&mut state, next_state), rank + 1));
+                    let previous_state = std::mem::replace(&mut state, next_state);
+                    order.push(Choice { position, previous_state, rank });
                     linearized_responses += usize::from(self.calls[position].ended.is_some());
                     longest = longest.max(order.len());
                     min_rank = 0;
@@ -323,38 +360,40 @@ impl<O, A: PartialEq, F> Search<'_, O, A, F> {
                 }
             } else {
                 // No call can come next, so backtrack: undo the last choice.
-                let Some((position, previous_state, rank)) = order.pop() else {
+                let Some(Choice { position, previous_state, rank }) = order.pop() else {
                     return Verdict::Impossible { longest };
                 };
                 clear_bit(&mut linearized, position);
                 linearized_responses -= usize::from(self.calls[position].ended.is_some());
-                (state, min_rank) = (previous_state, rank);
+                state = previous_state;
+                min_rank = rank + 1;
             }
         }
     }
 
     /// Selects the next call to linearize, among the calls with a rank of at least `min_rank`.
-    /// Returns the call's position, the resulting state and the call's rank. Calls that leave the
-    /// state unchanged rank first, because choosing them is never wrong. Calls without a response
-    /// rank last.
+    /// Calls that leave the state unchanged rank first, because choosing them is never wrong. Calls
+    /// without a response rank last.
     fn next_candidate<S: PartialEq>(
         &self,
         linearized: &CallSet,
         state: &S,
         min_rank: usize,
-    ) -> Option<(usize, S, usize)>
+    ) -> Option<Candidate<S>>
     where
         F: Fn(&S, &O) -> (S, A),
     {
         let count = self.calls.len();
         let mut earliest_response = u64::MAX;
-        let mut best: Option<(usize, S, usize)> = None;
+        let mut best: Option<Candidate<S>> = None;
+
         // Skip the fully linearized prefix of a long history.
-        let skipped = linearized.iter().take_while(|word| **word == u64::MAX).count() * 64;
+        let skipped = linearized.iter().take_while(|word| **word == u64::MAX).count() * WORD_BITS;
         for (position, call) in self.calls.iter().enumerate().skip(skipped) {
             if is_bit_set(linearized, position) {
                 continue;
             }
+
             // A call that was invoked after another call's response must be ordered after that
             // call.
             if call.begun > earliest_response {
@@ -363,19 +402,24 @@ impl<O, A: PartialEq, F> Search<'_, O, A, F> {
             if let Some((end, _)) = call.ended {
                 earliest_response = earliest_response.min(end);
             }
-            let is_better = |rank: usize| {
-                rank >= min_rank && best.as_ref().is_none_or(|(.., best_rank)| rank < *best_rank)
-            };
+
+            // The model must produce the response that the client has seen.
             let (next_state, response) = (self.next)(state, &call.what);
             if call.ended.as_ref().is_some_and(|(_, actual)| *actual != response) {
                 continue;
             }
-            // Priority 0 leaves the state unchanged, 1 changes the state, and 2 has no response.
-            let priority = if call.ended.is_none() { 2 } else { usize::from(next_state != *state) };
-            let rank = priority * count + position;
-            if is_better(rank) {
-                best = Some((position, next_state, rank));
-                if priority == 0 {
+
+            let priority = if call.ended.is_none() {
+                Priority::NoResponse
+            } else if next_state != *state {
+                Priority::ChangesState
+            } else {
+                Priority::KeepsState
+            };
+            let rank = priority as usize * count + position;
+            if rank >= min_rank && best.as_ref().is_none_or(|best| rank < best.rank) {
+                best = Some(Candidate { position, next_state, rank });
+                if priority == Priority::KeepsState {
                     break;
                 }
             }
@@ -385,15 +429,15 @@ impl<O, A: PartialEq, F> Search<'_, O, A, F> {
 }
 
 fn is_bit_set(linearized: &CallSet, position: usize) -> bool {
-    linearized[position / 64] & (1 << (position % 64)) != 0
+    linearized[position / WORD_BITS] & (1 << (position % WORD_BITS)) != 0
 }
 
 fn set_bit(linearized: &mut CallSet, position: usize) {
-    linearized[position / 64] |= 1 << (position % 64);
+    linearized[position / WORD_BITS] |= 1 << (position % WORD_BITS);
 }
 
 fn clear_bit(linearized: &mut CallSet, position: usize) {
-    linearized[position / 64] &= !(1 << (position % 64));
+    linearized[position / WORD_BITS] &= !(1 << (position % WORD_BITS));
 }
 
 #[cfg(test)]

@@ -13,15 +13,19 @@ impl PrefixHash {
     /// Returns the hash of this prefix followed by `entry`.
     #[must_use]
     pub fn extended_by(self, entry: &Entry) -> Self {
+        const MULTIPLIER: u64 = 0x9fb2_1c65_1e98_df25;
+
         let mut hash = self.0;
         let mut mix = |word: u64| {
-            hash = (hash ^ word).wrapping_mul(0x9fb2_1c65_1e98_df25);
+            hash = (hash ^ word).wrapping_mul(MULTIPLIER);
             hash ^= hash >> 32;
         };
+
         mix(entry.id.index.0);
         mix(entry.id.term.0);
         mix(entry.time.0);
         mix(u64::from(entry.kind.code()));
+
         let mut words = entry.data.chunks_exact(8);
         for word in words.by_ref() {
             mix(u64::from_le_bytes(word.try_into().expect("chunks of eight")));
@@ -218,10 +222,12 @@ impl LogModel {
     /// Returns the first index and the term of each run of equal terms in the log.
     #[must_use]
     pub fn terms(&self) -> Vec<(Index, Term)> {
-        let (mut runs, mut position) = (Vec::new(), 0);
+        let mut runs = Vec::new();
+        let mut position = 0;
         while let Some((entry, _)) = self.entries.get(position) {
             let EntryId { term, index } = entry.id;
             runs.push((index, term));
+
             // With a mutation enabled, terms may decrease, so always advance.
             position =
                 self.entries.partition_point(|(entry, _)| entry.id.term <= term).max(position + 1);
@@ -232,9 +238,10 @@ impl LogModel {
     /// Returns the entries in `from..=to`.
     pub fn entries(&self, from: Index, to: Index) -> impl Iterator<Item = &Entry> {
         let skip = from.0.saturating_sub(self.start.index.0 + 1);
+        let skip = usize::try_from(skip).unwrap_or(usize::MAX);
         let take = (to.0 + 1).saturating_sub(from.0);
-        let (skip, take) = (usize::try_from(skip), usize::try_from(take));
-        let (skip, take) = (skip.unwrap_or(usize::MAX), take.unwrap_or(0));
+        let take = usize::try_from(take).unwrap_or(0);
+
         // `range` seeks without walking the queue.
         let end = skip.saturating_add(take).min(self.entries.len());
         self.entries.range(skip.min(end)..end).map(|(entry, _)| entry)
@@ -249,9 +256,11 @@ impl LogModel {
         let is_replaced = self.written_end() != self.end();
         let mut unchanged_up_to = if is_replaced { Index(0) } else { self.last().index };
         let mut possible_ends = vec![self.written_end()];
+
         if let Some(hard_state) = persist.hard_state {
             self.hard_state = hard_state;
         }
+
         if let Some(start) = persist.compact.filter(|start| start.id.index > self.start.index) {
             // The log lacks the new start entry, so a snapshot replaces the whole log.
             if self.entry(start.id.index).is_none_or(|entry| entry.id != start.id) {
@@ -265,16 +274,20 @@ impl LogModel {
             }
             self.start = start.id;
         }
+
         if let Some(from) = persist.truncate {
             unchanged_up_to = unchanged_up_to.min(from.prev());
             let retained_count = usize::try_from(from.0.saturating_sub(self.start.index.0 + 1));
             self.entries.truncate(retained_count.unwrap_or(usize::MAX));
         }
+
         possible_ends.push(self.end());
         for entry in &persist.entries {
             self.push(entry.clone());
             possible_ends.push(self.end());
         }
+
+        let (last, chain) = self.end();
         self.pending.push_back(PendingWrite {
             number: persist.number,
             unchanged_up_to,
@@ -282,8 +295,8 @@ impl LogModel {
             has_hard_state_and_entries: persist.hard_state.is_some() && !persist.entries.is_empty(),
             after: DurableState {
                 number: persist.number,
-                last: self.last(),
-                chain: self.end().1,
+                last,
+                chain,
                 start: self.start,
                 hard_state: self.hard_state,
             },
@@ -317,6 +330,7 @@ impl LogModel {
             && pending.number <= number
         {
             self.acked = pending.after;
+
             // `lost` is the last entry before a corruption. Clear it once the durable log has
             // caught up.
             if self.acked.last >= self.lost {
@@ -337,7 +351,10 @@ impl LogModel {
     /// Resets the model to an empty log after `start`, at a restart. Add the recovered entries with
     /// [`push`](Self::push), then call [`finish_restore`](Self::finish_restore).
     pub fn restore(&mut self, start: EntryId, chain: PrefixHash, hard_state: HardState) {
-        (self.start, self.start_chain, self.hard_state) = (start, chain, hard_state);
+        self.start = start;
+        self.start_chain = chain;
+        self.hard_state = hard_state;
+
         self.entries.clear();
         self.pending.clear();
         self.failed_write = None;
@@ -352,8 +369,14 @@ impl LogModel {
 
     /// Completes a [`restore`](Self::restore): marks the recovered entries as durable.
     pub fn finish_restore(&mut self) {
-        let ((last, chain), start, hard_state) = (self.end(), self.start, self.hard_state);
-        self.acked = DurableState { number: WriteNumber(0), last, chain, start, hard_state };
+        let (last, chain) = self.end();
+        self.acked = DurableState {
+            number: WriteNumber(0),
+            last,
+            chain,
+            start: self.start,
+            hard_state: self.hard_state,
+        };
     }
 }
 

@@ -80,15 +80,13 @@ impl StateMachineSafety {
     ) -> Check {
         let state = crc32fast::hash(state);
         let Some(first) = self.first_results.get(&index) else {
-            // The first member to apply this index sets the expected result, and adds the result to
-            // the run's digest.
-            let checksums = u64::from(crc32fast::hash(reply)) << 32 | u64::from(state);
-            self.digest =
-                self.digest.rotate_left(9).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ checksums;
+            // The first member to apply this index sets the expected result.
+            self.add_to_digest(crc32fast::hash(reply), state);
             self.first_results
                 .insert(index, FirstResult { member: me, reply: reply.clone(), state });
             return Ok(());
         };
+
         let hint = "`apply` must depend only on the state and the command: no clock, no randomness, no \
          hash order";
         ensure((first.reply == *reply).into(), Self::DETERMINISM, || {
@@ -101,6 +99,7 @@ impl StateMachineSafety {
                 me = me.node
             )
         })?;
+
         ensure((first.state == state).into(), Self::DETERMINISM, || {
             format!(
                 "member {} and member {me} are in different states after the command at {index}, \
@@ -109,6 +108,15 @@ impl StateMachineSafety {
                 me = me.node
             )
         })
+    }
+
+    /// Mixes the result of one command into the run's digest, in an order-dependent way.
+    fn add_to_digest(&mut self, reply_checksum: u32, state_checksum: u32) {
+        const ROTATION_BITS: u32 = 9;
+        const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+        let checksums = u64::from(reply_checksum) << u32::BITS | u64::from(state_checksum);
+        self.digest = self.digest.rotate_left(ROTATION_BITS).wrapping_mul(MULTIPLIER) ^ checksums;
     }
 
     /// Checks the user-supplied state machine after a member has restored it from a snapshot at
@@ -132,9 +140,12 @@ impl StateMachineSafety {
     const DETERMINISM: &str = "deterministic";
 }
 
-/// Formats the first 16 bytes in hexadecimal.
+/// Formats the first bytes in hexadecimal.
 fn hex(bytes: &[u8]) -> String {
-    let digits: Vec<String> = bytes.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
-    let ellipsis = if bytes.len() > 16 { " …" } else { "" };
+    const BYTES_MAX: usize = 16;
+
+    let digits: Vec<String> =
+        bytes.iter().take(BYTES_MAX).map(|byte| format!("{byte:02x}")).collect();
+    let ellipsis = if bytes.len() > BYTES_MAX { " …" } else { "" };
     format!("[{}{ellipsis}]", digits.join(" "))
 }

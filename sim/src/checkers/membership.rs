@@ -37,19 +37,24 @@ pub fn check_append(
             format!("entry {} is not a configuration", entry.id)
         });
     };
+
     let appends = || {
-        let (old, new) = (describe::voters(previous), describe::voters(&next));
+        let old = describe::voters(previous);
+        let new = describe::voters(&next);
         format!("the leader appends entry {}, from the voters {old} to {new}", entry.id)
     };
+
     ensure((entry_index <= status.committed).into(), CONFIGURATION, || {
         format!("{}, before the configuration at {entry_index} is committed", appends())
     })?;
+
     // A committed entry that is no longer in the log (compacted) cannot be checked.
     let has_committed_in_term =
         log.entry(status.committed).is_none_or(|entry| entry.id.term == status.term);
     ensure(has_committed_in_term.into(), CONFIGURATION, || {
         format!("{}, before an entry of its own term is committed", appends())
     })?;
+
     ensure(quorums_overlap(previous, &next).into(), CONFIGURATION, || {
         format!("{}, whose majorities may not overlap", appends())
     })
@@ -66,7 +71,8 @@ pub fn check_install(
 ) -> Check {
     let is_same = entry_index == meta.configuration_index && *configuration == meta.configuration;
     ensure(is_same.into(), CONFIGURATION, || {
-        let (last, voters) = (meta.last, describe::voters(&meta.configuration));
+        let last = meta.last;
+        let voters = describe::voters(&meta.configuration);
         format!(
             "member {me} installs snapshot {last} without its configuration (voters {voters})",
             me = me.node

@@ -19,6 +19,7 @@ use flow_control::FlowControl;
 use holm_raft_core::probe::{Probe, View};
 use holm_raft_core::{Body, Entry, EntryId, Event, LogTime, MemberId, Message, Raft, Term};
 use holm_spec::{Action, Id};
+use messages::Outputs;
 use reactions::Reactions;
 use std::collections::BTreeMap;
 pub(crate) use validator::Assumptions;
@@ -47,8 +48,8 @@ struct Process {
     ticks: u64,
     election_ticks: u64,
     contact: Contact,
-    /// The recent effective election timeouts in descending order, each with its last tick.
-    recent_timeouts: Vec<(u64, u64)>,
+    /// The recent effective election timeouts, in descending order.
+    recent_timeouts: Vec<RecentTimeout>,
     activation: Activation,
     flow_control: FlowControl,
     reactions: Reactions,
@@ -56,10 +57,40 @@ struct Process {
     message: Option<MessageInfo>,
     /// If that is a vote request: its sender.
     candidate: Option<MemberId>,
-    /// If that is a heartbeat: its sender and term, and the length of the outbox before.
-    heartbeat: Option<((MemberId, Term), usize)>,
+    /// If that is a heartbeat: its details.
+    heartbeat: Option<Heartbeat>,
     /// If that is a non-member's response: the message, and the number of those dropped before.
     from_non_member: Option<(Box<Message>, u64)>,
+}
+
+/// An election timeout that has been in effect.
+struct RecentTimeout {
+    duration_ticks: u64,
+    /// The last tick at which it was in effect.
+    last_tick: u64,
+}
+
+/// A heartbeat that a member is handling.
+struct Heartbeat {
+    leader: MemberId,
+    term: Term,
+    /// The number of messages in the member's outbox before the heartbeat.
+    queued_before: usize,
+}
+
+impl Process {
+    /// Records the election timeout at the tick `now`, and returns the longest recent one.
+    fn record_timeout(&mut self, duration_ticks: u64, now: u64) -> u64 {
+        /// A timeout stays recent for this multiple of its own duration.
+        const RETENTION_FACTOR: u64 = 3;
+
+        self.recent_timeouts.retain(|old| {
+            old.duration_ticks > duration_ticks
+                && now - old.last_tick <= RETENTION_FACTOR * old.duration_ticks
+        });
+        self.recent_timeouts.push(RecentTimeout { duration_ticks, last_tick: now });
+        self.recent_timeouts[0].duration_ticks
+    }
 }
 
 impl Protocol {
@@ -83,6 +114,7 @@ impl Protocol {
         self.validator.may_diverge = true;
     }
 
+    /// Returns the term and the index of the last entry that a node has lost to corruption.
     #[cfg(madsim)]
     pub(crate) fn last_lost(&self, node: u64) -> (u64, u64) {
         let id = self.validator.members.iter().rposition(|member| member.node.0 == node);
@@ -92,29 +124,40 @@ impl Protocol {
 
     /// Adds the number of steps of each action to `coverage`.
     pub(crate) fn count_steps(&self, coverage: &mut Coverage) {
-        let counts = Action::NAMES.iter().zip(&self.validator.counts).filter(|it| *it.1 > 0);
-        coverage.others.extend(counts.map(|(name, count)| ((*name).to_owned(), *count)));
+        for (&name, &count) in Action::NAMES.iter().zip(&self.validator.counts) {
+            if count > 0 {
+                coverage.others.insert(name.to_owned(), count);
+            }
+        }
     }
 
+    /// Checks a probe, and keeps the first violation. The specification does not describe a second
+    /// history, which an undetected rollback can begin, so checking ends there.
     pub(crate) fn observe(&mut self, probe: Probe<'_>) {
-        if self.violation.is_none()
-            && !self.validator.has_second_history
-            && let Err(violation) = self.check(probe)
+        if self.violation.is_some() || self.validator.has_second_history {
+            return;
+        }
+
+        // This very probe may reveal a second history.
+        if let Err(violation) = self.check(probe)
             && !self.validator.has_second_history
         {
             self.violation = Some(violation);
         }
     }
 
+    /// Passes a probe, an observation of a core or its driver, to the checkers that it concerns.
     fn check(&mut self, probe: Probe<'_>) -> Check {
         let Some(member) = probe.member() else { return Ok(()) };
         let me = self.validator.id(member);
+
         match probe {
             Probe::Started { raft, is_witness } => {
                 let election_ticks = View(raft).config().election_ticks.into();
                 self.processes.resize_with(self.validator.members.len(), Process::default);
                 self.processes[me] = Process { election_ticks, ..Process::default() };
                 self.leases.record_start(member);
+
                 self.validator.spec.members[me].is_witness = is_witness;
                 self.validator.start(me, View(raft))
             }
@@ -139,7 +182,10 @@ impl Protocol {
             Probe::Exchanging(raft) => self.validator.exchange(me, View(raft)),
             Probe::Written(_, persist) => {
                 self.validator.write(me, persist)?;
-                persist.entries.iter().try_for_each(|entry| self.check_content(me, entry))
+                for entry in &persist.entries {
+                    self.check_content(me, entry)?;
+                }
+                Ok(())
             }
             Probe::SyncStarted(_) => {
                 self.validator.start_sync(me);
@@ -148,6 +194,7 @@ impl Protocol {
             Probe::Synced(_) => self.validator.finish_sync(me),
             Probe::Sent(message) => {
                 self.validator.sent(me, message)?;
+
                 let Process { ticks, election_ticks, contact, .. } = &mut self.processes[me];
                 if matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }) {
                     contact.record_campaign(*ticks);
@@ -158,19 +205,26 @@ impl Protocol {
         }
     }
 
+    /// Records what `after_step` needs to know of a message that the member is about to handle.
     fn before_message(&mut self, me: Id, raft: &Raft, message: &Message) -> Check {
         if message.to != self.validator.members[me] {
             return Ok(());
         }
+
         let process = &mut self.processes[me];
         process.message = Some(MessageInfo::from_message(message));
         process.candidate = matches!(message.body, Body::Vote { .. }).then_some(message.from);
         process.reactions.before_message(View(raft), message);
+
         match message.body {
             Body::PreVote { .. } | Body::Vote { .. } => check_priority_is_ignored(raft, message)?,
             Body::Heartbeat { .. } => {
-                process.heartbeat =
-                    Some(((message.from, message.term), View(raft).outbox().0.len()));
+                let (queued, _) = View(raft).outbox();
+                process.heartbeat = Some(Heartbeat {
+                    leader: message.from,
+                    term: message.term,
+                    queued_before: queued.len(),
+                });
             }
             _ if membership::is_non_member_response(message, raft.configuration()) => {
                 process.from_non_member = Some((message.clone().into(), raft.dropped().stranger));
@@ -180,34 +234,56 @@ impl Protocol {
         Ok(())
     }
 
+    /// Checks what the member has done in response to an event.
     fn after_step(&mut self, me: Id, raft: &Raft) -> Check {
-        let role =
-            |validator: &Validator| validator.processes[me].variables.map(|it| it.status.role);
-        let before = (self.validator.spec.members[me].state.term, role(&self.validator));
-        self.validator.step(me, View(raft), View(raft).outbox())?;
-        let (process, state) = (&mut self.processes[me], self.validator.spec.members[me].state);
-        if state.term > before.0 && state.vote == Some(me) {
+        let role = |validator: &Validator| {
+            validator.processes[me].variables.map(|variables| variables.status.role)
+        };
+        let term_before = self.validator.spec.members[me].state.term;
+        let role_before = role(&self.validator);
+        self.validator.step(me, View(raft), Outputs::in_outbox(View(raft)))?;
+
+        // A vote for itself in a new term shows that the member has begun a campaign.
+        let process = &mut self.processes[me];
+        let state = self.validator.spec.members[me].state;
+        if state.term > term_before && state.vote == Some(me) {
             process.reactions.check_campaign(View(raft))?;
         }
-        if role(&self.validator) != before.1 {
+
+        // Any change of role restarts the election timer.
+        if role(&self.validator) != role_before {
             process.contact.record_campaign(process.ticks);
         }
+
         process.reactions.after_step(View(raft))?;
+        self.after_message(me, raft)
+    }
+
+    /// If the member has just handled a message, records the contact with its sender.
+    fn after_message(&mut self, me: Id, raft: &Raft) -> Check {
+        let process = &mut self.processes[me];
         let Some(message) = process.message.take() else { return Ok(()) };
         if let Some((message, before)) = process.from_non_member.take() {
             return membership::check_dropped(&message, before, raft.dropped().stranger);
         }
+
         let status = raft.status_summary();
         if status.role == "follower" {
             process.contact.record_term(status.term);
         }
+
+        // A vote request restarts the election timer only if the vote is granted.
         if process.candidate.is_none() || process.candidate == View(raft).variables().vote {
             process.contact.record_message(message, &status, process.ticks);
         }
-        if let Some((leader, before)) = process.heartbeat.take()
-            && leader.1 == status.term
-            && View(raft).outbox().0.len() > before
+
+        // A heartbeat of the current term binds the member once it has responded.
+        let (queued, _) = View(raft).outbox();
+        if let Some(heartbeat) = process.heartbeat.take()
+            && heartbeat.term == status.term
+            && queued.len() > heartbeat.queued_before
         {
+            let leader = (heartbeat.leader, heartbeat.term);
             self.leases.record_leader_contact(self.validator.members[me], leader, process.ticks);
         }
         Ok(())
@@ -215,17 +291,21 @@ impl Protocol {
 
     /// Checks that the member has reacted in time to a silent leader or a silent quorum.
     fn before_tick(&mut self, me: Id, raft: &Raft) -> Check {
-        let Process { ticks, contact, recent_timeouts, activation, .. } = &mut self.processes[me];
-        let (view, member, now) = (View(raft), self.validator.members[me], *ticks);
-        *ticks += 1;
+        let view = View(raft);
+        let member = self.validator.members[me];
+        let process = &mut self.processes[me];
+        let now = process.ticks;
+        process.ticks += 1;
+
         // A timer that is running now may have started under a longer timeout.
-        let timeout = u64::from(raft.effective_election_ticks());
-        recent_timeouts.retain(|(old, until)| *old > timeout && now - until <= 3 * old);
-        recent_timeouts.push((timeout, now));
-        let longest_timeout = recent_timeouts[0].0;
-        activation.check_tick(raft, longest_timeout)?;
+        let longest_timeout = process.record_timeout(raft.effective_election_ticks().into(), now);
+        process.activation.check_tick(raft, longest_timeout)?;
+
         // A peer whose bytes keep arriving is alive, although its messages queue behind them.
-        for (node, link) in view.links().iter().filter(|it| it.1.is_sending || it.1.is_receiving) {
+        let contact = &mut process.contact;
+        let busy_links =
+            view.links().iter().filter(|(_, link)| link.is_sending || link.is_receiving);
+        for (node, link) in busy_links {
             if link.is_receiving && raft.leader().is_some_and(|leader| leader.node == *node) {
                 contact.record_campaign(now);
             } else if link.silence_millis < longest_timeout * view.config().tick_millis
@@ -234,6 +314,8 @@ impl Protocol {
                 contact.record_response(follower, now);
             }
         }
+
+        // Time during which the member may not campaign does not count.
         let known = &self.validator.spec.members[me];
         let abstains =
             known.is_witness || known.is_reverted || raft.is_repairing() || raft.is_full();
@@ -242,14 +324,15 @@ impl Protocol {
         {
             contact.record_campaign(now);
         }
+
         if !Contact::is_due(now) {
             return Ok(());
         }
+
         let status = raft.status_summary();
-        let voters = raft.configuration_at(status.last.index);
-        let may_campaign =
-            if voters.1.is_voter(member) { MayCampaign::Yes } else { MayCampaign::No };
-        contact.check_tick((member, now), longest_timeout, &status, voters, may_campaign)
+        let (index, voters) = raft.configuration_at(status.last.index);
+        let may_campaign = if voters.is_voter(member) { MayCampaign::Yes } else { MayCampaign::No };
+        contact.check_tick((member, now), longest_timeout, &status, (index, voters), may_campaign)
     }
 
     /// The specification compares only the ids of entries. Log Matching also covers their contents.
@@ -260,6 +343,7 @@ impl Protocol {
         } else {
             *self.contents.entry(entry.id).or_insert(content) == content
         };
+
         ensure(is_same.into(), "log matching", || {
             let member = self.validator.members[me].node;
             format!("member {member} writes entry {} with other content than its leader", entry.id)
@@ -272,14 +356,17 @@ fn check_priority_is_ignored(raft: &Raft, request: &Message) -> Check {
     if View(raft).links().is_empty() {
         return Ok(());
     }
+
     let [lowest, highest] = [u8::MIN, u8::MAX].map(|priority| {
         let mut raft = raft.clone();
         raft.set_priority(priority);
         raft.handle(Event::Message(request.clone()));
         raft.ready()
     });
+
     ensure((lowest == highest).into(), "votes ignore priorities", || {
-        let (voter, candidate) = (request.to.node, request.from.node);
+        let voter = request.to.node;
+        let candidate = request.from.node;
         format!("the vote of member {voter} for member {candidate} depends on its priority")
     })
 }

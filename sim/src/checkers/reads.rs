@@ -65,6 +65,7 @@ impl FreshReads {
         if index >= required_index {
             return Ok(());
         }
+
         let kind = if method == ReadMethod::Lease { "lease" } else { "ReadIndex" };
         let says = format!(
             "a {kind} read is served at index {index}, but entry {required_index} was applied \
@@ -116,14 +117,15 @@ impl Rounds {
     /// Records the start of a round if the outgoing message is a heartbeat. `time` holds the event
     /// number and the sender's clock in milliseconds.
     pub fn record_sent_at(&mut self, message: &Message, time: (u64, u64)) {
-        let (Body::Heartbeat { .. }, Some(round)) = (&message.body, message.body.round()) else {
-            return;
-        };
+        let Body::Heartbeat { .. } = message.body else { return };
+        let Some(round) = message.body.round() else { return };
+
         // The record of rounds starts afresh in each term.
         let leadership = self.leaders.entry(message.from).or_default();
         if leadership.term != message.term {
             *leadership = Leadership { term: message.term, ..Leadership::default() };
         }
+
         let round = usize::try_from(round).expect("rounds are counted from 1");
         if leadership.round_starts.len() <= round {
             // Rounds whose heartbeats were never seen get the same start time.
@@ -138,10 +140,11 @@ impl Rounds {
         if let Body::ReadAt { number, index: Some(_), .. } = message.body {
             self.confirmed_reads.insert((message.to, number));
         }
-        let (Body::HeartbeatAck { .. }, Some(round)) = (&message.body, message.body.round()) else {
-            return;
-        };
+
+        let Body::HeartbeatAck { .. } = message.body else { return };
+        let Some(round) = message.body.round() else { return };
         let Some(leadership) = self.leaders.get_mut(&message.to) else { return };
+
         let round = usize::try_from(round).expect("rounds are counted from 1");
         if leadership.term == message.term && (1..leadership.round_starts.len()).contains(&round) {
             let latest = leadership.acked_rounds.entry(message.from).or_default();
@@ -191,6 +194,7 @@ impl Rounds {
                 leadership.and_then(|leadership| leadership.acked_round_start(member));
             member == me || round_start.is_some_and(|(event, _)| event >= requested_at)
         };
+
         ensure(is_quorum(configuration, has_acked).into(), Self::NAME, || {
             let confirmers = describe::members_where(configuration, has_acked);
             format!(
@@ -214,6 +218,7 @@ impl Rounds {
         configuration: &Configuration,
     ) -> Check {
         let leadership = self.leaders.get(&me).filter(|leadership| leadership.term == term);
+
         // Whether a member has renewed the lease, counting only rounds up to `latest`.
         let has_renewed = |latest: usize, member: MemberId| {
             let round_start = leadership.and_then(|leadership| {
@@ -221,6 +226,7 @@ impl Rounds {
             });
             member == me || round_start.is_some_and(|(_, sent_at)| now < sent_at + duration_millis)
         };
+
         let is_valid = leadership.is_some_and(|leadership| {
             let is_confirmed_by = |latest: usize, configuration: &Configuration| {
                 is_quorum(configuration, |member| has_renewed(latest, member))
@@ -231,10 +237,11 @@ impl Rounds {
                 || earlier_configurations
                     .any(|(latest, configuration)| is_confirmed_by(*latest, configuration))
         });
+
         // The only voter sends no heartbeats.
         let is_valid = is_valid || is_quorum(configuration, |member| member == me);
         ensure(is_valid.into(), Self::LEASE, || {
-            let renewers = describe::members_where(configuration, |it| has_renewed(usize::MAX, it));
+            let renewers = describe::members_where(configuration, |id| has_renewed(usize::MAX, id));
             format!(
                 "member {me} serves a lease read in term {term}, but in the last {duration_millis} \
                  ms the lease was renewed only by {renewers}",
@@ -320,12 +327,13 @@ impl Leases {
     /// Contact with a leader of the vote's term or a later term is ignored, because that contact
     /// may have occurred while the vote waited for the disk.
     fn check_stickiness(&self, message: &Message, ticks: u64, election_ticks: u64) -> Check {
-        let (me, candidate, term) = (message.from, message.to, message.term);
+        let Message { from: me, to: candidate, term, .. } = *message;
         let Some(last_contact) =
             self.last_contact.get(&me).filter(|last_contact| last_contact.term < term)
         else {
             return Ok(());
         };
+
         let elapsed_ticks = ticks - last_contact.ticks;
         let may_vote =
             elapsed_ticks >= election_ticks || self.successors.contains(&(candidate, term));

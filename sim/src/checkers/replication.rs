@@ -50,6 +50,7 @@ impl LogMatching {
             if self.chains.len() <= index {
                 self.chains.resize_with(index + 1, Vec::new);
             }
+
             let chain = log.chain(entry.id.index).expect("it was just written");
             let hashes_by_term = &mut self.chains[index];
             match hashes_by_term.iter().rev().find(|(term, _)| *term == entry.id.term) {
@@ -153,6 +154,7 @@ impl Committed {
                 let says = format!("index {index} is committed in a log that ends with {last}");
                 return Err(Violation { checker: Self::NAME, says });
             };
+
             match self.get(index) {
                 Some((committed_hash, commit_term)) => {
                     ensure((committed_hash == chain).into(), Self::NAME, || {
@@ -187,7 +189,9 @@ impl Committed {
     /// decrease.
     fn advance_log_time(&mut self, entry: Option<&Entry>) -> Check {
         let Some(entry) = entry else { return Ok(()) };
-        let (id, previous_time) = (entry.id, std::mem::replace(&mut self.time, entry.time));
+        let id = entry.id;
+        let previous_time = std::mem::replace(&mut self.time, entry.time);
+
         ensure((entry.time >= previous_time).into(), Self::TIME, || {
             format!(
                 "entry {id} has log time {} ms, but the previous entry has {previous_time} ms",
@@ -203,6 +207,7 @@ impl Committed {
     /// Fails if the write truncates a committed entry.
     pub fn check_truncation(&self, persist: &Persist, log: &LogModel) -> Check {
         let Some(from) = persist.truncate else { return Ok(()) };
+
         // Equal prefix hashes mean that the first truncated entry is the committed one.
         let is_committed = log.chain(from).is_some() && log.chain(from) == self.chain(from);
         ensure((!is_committed).into(), Self::NAME, || {
@@ -224,10 +229,12 @@ pub fn check_transition(me: MemberId, before: &StatusSummary, after: &StatusSumm
     ensure(is_monotonic.into(), MONOTONIC, || {
         format!("member {me} regressed from {before} to {after}", me = me.node)
     })?;
+
     let is_within_log = after.handed <= after.committed && after.committed <= after.last.index;
     ensure(is_within_log.into(), MONOTONIC, || {
         format!("member {me} is ahead of its own log: {after}", me = me.node)
     })?;
+
     ensure((after.last.term <= after.term).into(), MONOTONIC, || {
         format!("member {me} holds an entry from a later term: {after}", me = me.node)
     })
@@ -256,6 +263,7 @@ pub fn check_commit<'a>(
     logs: impl Iterator<Item = (MemberId, &'a LogModel)>,
 ) -> Check {
     let Commit { me, term, index, log, configuration } = *commit;
+
     // A compacted entry has no known term, and passes this check.
     let entry_term = log.entry(index).map(|entry| entry.id.term);
     ensure((entry_term.is_none_or(|entry_term| entry_term == term)).into(), QUORUM, || {
@@ -266,6 +274,7 @@ pub fn check_commit<'a>(
             me = me.node
         )
     })?;
+
     let chain = log.chain_with_unwritten(index);
     let holders: BTreeSet<MemberId> = logs
         .filter(|(_, log)| holds_durably(log, index, chain))
@@ -283,8 +292,15 @@ pub fn check_commit<'a>(
 /// Whether the members that satisfy `predicate` form a majority of each half of the configuration.
 /// The checker counts independently, because the core's quorum code is under test.
 pub fn is_quorum(configuration: &Configuration, predicate: impl Fn(MemberId) -> bool) -> bool {
-    // For each half: the number of voters, and the number of voters that satisfy `predicate`.
-    let (mut old, mut new) = ((0, 0), (0, 0));
+    /// The voters of one half, and those of them that satisfy `predicate`.
+    #[derive(Default)]
+    struct Tally {
+        voters: u64,
+        matching: u64,
+    }
+
+    let mut old = Tally::default();
+    let mut new = Tally::default();
     for (member, role) in configuration.members() {
         // In a joint configuration, `Outgoing` and `Demoted` members vote only in the old half, and
         // `Incoming` members only in the new half.
@@ -292,18 +308,21 @@ pub fn is_quorum(configuration: &Configuration, predicate: impl Fn(MemberId) -> 
             MemberRole::Voter => (true, true),
             MemberRole::Outgoing | MemberRole::Demoted => (true, false),
             MemberRole::Incoming => (false, true),
-            MemberRole::Learner | MemberRole::Joining => (false, false),
+            MemberRole::Learner | MemberRole::Joining => continue,
         };
-        if in_old || in_new {
-            let matching = u64::from(predicate(member.id));
-            for (is_in_half, half) in [(in_old, &mut old), (in_new, &mut new)] {
-                if is_in_half {
-                    *half = (half.0 + 1, half.1 + matching);
-                }
-            }
+
+        let matching = u64::from(predicate(member.id));
+        if in_old {
+            old.voters += 1;
+            old.matching += matching;
+        }
+        if in_new {
+            new.voters += 1;
+            new.matching += matching;
         }
     }
-    [old, new].iter().all(|(count, matching)| matching * 2 > *count)
+
+    [old, new].iter().all(|half| half.matching * 2 > half.voters)
 }
 
 /// Returns the voters of the old half and of the new half. The sets are equal unless the

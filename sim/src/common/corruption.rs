@@ -1,6 +1,7 @@
 //! Log corruption faults shared by both simulators.
 
 use super::random::Random;
+use super::units::MILLISECOND;
 use holm_wal::{Disk, SimDisk};
 use std::io;
 
@@ -18,6 +19,18 @@ pub(crate) enum Corruption {
 /// The maximum distance from the last written byte for a fault that targets the end of a segment.
 const TAIL_BYTES: u64 = 200;
 
+/// The random stream of [`scenarios`], which keeps the rest of a plan independent of them.
+const SCENARIO_STREAM: u64 = 37;
+
+/// The ways in which the newest segment is corrupted.
+#[derive(Clone, Copy)]
+enum Damage {
+    FlipBit,
+    ZeroTail,
+    Delete,
+    Truncate,
+}
+
 /// Corrupts the newest log segment by flipping a bit, zeroing its tail, truncating it or deleting
 /// it. Does nothing if the disk has always been too full to write the commit hint, a file that
 /// records the log's progress. Without that file, recovery could not distinguish the loss from a
@@ -32,31 +45,39 @@ pub(crate) fn corrupt_newest_segment(disk: &SimDisk, random: &mut Random) {
 fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
     let files = disk.attach();
     files.open("committed")?;
+
     let segments = files.list()?.into_iter().filter(|name| name.starts_with("segment-"));
     let name = segments.max().ok_or(io::ErrorKind::NotFound)?;
     let file = files.open(&name)?;
     let bytes = file.copy(0, usize::try_from(file.len()).expect("the file is small"))?;
+
     // The last non-zero byte marks the end of the written data.
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
     // In half of the cases, hit the last bytes written.
     let earliest = if random.one_in(2) { end.saturating_sub(TAIL_BYTES) } else { 0 };
     let offset = random.between(earliest, end);
     let offset = usize::try_from(offset).expect("the file is small");
-    // 0 flips one bit, 1 zeroes the tail (each byte is XORed with itself), 2 deletes the segment,
-    // and 3 truncates the segment.
-    match random.below(4) {
-        0 => disk.flip(&name, offset, 1 << random.below(8)),
-        1 => (offset..bytes.len()).for_each(|position| disk.flip(&name, position, bytes[position])),
-        2 => files.remove(&name)?,
-        _ => {
+
+    match random.pick(&[Damage::FlipBit, Damage::ZeroTail, Damage::Delete, Damage::Truncate]) {
+        Damage::FlipBit => disk.flip(&name, offset, 1 << random.below(u8::BITS.into())),
+        Damage::ZeroTail => {
+            // Flipping the bits that are set leaves zero.
+            for (position, byte) in bytes.iter().enumerate().skip(offset) {
+                disk.flip(&name, position, *byte);
+            }
+        }
+        Damage::Delete => files.remove(&name)?,
+        Damage::Truncate => {
             files.remove(&name)?;
             let truncated = files.create(&name, offset as u64)?;
+
             // A planned sync failure would leave these bytes in the page cache only, which is
             // a second corruption that shows at some later power cut.
             let copy = || truncated.write(0, &[&bytes[..offset]]).and_then(|()| truncated.sync());
             copy().or_else(|_| copy())?;
         }
     }
+
     files.sync_directory()
 }
 
@@ -80,17 +101,21 @@ pub(crate) fn scenarios<H>(
     corrupt: fn(u64) -> H,
     kill: fn(u64, u64) -> H,
 ) -> Vec<(u64, H)> {
-    // A separate random stream keeps the rest of the plan independent of these scenarios.
-    let mut random = Random::new(seed, 37);
+    const DOWNTIMES: [u64; 3] = [MILLISECOND, 500 * MILLISECOND, 1_500 * MILLISECOND];
+
+    let mut random = Random::new(seed, SCENARIO_STREAM);
+    let count = if random.one_in(3) { random.between(1, 3) } else { 0 };
+
     let mut actions = Vec::new();
-    for _ in 0..if random.one_in(3) { random.between(1, 3) } else { 0 } {
+    for _ in 0..count {
         let first = random.below(voters);
-        let [lagging, corrupted, killed] = [0, 1, 2].map(|nth| 1 + (first + nth) % voters);
+        let voter = |nth: u64| 1 + (first + nth) % voters;
         let time = random.between(faults_end / 3, faults_end * 9 / 10);
         let lag = random.below(faults_end / 4 + 1);
-        actions.push((time - lag, isolate(lagging, lag + 1)));
-        actions.push((time, corrupt(corrupted)));
-        actions.push((time + 1, kill(killed, random.pick(&[1_000, 500_000, 1_500_000]))));
+
+        actions.push((time - lag, isolate(voter(0), lag + 1)));
+        actions.push((time, corrupt(voter(1))));
+        actions.push((time + 1, kill(voter(2), random.pick(&DOWNTIMES))));
     }
     actions
 }

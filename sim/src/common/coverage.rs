@@ -78,21 +78,22 @@ impl Coverage {
     pub(crate) fn count_pairs(&mut self) {
         let occurred =
             FEATURES.map(|(_, events)| events.iter().any(|name| self.others.contains_key(*name)));
-        let pairs = PAIRS.iter().filter(|(_, [a, b])| occurred[*a] && occurred[*b]);
-        pairs.for_each(|(name, _)| self.count_event(name));
+
+        for (name, [first, second]) in PAIRS.iter() {
+            if occurred[*first] && occurred[*second] {
+                self.count_event(name);
+            }
+        }
     }
 
     pub(crate) fn count_message(&mut self, role: &str, kind: &str) {
-        add_count(&mut self.taken, (index_of(ROLES, role), KINDS.len()), index_of(KINDS, kind), 1);
+        add_count(&mut self.taken, KINDS.len(), index_of(ROLES, role), index_of(KINDS, kind), 1);
     }
 
     pub(crate) fn count_transition(&mut self, before: &str, after: &str) {
-        add_count(
-            &mut self.became,
-            (index_of(ROLES, before), ROLES.len()),
-            index_of(ROLES, after),
-            1,
-        );
+        let row = index_of(ROLES, before);
+        let column = index_of(ROLES, after);
+        add_count(&mut self.became, ROLES.len(), row, column, 1);
     }
 
     /// Parses coverage from its JSON form.
@@ -113,14 +114,15 @@ impl AddAssign<&Self> for Coverage {
         for (name, count) in &other.others {
             *self.others.entry(name.clone()).or_default() += count;
         }
+
         for (role, row) in other.taken.iter().enumerate() {
             for (kind, count) in row.iter().enumerate() {
-                add_count(&mut self.taken, (role, KINDS.len()), kind, *count);
+                add_count(&mut self.taken, KINDS.len(), role, kind, *count);
             }
         }
         for (role, row) in other.became.iter().enumerate() {
             for (to, count) in row.iter().enumerate() {
-                add_count(&mut self.became, (role, ROLES.len()), to, *count);
+                add_count(&mut self.became, ROLES.len(), role, to, *count);
             }
         }
     }
@@ -131,19 +133,21 @@ pub(crate) fn index_of(names: &[&str], name: &str) -> usize {
 }
 
 /// Adds `count` to a cell of a table with one row per role, growing the table as needed.
-fn add_count(table: &mut Vec<Vec<u64>>, (row, width): (usize, usize), column: usize, count: u64) {
+fn add_count(table: &mut Vec<Vec<u64>>, width: usize, row: usize, column: usize, count: u64) {
     if table.len() <= row {
         table.resize_with(ROLES.len(), Vec::new);
     }
     if table[row].len() <= column {
         table[row].resize(width, 0);
     }
+
     table[row][column] += count;
 }
 
 fn increment(counts: &mut BTreeMap<String, u64>, name: &str) {
-    match counts.get_mut(name) {
-        Some(count) => *count += 1,
-        None => _ = counts.insert(name.to_owned(), 1),
+    if let Some(count) = counts.get_mut(name) {
+        *count += 1;
+    } else {
+        counts.insert(name.to_owned(), 1);
     }
 }

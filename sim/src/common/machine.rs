@@ -4,6 +4,13 @@
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
+/// The byte with which commands are padded.
+const PADDING_BYTE: u8 = 0x5a;
+/// The bytes by which the padding grows from one command to the next, until it wraps around.
+const PADDING_STRIDE_BYTES: u64 = 13;
+/// A snapshot has fewer words of padding than this.
+const SNAPSHOT_PADDING_WORDS: u64 = 32;
+
 /// A write command of the built-in state machine. Its encoding is padded to varying lengths, so
 /// that log records differ in size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,17 +46,19 @@ impl Command {
     /// If `padding` is 0, or too large to allocate.
     #[must_use]
     pub fn encode(&self, padding: u64) -> Bytes {
-        // Without an attempt id, the slot for the id holds the padding byte 0x5a.
-        self.encode_attempt(padding, u64::from_le_bytes([0x5a; 8]))
+        // Without an attempt id, the slot for the id holds ordinary padding.
+        self.encode_attempt(padding, u64::from_le_bytes([PADDING_BYTE; 8]))
     }
 
     /// Like `encode`, but stores the id of the client's `attempt` in the padding, if the padding
     /// has at least 8 bytes.
     pub(crate) fn encode_attempt(&self, padding: u64, attempt: u64) -> Bytes {
         // Derive the padding's length from the command number, so that command sizes vary.
-        let padding = usize::try_from(self.number * 13 % padding).expect("a small number");
+        let padding = self.number * PADDING_STRIDE_BYTES % padding;
+        let padding = usize::try_from(padding).expect("a small number");
+
         let mut bytes = self.encode_fields(padding);
-        bytes.resize(Self::BYTES + padding, 0x5a);
+        bytes.resize(Self::BYTES + padding, PADDING_BYTE);
         if let Some(slot) = bytes[Self::BYTES..].first_chunk_mut() {
             *slot = attempt.to_le_bytes();
         }
@@ -88,6 +97,7 @@ impl Command {
             let bytes = bytes.get(1 + position * 8..)?.first_chunk()?;
             Some(u64::from_le_bytes(*bytes))
         };
+
         let kind = if *bytes.first()? == 0 { Write::Put } else { Write::Add };
         Some(Self {
             client: part(0)?,
@@ -118,6 +128,7 @@ impl Machine {
         {
             return (command.number == *number).then_some(*reply);
         }
+
         let value = self.keys.entry(command.key).or_default();
         let reply = match command.what {
             Write::Put => std::mem::replace(value, command.value),
@@ -126,6 +137,7 @@ impl Machine {
                 *value
             }
         };
+
         self.effects += 1;
         self.replies.insert(command.client, (command.number, reply));
         Some(reply)
@@ -144,19 +156,22 @@ impl Machine {
         let mut bytes = Vec::new();
         let mut put = |part: u64| bytes.extend(part.to_le_bytes());
         put(self.effects);
+
         put(self.keys.len() as u64);
         for (key, value) in &self.keys {
             put(*key);
             put(*value);
         }
+
         put(self.replies.len() as u64);
         for (client, (number, reply)) in &self.replies {
             put(*client);
             put(*number);
             put(*reply);
         }
-        // Append up to 31 words of arbitrary padding, which `restore` ignores.
-        let padding = (self.effects + salt) % 32;
+
+        // Append arbitrary padding, which `restore` ignores.
+        let padding = (self.effects + salt) % SNAPSHOT_PADDING_WORDS;
         for position in 0..padding {
             put(position.rotate_left(17) ^ self.effects ^ salt);
         }
@@ -171,6 +186,7 @@ impl Machine {
         let mut parts = bytes
             .chunks_exact(8)
             .map(|part| u64::from_le_bytes(part.try_into().expect("chunks of eight")));
+
         let mut machine = Self { effects: parts.next()?, ..Self::default() };
         for _ in 0..parts.next()? {
             machine.keys.insert(parts.next()?, parts.next()?);

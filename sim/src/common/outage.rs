@@ -21,6 +21,15 @@ pub(crate) const DURATION_TIMEOUTS: u64 = 3;
 const KINDS: &str = "kill power-cut pause isolate slow-start stall stall stall fill fill rate cut \
                      cut cut part half-open lossy slow narrow island-off";
 
+// The parameters of persistent faults.
+const CLOCK_RATES_PERMILLE: [u64; 2] = [900, 1_100];
+const REPEAT_OR_REORDER_MILLIONTHS: u64 = 300_000;
+const LOSS_MILLIONTHS: u64 = 20_000;
+const DELAY_MICROS: u64 = 20_000;
+const BYTES_PER_SECOND: u64 = 20_000;
+const SLOWDOWN_FACTOR: u64 = 2;
+const PERIOD_MICROS: u64 = 150_000;
+
 /// The meaning of the member numbers in a persistent fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Target {
@@ -40,37 +49,53 @@ pub(crate) fn generate<A>(
     random: &mut Random,
 ) -> Vec<A> {
     let kinds: Vec<_> = KINDS.split(' ').chain(own_kinds.split(' ')).collect();
-    let (members, mut faults) = (islands.len() as u64, Vec::new());
+    let members = islands.len() as u64;
+
     let target = random.pick(&[Target::Member, Target::Leader]);
     let mut member = if target == Target::Leader { 1 } else { random.between(1, members) };
-    let (island, permille) = (random.pick(islands), random.pick(&[900, 1_100]));
+    let island = random.pick(islands);
+    let permille = random.pick(&CLOCK_RATES_PERMILLE);
+
+    // Adds a fault of the member `from`, or of its link to `to`.
+    let mut faults = Vec::new();
     let mut add = |kind, from, to| {
         faults.push(build(kind, &|key| match key {
             "lasting" => target.duration(),
             "to" | "b" => to,
             "island" => island,
             "permille" => permille,
-            "millionths" if ["repeat", "reorder"].contains(&kind) => 300_000,
-            "millionths" | "micros" | "bytes" => 20_000,
-            "factor" => 2,
-            "period" => 150_000,
+            "millionths" if ["repeat", "reorder"].contains(&kind) => REPEAT_OR_REORDER_MILLIONTHS,
+            "millionths" => LOSS_MILLIONTHS,
+            "micros" => DELAY_MICROS,
+            "bytes" => BYTES_PER_SECOND,
+            "factor" => SLOWDOWN_FACTOR,
+            "period" => PERIOD_MICROS,
             _ => from,
         }));
     };
-    for _ in 0..random.between(1, (members - 1) / 2) {
+
+    let minority = (members - 1) / 2;
+    for _ in 0..random.between(1, minority) {
         let other = 1 + (member + random.below(members - 1)) % members;
-        let (is_wide, is_outbound) = (random.one_in(2), random.one_in(2));
+        let hits_all_links = random.one_in(2);
+        let is_outbound = random.one_in(2);
+
         match random.pick(&kinds) {
             "power-cut" if target == Target::Member => {
-                let site = (1..).zip(islands).filter(|(_, of)| **of == island);
-                site.for_each(|(member, _)| add("power-cut", member, 0));
+                for (member, member_island) in (1..).zip(islands) {
+                    if *member_island == island {
+                        add("power-cut", member, 0);
+                    }
+                }
             }
             kind @ ("kill" | "power-cut" | "pause" | "isolate" | "slow-start" | "stall"
             | "fill" | "rate" | "island-off") => add(kind, member, 0),
             kind => {
-                for peer in (1..=members).filter(|it| *it == other || is_wide && *it != member) {
+                let is_hit = |peer: &u64| *peer == other || hits_all_links && *peer != member;
+                for peer in (1..=members).filter(is_hit) {
                     if is_outbound { add(kind, member, peer) } else { add(kind, peer, member) }
                 }
+
                 // A failed connection has no duration, so another fault marks the outage.
                 if ["hang", "half-open"].contains(&kind) {
                     add("rate", other, 0);
@@ -101,8 +126,9 @@ pub(crate) fn find_excuse(
 ) -> Option<Excuse> {
     let mut excuse = Excuse::NoMajority;
     for first in survivors {
+        // Greedily build a group in which all members are connected to each other.
         let mut group = vec![*first];
-        for next in survivors.iter().filter(|it| it.node != first.node) {
+        for next in survivors.iter().filter(|next| next.node != first.node) {
             if group.iter().all(|member| are_connected(member.node, next.node)) {
                 group.push(*next);
             }
@@ -110,12 +136,18 @@ pub(crate) fn find_excuse(
         if !is_quorum(&group) {
             continue;
         }
-        let candidates =
-            group.iter().filter(|it| it.is_voter && !it.is_witness && it.last >= it.lost);
-        let newest = candidates.map(|it| it.last).max().unwrap_or_default();
-        group.retain(|it| it.lost <= newest);
+
+        let candidates = group
+            .iter()
+            .filter(|member| member.is_voter && !member.is_witness && member.last >= member.lost);
+        let newest = candidates.map(|candidate| candidate.last).max().unwrap_or_default();
+
+        // A member refuses its vote if it has lost entries that the best candidate lacks.
+        group.retain(|member| member.lost <= newest);
         excuse = if is_quorum(&group) { Excuse::OnlyWitnessUpToDate } else { Excuse::LostEntries };
-        group.retain(|it| !it.is_witness || it.last <= newest);
+
+        // So does a witness that is ahead of that candidate.
+        group.retain(|member| !member.is_witness || member.last <= newest);
         if is_quorum(&group) {
             return None;
         }

@@ -6,6 +6,7 @@ use super::coverage::Coverage;
 use super::schedule::Mode;
 use super::violation::Violation;
 use crate::trace::Trace;
+use std::any::Any;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::sync::Once;
@@ -74,6 +75,7 @@ impl Outcome {
     #[must_use]
     pub fn expected_violation(&self, mode: Mode) -> Option<&'static str> {
         let checker = self.violation.as_ref()?.checker;
+
         // `lie` is the keyword of the fault that makes a disk ignore syncs.
         let syncs_were_ignored = self.coverage.happened.contains_key("lie");
         let is_expected = checker == "liveness"
@@ -121,6 +123,18 @@ thread_local! {
 /// Runs a closure and converts a panic into a violation that contains the message, the source
 /// location and the member. Panics outside this function still reach the previous panic hook.
 pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Violation> {
+    install_panic_hook();
+
+    // Save and restore the slot, because calls may be nested.
+    let outer_site = PANIC_SITE.replace(Some(PanicSite::default()));
+    let result = catch_unwind(AssertUnwindSafe(run));
+    let site = PANIC_SITE.replace(outer_site).unwrap_or_default();
+
+    result.map_err(|payload| panic_violation(&*payload, site))
+}
+
+/// Installs, once per process, the hook that records the site of a panic in [`catch_panic`].
+fn install_panic_hook() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let previous_hook = take_hook();
@@ -128,27 +142,28 @@ pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Violation> {
             if PANIC_SITE.with_borrow(Option::is_none) {
                 return previous_hook(info);
             }
+
             // madsim reports its time limit and deadlocks between two tasks, on no machine.
-            let location = info.location().filter(|it| !it.file().contains("madsim"));
+            let location = info.location().filter(|location| !location.file().contains("madsim"));
             let member = location.and_then(|_| active_member::name());
             PANIC_SITE.set(Some(PanicSite { location: location.map(ToString::to_string), member }));
         }));
     });
-    // Save and restore the slot, because calls may be nested.
-    let outer_site = PANIC_SITE.replace(Some(PanicSite::default()));
-    let result = catch_unwind(AssertUnwindSafe(run));
-    let site = PANIC_SITE.replace(outer_site).unwrap_or_default();
-    result.map_err(|panic| {
-        let message = panic.downcast_ref::<String>().map(String::as_str);
-        let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
-        // `assert_eq!` prints its operands on further lines.
-        let lines = message.unwrap_or("a panic without a message").lines().map(str::trim);
-        let message = lines.collect::<Vec<_>>().join(", ");
-        let says = match (site.member, site.location) {
-            (Some(member), Some(location)) => format!("{message} ({member} panics at {location})"),
-            (None, Some(location)) => format!("{message} ({location})"),
-            (_, None) => message,
-        };
-        Violation { checker: "own assertions", says }
-    })
+}
+
+/// Describes a caught panic on one line.
+fn panic_violation(panic: &(dyn Any + Send), site: PanicSite) -> Violation {
+    let message = panic.downcast_ref::<String>().map(String::as_str);
+    let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
+
+    // `assert_eq!` prints its operands on further lines.
+    let lines = message.unwrap_or("a panic without a message").lines().map(str::trim);
+    let message = lines.collect::<Vec<_>>().join(", ");
+
+    let says = match (site.member, site.location) {
+        (Some(member), Some(location)) => format!("{message} ({member} panics at {location})"),
+        (None, Some(location)) => format!("{message} ({location})"),
+        (_, None) => message,
+    };
+    Violation { checker: "own assertions", says }
 }

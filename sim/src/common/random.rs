@@ -10,7 +10,9 @@ impl Random {
     /// from the same seed.
     #[must_use]
     pub const fn new(seed: u64, purpose: u64) -> Self {
-        let mut random = Self(seed ^ purpose.wrapping_mul(0xd134_2543_de82_ef95));
+        const PURPOSE_MULTIPLIER: u64 = 0xd134_2543_de82_ef95;
+
+        let mut random = Self(seed ^ purpose.wrapping_mul(PURPOSE_MULTIPLIER));
         random.next();
         random
     }

@@ -23,59 +23,75 @@ type State = (&'static str, fn(&Found<'_>) -> bool);
 
 /// The states that both simulators must reach.
 pub(crate) const STATES: &[State] = &[
-    ("restart: torn tail", |it| it.log.torn.is_some()),
-    ("restart: log without entries", |it| {
-        it.log.last == it.log.start.id && it.log.last.index.0 > 0
+    ("restart: torn tail", |found| found.log.torn.is_some()),
+    ("restart: log without entries", |found| {
+        found.log.last == found.log.start.id && found.log.last.index.0 > 0
     }),
-    ("restart: log with lost entries", |it| it.hint.lost() > it.log.last.max(it.snapshot)),
-    ("restart: uncommitted configuration", |it| {
-        it.log.configurations.iter().any(|entry| entry.id.index.0 > it.committed().max(1))
+    ("restart: log with lost entries", |found| {
+        found.hint.lost() > found.log.last.max(found.snapshot)
     }),
-    ("restart: vote ahead of the log", |it| {
-        it.has_newer_term() && it.log.hard_state.vote.is_some()
+    ("restart: uncommitted configuration", |found| {
+        found.log.configurations.iter().any(|entry| entry.id.index.0 > found.committed().max(1))
     }),
-    ("restart: term ahead of the log", |it| {
-        it.has_newer_term() && it.log.hard_state.vote.is_none()
+    ("restart: vote ahead of the log", |found| {
+        found.has_newer_term() && found.log.hard_state.vote.is_some()
     }),
-    ("restart: commit hint behind the snapshot", |it| {
-        it.hint.committed_entries().iter().all(|hint| *hint < it.snapshot)
-            && it.snapshot.index.0 > 0
+    ("restart: term ahead of the log", |found| {
+        found.has_newer_term() && found.log.hard_state.vote.is_none()
     }),
-    ("restart: no snapshot", |it| it.snapshot.index.0 == 0 && it.log.last.index.0 > 0),
-    ("restart: snapshot within the log", |it| {
-        it.snapshot > it.log.start.id && it.wal.term(it.snapshot.index) == Some(it.snapshot.term)
+    ("restart: commit hint behind the snapshot", |found| {
+        found.hint.committed_entries().iter().all(|hint| *hint < found.snapshot)
+            && found.snapshot.index.0 > 0
     }),
-    ("restart: snapshot beyond the log", |it| it.snapshot.index > it.log.last.index),
-    ("restart: snapshot conflicts with the log", |it| {
-        it.wal.term(it.snapshot.index).is_some_and(|term| term != it.snapshot.term)
+    ("restart: no snapshot", |found| found.snapshot.index.0 == 0 && found.log.last.index.0 > 0),
+    ("restart: snapshot within the log", |found| {
+        found.snapshot > found.log.start.id
+            && found.wal.term(found.snapshot.index) == Some(found.snapshot.term)
     }),
-    ("restart: corrupt snapshot", |it| !it.snapshots.corrupt_files().is_empty()),
-    ("restart: unfinished snapshot", |it| it.count_files(".holm.new") > 0),
-    ("restart: partly received snapshot", |it| it.partial.is_some_and(|it| it.stored < it.length)),
-    ("restart: fully received snapshot", |it| it.partial.is_some_and(|it| it.stored == it.length)),
-    ("restart: unusable received snapshot", |it| {
-        it.partial.is_none() && it.count_files("receiving-") > 0
+    ("restart: snapshot beyond the log", |found| found.snapshot.index > found.log.last.index),
+    ("restart: snapshot conflicts with the log", |found| {
+        found.wal.term(found.snapshot.index).is_some_and(|term| term != found.snapshot.term)
+    }),
+    ("restart: corrupt snapshot", |found| !found.snapshots.corrupt_files().is_empty()),
+    ("restart: unfinished snapshot", |found| found.count_files(".holm.new") > 0),
+    ("restart: partly received snapshot", |found| {
+        found.partial.is_some_and(|partial| partial.stored < partial.length)
+    }),
+    ("restart: fully received snapshot", |found| {
+        found.partial.is_some_and(|partial| partial.stored == partial.length)
+    }),
+    ("restart: unusable received snapshot", |found| {
+        found.partial.is_none() && found.count_files("receiving-") > 0
     }),
 ];
 
 /// The states of the files that only a node has.
 pub(crate) const NODE_STATES: &[State] = &[
-    ("restart: database behind the snapshot", |it| {
-        it.database.is_some_and(|last| last < it.snapshot.index.0)
+    ("restart: database behind the snapshot", |found| {
+        found.database.is_some_and(|last| last < found.snapshot.index.0)
     }),
-    ("restart: database at the snapshot", |it| it.database == Some(it.snapshot.index.0.max(1))),
-    ("restart: database ahead of the snapshot", |it| it.database > Some(it.snapshot.index.0)),
-    ("restart: database ahead of the commit hint", |it| it.database > Some(it.committed())),
-    ("restart: database ahead of the log", |it| {
-        it.database > Some(it.log.last.index.max(it.snapshot.index).0)
+    ("restart: database at the snapshot", |found| {
+        found.database == Some(found.snapshot.index.0.max(1))
     }),
-    ("restart: interrupted database load", |it| it.count_files("database-loading") > 0),
-    ("restart: unfinished database export", |it| it.count_files("spool-") > 0),
-    ("restart: unfinished side file", |it| {
-        it.count_files(".new") > it.count_files(".holm.new") + it.count_files("segment.new")
+    ("restart: database ahead of the snapshot", |found| {
+        found.database > Some(found.snapshot.index.0)
     }),
-    ("restart: several lease promises", |it| it.count_files("promise-") > 1),
-    ("restart: alarm", |it| it.count_files("diverged") + it.count_files("rolled-back") > 0),
+    ("restart: database ahead of the commit hint", |found| {
+        found.database > Some(found.committed())
+    }),
+    ("restart: database ahead of the log", |found| {
+        found.database > Some(found.log.last.index.max(found.snapshot.index).0)
+    }),
+    ("restart: interrupted database load", |found| found.count_files("database-loading") > 0),
+    ("restart: unfinished database export", |found| found.count_files("spool-") > 0),
+    ("restart: unfinished side file", |found| {
+        found.count_files(".new")
+            > found.count_files(".holm.new") + found.count_files("segment.new")
+    }),
+    ("restart: several lease promises", |found| found.count_files("promise-") > 1),
+    ("restart: alarm", |found| {
+        found.count_files("diverged") + found.count_files("rolled-back") > 0
+    }),
 ];
 
 impl Found<'_> {
@@ -84,6 +100,7 @@ impl Found<'_> {
         STATES.iter().chain(NODE_STATES).filter(|(_, applies)| applies(self)).map(|(name, _)| *name)
     }
 
+    /// Returns the highest index that the commit hint or the snapshot shows to be committed.
     fn committed(&self) -> u64 {
         self.hint.committed_entries().iter().copied().fold(self.snapshot, EntryId::max).index.0
     }

@@ -80,7 +80,9 @@ impl Site {
 
 /// Returns whether the ordinary plan of this seed has a witness, as one in eight does.
 pub(crate) const fn has_witness(seed: u64) -> bool {
-    Random::new(seed, 17).one_in(8)
+    const WITNESS_STREAM: u64 = 17;
+
+    Random::new(seed, WITNESS_STREAM).one_in(8)
 }
 
 /// The keys of an action whose values are member numbers.
@@ -176,6 +178,7 @@ macro_rules! actions {
                     let old_value = find(name).map_or(0, |(_, value)| *value);
                     Ok::<_, std::convert::Infallible>(if name == key { value } else { old_value })
                 });
+
                 match built {
                     Some(Ok(built)) => built,
                     _ => unreachable!("the keyword is known"),
@@ -208,6 +211,7 @@ macro_rules! actions {
                     let words = words.join(", ");
                     return Err(format!("unknown action `{keyword}`; expected one of {words}"));
                 };
+
                 let action = action?;
                 match pairs.keys().next() {
                     Some(key) => Err(format!("`{keyword}` has no key `{key}`; remove it")),
@@ -264,16 +268,19 @@ macro_rules! settings {
                     return Err(format!("`set` takes a key and a value, {as_in}"));
                 };
                 let number = $crate::common::schedule::parse_number(key, value)?;
+
                 let all = self.all();
                 let Some((_, _, allowed)) = all.iter().find(|(name, ..)| name == key) else {
                     let keys = all.iter().map(|(key, ..)| *key).collect::<Vec<_>>().join(", ");
                     return Err(format!("`{key}` is not a setting; expected one of {keys}"));
                 };
                 if !allowed.contains(&number) {
-                    let (low, high) = (allowed.start(), allowed.end());
+                    let low = allowed.start();
+                    let high = allowed.end();
                     let bounds = format!("write a number from {low} to {high}");
                     return Err(format!("`{key}` is {number}; {bounds}"));
                 }
+
                 if let Some(value) = self.value(key) {
                     *value = number;
                 }
@@ -295,8 +302,10 @@ pub(crate) fn parse_lines(
     // Accept a byte order mark, and the line endings of all systems.
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let mut lines = (1..).zip(text.lines());
+
     let (line, first) = lines.next().unwrap_or((1, ""));
     let version = check_version(first, name, versions).map_err(|what| TextError { line, what })?;
+
     for (line, text) in lines {
         let text = text.split('#').next().unwrap_or_default().trim();
         if !text.is_empty() {
@@ -314,10 +323,12 @@ fn check_version(header: &str, name: &str, versions: &[u64]) -> Result<u64, Stri
     let Some(version) = header.strip_prefix(name).and_then(|rest| rest.strip_prefix(' ')) else {
         return Err(format!("a schedule begins with `{name} {latest}`; write that"));
     };
+
     let version = parse_number(name, version.trim())?;
     if versions.contains(&version) {
         return Ok(version);
     }
+
     let supported: Vec<String> = versions.iter().map(u64::to_string).collect();
     let supported = supported.join(" and ");
     Err(format!(
@@ -339,6 +350,7 @@ pub(crate) fn push_action<H>(
     {
         return Err(format!("`at` is {time}, before the line above; write the lines in order"));
     }
+
     actions.push((time, parse_action()?));
     Ok(())
 }
@@ -371,6 +383,7 @@ pub(crate) fn parse_values<const N: usize>(
     if let Some(other) = pairs.keys().find(|key| !keys.contains(key)) {
         return Err(format!("unknown key `{other}`; expected one of {}", keys.join(", ")));
     }
+
     let mut values = [0; N];
     for (value, key) in values.iter_mut().zip(keys) {
         let parsed = pairs.get(key);

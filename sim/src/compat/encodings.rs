@@ -182,6 +182,7 @@ durations!(core_sim::action::Action, Action);
 const KEY_BITS: u32 = Call::KEY_MAX.count_ones();
 
 impl Step {
+    /// Recognizes the steps that are stored as special values of an action's fields.
     pub(crate) fn decode(action: &Action) -> Self {
         let kind = |key: u64| KINDS.get(usize::try_from(key >> KEY_BITS).ok()?.checked_sub(1)?);
         match *action {
@@ -191,7 +192,7 @@ impl Step {
             Action::CutAmidStall { member, lasting: 0 } => Self::CrashPoint { member },
             Action::RestartLoop { member, times: 0, period }
                 if let Some(fault) =
-                    StateFault::ALL.into_iter().find(|it| *it as u64 == period) =>
+                    StateFault::ALL.into_iter().find(|fault| *fault as u64 == period) =>
             {
                 Self::StateFault { fault, member }
             }

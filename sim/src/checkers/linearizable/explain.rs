@@ -11,6 +11,8 @@ use std::collections::BTreeSet;
 
 /// The number of other responses that are tested.
 const CANDIDATES_MAX: usize = 32;
+/// The step limit for the test of one other response.
+const CANDIDATE_STEPS_MAX: u64 = STEPS_MAX / 20;
 /// The number of concurrent writes that a message lists.
 const CONCURRENT_WRITES_MAX: usize = 3;
 
@@ -26,7 +28,9 @@ pub(super) fn explain(
 ) -> Option<String> {
     let violating = first_violation(operations, STEPS_MAX)?;
     let position = operations.iter().position(|operation| *operation == violating)?;
-    let prefix = as_of(operations, violating.ended?.0);
+    let (response_time, _) = violating.ended?;
+    let prefix = as_of(operations, response_time);
+
     let describe = |position: usize| describe_operation(&operations[position], details[position]);
     let relevant: Vec<String> = relevant(&prefix, position).into_iter().map(describe).collect();
     let relevant = if relevant.is_empty() {
@@ -34,6 +38,7 @@ pub(super) fn explain(
     } else {
         format!("relevant operations: {}", relevant.join("; "))
     };
+
     Some(format!(
         "on key {key}, {}, but could only have returned {}; {relevant}",
         describe(position),
@@ -45,7 +50,8 @@ pub(super) fn explain(
 /// response stays in the result if excluding it would take too long.
 fn possible_responses(operations: &[Operation], position: usize) -> Vec<u64> {
     // The search fails, so it tries the operation in every state that can precede the operation.
-    let (begun, candidates) = (operations[position].begun, RefCell::new(BTreeSet::new()));
+    let begun = operations[position].begun;
+    let candidates = RefCell::new(BTreeSet::new());
     let next = |state: &u64, operation: &Operation| {
         let (next_state, response) = apply(*state, operation.what);
         if operation.begun == begun {
@@ -54,13 +60,16 @@ fn possible_responses(operations: &[Operation], position: usize) -> Vec<u64> {
         (next_state, response)
     };
     find_order(to_calls(operations), 0, next, STEPS_MAX);
+
+    // Test a candidate by substituting it for the actual response.
     let actual = operations[position].ended.map(|(_, response)| response);
     let mut operations = operations.to_vec();
     let mut is_possible = |response: u64| {
         let ended = &mut operations[position].ended;
         *ended = ended.map(|(time, _)| (time, response));
-        !matches!(search(&operations, STEPS_MAX / 20), Verdict::Impossible { .. })
+        !matches!(search(&operations, CANDIDATE_STEPS_MAX), Verdict::Impossible { .. })
     };
+
     let candidates = candidates.into_inner().into_iter();
     let candidates = candidates.filter(|response| Some(*response) != actual).enumerate();
     let possible =
@@ -76,6 +85,7 @@ fn relevant(operations: &[Operation], position: usize) -> BTreeSet<usize> {
     let others = || (0..operations.len()).filter(move |other| *other != position);
     let writes = || others().filter(|other| operations[*other].what != OperationKind::Read);
     let end = |other: &usize| operations[*other].ended.map_or(u64::MAX, |(time, _)| time);
+
     let wrote_response = |other: &usize| {
         let written = match operations[*other] {
             Operation { what: OperationKind::Put(value) | OperationKind::Set(value), .. } => {
@@ -91,6 +101,7 @@ fn relevant(operations: &[Operation], position: usize) -> BTreeSet<usize> {
         });
         written == found
     };
+
     let mut relevant = BTreeSet::new();
     relevant.extend(writes().rfind(wrote_response));
     relevant.extend(writes().filter(|other| end(other) < begun).max_by_key(end));
@@ -109,6 +120,7 @@ fn describe_operation(operation: &Operation, details: Option<Details>) -> String
         OperationKind::Clear => ("clear", String::new()),
         OperationKind::Read => ("read", String::new()),
     };
+
     let (request, start, end) = match details {
         Some((Request { number, client, keyword, member, micros }, end)) => (
             format!("client {client}'s {keyword}{operand} at member {member} (op {number}, "),
@@ -121,6 +133,7 @@ fn describe_operation(operation: &Operation, details: Option<Details>) -> String
             operation.ended.map(|(time, _)| format!("event {time}")),
         ),
     };
+
     match end.zip(operation.ended) {
         Some((end, (_, response))) => format!("{request}{start} to {end}) returned {response}"),
         None => format!("{request}from {start}) got no response"),

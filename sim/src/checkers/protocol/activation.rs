@@ -4,10 +4,13 @@
 use crate::checkers::replication::is_quorum;
 use crate::checkers::{Check, ensure};
 use crate::common::excuse::Excuse;
+use crate::common::units::MILLIS_PER_SECOND;
 use holm_raft_core::probe::View;
 use holm_raft_core::{Index, Raft, Term};
 
 const NAME: &str = "witness becomes active on time";
+/// The election timeouts without a quorum of data voters after which the witness is activated.
+const ACTIVATION_TIMEOUTS: u64 = 2;
 /// The ticks by which this checker may lag behind the core.
 const TOLERANCE_TICKS: u64 = 3;
 /// Entries in transit may postpone the activation by this time, plus twice their transmission time.
@@ -18,8 +21,8 @@ const BYTES_PER_SECOND_MIN: u64 = 8_000;
 /// A leader's state at its previous tick.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Activation {
-    /// The term, and the index of the configuration.
-    period: (Term, Index),
+    term: Term,
+    configuration_index: Index,
     is_active: bool,
     committed: Index,
     timeout: u64,
@@ -36,44 +39,76 @@ pub(super) struct Activation {
 }
 
 impl Activation {
+    /// Checks that a leader switches the witness's mode neither too early nor too late.
+    /// `longest_timeout` is the longest recent election timeout, in ticks.
     pub(super) fn check_tick(&mut self, raft: &Raft, longest_timeout: u64) -> Check {
         let Some(witness) = raft.witness_status() else { return Ok(()) };
-        let (status, me, before) = (raft.status_summary(), View(raft).config().me.node, *self);
+        let status = raft.status_summary();
         let (index, configuration) = raft.configuration_at(status.last.index);
-        (self.period, self.is_active) = ((status.term, index), witness.is_active);
-        (self.committed, self.timeout) = (status.committed, raft.effective_election_ticks().into());
+
+        let before = *self;
+        self.term = status.term;
+        self.configuration_index = index;
+        self.is_active = witness.is_active;
+        self.committed = status.committed;
+        self.timeout = raft.effective_election_ticks().into();
         self.data_round = data_round(View(raft));
-        let is_silent = self.data_round <= before.data_round && status.term == before.period.0;
+
+        // One reason for an activation: no quorum of data voters acknowledges a new heartbeat.
+        let is_silent = self.data_round <= before.data_round && status.term == before.term;
         self.silent_ticks = if is_silent { before.silent_ticks + 1 } else { 0 };
-        self.has_new_voters = is_silent && (before.has_new_voters || index != before.period.1);
+        self.has_new_voters =
+            is_silent && (before.has_new_voters || index != before.configuration_index);
+
+        // The other reason: entries wait, but the commit index does not advance.
         let is_waiting =
             before.committed == status.committed && status.committed < status.last.index;
         self.waiting_ticks = if is_waiting { before.waiting_ticks + 1 } else { 0 };
+
         // A new leader or a new configuration may switch the mode at once.
-        let is_settled = self.period == before.period && configuration.is_voter(witness.member);
-        let is_in_transit = View(raft).links().values().any(|it| it.is_sending || it.is_receiving);
+        let is_settled = status.term == before.term
+            && index == before.configuration_index
+            && configuration.is_voter(witness.member);
+
+        // Entries in transit on a slow link postpone the activation, for a limited time.
+        let is_in_transit =
+            View(raft).links().values().any(|link| link.is_sending || link.is_receiving);
         self.transit_millis += u64::from(is_in_transit) * View(raft).config().tick_millis;
         let is_postponed = is_in_transit
             && self.transit_millis <= TRANSIT_MARGIN_MILLIS + 2 * transmission_millis(View(raft));
         if !is_waiting || !is_settled || self.is_active {
-            (self.stalled_ticks, self.transit_millis) = (0, 0);
+            self.stalled_ticks = 0;
+            self.transit_millis = 0;
         } else if !Excuse::EntriesInTransit.applies_if(is_postponed) {
             self.stalled_ticks += 1;
         }
+
+        if is_settled {
+            self.check_timing(&before, View(raft), longest_timeout)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the timers justify the change of mode since the previous tick, or its absence.
+    fn check_timing(&self, before: &Self, view: View<'_>, longest_timeout: u64) -> Check {
         let (action, ticks, allowed) = match (before.is_active, self.is_active) {
             (false, true) if !before.has_new_voters => {
+                let shortest_timeout = self.timeout.min(before.timeout);
                 let earliest =
-                    (2 * self.timeout.min(before.timeout)).saturating_sub(TOLERANCE_TICKS);
+                    (ACTIVATION_TIMEOUTS * shortest_timeout).saturating_sub(TOLERANCE_TICKS);
                 ("activates", before.waiting_ticks.max(before.silent_ticks), earliest..=u64::MAX)
             }
             (true, false) => {
                 ("deactivates", before.silent_ticks, 0..=longest_timeout + TOLERANCE_TICKS)
             }
             _ => {
-                ("does not activate", self.stalled_ticks, 0..=2 * longest_timeout + TOLERANCE_TICKS)
+                let latest = ACTIVATION_TIMEOUTS * longest_timeout + TOLERANCE_TICKS;
+                ("does not activate", self.stalled_ticks, 0..=latest)
             }
         };
-        ensure((allowed.contains(&ticks) || !is_settled).into(), NAME, || {
+
+        ensure(allowed.contains(&ticks).into(), NAME, || {
+            let me = view.config().me.node;
             format!("member {me} {action} the witness after {ticks} ticks without the data voters")
         })
     }
@@ -83,7 +118,8 @@ impl Activation {
 fn transmission_millis(view: View<'_>) -> u64 {
     let times = view.followers().filter_map(|follower| {
         let rate = view.links().get(&follower.member.node)?.bytes_per_second.unwrap_or(0);
-        Some(view.bytes_after(follower.matched) * 1_000 / rate.max(BYTES_PER_SECOND_MIN))
+        let missing_bytes = view.bytes_after(follower.matched);
+        Some(missing_bytes * MILLIS_PER_SECOND / rate.max(BYTES_PER_SECOND_MIN))
     });
     times.max().unwrap_or(0)
 }
@@ -93,12 +129,14 @@ fn data_round(view: View<'_>) -> u64 {
     let configuration = view.0.configuration();
     let is_acknowledged = |round: &u64| {
         is_quorum(configuration, |id| {
-            let follower = view.followers().find(|it| it.member == id);
-            !configuration.is_witness(id) && follower.is_none_or(|it| it.round >= *round)
+            let follower = view.followers().find(|follower| follower.member == id);
+            !configuration.is_witness(id)
+                && follower.is_none_or(|follower| follower.round >= *round)
         })
     };
+
     view.followers()
-        .map(|it| it.round)
+        .map(|follower| follower.round)
         .chain(view.round())
         .filter(is_acknowledged)
         .max()

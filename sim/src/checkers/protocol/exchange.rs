@@ -15,39 +15,68 @@ const DELAY_TIMEOUTS_MAX: u64 = 3;
 const PAST_TERMS_MAX: usize = 64;
 
 impl Validator {
+    /// Validates a step of the exchange of reports, by which members detect a reverted disk.
     pub(super) fn exchange(&mut self, me: Id, view: View<'_>) -> Check {
+        self.remember_bounds(me, view)?;
+
+        let connections: Vec<_> =
+            view.connections().map(|(peer, connection)| (self.id(peer), connection)).collect();
+        self.update_connections(me, &connections)?;
+        self.finish_polls(me, view, &connections)
+    }
+
+    /// Validates each changed bound: the votes and acknowledgements that `me` remembers of a peer.
+    fn remember_bounds(&mut self, me: Id, view: View<'_>) -> Check {
         for (member, bound) in view.bounds() {
             let peer = self.id(member);
             if self.processes[me].bounds.insert(peer, bound) != Some(bound) {
                 let result = self.take(me, Action::Remember(peer, self.bound(peer, bound)));
-                let is_replaced = self.members[peer + 1..].iter().any(|it| it.node == member.node);
+                let is_replaced =
+                    self.members[peer + 1..].iter().any(|later| later.node == member.node);
                 if !Excuse::ReplacedIncarnation.applies_if(result.is_err() && is_replaced) {
                     result?;
                 }
             }
         }
-        let current: Vec<_> = view.connections().map(|(peer, it)| (self.id(peer), it)).collect();
-        let find = |id: Id| current.iter().find(|(peer, _)| *peer == id).map(|(_, it)| it);
-        while let Some(&peer) =
-            self.processes[me].connections.keys().find(|it| find(**it).is_none())
-        {
+        Ok(())
+    }
+
+    /// Disconnects and connects peers in the specification, so that it has the `current` ones.
+    fn update_connections(&mut self, me: Id, current: &[(Id, probe::Connection)]) -> Check {
+        let is_closed = |id: &&Id| current.iter().all(|(peer, _)| peer != *id);
+        while let Some(&peer) = self.processes[me].connections.keys().find(is_closed) {
             self.processes[me].connections.remove(&peer);
             self.take(me, Action::Disconnect(peer))?;
         }
-        for &(peer, probe::Connection { first_round, .. }) in &current {
+
+        // A peer that has reconnected has a new first round.
+        for &(peer, probe::Connection { first_round, .. }) in current {
             if self.processes[me].connections.insert(peer, first_round) != Some(first_round) {
                 self.take(me, Action::Connect(peer))?;
             }
         }
+        Ok(())
+    }
+
+    /// Ends the specification's wait for each report that has arrived or timed out.
+    fn finish_polls(
+        &mut self,
+        me: Id,
+        view: View<'_>,
+        current: &[(Id, probe::Connection)],
+    ) -> Check {
         let millis = |ticks: u32| u64::from(ticks) * view.config().tick_millis;
         let timeout = POLL_TIMEOUT_MILLIS.max(millis(view.config().election_ticks));
         let is_delay_over = millis(view.waited_ticks()) >= DELAY_TIMEOUTS_MAX * timeout;
-        for &(peer, connection) in &current {
+
+        for &(peer, connection) in current {
             let awaited = self.spec.members[me].connections[&peer].awaited.keys();
             for from in awaited.copied().collect::<Vec<_>>() {
-                if find(from).is_some_and(|it| it.response_round >= connection.first_round) {
+                let sender = current.iter().find(|(id, _)| *id == from).map(|(_, sender)| sender);
+                if sender.is_some_and(|sender| sender.response_round >= connection.first_round) {
                     self.take(me, Action::ReceiveReport(from, peer))?;
-                    [me, peer].into_iter().try_for_each(|id| self.compare_bound(me, id))?;
+                    self.compare_bound(me, me)?;
+                    self.compare_bound(me, peer)?;
                 } else if millis(connection.age_ticks) >= timeout || (from == peer && is_delay_over)
                 {
                     self.take(me, Action::PollTimeout(from, peer))?;
@@ -60,8 +89,9 @@ impl Validator {
     /// Few members enter a new term before they learn of a rollback. So a copy of the core is told
     /// of an acknowledgement beyond the end of the term that it has just left.
     pub(super) fn try_past_bound(&self, me: Id, view: View<'_>, before: &Variables) -> Check {
-        let (term, index) =
-            (before.status.term, before.status.last.index.max(before.lost.index).next());
+        let term = before.status.term;
+        let index = before.status.last.index.max(before.lost.index).next();
+
         let stops = self.assumptions.world == World::Core
             || view.is_stopped_by((term, index))
             || Excuse::ManyTerms.applies_if(self.spec.members[me].past.len() > PAST_TERMS_MAX);
@@ -70,9 +100,11 @@ impl Validator {
         })
     }
 
+    /// Checks that the core's bound for the member `id` is at least that of the specification.
     fn compare_bound(&self, me: Id, id: Id) -> Check {
         let own = self.bound(id, self.processes[me].bounds.get(&id).copied().unwrap_or_default());
         let Bound { acknowledged, vote, committed } = self.spec.members[me].bound(id);
+
         let covers_vote = own.vote.map(|(term, _)| term) >= vote.map(|(term, _)| term);
         let covers = covers_vote && own.acknowledged >= acknowledged && own.committed >= committed;
         self.require(me, covers, "a member remembers all that its peers report", || {
@@ -80,12 +112,16 @@ impl Validator {
         })
     }
 
-    /// The core remembers only the candidate's node id, without the incarnation.
-    fn bound(&self, voter: Id, ((term, index), vote, committed): probe::Bound) -> Bound {
+    /// Converts a core's bound for `voter` to that of the specification.
+    fn bound(&self, voter: Id, bound: probe::Bound) -> Bound {
+        let ((term, index), vote, committed) = bound;
+
+        // The core remembers only the candidate's node id, without the incarnation.
         let vote = vote.map(|(term, node)| {
             let mut ids = (0..self.members.len()).filter(|id| self.members[*id].node == node);
             (term.0, ids.find(|id| self.spec.has_voted(term.0, voter, *id)).unwrap_or(Id::MAX))
         });
+
         Bound { acknowledged: (term.0, index.0), vote, committed: entry(committed) }
     }
 }

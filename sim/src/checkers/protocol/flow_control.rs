@@ -9,6 +9,8 @@ use std::ops::RangeInclusive;
 
 const PROMPT: &str = "a leader sends at once";
 const WINDOW: &str = "a leader respects the window";
+/// The core's size estimates may be off by one entry in this many, at each end of a range.
+const ENTRIES_PER_ESTIMATE_ERROR: u64 = 19;
 
 /// What a leader has sent in its term.
 #[derive(Default)]
@@ -29,21 +31,25 @@ struct Sent {
 }
 
 impl FlowControl {
+    /// Records what a leader sends in `ready`, and checks that it is not too much or too little.
     pub(super) fn check_ready(&mut self, view: View<'_>, ready: &Ready) -> Check {
         let Some(round) = view.round() else { return Ok(()) };
         let status = view.0.status_summary();
         if self.term != status.term {
             *self = Self { term: status.term, ..Self::default() };
         }
+
         let entries = ready.persist.iter().flat_map(|persist| &persist.entries);
         self.weights.extend(entries.map(|entry| (entry.id.index.0, entry.weight())));
+
         for outbound in &ready.send {
             match *outbound {
                 Outbound::Entries { to, prev, last, commit, .. } => {
                     let now = Sent { commit, round, is_probe: prev == last };
                     let before = self.sent.insert(to, now).unwrap_or_default();
-                    let mut recipient = pipelined(view).filter(|it| it.member == to);
-                    recipient.try_for_each(|it| self.check_append(view, it, before, now))?;
+                    for follower in pipelined(view).filter(|follower| follower.member == to) {
+                        self.check_append(view, follower, before, now)?;
+                    }
                 }
                 Outbound::Message(ref message) if let Body::Committed { commit } = message.body => {
                     self.sent.entry(message.to).or_default().commit = commit;
@@ -51,58 +57,76 @@ impl FlowControl {
                 _ => {}
             }
         }
-        pipelined(view).try_for_each(|follower| {
+
+        self.check_nothing_is_due(view)
+    }
+
+    /// Checks that the leader withholds no entry or commit index that it could send now.
+    fn check_nothing_is_due(&self, view: View<'_>) -> Check {
+        let status = view.0.status_summary();
+        for follower in pipelined(view) {
             let sent = self.sent.get(&follower.member).copied().unwrap_or_default();
             let is_due = if follower.matched == status.last.index {
                 sent.commit < status.committed
             } else {
                 !sent.is_probe && self.fits_window(view, follower, status.last.index)
             };
+
             let is_witness = view.0.configuration().is_witness(follower.member);
             ensure((!is_due || is_witness).into(), PROMPT, || {
-                let (me, to, next) = (view.config().me.node, follower.member.node, follower.next);
+                let me = view.config().me.node;
+                let to = follower.member.node;
                 format!(
                     "member {me} has committed {} of {} entries, but has sent member {to} only {} \
                      entries and the commit index {}",
                     status.committed,
                     status.last.index,
-                    next.prev(),
+                    follower.next.prev(),
                     sent.commit
                 )
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 
+    /// Checks that the append `now`, which follows `before`, respects the follower's window.
     fn check_append(&self, view: View<'_>, follower: Follower, before: Sent, now: Sent) -> Check {
-        let (me, to) = (view.config().me.node, follower.member.node);
+        let me = view.config().me.node;
+        let to = follower.member.node;
+
         if now.is_probe {
             return ensure((follower.round > before.round).into(), WINDOW, || {
                 format!("member {me} probes member {to}, although nothing indicates a loss")
             });
         }
-        let (first, last) = (follower.matched.0 + 1, follower.next.0 - 1);
-        let (bytes, appends) =
-            (self.bytes(first..=last).unwrap_or(0), follower.appends.unwrap_or(0));
+
+        let first = follower.matched.0 + 1;
+        let last = follower.next.0 - 1;
+        let bytes = self.bytes(first..=last).unwrap_or(0);
+        let appends = follower.appends.unwrap_or(0);
+
+        // A single entry may exceed the window.
         let (appends_max, bytes_max) = view.window(to);
-        ensure(
-            (appends <= appends_max && (bytes <= bytes_max || first == last)).into(),
-            WINDOW,
-            || {
-                format!(
-                    "member {me} has {appends} appends with {bytes} bytes in flight to member {to}"
-                )
-            },
-        )
+        let fits = appends <= appends_max && (bytes <= bytes_max || first == last);
+        ensure(fits.into(), WINDOW, || {
+            format!("member {me} has {appends} appends with {bytes} bytes in flight to member {to}")
+        })
     }
 
     /// Whether a follower's next entry exists, and is certain to fit into the configured window.
     fn fits_window(&self, view: View<'_>, follower: Follower, last: Index) -> bool {
-        let (Follower { matched, next, appends, .. }, config) = (follower, view.config());
+        let Follower { matched, next, appends, .. } = follower;
+        let config = view.config();
+
         // The core's size estimates may include this many more entries at each end.
-        let margin = (last.0 - matched.0) / 19 + 1;
+        let margin = (last.0 - matched.0) / ENTRIES_PER_ESTIMATE_ERROR + 1;
         let estimate =
             || self.bytes(matched.0.saturating_sub(margin)..=last.0.min(next.0 + margin));
-        let bytes_max = || config.inflight_bytes_max.min(view.window(follower.member.node).1);
+        let bytes_max = || {
+            let (_, window_bytes) = view.window(follower.member.node);
+            config.inflight_bytes_max.min(window_bytes)
+        };
+
         next <= last
             && appends < Some(config.inflight_appends_max)
             && (appends == Some(0) || estimate().is_some_and(|bytes| bytes <= bytes_max()))
@@ -111,7 +135,7 @@ impl FlowControl {
     /// Returns the size of these entries, if all have been written in this term.
     fn bytes(&self, indexes: RangeInclusive<u64>) -> Option<u64> {
         let are_known =
-            [indexes.start(), indexes.end()].iter().all(|it| self.weights.contains_key(it));
+            self.weights.contains_key(indexes.start()) && self.weights.contains_key(indexes.end());
         are_known.then(|| self.weights.range(indexes).map(|(_, weight)| weight).sum())
     }
 }

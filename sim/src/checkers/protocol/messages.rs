@@ -4,13 +4,29 @@
 use super::validator::{Validator, entry};
 use crate::checkers::Check;
 use crate::common::excuse::Excuse;
+use crate::common::units::MILLISECOND;
 use holm_raft_core::probe::{self, Variables, View};
 use holm_raft_core::{Ballot, Body, Boot, Cause, EntryId, Event, Index, MemberId, Message};
 use holm_raft_core::{NodeId, Outbound, RequestNumber};
 use holm_spec::{Action, Guard, Id, Role};
 
 pub(super) type ReadId = (MemberId, Boot, RequestNumber);
-pub(super) type Outputs<'a> = (&'a [Outbound], &'a [(RequestNumber, Option<Index>)]);
+
+/// The messages and the results of reads that a core has produced.
+#[derive(Clone, Copy)]
+pub(super) struct Outputs<'a> {
+    pub(super) messages: &'a [Outbound],
+    /// Each read with its read index, or with `None` if it was refused.
+    pub(super) reads: &'a [(RequestNumber, Option<Index>)],
+}
+
+impl<'a> Outputs<'a> {
+    /// Returns the outputs that the driver has not taken yet.
+    pub(super) fn in_outbox(view: View<'a>) -> Self {
+        let (messages, reads) = view.outbox();
+        Self { messages, reads }
+    }
+}
 
 /// The parts of the event being handled that the core's variables do not show.
 #[derive(Clone, Copy)]
@@ -23,6 +39,7 @@ pub(super) enum Input {
 }
 
 impl Validator {
+    /// Records the parts of an incoming message that the validation of the next step needs.
     pub(super) fn before_message(&mut self, me: Id, message: &Message) {
         let is_current = message.term.0 == self.spec.members[me].state.term;
         let input = match message.body {
@@ -37,8 +54,11 @@ impl Validator {
         self.processes[me].input = Some(input);
     }
 
+    /// Records the parts of an event that the validation of the next step needs.
     pub(super) fn before_event(&mut self, me: Id, view: View<'_>, event: &Event) -> Check {
-        let (member, boot) = (self.members[me], view.config().boot);
+        let member = self.members[me];
+        let boot = view.config().boot;
+
         match *event {
             Event::Form(_) => self.processes[me].input = Some(Input::Bootstrap),
             Event::Read { number } => self.on_read(me, (member, boot, number)),
@@ -55,6 +75,7 @@ impl Validator {
         Ok(())
     }
 
+    /// Records a leader's heartbeat round and commit index when a read first arrives.
     fn on_read(&mut self, me: Id, read: ReadId) {
         let member = &self.spec.members[me];
         if member.role == Role::Leader {
@@ -67,17 +88,21 @@ impl Validator {
     fn try_expired_lease(&mut self, me: Id, view: View<'_>, now: u64) -> Check {
         let is_over =
             self.spec.lease_read(me, self.clock(now), self.spec.members[me].commit).is_err();
-        if std::mem::replace(&mut self.processes[me].is_lease_over, is_over) || !is_over {
+        let was_over = std::mem::replace(&mut self.processes[me].is_lease_over, is_over);
+        if was_over || !is_over {
             return Ok(());
         }
-        let (mut copy, number) = (view.0.clone(), RequestNumber(u64::MAX));
+
+        let mut copy = view.0.clone();
+        let number = RequestNumber(u64::MAX);
         copy.handle(Event::ReadByLease { number, now });
-        match View(&copy).outbox().1.last() {
+        match Outputs::in_outbox(View(&copy)).reads.last() {
             Some(&(read, Some(index))) if read == number => self.lease_read(me, view, now, index),
             _ => Ok(()),
         }
     }
 
+    /// Validates the direct effect of an input: a bootstrap, a counted vote or a new match index.
     pub(super) fn after_input(
         &mut self,
         me: Id,
@@ -115,16 +140,20 @@ impl Validator {
         me: Id,
         view: View<'_>,
         input: Option<Input>,
-        (messages, reads): Outputs<'_>,
+        outputs: Outputs<'_>,
     ) -> Check {
-        let old =
-            std::mem::replace(&mut self.processes[me].validated, (messages.len(), reads.len()));
-        for outbound in messages.iter().skip(old.0) {
+        let Outputs { messages, reads } = outputs;
+        let process = &mut self.processes[me];
+        let old_messages = std::mem::replace(&mut process.validated_messages, messages.len());
+        let old_reads = std::mem::replace(&mut process.validated_reads, reads.len());
+
+        for outbound in messages.iter().skip(old_messages) {
             if let Outbound::Message(message) = outbound {
                 self.queued(me, input, message)?;
             }
         }
-        for &(number, index) in reads.iter().skip(old.1) {
+
+        for &(number, index) in reads.iter().skip(old_reads) {
             let read = (self.members[me], view.config().boot, number);
             match (index, input, self.processes[me].arrivals.remove(&read)) {
                 (None, ..) => {}
@@ -133,8 +162,9 @@ impl Validator {
                 }
                 (Some(index), _, Some(arrival)) => self.take(me, Action::Read(arrival, index.0))?,
                 (Some(index), _, None) => {
-                    let is_confirmed =
-                        self.confirmed_reads.remove(&read).is_some_and(|it| it <= index);
+                    // The read did not arrive at a leader, so it must have been forwarded to one.
+                    let confirmed = self.confirmed_reads.remove(&read);
+                    let is_confirmed = confirmed.is_some_and(|confirmed| confirmed <= index);
                     self.require(me, is_confirmed, "a leader confirms each read", || {
                         format!("serves a read at index {index}")
                     })?;
@@ -144,6 +174,7 @@ impl Validator {
         Ok(())
     }
 
+    /// Validates the decision behind a message that the core has put into its outbox.
     fn queued(&mut self, me: Id, input: Option<Input>, message: &Message) -> Check {
         let action = match (&message.body, input) {
             (&Body::PreVote { last }, _) => Action::PreVote(me, entry(last)),
@@ -153,7 +184,7 @@ impl Validator {
             (Body::TimeoutNow, _) => Action::Transfer(self.id(message.to)),
             // Round 0 only tells a stale leader the current term.
             (&Body::HeartbeatAck { round }, _) if round > 0 => {
-                let stated = probe::stated_promise(round).map(|millis| millis * 1_000);
+                let stated = probe::stated_promise(round).map(|millis| millis * MILLISECOND);
                 let number = message.body.round().and_then(|number| number.try_into().ok());
                 Action::Promise(
                     number.unwrap_or(0),
@@ -171,37 +202,49 @@ impl Validator {
                 None => return Ok(()),
             },
         };
+
         self.take(me, action)
     }
 
+    /// Validates a lease read at `index`. `now` is the leader's clock reading, in milliseconds.
     fn lease_read(&mut self, me: Id, view: View<'_>, now: u64, index: Index) -> Check {
+        /// Each of two clock readings is rounded down to a millisecond.
+        const ROUNDING_MILLIS: u64 = 2;
+
         let (time, reading) = self.processes[me].last_tick.unwrap_or((self.spec.now, now));
-        // Each reading is rounded down to a millisecond.
-        let is_fresh = self.clock((now + 2).saturating_sub(reading)) >= self.spec.now - time
+        let elapsed_max = self.clock((now + ROUNDING_MILLIS).saturating_sub(reading));
+        let is_fresh = elapsed_max >= self.spec.now - time
             || Excuse::ClockDrift.applies_if(self.assumptions.exceeds_drift);
         let action = Action::LeaseRead(self.clock(now), index.0);
         self.require(me, is_fresh, "a lease read uses a fresh clock reading", || {
             action.describe()
         })?;
-        let (guard, excuse) = (Guard::LeaseOfCurrentVoters, Excuse::LeaseWithoutPromises);
+
+        // If members exchange no promises, the latest leader's lease may rely on earlier voters.
         let term = self.spec.members[me].state.term;
         let is_latest = self.spec.leaderships.keys().all(|other| *other <= term);
         self.take(me, action.clone()).or_else(|violation| match view.promise() {
             None if is_latest => {
-                self.take_without(me, &action, &[guard], excuse).map_err(|_| violation)
+                let guards = [Guard::LeaseOfCurrentVoters];
+                self.take_without(me, &action, &guards, Excuse::LeaseWithoutPromises)
+                    .map_err(|_| violation)
             }
             _ => Err(violation),
         })
     }
 
     /// Validates a message that the driver passes to the network.
-    pub(super) fn sent(&mut self, me: Id, Message { to, term, body, .. }: &Message) -> Check {
-        let (to, term) = (self.id(*to), term.0);
+    pub(super) fn sent(&mut self, me: Id, message: &Message) -> Check {
+        let to = self.id(message.to);
+        let term = message.term.0;
+        let body = &message.body;
         let step = || format!("sends `{} {body}` of term {term} to #{to}", body.name());
+
         let action = match body {
             Body::Vote { last, cause } => {
-                let is_true = self.spec.candidacies.get(&(term, me)).is_some_and(|it| {
-                    it.log == entry(*last) && (it.is_transfer || *cause == Cause::Timeout)
+                let is_true = self.spec.candidacies.get(&(term, me)).is_some_and(|candidacy| {
+                    candidacy.log == entry(*last)
+                        && (candidacy.is_transfer || *cause == Cause::Timeout)
                 });
                 self.require(me, is_true, "a vote request describes its campaign", step)?;
                 Action::SendVote(term, me)
@@ -212,7 +255,8 @@ impl Validator {
                 Action::SendCommit(term, to, commit.0)
             }
             Body::Append { prev, entries, commit } => {
-                let (leader, last) = (&self.spec.members[me], entries.last().map(|it| it.id));
+                let leader = &self.spec.members[me];
+                let last = entries.last().map(|entry| entry.id);
                 let is_own = |id| self.spec.contains(leader.state.log, entry(id));
                 let is_current = term == leader.state.term && commit.0 <= leader.commit;
                 let is_true = is_current && is_own(*prev) && last.is_none_or(is_own);
@@ -220,15 +264,18 @@ impl Validator {
                 Action::Send(to, last.map_or(0, |last| last.index.0))
             }
             Body::Snapshot(chunk) => {
-                let (meta, last) = (&chunk.meta, entry(chunk.meta.last));
+                let meta = &chunk.meta;
+                let last = entry(meta.last);
                 let is_committed = self.spec.contains(self.spec.committed, last);
                 self.require(me, is_committed, "a snapshot holds only committed entries", step)?;
+
                 self.snapshots.insert((to, last));
-                let configuration = (meta.configuration_index, &meta.configuration);
-                return self.compare_configuration(me, last, configuration);
+                let index = meta.configuration_index;
+                return self.compare_configuration(me, last, index, &meta.configuration);
             }
             _ => return Ok(()),
         };
+
         self.take(me, action)
     }
 }

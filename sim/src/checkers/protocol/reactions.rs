@@ -1,6 +1,7 @@
 //! The specification says what a member may do. These checks say what it must do in response to an
 //! input. Timeouts and retries would hide such faults from the other checkers.
 
+use super::messages::Outputs;
 use crate::checkers::replication::is_quorum;
 use crate::checkers::{Check, ensure};
 use holm_raft_core::probe::View;
@@ -26,12 +27,15 @@ pub(super) struct Reactions {
     /// The latest proposal that each peer has forwarded.
     proposals: BTreeMap<MemberId, RequestNumber>,
     /// The term, the configuration's index and the durable index of a leader that waits for its
-    /// disk, and the ticks since one of them has changed.
-    stall: (Option<(Term, Index, Index)>, u32),
+    /// disk.
+    stall: Option<(Term, Index, Index)>,
+    /// The ticks since `stall` has changed.
+    stalled_ticks: u32,
     /// The latest term in which this member has begun a transfer.
     transferring_term: Term,
 }
 
+/// An input that requires a reaction.
 enum Input {
     Transfer(NodeId),
     UnsentRead(RequestNumber),
@@ -41,6 +45,7 @@ enum Input {
 }
 
 impl Reactions {
+    /// Records an event that requires a reaction, and checks a leader's disk at each tick.
     pub(super) fn before_event(&mut self, view: View<'_>, event: &Event) -> Check {
         match *event {
             Event::Transfer { to } => self.input = Some((Input::Transfer(to), 0)),
@@ -53,14 +58,19 @@ impl Reactions {
         Ok(())
     }
 
+    /// Records a message that requires a reaction, or that permits a later campaign.
     pub(super) fn before_message(&mut self, view: View<'_>, message: &Message) {
         let Message { from, term, .. } = *message;
         let input = match message.body {
             Body::PreVoted(Ballot::Granted) => {
                 let granted = self.pre_votes.entry(from.node).or_default();
-                return *granted = term.max(*granted);
+                *granted = term.max(*granted);
+                return;
             }
-            Body::TimeoutNow => return self.transferred_term = term,
+            Body::TimeoutNow => {
+                self.transferred_term = term;
+                return;
+            }
             Body::Append { prev, .. } => Input::Append(term, prev),
             Body::Read { .. } if view.round().is_none() && term == view.0.status_summary().term => {
                 Input::ReadAtNonLeader(from)
@@ -70,16 +80,23 @@ impl Reactions {
             }
             _ => return,
         };
-        self.input = Some((input, view.outbox().0.len()));
+
+        self.input = Some((input, Outputs::in_outbox(view).messages.len()));
     }
 
+    /// Checks that the member has reacted to the recorded input as it must.
     pub(super) fn after_step(&mut self, view: View<'_>) -> Check {
-        let Some((input, old)) = self.input.take() else { return Ok(()) };
-        let (me, configuration) = (view.config().me.node, view.0.configuration());
-        let response = match view.outbox().0.get(old) {
+        let Some((input, queued_before)) = self.input.take() else { return Ok(()) };
+        let me = view.config().me.node;
+        let configuration = view.0.configuration();
+
+        // A response is the first message that the step has queued.
+        let outbox = Outputs::in_outbox(view);
+        let response = match outbox.messages.get(queued_before) {
             Some(Outbound::Message(message)) => Some((message.term, &message.body)),
             _ => None,
         };
+
         match (input, response) {
             (Input::Transfer(to), _) if view.round().is_some() && to != me => {
                 let is_eligible = configuration.data_voters().any(|voter| voter == to);
@@ -90,7 +107,7 @@ impl Reactions {
                 )
             }
             (Input::UnsentRead(number), _) => {
-                ensure(view.outbox().1.contains(&(number, None)).into(), REFUSAL, || {
+                ensure(outbox.reads.contains(&(number, None)).into(), REFUSAL, || {
                     format!("member {me} does not refuse a read that it could not forward")
                 })
             }
@@ -103,6 +120,7 @@ impl Reactions {
             (Input::Append(term, prev), Some((own, &Body::Rejected { hint, .. })))
                 if own == term =>
             {
+                // The hint must name the last entry that can still match the leader's log.
                 let may_match = |id: EntryId| id.index <= prev.index && id.term <= prev.term;
                 let is_last = !view.entry(hint.index.next()).is_some_and(may_match);
                 let is_start = hint == view.0.status_summary().start;
@@ -125,7 +143,9 @@ impl Reactions {
 
     /// Checks a campaign that has just begun.
     pub(super) fn check_campaign(&self, view: View<'_>) -> Check {
-        let (me, term) = (view.config().me, view.0.status_summary().term);
+        let me = view.config().me;
+        let term = view.0.status_summary().term;
+
         let has_granted = |id: MemberId| id == me || self.pre_votes.get(&id.node) >= Some(&term);
         let is_allowed = view.config().pre_vote == Switch::Off
             || self.transferred_term.next() == term
@@ -137,18 +157,24 @@ impl Reactions {
 
     /// Checks that a leader with a stalled disk begins a transfer in time.
     fn check_stall(&mut self, view: View<'_>) -> Check {
-        let (status, config) = (view.0.status_summary(), view.config());
+        let status = view.0.status_summary();
+        let config = view.config();
         if view.transfer_target().is_some() {
             self.transferring_term = status.term;
         }
+
+        // The disk is stalled while entries are written, but the durable index does not advance.
         let (index, configuration) = view.0.configuration_at(status.last.index);
         let is_waiting =
             view.0.unwritten(status.durable.next()).is_none() && status.durable < status.last.index;
         let state =
             (is_waiting && index <= status.durable).then_some((status.term, index, status.durable));
-        self.stall =
-            (state, if state.is_some() && state == self.stall.0 { self.stall.1 + 1 } else { 0 });
-        let (me, ticks) = (config.me.node, self.stall.1);
+        let is_stalled = state.is_some() && state == self.stall;
+        self.stalled_ticks = if is_stalled { self.stalled_ticks + 1 } else { 0 };
+        self.stall = state;
+
+        let me = config.me.node;
+        let ticks = self.stalled_ticks;
         let is_due = ticks > config.stalled_write_ticks + TOLERANCE_TICKS
             && configuration.data_voters().any(|voter| voter != me);
         ensure((!is_due || self.transferring_term == status.term).into(), TRANSFER, || {

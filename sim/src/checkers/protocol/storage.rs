@@ -1,15 +1,22 @@
 //! Validates what a driver writes and syncs, and what a start recovers.
 
+use super::messages::Outputs;
 use super::validator::{Validator, entry};
 use crate::checkers::Check;
+use crate::common::units::{MILLISECOND, PERMILLE};
 use holm_raft_core::probe::View;
 use holm_raft_core::{Index, Persist};
 use holm_spec::{Action, Id, Time};
 
 impl Validator {
+    /// Validates the state that a member has recovered at its start.
     pub(super) fn start(&mut self, me: Id, view: View<'_>) -> Check {
         let now = view.variables();
-        let (record, lost, status) = (self.record(&now), entry(now.lost), now.status);
+        let status = now.status;
+        let record = self.record(&now);
+        let lost = entry(now.lost);
+
+        // The disk may have been replaced while the member was down.
         let previous = std::mem::take(&mut self.processes[me]);
         if self.reverted.remove(&self.members[me].node) {
             self.has_rollback = true;
@@ -19,6 +26,9 @@ impl Validator {
             self.bootstrap(me, view)?;
             self.take(me, Action::Write(record))?;
         }
+
+        // A newly recorded loss shows a corruption. So does a state that no crash can explain,
+        // if an earlier loss is still on record.
         let restart = Action::Restart(record, status.committed.0);
         if lost > self.spec.members[me].lost
             || (lost.index > 0 && self.spec.step(me, &restart).is_err())
@@ -26,17 +36,21 @@ impl Validator {
             self.take(me, Action::Corrupt(record.log, lost))?;
         }
         self.take(me, restart)?;
+
+        // The specification identifies a log by its last entry, so compare the earlier ones too.
         let mut expected = record.log;
         for index in (status.start.index.0..=record.log.index).rev() {
             expected = self.spec.prefix(expected, index);
             let is_same = view.entry(Index(index)).map(entry) == Some(expected);
             self.require(me, is_same, "log matching", || format!("recovers no entry {expected}"))?;
         }
+
         // The record is only as good as the time for which the new process refuses to vote.
         let wait = self.real_time(view, view.promise().map_or(0, |(_, ticks)| ticks));
         let recorded = self.spec.members[me].recorded_promise.max(self.promise(view)).min(wait);
         self.take(me, Action::RecordPromise(recorded.max(self.assumptions.implicit_promise)))?;
-        self.step(me, view, view.outbox())
+
+        self.step(me, view, Outputs::in_outbox(view))
     }
 
     pub(super) fn bootstrap(&mut self, me: Id, view: View<'_>) -> Check {
@@ -47,7 +61,7 @@ impl Validator {
 
     /// Returns the longest promise that the member may make with its current settings.
     pub(super) fn promise(&self, view: View<'_>) -> Time {
-        let stated = view.promise().map_or(0, |(millis, _)| millis * 1_000);
+        let stated = view.promise().map_or(0, |(millis, _)| millis * MILLISECOND);
         let kept = self.real_time(view, view.config().election_ticks);
         stated.min(kept).max(self.assumptions.implicit_promise)
     }
@@ -55,32 +69,40 @@ impl Validator {
     /// Returns the least real time that a number of ticks take. Two ticks may arrive at once.
     fn real_time(&self, view: View<'_>, ticks: u32) -> Time {
         let millis = u64::from(ticks.saturating_sub(2)) * view.config().tick_millis;
-        millis * 1_000_000 / (1_000 + self.assumptions.drift)
+        millis * MILLISECOND * PERMILLE / (PERMILLE + self.assumptions.drift)
     }
 
+    /// Validates a write, by applying its parts to the state that all earlier writes leave.
     pub(super) fn write(&mut self, me: Id, persist: &Persist) -> Check {
         let mut record = self.spec.members[me].written();
         if let Some(state) = persist.hard_state {
-            (record.term, record.vote) = (state.term.0, state.vote.map(|vote| self.id(vote)));
+            record.term = state.term.0;
+            record.vote = state.vote.map(|vote| self.id(vote));
         }
+
         if let Some(start) = persist.compact.map(|start| entry(start.id)) {
             let is_committed = self.spec.contains(self.spec.committed, start);
             self.require(me, is_committed, "a snapshot holds only committed entries", || {
                 format!("compacts its log up to {start}")
             })?;
-            record.log = if self.spec.contains(record.log, start) { record.log } else { start };
+            if !self.spec.contains(record.log, start) {
+                record.log = start;
+            }
         }
+
         if let Some(from) = persist.truncate {
             record.log = self.spec.prefix(record.log, from.prev().0);
             self.take(me, Action::Write(record))?;
         }
-        for next in persist.entries.iter().map(|it| entry(it.id)) {
+
+        for next in persist.entries.iter().map(|written| entry(written.id)) {
             let previous = std::mem::replace(&mut record.log, next);
             let follows = self.spec.prefix(next, next.index - 1) == previous;
             self.require(me, follows, "log matching", || {
                 format!("writes {next} after {previous}")
             })?;
         }
+
         self.take(me, Action::Write(record))
     }
 

@@ -7,6 +7,7 @@ use crate::checkers::replication::{check_transition, voter_halves};
 use crate::checkers::{Check, SPECIFICATION, Violation};
 use crate::common::coverage::World;
 use crate::common::excuse::Excuse;
+use crate::common::units::{MILLISECOND, PERMILLE};
 use bytes::Bytes;
 use holm_raft_core::probe::{self, Variables, View};
 use holm_raft_core::{Configuration, EntryId, Index, MemberId, NodeId, Ready};
@@ -54,8 +55,10 @@ pub(super) struct Process {
     /// The entry of the configuration that was last compared.
     configuration: Entry,
     pub(super) input: Option<Input>,
-    /// The numbers of messages and of read indexes in the outbox that have been validated.
-    pub(super) validated: (usize, usize),
+    /// The number of messages in the outbox that have been validated.
+    pub(super) validated_messages: usize,
+    /// The number of read indexes in the outbox that have been validated.
+    pub(super) validated_reads: usize,
     /// The leader's round and commit index at the arrival of each read.
     pub(super) arrivals: BTreeMap<ReadId, (usize, u64)>,
     /// The real time and the clock reading of the latest tick.
@@ -82,6 +85,7 @@ impl Validator {
         Self { spec, assumptions, counts: vec![0; Action::NAMES.len()], ..Self::default() }
     }
 
+    /// Returns a member's id in the specification, and adds the member if it is new.
     pub(super) fn id(&mut self, member: MemberId) -> Id {
         self.members.iter().position(|known| *known == member).unwrap_or_else(|| {
             self.members.push(member);
@@ -99,6 +103,7 @@ impl Validator {
             let guards = [Guard::PromiseIsKept, Guard::RecordCoversPromises];
             result = self.take_without(me, &action, &guards, Excuse::ClockDrift);
         }
+
         // Legal steps keep the invariants within the models' bounds. This checks them beyond.
         if result.is_ok()
             && (matches!(action, Action::Lead | Action::Restart(..))
@@ -108,9 +113,12 @@ impl Validator {
             self.has_second_history =
                 Excuse::EvidenceOutOfReach.applies_if(result.is_err() && self.may_diverge);
         }
+
         result.map_err(|rule| self.violation(me, &action.describe(), rule))
     }
 
+    /// Takes a step with `guards` switched off. If it succeeds, counts a use of `excuse`, the
+    /// documented limit of the guarantees that permits this.
     pub(super) fn take_without(
         &mut self,
         me: Id,
@@ -142,6 +150,8 @@ impl Validator {
             "#{me} {step}, against the rule \"{rule}\"; by the specification it has {state}, \
              committed to {commit}, and its disk has {disk}"
         );
+
+        // Higher ids come first, because `#1` is a prefix of `#10`.
         for (id, member) in self.members.iter().enumerate().rev() {
             says = says.replace(&format!("#{id}"), &format!("member {}", member.node));
         }
@@ -150,15 +160,18 @@ impl Validator {
 
     /// Validates everything that a core has done since the previous call.
     pub(super) fn step(&mut self, me: Id, view: View<'_>, outputs: Outputs<'_>) -> Check {
-        let (now, input) = (view.variables(), self.processes[me].input.take());
+        let now = view.variables();
+        let input = self.processes[me].input.take();
         self.after_input(me, view, input, &now)?;
         if self.processes[me].variables.as_ref() == Some(&now) {
             return self.outputs(me, view, input, outputs);
         }
+
         let before = self.processes[me].variables.replace(now).unwrap_or(now);
         if before.keeps_earlier_promise && !now.keeps_earlier_promise {
             self.take(me, Action::RecordPromise(self.promise(view)))?;
         }
+
         self.election_steps(me, &now)?;
         if self.spec.members[me].role == Role::Leader {
             self.leader_steps(me, view, &now)?;
@@ -166,10 +179,12 @@ impl Validator {
             self.follower_steps(me, view, &before, &now)?;
         }
         self.outputs(me, view, input, outputs)?;
+
         // A leader that resigns first commits and transfers its leadership.
         if self.spec.members[me].role == Role::Leader && now.status.role != "leader" {
             self.take(me, Action::StepDown)?;
         }
+
         self.compare(me, view, &now)?;
         if now.status.term > before.status.term {
             self.try_past_bound(me, view, &before)?;
@@ -177,29 +192,41 @@ impl Validator {
         check_transition(self.members[me], &before.status, &now.status)
     }
 
+    /// Validates the work that a core hands to its driver, which empties the outbox.
     pub(super) fn ready(&mut self, me: Id, view: View<'_>, ready: &Ready) -> Check {
-        self.step(me, view, (&ready.send, &ready.reads))?;
-        self.processes[me].validated = (0, 0);
-        ready.committed.as_ref().map_or(Ok(()), |range| self.take(me, Action::Apply(range.end().0)))
+        self.step(me, view, Outputs { messages: &ready.send, reads: &ready.reads })?;
+        self.processes[me].validated_messages = 0;
+        self.processes[me].validated_reads = 0;
+
+        if let Some(committed) = &ready.committed {
+            self.take(me, Action::Apply(committed.end().0))?;
+        }
+        Ok(())
     }
 
+    /// Takes the actions that lead to the term, the vote and the role that the core has `now`.
     fn election_steps(&mut self, me: Id, now: &Variables) -> Check {
         let Record { term, vote, .. } = self.record(now);
         if term != self.spec.members[me].state.term {
-            self.take(
-                me,
-                if vote == Some(me) { Action::Campaign } else { Action::EnterTerm(term) },
-            )?;
+            let action = if vote == Some(me) { Action::Campaign } else { Action::EnterTerm(term) };
+            self.take(me, action)?;
         }
-        if let Some(candidate) = vote.filter(|_| vote != self.spec.members[me].state.vote) {
+
+        if let Some(candidate) = vote
+            && vote != self.spec.members[me].state.vote
+        {
             self.take(me, Action::Grant(candidate))?;
         }
+
         match (&self.spec.members[me].role, now.status.role) {
             (Role::Follower | Role::Candidate(_), "leader") => {
                 // The only voter sends no request.
                 self.take(me, Action::SendVote(term, me))?;
+
                 // Each earlier leader is tested again for a lease.
-                self.processes.iter_mut().for_each(|it| it.is_lease_over = false);
+                for process in &mut self.processes {
+                    process.is_lease_over = false;
+                }
                 self.take(me, Action::Lead)
             }
             (Role::Candidate(_), "follower" | "pre-candidate") => self.take(me, Action::StepDown),
@@ -207,11 +234,13 @@ impl Validator {
         }
     }
 
+    /// Takes the actions that lead to the variables that a leader has `now`.
     fn leader_steps(&mut self, me: Id, view: View<'_>, now: &Variables) -> Check {
         let spec::Member { state: Record { term, log, .. }, commit, .. } = self.spec.members[me];
         if now.status.committed.0 != commit {
             self.take(me, Action::Commit(now.status.committed.0))?;
         }
+
         for index in log.index + 1..=now.status.last.index.0 {
             let action = match view.0.configuration_at(Index(index)) {
                 (at, next) if at.0 == index => {
@@ -221,11 +250,14 @@ impl Validator {
             };
             self.take(me, action)?;
         }
+
         let leadership = &self.spec.leaderships[&term];
-        let (round, previous_mode) = (leadership.rounds.len() as u64, leadership.witness_mode);
+        let round = leadership.rounds.len() as u64;
+        let previous_mode = leadership.witness_mode;
         if now.round > round {
             self.take(me, Action::Heartbeat(self.clock(view.clock_millis())))?;
         }
+
         let Some(witness) = now.witness else { return Ok(()) };
         let mode = if witness.is_active { WitnessMode::Active } else { WitnessMode::Standby };
         if mode != previous_mode {
@@ -234,6 +266,7 @@ impl Validator {
         if witness.is_redundant { self.take(me, Action::ReportRedundancy) } else { Ok(()) }
     }
 
+    /// Takes the actions that change a follower's variables from `before` to `now`.
     fn follower_steps(
         &mut self,
         me: Id,
@@ -241,27 +274,36 @@ impl Validator {
         before: &Variables,
         now: &Variables,
     ) -> Check {
-        let (last, commit) = (entry(now.status.last), now.status.committed);
+        let last = entry(now.status.last);
+        let commit = now.status.committed;
+
         if now.has_followed && !self.spec.members[me].has_followed {
             self.take(me, Action::Follow)?;
         }
+
+        // A new commit index at the end of a snapshot that was sent counts as its installation.
         if commit.0 != self.spec.members[me].commit
             && let Some(snapshot) = view.entry(commit).map(entry)
             && self.snapshots.contains(&(me, snapshot))
         {
             self.take(me, Action::Install(snapshot))?;
         }
+
         if last != self.spec.members[me].state.log {
             self.take(me, Action::Accept(last))?;
         }
-        if let Some((_, index)) =
-            now.acknowledgement.filter(|it| Some(*it) != before.acknowledgement)
+
+        // The member also acknowledges entries that it already had, which leaves its log unchanged.
+        if let Some((_, index)) = now.acknowledgement
+            && now.acknowledgement != before.acknowledgement
         {
             self.take(me, Action::Accept(self.spec.prefix(last, index.0)))?;
         }
+
         if commit.0 != self.spec.members[me].commit {
             self.take(me, Action::LearnCommit(commit.0))?;
         }
+
         if self.spec.members[me].is_repairing && entry(now.lost) < self.spec.members[me].lost {
             self.take(me, Action::FinishRepair)?;
         }
@@ -270,33 +312,41 @@ impl Validator {
 
     /// Compares the variables that the actions have not necessarily set.
     fn compare(&mut self, me: Id, view: View<'_>, now: &Variables) -> Check {
-        let (record, status) = (self.record(now), &now.status);
+        let record = self.record(now);
+        let status = &now.status;
         let is_same = record == self.spec.members[me].state;
         self.require(me, is_same, "only an action changes the state", || format!("has {record}"))?;
+
         let is_durable = status.durable.0 <= self.spec.durable(me);
         self.require(me, is_durable, "a durable entry survives any crash", || {
             format!("treats index {} as durable", status.durable)
         })?;
+
         let is_explained = !now.is_withdrawn || self.has_rollback;
         self.require(me, is_explained, "only a rollback raises an alarm", || "stops".to_owned())?;
         let is_passive = !now.is_withdrawn || status.role == "follower";
         self.require(me, is_passive, "an alarm ends any campaign or leadership", || {
             format!("is {}", status.role)
         })?;
-        let expected = self.spec.configuration(record.log).map_or_else(Entry::default, |it| it.0);
-        let index = view.0.configuration_at(Index(u64::MAX)).0;
+
+        // A comparison encodes the configuration, so skip it while nothing has changed.
+        let expected =
+            self.spec.configuration(record.log).map_or_else(Entry::default, |(entry, _)| *entry);
+        let (index, _) = view.0.configuration_at(Index(u64::MAX));
         let previous = std::mem::replace(&mut self.processes[me].configuration, expected);
         if previous == expected && index.0 == expected.index {
             return Ok(());
         }
-        self.compare_configuration(me, record.log, (index, view.0.configuration()))
+        self.compare_configuration(me, record.log, index, view.0.configuration())
     }
 
+    /// Checks that `configuration`, from the entry at `index`, is the latest one in `log`.
     pub(super) fn compare_configuration(
         &self,
         me: Id,
         log: Entry,
-        (index, configuration): (Index, &Configuration),
+        index: Index,
+        configuration: &Configuration,
     ) -> Check {
         let is_same = self.spec.configuration(log).is_some_and(|(entry, _)| {
             entry.index == index.0 && self.configurations[entry] == configuration.encode()
@@ -306,6 +356,7 @@ impl Validator {
         })
     }
 
+    /// Converts a core's term, vote and last entry to the specification's types.
     pub(super) fn record(&mut self, now: &Variables) -> Record {
         let vote = now.vote.map(|vote| self.id(vote));
         Record { term: now.status.term.0, vote, log: entry(now.status.last) }
@@ -314,12 +365,13 @@ impl Validator {
     /// Records the configuration of a new entry, and returns its voters.
     pub(super) fn voters(&mut self, entry: Entry, new: &Configuration) -> spec::Configuration {
         self.configurations.entry(entry).or_insert_with(|| new.encode());
-        let [old, new] = voter_halves(new).map(|half| half.iter().map(|it| self.id(*it)).collect());
+        let [old, new] =
+            voter_halves(new).map(|half| half.iter().map(|voter| self.id(*voter)).collect());
         spec::Configuration { old, new }
     }
 
     /// Converts a clock reading to the most real time that it can stand for, in microseconds.
     pub(super) const fn clock(&self, millis: u64) -> Time {
-        millis * 1_000_000 / (1_000 - self.assumptions.drift)
+        millis * MILLISECOND * PERMILLE / (PERMILLE - self.assumptions.drift)
     }
 }

@@ -68,6 +68,8 @@ const FAULTS_END: &str = "faults_end";
 /// The number of additional seeds per candidate once shrinking stalls. A failure may depend on a
 /// latency or timeout that the seed determines.
 const OTHER_SEEDS: u64 = 6;
+/// Another seed is the original one, XORed with a number below this.
+const SEED_VARIANTS: u64 = 1_000;
 /// The gap in microseconds that is left between two actions when they are moved closer together.
 const MIN_GAP_MICROS: u64 = 20_000;
 
@@ -92,19 +94,21 @@ pub fn shrink_with_progress<P: Schedule>(
     let outcome = run(plan.clone());
     let checker = outcome.violation?.checker;
     let mut shrinker = Shrinker { run, report, checker, tried: 0, tries_max, other_seeds: 0 };
+
     let mut plan = plan.clone();
     loop {
-        let before = (plan.clone(), shrinker.tried);
+        let before = plan.clone();
         shrinker.truncate(&mut plan, outcome.micros);
         shrinker.remove_actions(&mut plan);
         shrinker.remove_members(&mut plan);
         shrinker.disable_settings(&mut plan);
         shrinker.shorten_durations(&mut plan);
         shrinker.close_gaps(&mut plan);
+
         if shrinker.tried >= shrinker.tries_max {
             break;
         }
-        if plan == before.0 {
+        if plan == before {
             // No progress: retry once more with additional seeds per candidate, and stop when that
             // stalls too.
             if shrinker.other_seeds > 0 {
@@ -113,6 +117,7 @@ pub fn shrink_with_progress<P: Schedule>(
             shrinker.other_seeds = OTHER_SEEDS;
         }
     }
+
     let says = run(plan.clone()).violation?.says;
     Some(Shrunk { plan, checker, says, tried: shrinker.tried })
 }
@@ -124,6 +129,7 @@ impl<P: Schedule> Shrinker<'_, P> {
         if self.tried >= self.tries_max {
             return false;
         }
+
         self.tried += 1;
         let violation = (self.run)(plan.clone()).violation;
         violation.is_some_and(|violation| violation.checker == self.checker)
@@ -137,13 +143,15 @@ impl<P: Schedule> Shrinker<'_, P> {
         if candidate == *plan || self.tried >= self.tries_max {
             return false;
         }
+
         for retry in 0..=self.other_seeds {
             (self.report)(ShrinkProgress { tried: self.tried, actions: plan.happenings().len() });
             if retry > 0 {
                 let Some(seed) = candidate.value("seed") else { return false };
                 // Derive another seed from the try counter, which `still_fails` increments.
-                *seed ^= self.tried % 1_000;
+                *seed ^= self.tried % SEED_VARIANTS;
             }
+
             if self.still_fails(&candidate) {
                 *plan = candidate;
                 return true;
@@ -156,6 +164,7 @@ impl<P: Schedule> Shrinker<'_, P> {
     /// failure, and to cut the fault injection phase to an eighth, a quarter or a half.
     fn truncate(&mut self, plan: &mut P, micros: u64) {
         self.try_change(plan, |plan| plan.happenings().retain(|(time, _)| *time <= micros));
+
         for divisor in [8, 4, 2] {
             self.try_change(plan, |plan| {
                 let Some(end) = plan.value(FAULTS_END) else { return };
@@ -174,7 +183,10 @@ impl<P: Schedule> Shrinker<'_, P> {
             let mut index = 0;
             while index < plan.happenings().len() {
                 let end = (index + chunk_len).min(plan.happenings().len());
-                if !self.try_change(plan, |plan| drop(plan.happenings().drain(index..end))) {
+                let is_removed = self.try_change(plan, |plan| {
+                    plan.happenings().drain(index..end);
+                });
+                if !is_removed {
                     index = end;
                 }
             }
@@ -216,6 +228,7 @@ impl<P: Schedule> Shrinker<'_, P> {
                 // A caller's schedule may be unsorted, or have actions after the end of the faults.
                 let gap = actions[index].0.saturating_sub(previous_time);
                 let shift = gap.saturating_sub(MIN_GAP_MICROS) / divisor;
+
                 // Leave short gaps alone. The end of the faults moves together with the actions.
                 let moved = gap > 2 * MIN_GAP_MICROS
                     && self.try_change(plan, |plan| {
@@ -237,6 +250,8 @@ impl<P: Schedule> Shrinker<'_, P> {
     fn shorten_durations(&mut self, plan: &mut P) {
         for index in 0..plan.happenings().len() {
             let Some(duration) = P::lasting(&plan.happenings()[index].1) else { continue };
+
+            // The shortest durations are reserved: they mark a fault as persistent.
             let is_transient = |micros: &u64| Target::of_duration(*micros).is_none();
             for shorter in [duration / 4, duration / 2].into_iter().filter(is_transient) {
                 let shorter = P::shortened(&plan.happenings()[index].1, shorter);
