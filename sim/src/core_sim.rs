@@ -41,6 +41,7 @@ pub use crate::common::outcome::{Outcome, Tracing};
 pub use crate::common::schedule::Mode;
 use crate::common::schedule::shrink as shrinking;
 use crate::common::schedule::shrink::Shrunk;
+use crate::common::units::MILLISECOND;
 use crate::common::{active_member, excuse};
 pub use crate::compat::in_core_sim::*;
 use crate::trace::{Place, Trace, TraceEvent};
@@ -51,7 +52,7 @@ use holm_raft_core::{Configuration, Index, MemberId, Message, NodeId, StatusSumm
 use member::{Effects, Job, Member};
 use network::Network;
 use plan::Plan;
-use random::RandomStreams;
+use random::{MEMBER_STREAMS, RandomStreams};
 use search::Situations;
 use slab::Slab;
 use std::cell::RefCell;
@@ -61,6 +62,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 pub use topology::FixedTopology;
 use witness::WitnessHistory;
+
+/// The time of the simulated operator's first periodic check.
+const FIRST_OPERATOR_TICK: u64 = 500 * MILLISECOND;
 
 /// Generates the plan for `seed` and runs it.
 #[must_use]
@@ -171,7 +175,9 @@ struct Simulation {
     protocol: Rc<RefCell<Protocol>>,
     coverage: Coverage,
     /// The latest configuration that any member has applied.
-    configuration: (Index, Configuration),
+    configuration: Configuration,
+    /// The log index of that configuration.
+    configuration_index: Index,
     /// The members that lost their disks, each with its log at that time.
     lost_disks: Vec<(MemberId, LogModel)>,
     /// The indexes of the plan's faults that are currently active.
@@ -198,15 +204,17 @@ impl Simulation {
     /// Creates a run of `plan` at time 0, with all members stopped. `guests` creates replicas of
     /// the application's state machine, if the run tests one.
     fn new(plan: Plan, tracing: Tracing, guests: Option<Arc<dyn GuestFactory>>) -> Self {
-        let mut streams = RandomStreams::new(&plan, 3, plan.islands.len());
+        let mut streams = RandomStreams::new(&plan, MEMBER_STREAMS, plan.islands.len());
         let members: Vec<Member> = (0..plan.islands.len())
             .map(|member_idx| {
                 Member::new(member_idx, &plan, streams.stream(member_idx, 0).next(), guests.clone())
             })
             .collect();
+
         let count = members.len();
         let network = Network::new(&plan);
         let trace = if tracing == Tracing::Kept { Trace::recording() } else { Trace::default() };
+
         Self {
             now: 0,
             streams,
@@ -228,7 +236,8 @@ impl Simulation {
             checkers: Checkers::default(),
             protocol: Rc::new(Protocol::new(plan.settings.assumptions()).into()),
             coverage: Coverage::default(),
-            configuration: (Index(0), Configuration::default()),
+            configuration: Configuration::default(),
+            configuration_index: Index(0),
             lost_disks: Vec::new(),
             active_faults: BTreeSet::new(),
             links_flapped_down: BTreeSet::new(),
@@ -254,24 +263,28 @@ impl Simulation {
     /// Times are in microseconds.
     fn begin(&mut self) {
         self.trace_header();
+
         let voters = usize::try_from(self.plan.settings.voters).expect("bounded by the settings");
-        let initial = self.members.iter().take(voters).map(Member::as_raft_member);
-        let witness = self.plan.witness().map(NodeId);
-        let initial =
-            witness.into_iter().fold(Configuration::new(initial), Configuration::with_witness);
-        self.configuration = (Index(0), initial.clone());
+        let founders = self.members.iter().take(voters).map(Member::as_raft_member);
+        let mut initial = Configuration::new(founders);
+        if let Some(witness) = self.plan.witness() {
+            initial = initial.with_witness(NodeId(witness));
+        }
+        self.configuration = initial.clone();
+
         for member_idx in 0..self.members.len() {
             self.start(member_idx);
             if member_idx < voters {
                 self.handle(member_idx, holm_raft_core::Event::Form(initial.clone()));
             }
         }
+
         for action_idx in 0..self.plan.happenings.len() {
-            let time = self.plan.happenings[action_idx].0;
+            let (time, _) = self.plan.happenings[action_idx];
             self.schedule_at(time, SimEvent::BeginAction(action_idx));
         }
         self.schedule_at(self.plan.settings.faults_end, SimEvent::EndFaults);
-        self.schedule_at(500_000, SimEvent::OperatorTick);
+        self.schedule_at(FIRST_OPERATOR_TICK, SimEvent::OperatorTick);
     }
 
     /// Records the header of the trace: the seed, the topology and the start of the safety phase.
@@ -292,13 +305,15 @@ impl Simulation {
     }
 
     fn run(self) -> Outcome {
-        self.run_observed().0
+        let (outcome, _) = self.run_observed();
+        outcome
     }
 
     /// Runs the simulation to its end. Returns the outcome, and the situation coverage if it was
     /// recorded.
     fn run_observed(mut self) -> (Outcome, Option<Situations>) {
         excuse::reset();
+
         // A panic in the core or the log counts as an invariant violation.
         let result = catch_panic(|| {
             self.begin();
@@ -307,6 +322,7 @@ impl Simulation {
         if let Err(violation) = result {
             self.record_violation(violation);
         }
+
         let situations = self.situations.take();
         (self.finish(), situations)
     }
@@ -321,8 +337,11 @@ impl Simulation {
             self.events += 1;
             self.protocol.borrow_mut().set_time(time);
             self.dispatch(event);
+
             let violation = self.protocol.borrow().violation.clone();
-            violation.into_iter().for_each(|violation| self.record_violation(violation));
+            if let Some(violation) = violation {
+                self.record_violation(violation);
+            }
         }
     }
 
@@ -347,6 +366,7 @@ impl Simulation {
                     self.backlogs[member_idx].push(event);
                     return;
                 }
+
                 let DiskJob { member_idx, job } = self.jobs.remove(slot);
                 let _scope = active_member::enter(member_idx);
                 job();
@@ -369,37 +389,44 @@ impl Simulation {
         }
     }
 
-    /// Runs the final checks and builds the run's outcome. The clients' history must be
-    /// linearizable, log time must not have run too fast, and at least two entries must have been
-    /// committed.
-    fn finish(mut self) -> Outcome {
+    /// Runs the final checks. The clients' history must be linearizable, log time must not have run
+    /// too fast, and at least two entries must have been committed.
+    fn check_whole_run(&mut self) {
         if self.violation.is_none()
             && let Err(violation) = self.checkers.history.check()
         {
             self.record_violation(violation);
         }
-        // Allow twice the simulated time, converted from microseconds to milliseconds, plus all
-        // clock jumps.
-        if let Err(violation) =
-            self.checkers.committed.check_log_time(self.now / 500 + self.clock_jumps_millis)
-        {
+
+        // Allow twice the simulated time, plus all clock jumps.
+        let log_millis_max = self.now / (MILLISECOND / 2) + self.clock_jumps_millis;
+        if let Err(violation) = self.checkers.committed.check_log_time(log_millis_max) {
             self.record_violation(violation);
         }
-        let (operations, completed) = self.checkers.history.counts();
+
         let has_committed = self.checkers.committed.last().0 >= 2;
         if self.violation.is_none() && !has_committed && !self.is_beyond_witness_limit() {
             let message = "nothing was committed in the whole run".to_owned();
             self.record_violation(Violation { checker: "progress", says: message });
         }
+    }
+
+    /// Runs the final checks and builds the run's outcome.
+    fn finish(mut self) -> Outcome {
+        self.check_whole_run();
+        if let Some(Violation { checker, says }) = &self.violation {
+            self.trace.record(self.now, || TraceEvent::Violation { checker, says: says.clone() });
+        }
+
         if self.plan.settings.is_wide_area() {
             self.coverage.count_event("wide-area runs");
         }
         self.coverage.count_pairs();
-        if let Some(Violation { checker, says }) = &self.violation {
-            self.trace.record(self.now, || TraceEvent::Violation { checker, says: says.clone() });
-        }
+
         self.protocol.borrow().count_steps(&mut self.coverage);
         excuse::collect(&mut self.coverage);
+
+        let (operations, completed) = self.checkers.history.counts();
         Outcome {
             seed: self.plan.settings.run_seed(),
             commits: self.checkers.committed.last().0,

@@ -203,15 +203,22 @@ pub fn check<P: Protocol>(seeds: Range<u64>) -> Result<u64, Box<Failure>> {
     let mut commits = 0;
     for seed in seeds {
         let plan = plan(seed);
-        commits += replay::<P>(&plan).map_err(|violation| {
-            Box::new(match shrink::<P>(&plan, SHRINK_TRIES) {
-                Some(Shrunk { plan, checker, says, .. }) => {
-                    Failure { seed, violation: Violation { checker, says }, plan }
-                }
-                // The protocol is not deterministic.
-                None => Failure { seed, violation, plan },
-            })
-        })?;
+        let violation = match replay::<P>(&plan) {
+            Ok(count) => {
+                commits += count;
+                continue;
+            }
+            Err(violation) => violation,
+        };
+
+        let failure = match shrink::<P>(&plan, SHRINK_TRIES) {
+            Some(Shrunk { plan, checker, says, .. }) => {
+                Failure { seed, violation: Violation { checker, says }, plan }
+            }
+            // The protocol is not deterministic.
+            None => Failure { seed, violation, plan },
+        };
+        return Err(Box::new(failure));
     }
     Ok(commits)
 }

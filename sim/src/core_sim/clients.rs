@@ -7,7 +7,7 @@ use super::liveness::PROBE_CLIENT;
 use super::member::ClientResponse;
 use super::network::index_of_member;
 use super::{SimEvent, Simulation};
-use crate::checkers::linearizable::{Handle, OperationKind as Does};
+use crate::checkers::linearizable::{Handle, OperationKind};
 use crate::checkers::reads::ReadMethod;
 use crate::checkers::{Check, linearizable};
 use crate::common::active_member;
@@ -34,13 +34,20 @@ pub(super) struct Clients {
     operations: u64,
     /// The id of the latest attempt by any client.
     attempts: u64,
-    /// For each member, the requests to its current process: the request number at that member, the
-    /// client and the attempt id.
-    requests_by_member: Vec<Vec<(RequestNumber, u64, u64)>>,
+    /// For each member, the requests to its current process, in order.
+    requests_by_member: Vec<Vec<SentRequest>>,
     /// The simulated time at which a request last completed.
     pub(super) last_completed_at: u64,
     /// The clients of the guest, if the run has a guest.
     guest_clients: Option<Box<dyn GuestClients>>,
+}
+
+/// An attempt that a client has sent to a member.
+struct SentRequest {
+    /// The request number at that member.
+    number: RequestNumber,
+    client: u64,
+    attempt: u64,
 }
 
 #[derive(Default)]
@@ -90,7 +97,8 @@ impl InFlightRequest {
     /// Names the request, for a failure message.
     fn describe(&self, client: u64) -> String {
         let Self { operation, kind, key, .. } = *self;
-        format!("client {client}'s {} of key {key} (op {operation})", describe(kind).0)
+        let (keyword, _) = describe(kind);
+        format!("client {client}'s {keyword} of key {key} (op {operation})")
     }
 }
 
@@ -126,8 +134,8 @@ impl Simulation {
     }
 
     /// Starts the next queued request of `client`, unless the client has one in flight, and records
-    /// the request in the linearizability history. If the run has a guest, each write also carries
-    /// a command for the guest.
+    /// the request in the linearizability history. If the run tests an application's state machine
+    /// (the guest), each write also carries a command for the guest.
     fn send_next(&mut self, client: u64) {
         let clients = &mut self.clients;
         let Some(state) = clients.clients.get_mut(&client) else { return };
@@ -135,47 +143,52 @@ impl Simulation {
             return;
         }
         let Some(action) = state.queue.pop_front() else { return };
+
         let mut write = |what, key, value| {
             state.commands += 1;
             let number = state.commands;
             Request::Write(Command { client, number, what, key, value })
         };
-        let (kind, key, member_idx, operation_kind) = match action {
-            Action::Put { key, value, at: member_idx, .. } => {
-                (write(Write::Put, key, value), key, member_idx, Does::Put(value))
+        let (kind, key, member, operation_kind) = match action {
+            Action::Put { key, value, at, .. } => {
+                (write(Write::Put, key, value), key, at, OperationKind::Put(value))
             }
-            Action::AddTo { key, value, at: member_idx, .. } => {
-                (write(Write::Add, key, value), key, member_idx, Does::Add(value))
+            Action::AddTo { key, value, at, .. } => {
+                (write(Write::Add, key, value), key, at, OperationKind::Add(value))
             }
-            Action::Read { key, at: member_idx, .. } => {
-                (Request::Read(ReadMethod::Round), key, member_idx, Does::Read)
+            Action::Read { key, at, .. } => {
+                (Request::Read(ReadMethod::Round), key, at, OperationKind::Read)
             }
-            Action::LeaseRead { key, at: member_idx, .. } => {
-                (Request::Read(ReadMethod::Lease), key, member_idx, Does::Read)
+            Action::LeaseRead { key, at, .. } => {
+                (Request::Read(ReadMethod::Lease), key, at, OperationKind::Read)
             }
             _ => return,
         };
-        if let (Request::Write(command), Some(guest_clients)) = (&kind, &mut clients.guest_clients)
+
+        if let Request::Write(command) = &kind
+            && let Some(guest_clients) = &mut clients.guest_clients
         {
             let _scope = active_member::leave();
             match guest_clients.next_command(command) {
                 Ok(guest_command) => state.guest_command = Some(guest_command),
                 Err(violation) => return self.record_client_violation(violation),
             }
+
             let message = || format!("client {client} {}", guest_clients.describe_latest(client));
             // `Said` is a log line in the trace, and node 0 stands for the simulator itself.
             self.trace.record(self.now, || TraceEvent::Said { node: 0, says: message() });
         }
+
         // After the faults have ended, prefer the member at which a retried request last succeeded.
-        let member_idx = state
-            .preferred
-            .filter(|_| self.faults_ended)
-            .unwrap_or_else(|| index_of_member(member_idx));
+        let preferred = state.preferred.filter(|_| self.faults_ended);
+        let member_idx = preferred.unwrap_or_else(|| index_of_member(member));
+
         clients.operations += 1;
+        let (keyword, _) = describe(kind);
         let request = linearizable::Request {
             number: clients.operations,
             client,
-            keyword: describe(kind).0,
+            keyword,
             member: member_idx as u64 + 1,
             micros: self.now,
         };
@@ -194,6 +207,7 @@ impl Simulation {
             clock: 0,
             retries: 0,
         });
+
         self.send_request(client);
     }
 
@@ -204,34 +218,36 @@ impl Simulation {
         let min_read_index = self.checkers.fresh_reads.required_index();
         let clients = &mut self.clients;
         let Some(state) = clients.clients.get_mut(&client) else { return };
-        let (guest_command, Some(current)) = (state.guest_command.clone(), &mut state.current)
-        else {
-            return;
-        };
+        let guest_command = state.guest_command.clone();
+        let Some(current) = &mut state.current else { return };
+
         clients.attempts += 1;
         let member = &mut self.members[current.member_idx];
-        (current.attempt, current.min_read_index) = (clients.attempts, min_read_index);
-        (current.number, current.boot) = (member.next_request(), member.boots);
+        current.attempt = clients.attempts;
+        current.min_read_index = min_read_index;
+        current.number = member.next_request();
+        current.boot = member.boots;
+        current.clock = member.clock.millis(self.now);
+
         // Simplified runs number requests globally instead of per process.
         if self.plan.settings.is_simplified() {
             current.number = RequestNumber(clients.attempts);
         }
-        current.clock = member.clock.millis(self.now);
+
+        // The member's response names only the request number.
         if clients.requests_by_member.len() <= current.member_idx {
             clients.requests_by_member.resize_with(current.member_idx + 1, Vec::new);
         }
-        clients.requests_by_member[current.member_idx].push((
-            current.number,
-            client,
-            current.attempt,
-        ));
-        let InFlightRequest { operation, kind, key, member_idx, attempt, .. } = *current;
-        let InFlightRequest { number, clock, retries, .. } = *current;
+        let sent = SentRequest { number: current.number, client, attempt: current.attempt };
+        clients.requests_by_member[current.member_idx].push(sent);
+
+        let request = *current;
         current.retries += 1;
-        let doublings = (current.timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
+
+        // `Asks` is the trace event for a client request; `again` counts the earlier attempts.
+        let InFlightRequest { operation, kind, key, member_idx, attempt, retries, .. } = request;
         let (what, value) = describe(kind);
         let node = member_idx as u64 + 1;
-        // `Asks` is the trace event for a client request; `again` counts the earlier attempts.
         self.trace.record(self.now, || TraceEvent::Asks {
             op: operation,
             client,
@@ -241,16 +257,32 @@ impl Simulation {
             at: node,
             again: retries,
         });
+
+        let doublings = (request.timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
         let timeout = TIMEOUT_MICROS << doublings;
         self.schedule_for_client(timeout, SimEvent::ClientTimeout(client, attempt));
+
+        self.deliver_request(client, &request, guest_command);
+    }
+
+    /// Passes an attempt to its member's core. The attempt is lost if the member is down or paused.
+    fn deliver_request(
+        &mut self,
+        client: u64,
+        request: &InFlightRequest,
+        guest_command: Option<Bytes>,
+    ) {
+        let InFlightRequest { kind, member_idx, attempt, number, clock, .. } = *request;
         if !self.members[member_idx].is_up() {
             return;
         }
+
         // A witness's driver refuses requests, because the core may not know its kind yet.
         if self.members[member_idx].is_witness {
             return self
                 .schedule_for_client(BACKOFF_MICROS, SimEvent::ClientRetry(client, attempt));
         }
+
         let _scope = active_member::enter(member_idx);
         let event = match kind {
             Request::Write(command) => {
@@ -258,10 +290,11 @@ impl Simulation {
                 if !self.plan.settings.is_simplified() {
                     self.members[member_idx].handle(Event::Clock { now: clock });
                 }
-                let padding = self.plan.settings.padding;
-                let plain = || command.encode_attempt(padding, attempt);
-                let data = guest_command
-                    .map_or_else(plain, |guest_command| command.encode_with(&guest_command));
+
+                let data = match guest_command {
+                    Some(guest_command) => command.encode_with(&guest_command),
+                    None => command.encode_attempt(self.plan.settings.padding, attempt),
+                };
                 Event::Propose { number, data }
             }
             Request::Read(ReadMethod::Round) => Event::Read { number },
@@ -287,6 +320,7 @@ impl Simulation {
         let Some(current) = self.current_attempt(client, attempt) else { return };
         current.timeouts += u64::from(is_outage);
         let InFlightRequest { member_idx, number, boot, .. } = *current;
+
         // A restarted member reuses request numbers, so cancel only if the member has not
         // restarted. Simplified runs never reuse a number.
         let is_simplified = self.plan.settings.is_simplified();
@@ -295,6 +329,7 @@ impl Simulation {
         {
             self.handle(member_idx, Event::Forget { number });
         }
+
         self.retry(client, attempt);
     }
 
@@ -304,6 +339,7 @@ impl Simulation {
         let count = self.members.len();
         // During an outage, each member must serve its own probe.
         let is_pinned = client > PROBE_CLIENT && !self.outages.active.is_empty();
+
         let Some(current) = self.current_attempt(client, attempt) else { return };
         current.member_idx = if is_pinned {
             index_of_member(client - PROBE_CLIENT)
@@ -316,14 +352,17 @@ impl Simulation {
     /// Forgets the requests to a member whose process has ended, because they will never get a
     /// response.
     pub(super) fn forget_requests(&mut self, member_idx: usize) {
-        self.clients.requests_by_member.get_mut(member_idx).map(Vec::clear);
+        if let Some(requests) = self.clients.requests_by_member.get_mut(member_idx) {
+            requests.clear();
+        }
     }
 
     /// Returns the client and the attempt id of the request that has `number` at the given member.
     fn find_attempt(&self, member_idx: usize, number: RequestNumber) -> Option<(u64, u64)> {
         let requests = self.clients.requests_by_member.get(member_idx)?;
-        let position = requests.binary_search_by_key(&number, |(number, ..)| *number).ok()?;
-        Some((requests[position].1, requests[position].2))
+        let position = requests.binary_search_by_key(&number, |request| request.number).ok()?;
+        let SentRequest { client, attempt, .. } = requests[position];
+        Some((client, attempt))
     }
 
     /// Returns the client and its request that has `number` at the given member, if that attempt is
@@ -349,10 +388,12 @@ impl Simulation {
         let Some(client) = self.clients.clients.get(&command.client) else { return };
         let Some(current) = client.current else { return };
         let Request::Write(expected) = current.kind else { return };
+
         // Other members apply the command too, but only the contacted member responds.
         if current.member_idx != member_idx || expected.number != command.number {
             return;
         }
+
         if let Err(violation) = self.checkers.exactly_once.check_reply(command, reply) {
             self.record_violation(violation);
         }
@@ -367,30 +408,39 @@ impl Simulation {
         number: RequestNumber,
         response: ClientResponse,
     ) {
-        if let (ClientResponse::Proposed(outcome), Some((_, attempt))) =
-            (response, self.find_attempt(member_idx, number))
+        if let ClientResponse::Proposed(outcome) = response
+            && let Some((_, attempt)) = self.find_attempt(member_idx, number)
             && let Err(violation) = self.checkers.exactly_once.record_outcome(attempt, outcome)
         {
             return self.record_violation(violation);
         }
+
         let Some((client, current)) = self.in_flight_request(member_idx, number) else { return };
-        // Only a confirmed read completes here. An accepted write completes when its command is
-        // applied.
-        let (ClientResponse::Read { index }, Request::Read(read_mode)) = (response, current.kind)
-        else {
-            if matches!(
-                response,
-                ClientResponse::Refused | ClientResponse::Proposed(ProposalOutcome::Refused)
-            ) {
-                self.schedule_for_client(
-                    BACKOFF_MICROS,
-                    SimEvent::ClientRetry(client, current.attempt),
-                );
+        match (response, current.kind) {
+            (ClientResponse::Read { index }, Request::Read(read_mode)) => {
+                self.serve_read(member_idx, client, current, read_mode, index);
             }
-            return;
-        };
+            (ClientResponse::Refused | ClientResponse::Proposed(ProposalOutcome::Refused), _) => {
+                let retry = SimEvent::ClientRetry(client, current.attempt);
+                self.schedule_for_client(BACKOFF_MICROS, retry);
+            }
+            // An accepted write completes when its command is applied.
+            _ => {}
+        }
+    }
+
+    /// Completes a read that was confirmed at `index`, and checks that it is not stale.
+    fn serve_read(
+        &mut self,
+        member_idx: usize,
+        client: u64,
+        current: InFlightRequest,
+        read_mode: ReadMethod,
+        index: Index,
+    ) {
         let Some(running) = &self.members[member_idx].running else { return };
         let value = running.state.machine.read(current.key);
+
         if let Err(violation) =
             self.checkers.fresh_reads.check_read(read_mode, current.min_read_index, index)
         {
@@ -404,9 +454,11 @@ impl Simulation {
                 self.send_next(client);
                 return;
             }
+
             let context = format!("{} returns {value}", current.describe(client));
             self.record_violation(violation.with_context(context));
         }
+
         self.finish_request(client, current, value);
     }
 
@@ -426,15 +478,18 @@ impl Simulation {
     fn notify_guest_client(&mut self, client: u64, current: &InFlightRequest) -> Check {
         let Some(guest_clients) = &mut self.clients.guest_clients else { return Ok(()) };
         let _scope = active_member::leave();
-        let Request::Write(_) = current.kind else {
+
+        if let Request::Read(_) = current.kind {
             let running = self.members[current.member_idx].running.as_ref();
             let guest = running.and_then(|running| running.state.as_guest());
             let result = guest.map_or(Ok(()), |guest| guest_clients.on_read(client, guest));
             return result.map_err(|violation| {
-                let (member, operation) = (current.member_idx + 1, current.operation);
+                let member = current.member_idx + 1;
+                let operation = current.operation;
                 violation.with_context(format!("member {member} served the read (op {operation})"))
             });
-        };
+        }
+
         let result = guest_clients.on_reply(client);
         let message = || format!("client {client} {}", guest_clients.describe_latest(client));
         // `Said` is a log line in the trace, and node 0 stands for the simulator itself.
@@ -448,20 +503,23 @@ impl Simulation {
         let member = current.member_idx as u64 + 1;
         self.checkers.history.end_request(current.handle, value, member, self.now);
         self.clients.last_completed_at = self.now;
+
         if let Err(violation) = self.notify_guest_client(client, &current) {
             self.record_client_violation(violation);
         }
         let op = current.operation;
         self.trace.record(self.now, || TraceEvent::Answered { op, client, value });
+
         if let Some(state) = self.clients.clients.get_mut(&client) {
             state.current = None;
-            let is_probe = client == PROBE_CLIENT;
+
             // `retries` counts all attempts. If the first attempt failed, remember the member that
             // responded, except for the client that probes every member.
-            state.preferred = (current.retries > 1 && !is_probe)
-                .then_some(current.member_idx)
-                .or(state.preferred);
+            if current.retries > 1 && client != PROBE_CLIENT {
+                state.preferred = Some(current.member_idx);
+            }
         }
+
         self.send_next(client);
     }
 }

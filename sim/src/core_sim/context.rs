@@ -4,6 +4,7 @@ use super::Simulation;
 use super::network::index_of_member;
 use crate::checkers::{Violation, describe, is_off};
 use crate::common::active_member;
+use holm_raft_core::StatusSummary;
 
 impl Simulation {
     /// Records an invariant violation with its context, unless a violation is already recorded. The
@@ -12,25 +13,29 @@ impl Simulation {
         if self.violation.is_some() {
             return;
         }
+
         // An illegal step earlier in this event is the cause.
         let violation = self.protocol.borrow().violation.clone().unwrap_or(violation);
         if is_off(violation.checker) {
             return;
         }
+
         let context = match active_member::id().map(index_of_member) {
             Some(member_idx) => {
                 // A member uses the latest configuration in its log.
                 let running = self.members[member_idx].running.as_ref();
                 let configuration =
-                    running.map_or(&self.configuration.1, |running| running.raft.configuration());
-                let (member, voters) = (self.describe(member_idx), describe::voters(configuration));
+                    running.map_or(&self.configuration, |running| running.raft.configuration());
+                let member = self.describe(member_idx);
+                let voters = describe::voters(configuration);
                 format!("at {member}, the voters in force are {voters}")
             }
             None => {
-                let voters = describe::voters(&self.configuration.1);
+                let voters = describe::voters(&self.configuration);
                 let mut context = format!("the voters in force are {voters}");
                 if ["liveness", "progress"].contains(&violation.checker) {
-                    let members = (0..self.members.len()).map(|it| self.describe(it));
+                    let members =
+                        (0..self.members.len()).map(|member_idx| self.describe(member_idx));
                     context += &format!("; the cluster has {}", describe::list(members));
                 }
                 context
@@ -49,10 +54,11 @@ impl Simulation {
     fn describe(&self, member_idx: usize) -> String {
         let member = &self.members[member_idx];
         let state = member.running.as_ref().map(|running| {
-            let (status, applied) = (running.raft.status_summary(), running.applied);
-            let (role, term, last) = (status.role, status.term, status.last);
+            let StatusSummary { role, term, last, .. } = running.raft.status_summary();
+            let applied = running.applied;
             format!("{role} in term {term}, last entry {last}, applied index {applied}")
         });
+
         let witness = if member.is_witness { "witness, " } else { "" };
         format!("member {} ({witness}{})", member.me.node, describe::or_else(state, "down"))
     }

@@ -9,15 +9,31 @@ use crate::checkers::durable::Crash;
 use crate::common::corruption::{Corruption, older_files};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
+use crate::common::units::{MILLISECOND, PERMILLE};
 use crate::trace::TraceEvent;
 use holm_wal::Faults;
+
+/// The downtime of a member that restarts at once.
+const RESTART_DELAY: u64 = MILLISECOND;
+/// The shortest time between two toggles of a flapping link.
+const FLAP_PERIOD_MIN: u64 = MILLISECOND;
+/// The interval at which a corruption fault checks whether it may end.
+const CORRUPTION_POLL_INTERVAL: u64 = 100 * MILLISECOND;
+/// The most power cuts that one fault causes.
+const POWER_CUTS_MAX: u64 = 30;
+/// The most restarts of one restart loop.
+const RESTARTS_MAX: u64 = 20;
+/// The random stream that times a series of power cuts.
+const POWER_CUT_STREAM: u64 = 4;
+/// The share of the syncs that fail on a full copy-on-write file system.
+const FAILING_SYNCS_MILLIONTHS: u32 = 700_000;
 
 impl Simulation {
     /// Begins the plan's action with the index `action_idx`. A client request is always queued. A
     /// fault or operator action is skipped if the safety phase is over or its preconditions do not
     /// hold.
     pub(super) fn begin_action(&mut self, action_idx: usize) {
-        let action = self.plan.happenings[action_idx].1.clone();
+        let action = self.plan.action(action_idx).clone();
         match action {
             Action::Put { client, .. }
             | Action::AddTo { client, .. }
@@ -29,15 +45,19 @@ impl Simulation {
             }
             _ => {}
         }
+
         if self.faults_ended || !self.can_begin(&action) {
             return;
         }
+
         self.coverage.count_action(action.keyword());
         self.trace.record(self.now, || TraceEvent::Begin {
             n: action_idx as u64 + 1,
             what: action.keyword(),
             with: action.fields().into_iter().collect(),
         });
+
+        // A persistent fault has no scheduled end: it lasts until the cluster has made progress.
         self.outages.record_disturbance(self.now + action.duration().unwrap_or(0));
         if action.persistence().is_some() {
             self.active_faults.insert(action_idx);
@@ -45,6 +65,7 @@ impl Simulation {
             self.active_faults.insert(action_idx);
             self.schedule_after(duration, SimEvent::EndAction(action_idx));
         }
+
         self.begin_effect(action_idx, action);
     }
 
@@ -54,11 +75,13 @@ impl Simulation {
         if matches!(action, Action::IsolateLeader { .. }) {
             return self.leader().is_some();
         }
+
         // Only faults that target one member have further preconditions.
-        let (Some(member), true) = (action.field("member").map(index_of_member), action.is_fault())
-        else {
+        let Some(member) = action.field("member").map(index_of_member) else { return true };
+        if !action.is_fault() {
             return true;
-        };
+        }
+
         let is_up = self.members[member].is_up();
         match action {
             Action::Wipe { .. } => is_up && self.has_quorum_without(&[member]),
@@ -72,7 +95,7 @@ impl Simulation {
             // A member whose disk may be corrupt counts as unavailable until a restart has verified
             // the disk.
             Action::Rot { .. } | Action::Misdirect { .. } => {
-                let is_configured = self.configuration.1.contains(self.members[member].me);
+                let is_configured = self.configuration.contains(self.members[member].me);
                 let is_healthy =
                     !self.members[member].may_be_corrupt && self.members[member].stalls == 0;
                 // Only later syncs distinguish the corruption from a torn write.
@@ -126,24 +149,25 @@ impl Simulation {
             }
             // Cuts the power `cuts` times, each time within `operations` disk operations.
             Action::LightsOut { member, operations, cuts } => {
-                let seed = self.streams.stream(index_of_member(member), self.now).next();
-                let random = Random::new(seed, 4);
-                self.members[index_of_member(member)].cut_power_within(
-                    operations,
-                    cuts.clamp(1, 30),
-                    random,
-                );
+                let member_idx = index_of_member(member);
+                let seed = self.streams.stream(member_idx, self.now).next();
+                let random = Random::new(seed, POWER_CUT_STREAM);
+
+                let cuts = cuts.clamp(1, POWER_CUTS_MAX);
+                self.members[member_idx].cut_power_within(operations, cuts, random);
             }
             Action::CutAtFiles { member, soon, cuts } => {
-                self.members[index_of_member(member)].cut_power_at_files(soon, cuts.clamp(1, 30));
+                let cuts = cuts.clamp(1, POWER_CUTS_MAX);
+                self.members[index_of_member(member)].cut_power_at_files(soon, cuts);
             }
             Action::CutAtTerm { member, cuts } => {
-                self.members[index_of_member(member)].cut_power_at_terms(cuts.clamp(1, 30));
+                let cuts = cuts.clamp(1, POWER_CUTS_MAX);
+                self.members[index_of_member(member)].cut_power_at_terms(cuts);
             }
             Action::Pause { member, .. } => self.members[index_of_member(member)].paused += 1,
             Action::RestartLoop { member, times, period } => {
-                for time in 0..times.min(20) {
-                    self.schedule_after(time * period, SimEvent::Restart(index_of_member(member)));
+                for nth in 0..times.min(RESTARTS_MAX) {
+                    self.schedule_after(nth * period, SimEvent::Restart(index_of_member(member)));
                 }
             }
             Action::SlowStart { member, .. } => {
@@ -222,11 +246,13 @@ impl Simulation {
                 Phase::Begin
             };
             self.change_links(action_idx, &action, phase);
+
             // An exact period can coincide with the latency, so that the link loses every
             // retransmission but no heartbeat. Progress assumes that some retransmission arrives.
             let jitter =
                 action.persistence().map_or(0, |_| self.streams.stream(0, self.now).below(period));
-            self.schedule_after(period.max(1_000) + jitter, SimEvent::RepeatAction(action_idx));
+            let delay = period.max(FLAP_PERIOD_MIN) + jitter;
+            self.schedule_after(delay, SimEvent::RepeatAction(action_idx));
         }
     }
 
@@ -235,19 +261,22 @@ impl Simulation {
         if !self.active_faults.contains(&action_idx) {
             return;
         }
-        let action = self.plan.happenings[action_idx].1.clone();
+
+        let action = self.plan.action(action_idx).clone();
         if self.must_wait_for_proof(&action) {
-            // Postpone the restart that ends a corruption fault by 100 ms. Until later writes are
-            // durable, corruption in the log's last batch is indistinguishable from a torn write,
-            // and recovery would silently truncate that batch.
-            self.schedule_after(100_000, SimEvent::EndAction(action_idx));
+            // Postpone the restart that ends a corruption fault. Until later writes are durable,
+            // corruption in the log's last batch is indistinguishable from a torn write, and
+            // recovery would silently truncate that batch.
+            self.schedule_after(CORRUPTION_POLL_INTERVAL, SimEvent::EndAction(action_idx));
             return;
         }
+
         self.active_faults.remove(&action_idx);
         self.trace.record(self.now, || TraceEvent::End {
             n: action_idx as u64 + 1,
             what: action.keyword(),
         });
+
         match action {
             Action::NoRelay { .. } => {
                 self.network.no_relay = self.network.no_relay.saturating_sub(1);
@@ -281,7 +310,7 @@ impl Simulation {
                 self.restart(member_idx);
             }
             Action::Rate { member, .. } => {
-                self.members[index_of_member(member)].clock.set_rate(self.now, 1_000);
+                self.members[index_of_member(member)].clock.set_rate(self.now, PERMILLE);
             }
             other => self.change_links(action_idx, &other, Phase::End),
         }
@@ -297,12 +326,13 @@ impl Simulation {
             return false;
         };
         let member = &self.members[index_of_member(*member)];
-        !self.faults_ended && self.configuration.1.contains(member.me) && member.is_unproven()
+        !self.faults_ended && self.configuration.contains(member.me) && member.is_unproven()
     }
 
     /// Applies or reverts a network fault on all link directions that it affects.
     fn change_links(&mut self, action_idx: usize, action: &Action, phase: Phase) {
         let is_beginning = phase == Phase::Begin;
+
         // Remember the isolated leader, because another member may lead when the fault ends.
         let isolation = match *action {
             Action::IsolateLeader { lasting } => {
@@ -317,6 +347,7 @@ impl Simulation {
             _ => None,
         };
         let pairs = affected_links(isolation.as_ref().unwrap_or(action), &self.plan.islands);
+
         // A flapping link alternates between cut and restored. Do nothing if the link is already in
         // the requested state.
         if let Action::Flap { period, .. } = action {
@@ -324,17 +355,21 @@ impl Simulation {
             if is_beginning == is_down {
                 return;
             }
+
             if is_beginning {
                 self.links_flapped_down.insert(action_idx);
                 // Only the first cut starts the toggling; `repeat_action` schedules the later
                 // toggles.
-                if self.now == self.plan.happenings[action_idx].0 {
-                    self.schedule_after((*period).max(1_000), SimEvent::RepeatAction(action_idx));
+                let (begins_at, _) = self.plan.happenings[action_idx];
+                if self.now == begins_at {
+                    let delay = (*period).max(FLAP_PERIOD_MIN);
+                    self.schedule_after(delay, SimEvent::RepeatAction(action_idx));
                 }
             } else {
                 self.links_flapped_down.remove(&action_idx);
             }
         }
+
         for (from, to) in pairs {
             apply_link_fault(self.network.direction(from, to), action, phase);
         }
@@ -353,7 +388,7 @@ impl Simulation {
     fn restart(&mut self, member_idx: usize) {
         if self.members[member_idx].running.is_some() {
             self.crash_member(member_idx, Crash::Kill);
-            self.schedule_after(1_000, SimEvent::Start(member_idx));
+            self.schedule_after(RESTART_DELAY, SimEvent::Start(member_idx));
         }
     }
 
@@ -368,7 +403,7 @@ impl Simulation {
     fn replace_disk(&mut self, member_idx: usize) {
         self.record_down(member_idx);
         self.wipe_disk(member_idx);
-        self.schedule_after(1_000, SimEvent::Start(member_idx));
+        self.schedule_after(RESTART_DELAY, SimEvent::Start(member_idx));
     }
 
     /// Cuts a member's power. If its disk is untrusted, replaces the disk instead.
@@ -387,6 +422,7 @@ impl Simulation {
             Crash::PowerCut => self.cut_power(member_idx),
         }
         self.record_down(member_idx);
+
         let node = member_idx as u64 + 1;
         self.trace.record(self.now, || TraceEvent::Down { node, why: "switched off".to_owned() });
     }
@@ -407,6 +443,7 @@ impl Simulation {
         if self.members[member_idx].paused > 0 {
             return;
         }
+
         for event in std::mem::take(&mut self.backlogs[member_idx]) {
             self.schedule_after(0, event);
         }
@@ -422,8 +459,10 @@ impl Simulation {
         let settings = self.plan.settings.clone();
         let member = &self.members[member_idx];
         self.lost_disks.push((member.me, member.log_model.clone()));
+
         self.members[member_idx].wipe(&settings, seed);
         self.members[member_idx].stalls = 0;
+
         let node = member_idx as u64 + 1;
         self.trace
             .record(self.now, || TraceEvent::Down { node, why: "its disk is lost".to_owned() });
@@ -450,10 +489,10 @@ impl Simulation {
     fn fill_disk(&mut self, member_idx: usize) {
         let is_simplified = self.plan.settings.is_simplified();
         if !is_simplified && self.streams.stream(member_idx, self.now).one_in(2) {
-            // The rate is per million syncs, so 70% of the syncs fail.
-            let faults = Faults { full_syncs: 700_000, ..Faults::default() };
+            let faults = Faults { full_syncs: FAILING_SYNCS_MILLIONTHS, ..Faults::default() };
             self.members[member_idx].disk.set_faults(faults);
         }
+
         let disk = self.members[member_idx].disk.attach();
         let size = |name: &String| disk.open(name).map_or(0, |file| file.len());
         let used: u64 = disk.list().unwrap_or_default().iter().map(size).sum();
@@ -465,7 +504,7 @@ impl Simulation {
     fn corrupt_log(&mut self, member_idx: usize) {
         self.crash_member(member_idx, Crash::Kill);
         self.members[member_idx].corrupt_log(self.streams.stream(member_idx, self.now));
-        self.schedule_after(1_000, SimEvent::Start(member_idx));
+        self.schedule_after(RESTART_DELAY, SimEvent::Start(member_idx));
     }
 
     /// Flips a random bit in one of the member's snapshots or log segments, except for the newest
@@ -478,11 +517,13 @@ impl Simulation {
         if names.is_empty() {
             return;
         }
+
         let random = self.streams.stream(member_idx, self.now);
         let name = random.pick(&names.iter().map(String::as_str).collect::<Vec<_>>());
         let len = disk.open(name).map_or(0, |file| file.len());
         let offset = usize::try_from(random.below(len)).expect("a small file");
-        let bit = random.below(8);
+        let bit = random.below(u8::BITS.into());
+
         self.members[member_idx].disk.flip(name, offset, 1 << bit);
         self.members[member_idx].mark_possibly_corrupt(SYNCS_AFTER_ROT);
     }
@@ -521,6 +562,7 @@ pub(crate) fn affected_links(action: &Action, islands: &[u64]) -> Vec<(usize, us
         }
         _ => false,
     };
+
     let members = || 1..=islands.len() as u64;
     let pairs = members().flat_map(|a| members().map(move |b| (a, b)));
     let affected = pairs.filter(|&(a, b)| a != b && is_affected(a, b));
@@ -534,6 +576,7 @@ pub(crate) fn apply_link_fault(link: &mut LinkDirection, action: &Action, phase:
     // end.
     let count = |value: u32| if is_beginning { value + 1 } else { value.saturating_sub(1) };
     let value = |active: u64, inactive: u64| if is_beginning { active } else { inactive };
+
     match action {
         Action::HalfOpen { .. } => link.half_open = count(link.half_open),
         Action::Slow { factor, .. } => link.latency_factor = value((*factor).max(1), 1),

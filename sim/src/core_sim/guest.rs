@@ -92,14 +92,17 @@ impl GuestState {
         {
             guest.advance(to)?;
         }
+
         let data = &entry.data;
         if entry.kind != EntryKind::Command {
             return Ok(None);
         }
         let Some(command) = Command::decode(data) else { return Ok(None) };
+
         // `apply` increments `effects` unless the command is a duplicate.
         let effects = self.machine.effects;
         let Some(reply) = self.machine.apply(&command) else { return Ok(None) };
+
         let guest = match &mut self.guest {
             Some(guest) if self.machine.effects > effects => {
                 guest.advance(to)?;
@@ -116,7 +119,8 @@ impl GuestState {
     pub(super) fn snapshot(&self, salt: u64) -> Result<Bytes, Violation> {
         let builtin = self.machine.snapshot(salt);
         let Some(guest) = self.guest_snapshot()? else { return Ok(builtin) };
-        let mut bytes = Vec::with_capacity(8 + builtin.len() + guest.len());
+
+        let mut bytes = Vec::with_capacity(size_of::<u64>() + builtin.len() + guest.len());
         bytes.extend((builtin.len() as u64).to_le_bytes());
         bytes.extend_from_slice(&builtin);
         bytes.extend_from_slice(&guest);
@@ -148,9 +152,11 @@ impl GuestState {
             let machine = Machine::restore(bytes).ok_or_else(malformed)?;
             return Ok(Self { machine, guest: None });
         };
+
         let (length, rest) = bytes.split_first_chunk().ok_or_else(malformed)?;
         let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| malformed())?;
         let (builtin, snapshot) = rest.split_at_checked(length).ok_or_else(malformed)?;
+
         let guest = guests.restore(Some(snapshot))?;
         check_round_trip(&*guest, snapshot)?;
         let machine = Machine::restore(builtin).ok_or_else(malformed)?;

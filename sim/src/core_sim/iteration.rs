@@ -5,11 +5,18 @@ use super::member::{Effects, Power, StopReason};
 use super::{DiskJob, InTransit, SimEvent, Simulation, network};
 use crate::checkers::{Check, Violation, membership};
 use crate::common::active_member;
+use crate::common::units::MILLISECOND;
 use crate::trace::{State, TraceEvent};
 use holm_raft_core::{Body, Configuration, Event, Index, MemberRole, Message};
 
-/// The maximum delay before a crashed process is restarted, in microseconds.
-const RESTART_DELAY_MICROS_MAX: u64 = 300_000;
+/// The least and the greatest delay before a crashed process is restarted.
+const RESTART_DELAYS: [u64; 2] = [50 * MILLISECOND, 300 * MILLISECOND];
+/// The same after a power cut.
+const POWER_CUT_RESTART_DELAYS: [u64; 2] = [MILLISECOND, 30 * MILLISECOND];
+/// In an adversarial run, one disk job in this many is slow.
+const SLOW_JOB_ONE_IN: u64 = 100;
+/// The factor by which a slow disk job takes longer.
+const SLOW_JOB_FACTOR: u64 = 10;
 /// The maximum number of deferred events per paused process. Further messages are dropped.
 const BACKLOG_MAX: usize = 10_000;
 
@@ -20,11 +27,13 @@ impl Simulation {
         if self.timer_generations[member_idx] != generation || !self.members[member_idx].is_up() {
             return;
         }
+
         let _scope = active_member::enter(member_idx);
         let now = self.members[member_idx].clock.millis(self.now);
         self.schedule_tick(member_idx);
         self.measure_links(member_idx);
         self.members[member_idx].tick(now);
+
         // Most ticks cause no work, so skip the iteration unless one is needed.
         if self.members[member_idx].has_work() {
             self.schedule_iteration(member_idx);
@@ -33,13 +42,15 @@ impl Simulation {
 
     /// Schedules the member's next tick, measured on the member's own clock.
     fn schedule_tick(&mut self, member_idx: usize) {
-        let (member, mut tick) = (&mut self.members[member_idx], self.plan.settings.tick);
+        let member = &mut self.members[member_idx];
+        let mut tick = self.plan.settings.tick;
         if self.plan.settings.is_adversarial() {
             // A late tick does not delay the next, so two ticks may arrive at once.
             let lateness =
                 self.streams.stream(member_idx, self.now).pick(&[0, 0, 0, tick / 2, tick - 1]);
             tick = tick + lateness - std::mem::replace(&mut member.tick_lateness, lateness);
         }
+
         let delay = member.clock.to_simulated(tick);
         self.schedule_after(
             delay.max(1),
@@ -62,15 +73,18 @@ impl Simulation {
             self.backlogs[to].push(event);
             return;
         }
+
         let in_transit = self.in_transit.remove(slot);
         if !self.members[to].is_up() {
             self.trace.record(self.now, || in_transit.lost_event());
             return;
         }
+
         let _scope = active_member::enter(to);
         let InTransit { message, id, .. } = in_transit;
         let message = network::off_the_wire(message);
         self.trace.record(self.now, || TraceEvent::Delivered { id });
+
         if let Some(summary) = self.summaries[to] {
             self.coverage.count_message(summary.role, message.body.name());
         }
@@ -78,6 +92,7 @@ impl Simulation {
         if let Some(situations) = &mut self.situations {
             situations.record_delivery(to, &self.members[to], &message);
         }
+
         self.members[to].receive(message);
         self.schedule_iteration(to);
     }
@@ -90,6 +105,7 @@ impl Simulation {
         {
             self.coverage.count_event("answer to an earlier start");
         }
+
         if let Some(running) = member.running.as_ref().filter(|_| message.to == member.me)
             && membership::is_non_member_response(message, running.raft.configuration())
         {
@@ -125,6 +141,7 @@ impl Simulation {
             self.backlogs[member_idx].push(SimEvent::Iteration(member_idx));
             return;
         }
+
         self.members[member_idx].has_input = false;
         self.run_iteration(member_idx);
     }
@@ -135,17 +152,20 @@ impl Simulation {
         if self.members[member_idx].running.is_none() {
             return;
         }
+
         let _scope = active_member::enter(member_idx);
         let mut effects = std::mem::take(&mut self.effects);
         let result = self.members[member_idx].run_iteration(&mut effects, &mut self.checkers);
         let result = result.and_then(|()| Ok(self.check_member(member_idx)?));
         self.trace_witness_mode(member_idx);
+
         for message in effects.messages.drain(..) {
             self.send(member_idx, message);
         }
         self.schedule_jobs(member_idx);
         self.process_effects(member_idx, &mut effects);
         self.effects = effects;
+
         if let Err(stop) = result {
             self.stop(member_idx, stop);
         }
@@ -158,8 +178,10 @@ impl Simulation {
         for job in jobs.drain(..) {
             let settings = &self.plan.settings;
             let random = self.streams.stream(member_idx, self.now);
-            let factor = if settings.is_adversarial() && random.one_in(100) { 10 } else { 1 };
+            let is_slow = settings.is_adversarial() && random.one_in(SLOW_JOB_ONE_IN);
+            let factor = if is_slow { SLOW_JOB_FACTOR } else { 1 };
             let duration = factor * random.between(settings.disk_low, settings.disk_high);
+
             let slot = self.jobs.insert(DiskJob { member_idx, job });
             self.schedule_after(duration, SimEvent::DiskJobDone(slot));
         }
@@ -179,9 +201,11 @@ impl Simulation {
         for (request, response) in effects.responses.drain(..) {
             self.on_response(member_idx, request, response);
         }
+
         for name in effects.coverage_events.drain(..) {
             self.coverage.count_event(name);
         }
+
         for change in effects.changes.drain(..) {
             let name = if change.is_ok() { "change taken" } else { "change refused" };
             self.coverage.count_event(name);
@@ -193,11 +217,13 @@ impl Simulation {
                 },
             });
         }
-        for configuration in effects.configurations.drain(..) {
-            if configuration.1.is_joint() {
+
+        for (index, configuration) in effects.configurations.drain(..) {
+            if configuration.is_joint() {
                 self.coverage.count_event("joint configuration");
             }
-            self.trace.record(self.now, || configuration_event(&configuration));
+            self.trace.record(self.now, || configuration_event(index, &configuration));
+            self.configuration_index = index;
             self.configuration = configuration;
         }
     }
@@ -211,22 +237,27 @@ impl Simulation {
         if before == after {
             return Ok(());
         }
+
         // Run the Raft core's own assertions, which panic on a violation.
         running.raft.check();
+
         let is_elected =
             after.role == "leader" && (before.role, before.term) != (after.role, after.term);
         if is_elected && !running.raft.configuration().is_voter(member.me) {
             self.coverage.count_event("led without a vote");
         }
+
         // Trace the state before checking it, so that the trace includes a state that violates an
         // invariant.
         self.trace_state(member_idx);
+
         let member = &self.members[member_idx];
         // If the disk is full, an installed snapshot may not have replaced the log yet.
         if member.log_model.last().index >= after.start.index {
             let committed = (before.committed.next(), after.committed);
             self.checkers.committed.record_commit(committed, after.term, &member.log_model)?;
         }
+
         if before.role != after.role {
             self.coverage.count_transition(before.role, after.role);
         }
@@ -240,17 +271,19 @@ impl Simulation {
     /// in the member's log, if those have changed.
     pub(super) fn trace_state(&mut self, member_idx: usize) {
         let member = &self.members[member_idx];
-        let (Some(summary), Some(running)) = (self.summaries[member_idx], &member.running) else {
-            return;
-        };
-        let (me, applied) = (member.me, running.applied);
+        let Some(summary) = self.summaries[member_idx] else { return };
+        let Some(running) = &member.running else { return };
+        let me = member.me;
+
         if self.trace.is_recording() {
-            let terms: Vec<_> = member.log_model.terms().iter().map(|(i, t)| (i.0, t.0)).collect();
+            let terms: Vec<_> =
+                member.log_model.terms().iter().map(|(index, term)| (index.0, term.0)).collect();
             if terms != self.traced_terms[member_idx] {
                 self.traced_terms[member_idx].clone_from(&terms);
                 self.trace.record(self.now, || TraceEvent::Log { node: me.node.0, terms });
             }
         }
+
         self.trace.record(self.now, || {
             TraceEvent::Member(State {
                 node: me.node.0,
@@ -264,7 +297,7 @@ impl Simulation {
                 last_term: summary.last.term.0,
                 durable: summary.durable.0,
                 commit: summary.committed.0,
-                applied: applied.0,
+                applied: running.applied.0,
             })
         });
     }
@@ -279,38 +312,45 @@ impl Simulation {
         {
             return;
         }
+
         let _scope = active_member::enter(member_idx);
         let seed = self.streams.stream(member_idx, self.now).next();
         let settings = self.plan.settings.clone();
         match self.members[member_idx].start(&settings, seed, &self.checkers, &self.protocol) {
             Ok(states) => {
-                states.into_iter().for_each(|state| self.coverage.count_event(state));
-                self.outages.record_disturbance(self.now);
-                self.network.up[member_idx] = true;
-                self.network.invalidate_routes();
-                let summary =
-                    self.members[member_idx].running.as_ref().map(|r| r.raft.status_summary());
-                self.summaries[member_idx] = summary;
-                // Report the recovered commit index to the checker of committed entries.
-                let committed = summary.map_or(Index(0), |summary| summary.committed);
-                let first = self.members[member_idx].log_model.start.index.next();
-                let term = summary.map(|summary| summary.term).unwrap_or_default();
-                let member = &self.members[member_idx];
-                let commits = self.checkers.committed.record_commit(
-                    (first, committed),
-                    term,
-                    &member.log_model,
-                );
-                self.trace_state(member_idx);
-                match commits {
-                    Ok(()) => {
-                        self.reset_timer(member_idx);
-                        self.run_iteration(member_idx);
-                    }
-                    Err(violation) => self.record_violation(violation),
+                for state in states {
+                    self.coverage.count_event(state);
                 }
+                self.on_started(member_idx);
             }
             Err(stop) => self.stop(member_idx, stop),
+        }
+    }
+
+    /// Connects a member that has just started, checks its commit index, and lets it run.
+    fn on_started(&mut self, member_idx: usize) {
+        self.outages.record_disturbance(self.now);
+        self.network.up[member_idx] = true;
+        self.network.invalidate_routes();
+
+        let member = &self.members[member_idx];
+        let summary = member.running.as_ref().map(|running| running.raft.status_summary());
+        self.summaries[member_idx] = summary;
+
+        // Report the recovered commit index to the checker of committed entries.
+        let committed = summary.map_or(Index(0), |summary| summary.committed);
+        let first = member.log_model.start.index.next();
+        let term = summary.map(|summary| summary.term).unwrap_or_default();
+        let commits =
+            self.checkers.committed.record_commit((first, committed), term, &member.log_model);
+
+        self.trace_state(member_idx);
+        match commits {
+            Ok(()) => {
+                self.reset_timer(member_idx);
+                self.run_iteration(member_idx);
+            }
+            Err(violation) => self.record_violation(violation),
         }
     }
 
@@ -341,6 +381,7 @@ impl Simulation {
             | StopReason::CorruptAtRead(reason)
             | StopReason::Lost(reason) => reason.clone(),
         };
+
         // If recovery could mistake corruption on the disk for a torn write, treat the disk as
         // lost.
         let mut stop = stop;
@@ -348,6 +389,7 @@ impl Simulation {
             stop = StopReason::Lost(reason.clone());
         }
         self.trace.record(self.now, || TraceEvent::Down { node, why: reason });
+
         let lost_power = self.members[member_idx].power() == Power::Off;
         if lost_power {
             self.cut_power(member_idx);
@@ -356,9 +398,11 @@ impl Simulation {
         } else {
             self.members[member_idx].kill();
         }
+
         // Cancel a misdirected write that has not happened yet.
         self.members[member_idx].disk.misdirect(0);
         self.record_down(member_idx);
+
         if matches!(stop, StopReason::CorruptAtOpen(_)) {
             self.coverage.count_event("damage found");
             // Keep the log as it was, because it may explain why the witness is ahead.
@@ -370,15 +414,16 @@ impl Simulation {
                 Err(repair_error) => stop = repair_error,
             }
         }
+
         if matches!(stop, StopReason::Lost(_)) {
             self.coverage.count_event("disk counted as lost");
             self.wipe_disk(member_idx);
         } else {
             self.coverage.count_event("stopped by its disk");
         }
-        // The restart delay is in microseconds. After a power cut, the member restarts sooner.
-        let delay_min = if lost_power { 1_000 } else { 50_000 };
-        let delay_max = if lost_power { 30_000 } else { RESTART_DELAY_MICROS_MAX };
+
+        let [delay_min, delay_max] =
+            if lost_power { POWER_CUT_RESTART_DELAYS } else { RESTART_DELAYS };
         let delay = self.streams.stream(member_idx, self.now).between(delay_min, delay_max);
         self.schedule_after(delay, SimEvent::Start(member_idx));
     }
@@ -389,13 +434,16 @@ impl Simulation {
         self.network.invalidate_routes();
         self.summaries[member_idx] = None;
         self.forget_requests(member_idx);
+
         for event in std::mem::take(&mut self.backlogs[member_idx]) {
             match event {
                 SimEvent::Deliver(slot) => {
                     let in_transit = self.in_transit.remove(slot);
                     self.trace.record(self.now, || in_transit.lost_event());
                 }
-                SimEvent::DiskJobDone(slot) => drop(self.jobs.remove(slot)),
+                SimEvent::DiskJobDone(slot) => {
+                    self.jobs.remove(slot);
+                }
                 SimEvent::Iteration(_) => self.members[member_idx].has_input = false,
                 _ => {}
             }
@@ -417,11 +465,12 @@ impl InTransit {
 }
 
 /// Returns the trace event for an applied configuration.
-fn configuration_event((index, configuration): &(Index, Configuration)) -> TraceEvent {
+fn configuration_event(index: Index, configuration: &Configuration) -> TraceEvent {
     let nodes_with = |roles: &[MemberRole]| {
         let members = configuration.members().filter(|(_, role)| roles.contains(role));
         members.map(|(member, _)| member.id.node.0).collect()
     };
+
     TraceEvent::Configured {
         index: index.0,
         voters: nodes_with(&[MemberRole::Voter, MemberRole::Incoming]),

@@ -8,7 +8,9 @@ use super::operators::was_wiped;
 use super::{SimEvent, Simulation};
 use crate::checkers::{Violation, describe};
 use crate::common::excuse::Excuse;
+use crate::common::units::{MILLISECOND, PERMILLE};
 use crate::trace::TraceEvent;
+use holm_raft_core::Configuration;
 use holm_wal::Faults;
 
 /// The interval between convergence checks, in microseconds.
@@ -25,65 +27,79 @@ impl Simulation {
     pub(super) fn end_faults(&mut self) {
         self.faults_ended = true;
         self.trace.record(self.now, || TraceEvent::Phase { phase: "liveness" });
+
         for action_idx in std::mem::take(&mut self.active_faults) {
-            let action = &self.plan.happenings[action_idx].1;
+            let action = self.plan.action(action_idx);
             let is_corruption = matches!(action, Action::Rot { .. } | Action::Misdirect { .. });
             if is_corruption {
                 // A corruption fault ends only when a restart has detected it.
                 self.active_faults.insert(action_idx);
-                self.schedule_after(1_000, SimEvent::EndAction(action_idx));
+                self.schedule_after(MILLISECOND, SimEvent::EndAction(action_idx));
             } else {
                 let what = action.keyword();
                 self.trace.record(self.now, || TraceEvent::End { n: action_idx as u64 + 1, what });
             }
         }
         self.network.heal();
-        // Some runs leave one member down to the end; `start` below skips that member.
+
+        // Some runs leave one member down to the end; `start` skips that member.
         self.choose_member_kept_down();
         for member_idx in 0..self.members.len() {
-            // If a planned power cut has already stopped the disk, complete that cut.
-            if self.members[member_idx].cancel_power_cuts() == Power::Off {
-                self.lose_power(member_idx);
-            }
-            let now = self.now;
-            let member = &mut self.members[member_idx];
-            // Restore the normal clock rate (1,000 thousandths), and cancel all disk faults.
-            member.clock.set_rate(now, 1_000);
-            member.disk.fail_syncs(0);
-            member.disk.fail_reads(0);
-            member.disk.set_capacity(u64::MAX);
-            member.disk.set_faults(Faults::default());
-            // No fault prevents a restart any longer.
-            member.held_down = 0;
-            // Collapse overlapping stalls and pauses into one, which the calls below end.
-            member.stalls = member.stalls.min(1);
-            if member.paused > 0 {
-                member.paused = 1;
-                self.resume(member_idx);
-            }
-            self.resume_disk(member_idx);
+            self.heal_member(member_idx);
             self.start(member_idx);
         }
-        let count = self.members.len();
+
+        self.probe_members();
+        self.schedule_after(CHECK_INTERVAL_MICROS, SimEvent::CheckConvergence);
+    }
+
+    /// Ends all faults of a member's power, clock, disk and process.
+    fn heal_member(&mut self, member_idx: usize) {
+        // If a planned power cut has already stopped the disk, complete that cut.
+        if self.members[member_idx].cancel_power_cuts() == Power::Off {
+            self.lose_power(member_idx);
+        }
+
+        let member = &mut self.members[member_idx];
+        member.clock.set_rate(self.now, PERMILLE);
+        member.disk.fail_syncs(0);
+        member.disk.fail_reads(0);
+        member.disk.set_capacity(u64::MAX);
+        member.disk.set_faults(Faults::default());
+
+        // No fault prevents a restart any longer.
+        member.held_down = 0;
+
+        // Collapse overlapping stalls and pauses into one, which the calls below end.
+        member.stalls = member.stalls.min(1);
+        if member.paused > 0 {
+            member.paused = 1;
+            self.resume(member_idx);
+        }
+        self.resume_disk(member_idx);
+    }
+
+    /// Queues a few rounds of a write and a read at each reachable member.
+    fn probe_members(&mut self) {
         // Do not probe with writes if the run has a guest, because all commands for the guest must
         // come from the schedule. Simplified runs always probe with writes.
         let probe_writes = self.guests.is_none() || self.plan.settings.is_simplified();
         let rounds = if self.plan.settings.is_wide_area() { 1 } else { PROBE_ROUNDS };
-        for member_idx in (1..=rounds).flat_map(|_| 0..count) {
-            if self.is_reachable(member_idx) {
-                let member_idx = member_idx as u64 + 1;
-                if probe_writes {
-                    let write =
-                        Action::AddTo { client: PROBE_CLIENT, key: 0, value: 1, at: member_idx };
-                    self.enqueue(PROBE_CLIENT, write);
+
+        let client = PROBE_CLIENT;
+        for _ in 0..rounds {
+            for member_idx in 0..self.members.len() {
+                if !self.is_reachable(member_idx) {
+                    continue;
                 }
-                self.enqueue(
-                    PROBE_CLIENT,
-                    Action::Read { client: PROBE_CLIENT, key: 0, at: member_idx },
-                );
+
+                let at = member_idx as u64 + 1;
+                if probe_writes {
+                    self.enqueue(client, Action::AddTo { client, key: 0, value: 1, at });
+                }
+                self.enqueue(client, Action::Read { client, key: 0, at });
             }
         }
-        self.schedule_after(CHECK_INTERVAL_MICROS, SimEvent::CheckConvergence);
     }
 
     /// If the plan's `keep_down` is set, selects one stopped member to stay down, provided that the
@@ -92,13 +108,14 @@ impl Simulation {
         if self.plan.settings.keep_down == 0 || self.lose_site_if_redundant() {
             return;
         }
+
         let is_down = |member_idx: &usize| self.members[*member_idx].running.is_none();
         let mut candidates = (0..self.members.len()).filter(is_down);
         let chosen = candidates.find(|member_idx| self.can_stay_down(&[*member_idx]));
-        if chosen.is_some() {
+        if let Some(member_idx) = chosen {
             self.coverage.count_event("stayed down");
+            self.kept_down.push(member_idx);
         }
-        self.kept_down.extend(chosen);
     }
 
     /// Returns whether these members have verified disks, and the others are a connected quorum.
@@ -111,10 +128,12 @@ impl Simulation {
     /// Returns whether the members of the main component (the connected part of the network with
     /// the most initial voters) stay connected if the members `without` do not relay.
     fn stays_connected(&self, without: &[usize]) -> bool {
-        let (main, components) = (self.main_component(), self.network.components(without));
+        let main = self.main_component();
+        let components = self.network.components(without);
         let others = (0..components.len()).filter(|member_idx| {
             !without.contains(member_idx) && self.component[*member_idx] == main
         });
+
         let mut components = others.map(|member_idx| components[member_idx]);
         let first = components.next();
         components.all(|component| Some(component) == first)
@@ -133,6 +152,7 @@ impl Simulation {
         // Clients may have long queues, and disks may be slow. That is acceptable as long as
         // requests keep completing.
         let last_progress_at = self.plan.settings.faults_end.max(self.clients.last_completed_at);
+
         match self.convergence_blocker() {
             None => self.has_converged = true,
             Some(_) if self.now < last_progress_at + self.plan.settings.patience => {
@@ -143,7 +163,7 @@ impl Simulation {
                 self.has_converged = true;
             }
             Some(message) => {
-                let patience = self.plan.settings.patience / 1_000;
+                let patience = self.plan.settings.patience / MILLISECOND;
                 let message = format!("{patience} ms after the last fault or response, {message}");
                 self.record_violation(Violation { checker: "liveness", says: message });
             }
@@ -155,6 +175,7 @@ impl Simulation {
         let Some(leader) = self.leader().filter(|member_idx| self.is_reachable(*member_idx)) else {
             return Some("there is no leader".to_owned());
         };
+
         let running = self.members[leader].running.as_ref()?;
         let configuration = running.raft.configuration();
         if configuration.is_joint() {
@@ -166,12 +187,19 @@ impl Simulation {
             let waiting = describe::members(waiting.map(|id| id.node));
             return Some(format!("the readmission of {waiting} after a disk loss is unfinished"));
         }
+
         if !self.clients.are_idle() {
             return Some(format!("there is no response to {}", self.clients.describe_in_flight()));
         }
         if self.lacks_redundancy(&running.raft) {
             return Some("the cluster is not redundant".to_owned());
         }
+
+        self.describe_lagging_member(configuration)
+    }
+
+    /// Describes the first reachable member that has not recovered and caught up, if any.
+    fn describe_lagging_member(&self, configuration: &Configuration) -> Option<String> {
         let last = self.checkers.committed.last();
         for member_idx in
             (0..self.members.len()).filter(|member_idx| self.is_reachable(*member_idx))
@@ -180,13 +208,16 @@ impl Simulation {
             if member.may_be_corrupt {
                 return Some(format!("member {} has not verified its disk", member.me.node));
             }
+
             // A member outside the configuration need not catch up.
             if !configuration.contains(member.me) {
                 continue;
             }
-            let (Some(running), Some(_)) = (&member.running, &self.summaries[member_idx]) else {
+            let has_status = self.summaries[member_idx].is_some();
+            let Some(running) = member.running.as_ref().filter(|_| has_status) else {
                 return Some(format!("member {} is down", member.me.node));
             };
+
             if running.applied < last {
                 let applied = running.applied;
                 return Some(format!(

@@ -3,10 +3,13 @@
 //! wrong and some announcements are lost.
 
 use super::Simulation;
-use holm_raft_core::PeerLink;
 
 /// The number of ticks between two measurements.
 const INTERVAL_TICKS: u64 = 8;
+/// One update in this many is faulty.
+const FAULTY_ONE_IN: u64 = 50;
+/// The factors by which a faulty update distorts the round-trip times.
+const ERROR_FACTORS: [u64; 3] = [0, 0, 3];
 
 impl Simulation {
     /// Updates a member's measurements and announcements, if an update is due before this tick.
@@ -15,24 +18,31 @@ impl Simulation {
         if member.own_settings.priority.is_none() || !member.ticks.is_multiple_of(INTERVAL_TICKS) {
             return;
         }
+
         let random = self.streams.stream(member_idx, self.now);
-        let is_faulty = !self.faults_ended && random.one_in(50);
-        let error_factor = if is_faulty { random.pick(&[0, 0, 3]) } else { 1 };
-        let (mut links, mut announcements) = (Vec::new(), Vec::new());
+        let is_faulty = !self.faults_ended && random.one_in(FAULTY_ONE_IN);
+        let error_factor = if is_faulty { random.pick(&ERROR_FACTORS) } else { 1 };
+
+        let mut links = Vec::new();
+        let mut announcements = Vec::new();
         for (peer_idx, peer) in self.members.iter().enumerate().filter(|(i, _)| *i != member_idx) {
             let link = self.network.measure(self.now, member_idx, peer_idx);
             let connected = peer.running.as_ref().zip(link);
             let announcer = connected.filter(|_| peer.own_settings.priority.is_some());
             announcements.push((peer.me.node, announcer.map(|(peer, _)| peer.raft.announcement())));
-            links.extend(connected.map(|(_, mut link): (_, PeerLink)| {
+
+            if let Some((_, mut link)) = connected {
                 link.round_trip_millis *= error_factor;
-                (peer.me.node, link)
-            }));
+                links.push((peer.me.node, link));
+            }
         }
+
         let Some(running) = &mut self.members[member_idx].running else { return };
         running.raft.set_links(links);
-        for (node, announcement) in announcements.into_iter().filter(|_| !is_faulty) {
-            running.raft.set_announcement(node, announcement);
+        if !is_faulty {
+            for (node, announcement) in announcements {
+                running.raft.set_announcement(node, announcement);
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ use super::plan::{Plan, Settings};
 use crate::checkers::log_model::LogModel;
 use crate::checkers::{Checkers, Violation};
 use crate::common::machine::Command;
+use crate::common::units::{MILLISECOND, PERMILLE, SECOND};
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{
@@ -26,6 +27,13 @@ use recovery::MemberSettings;
 pub(super) use recovery::RepairOffer;
 pub(super) use running::Running;
 use std::sync::{Arc, Mutex};
+
+/// A member's first incarnation number is its node id times this. Each wipe increments the number.
+pub(super) const INCARNATIONS_PER_NODE: u64 = 1_000;
+/// Each member's clock starts at a different offset, below this one.
+const CLOCK_OFFSET_LIMIT: u64 = 100 * SECOND;
+/// An arbitrary id, which all members share.
+const CLUSTER_ID: [u8; 16] = [7; 16];
 
 /// A disk operation, which runs when the simulator schedules it.
 pub(super) type Job = Box<dyn FnOnce() + Send>;
@@ -146,39 +154,43 @@ pub(super) enum ClientResponse {
 pub(super) struct Clock {
     /// The clock's rate, in thousandths of the simulated time.
     rate: u64,
-    /// The simulated time and the local time at the last adjustment, in microseconds.
-    anchor: (u64, u64),
+    /// The simulated time of the last adjustment, in microseconds.
+    adjusted_at: u64,
+    /// The local time just after that adjustment, in microseconds.
+    adjusted_to: u64,
 }
 
 impl Clock {
     const fn new(offset: u64) -> Self {
-        Self { rate: 1_000, anchor: (0, offset) }
+        Self { rate: PERMILLE, adjusted_at: 0, adjusted_to: offset }
     }
 
     /// Returns the local time in microseconds at the simulated time `now`.
     pub(super) const fn micros(&self, now: u64) -> u64 {
-        self.anchor.1 + (now - self.anchor.0) * self.rate / 1_000
+        self.adjusted_to + (now - self.adjusted_at) * self.rate / PERMILLE
     }
 
     /// Returns the local time in milliseconds at the simulated time `now`.
     pub(super) const fn millis(&self, now: u64) -> u64 {
-        self.micros(now) / 1_000
+        self.micros(now) / MILLISECOND
     }
 
     /// Converts a duration on this clock to simulated microseconds.
     pub(super) const fn to_simulated(self, micros: u64) -> u64 {
-        micros * 1_000 / self.rate
+        micros * PERMILLE / self.rate
     }
 
     /// Changes the clock's rate, in thousandths, from the simulated time `now` on. A rate of 0
     /// becomes 1, because `to_simulated` divides by the rate.
     pub(super) const fn set_rate(&mut self, now: u64, permille: u64) {
-        self.anchor = (now, self.micros(now));
+        self.adjusted_to = self.micros(now);
+        self.adjusted_at = now;
         self.rate = if permille == 0 { 1 } else { permille };
     }
 
     pub(super) const fn jump(&mut self, now: u64, millis: u64) {
-        self.anchor = (now, self.micros(now) + millis * 1_000);
+        self.adjusted_to = self.micros(now) + millis * MILLISECOND;
+        self.adjusted_at = now;
     }
 }
 
@@ -191,10 +203,10 @@ impl Member {
         seed: u64,
         guests: Option<Arc<dyn GuestFactory>>,
     ) -> Self {
+        // The incarnation identifies the member's disk.
         let node = member_idx as u64 + 1;
-        // The incarnation identifies the member's disk. The number starts at 1,000 times the node
-        // id, and each wipe increments it.
-        let me = MemberId::new(NodeId(node), Incarnation(node * 1_000));
+        let me = MemberId::new(NodeId(node), Incarnation(node * INCARNATIONS_PER_NODE));
+
         let jobs = Arc::new(Mutex::new(Vec::new()));
         let mut member = Self {
             me,
@@ -220,17 +232,17 @@ impl Member {
             paused: 0,
             held_down: 0,
             stalls: 0,
-            // Each member's clock starts at a different offset, below 100 s.
-            clock: Clock::new(seed % 100_000_000),
+            clock: Clock::new(seed % CLOCK_OFFSET_LIMIT),
             guests,
         };
+
         member.format(&plan.settings);
         member
     }
 
-    /// Creates an empty log on the member's disk. All members use the same arbitrary cluster id.
+    /// Creates an empty log on the member's disk.
     fn format(&mut self, settings: &Settings) {
-        let identity = Identity { cluster: [7; 16], member: self.me };
+        let identity = Identity { cluster: CLUSTER_ID, member: self.me };
         Wal::create(self.disk.attach(), options(settings), identity).expect("an empty disk");
         if settings.is_adversarial() {
             self.disk.make_adversarial();
@@ -242,14 +254,26 @@ impl Member {
     pub(super) fn wipe(&mut self, settings: &Settings, seed: u64) {
         self.drop_process();
         self.disk.power_cut();
+
         self.me.incarnation.0 += 1;
         raft::bug!(raft::WipedDiskVotesAgain => self.me.incarnation.0 -= 1);
         self.disk = SimDisk::new(seed, queueing_runner(&self.jobs));
+
         // Reset the checkers' model of the log, and all records of corruption and power loss.
         self.log_model = LogModel::default();
-        (self.may_be_corrupt, self.failed_repairs, self.proven_after) = (false, 0, 0);
-        (self.lost_power, self.must_salvage, self.is_salvaged) = (false, false, false);
+        self.clear_disk_faults();
+
         self.format(settings);
+    }
+
+    /// Forgets past corruption and power loss, once the disk is verified or replaced.
+    const fn clear_disk_faults(&mut self) {
+        self.may_be_corrupt = false;
+        self.failed_repairs = 0;
+        self.proven_after = 0;
+        self.lost_power = false;
+        self.must_salvage = false;
+        self.is_salvaged = false;
     }
 
     /// Returns this member as it appears in a Raft configuration.
@@ -261,6 +285,7 @@ impl Member {
     pub(super) fn kill(&mut self) {
         self.drop_process();
         self.disk.kill();
+
         // Losing buffered writes can tear the log as a power cut does.
         self.lost_power |= self.own_settings.settings.is_adversarial();
     }
@@ -297,6 +322,7 @@ impl Member {
         let Some(running) = &mut self.running else { return };
         let before = running.raft.status_summary().last;
         let replaces_entries = network::replaces(&message, before);
+
         running.raft.handle(Event::Message(message));
         let after = running.raft.status_summary();
         running.truncations += u32::from(replaces_entries && after.last != before);
@@ -339,7 +365,9 @@ impl Member {
     /// write only after `syncs_needed` further syncs; `proven_after` stores the resulting sync
     /// count.
     pub(super) fn mark_possibly_corrupt(&mut self, syncs_needed: u64) {
-        (self.may_be_corrupt, self.was_corrupted) = (true, true);
+        self.may_be_corrupt = true;
+        self.was_corrupted = true;
+
         let syncs = self.running.as_ref().map_or(0, |running| running.syncs);
         self.proven_after = self.proven_after.max(syncs + syncs_needed);
     }

@@ -5,10 +5,10 @@
 //! The checkers inspect each outgoing message before the network delays, duplicates or drops it.
 
 use super::plan::{Latency, Plan};
-use super::random::RandomStreams;
-use super::slab::Slab;
+use super::random::{LINK_STREAMS, RandomStreams};
 use super::{InTransit, SimEvent, Simulation};
 use crate::common::random::Random;
+use crate::common::units::{MILLISECOND, SECOND};
 use crate::trace::TraceEvent;
 use bytes::Bytes;
 use holm_raft_core::{Body, Entry, EntryId, Event, Message, PeerLink};
@@ -23,6 +23,14 @@ pub(crate) const HEADER_BYTES: u64 = 64;
 pub(crate) const OVERTAKING_MICROS: u64 = 50_000;
 /// The window that a measurement reports, in bytes.
 const WINDOW_BYTES: u64 = 4_096;
+/// The most data that waits for a link, measured by the time to transmit it.
+const QUEUE_TIME_MAX: u64 = 2 * SECOND;
+/// A reordered message is delayed by up to about this multiple of the link's highest latency.
+const REORDER_DELAY_FACTOR: u64 = 20;
+/// With a long-tailed distribution, one message in this many is slow.
+const LONG_TAIL_ONE_IN: u64 = 50;
+/// The factor by which such a message takes longer.
+const LONG_TAIL_FACTOR: u64 = 10;
 
 /// The state of all links and relays.
 pub(crate) struct Network {
@@ -105,22 +113,25 @@ impl Network {
     pub(crate) fn new(plan: &Plan) -> Self {
         let settings = &plan.settings;
         let member_count = plan.islands.len();
+
         let mut links = vec![
             LinkDirection { latency_factor: 1, ..LinkDirection::default() };
             member_count * member_count
         ];
         for link in &plan.links {
-            let (a, b) = (index_of_member(link.from), index_of_member(link.to));
+            let a = index_of_member(link.from);
+            let b = index_of_member(link.to);
             for link_idx in [a * member_count + b, b * member_count + a] {
                 links[link_idx].exists = true;
-                (links[link_idx].low, links[link_idx].high) = (link.low, link.high);
+                links[link_idx].low = link.low;
+                links[link_idx].high = link.high;
             }
         }
+
         Self {
             member_count,
             links,
-            // 2 distinguishes the links' random streams from other uses of the seed.
-            streams: RandomStreams::new(plan, 2, member_count * member_count),
+            streams: RandomStreams::new(plan, LINK_STREAMS, member_count * member_count),
             latency: settings.distribution(),
             loss: settings.loss,
             repeats: settings.repeats,
@@ -147,10 +158,19 @@ impl Network {
     /// Ends all network faults, and enables relaying on all members.
     pub(crate) fn heal(&mut self) {
         for link in &mut self.links {
-            (link.cuts, link.half_open, link.latency_factor) = (0, 0, 1);
-            (link.loss, link.repeats, link.reorders, link.bytes_per_milli) = (0, 0, 0, 0);
+            link.cuts = 0;
+            link.half_open = 0;
+            link.latency_factor = 1;
+            link.loss = 0;
+            link.repeats = 0;
+            link.reorders = 0;
+            link.bytes_per_milli = 0;
         }
-        (self.loss, self.repeats, self.reorders, self.no_relay) = (0, 0, 0, 0);
+
+        self.loss = 0;
+        self.repeats = 0;
+        self.reorders = 0;
+        self.no_relay = 0;
         self.relaying = true;
         self.latency = Latency::Uniform;
         self.invalidate_routes();
@@ -164,19 +184,23 @@ impl Network {
     pub(crate) fn send(
         &mut self,
         now: u64,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         bytes: u64,
         via: &mut Vec<usize>,
     ) -> SendOutcome {
         via.clear();
-        let (mut current, mut time) = (from, now);
+        let mut current = from;
+        let mut time = now;
         let mut duplicate_delay = None;
+
         loop {
             let Some(next) = self.next_hop(current, to) else {
                 return SendOutcome::Lost(Loss::NoRoute);
             };
             let link_idx = current * self.member_count + next;
             let link = &mut self.links[link_idx];
+
             // A half-open link drops all messages, although routing still uses the link.
             if link.half_open > 0 {
                 return SendOutcome::Lost(Loss::HalfOpen);
@@ -185,30 +209,33 @@ impl Network {
             if random.happens(self.loss + link.loss) {
                 return SendOutcome::Lost(Loss::Random);
             }
+
             // On a link with limited bandwidth, the message queues behind earlier ones. A bandwidth
             // of 0 means unlimited: `checked_div` then returns `None`.
             let overtakes = self.has_priorities && bytes == HEADER_BYTES && link.busy_until > time;
             if overtakes {
                 time = link.busy_until.min(time + OVERTAKING_MICROS);
-            } else if let Some(transmit_micros) = (bytes * 1_000).checked_div(link.bytes_per_milli)
+            } else if let Some(transmit_micros) =
+                (bytes * MILLISECOND).checked_div(link.bytes_per_milli)
             {
                 let starts_at = link.busy_until.max(time);
                 link.busy_until = starts_at + transmit_micros;
-                if link.busy_until > now + 2_000_000 {
-                    // The link's queue holds more than 2 s of data. Drop the message, because
-                    // senders never block.
+                if link.busy_until > now + QUEUE_TIME_MAX {
+                    // Drop the message, because senders never block.
                     link.busy_until = starts_at;
                     return SendOutcome::Lost(Loss::FullQueue);
                 }
                 time = link.busy_until;
             }
+
             let latency =
                 sample_latency(random, self.latency, link.low, link.high) * link.latency_factor;
             let mut arrives_at = time + latency;
+
             // A reordered message gets an extra delay, so that later messages can overtake it. All
             // other messages arrive in FIFO order.
             if random.happens(self.reorders + link.reorders) {
-                arrives_at += random.between(0, 20 * link.high + 1_000);
+                arrives_at += random.between(0, REORDER_DELAY_FACTOR * link.high + MILLISECOND);
             } else if !overtakes {
                 arrives_at = arrives_at.max(link.last_arrival);
                 // On a wide-area route, a message that is still far from its relay must not delay
@@ -217,10 +244,12 @@ impl Network {
                     link.last_arrival = arrives_at;
                 }
             }
+
             if random.happens(self.repeats + link.repeats) {
                 // The duplicate arrives up to `repeat_late` after the original.
                 duplicate_delay = Some(random.between(0, self.repeat_late));
             }
+
             time = arrives_at;
             if next == to {
                 break;
@@ -232,6 +261,7 @@ impl Network {
             time += RELAY_MICROS;
             current = next;
         }
+
         let duplicate_at = duplicate_delay.map(|delay| time + delay);
         SendOutcome::Arrives { arrives_at: time, duplicate_at }
     }
@@ -239,7 +269,8 @@ impl Network {
     /// Returns the measurements of the path from the member `from` to `to` at the time `now`, or
     /// `None` unless a path exists in both directions.
     pub(crate) fn measure(&mut self, now: u64, from: usize, to: usize) -> Option<PeerLink> {
-        let (mut measured, mut micros) = (PeerLink::default(), 0);
+        let mut measured = PeerLink::default();
+        let mut micros = 0;
         for (source, destination) in [(from, to), (to, from)] {
             let mut current = source;
             while current != destination {
@@ -251,9 +282,11 @@ impl Network {
                 current = next;
             }
         }
-        measured.round_trip_millis = micros / 1_000;
+
+        measured.round_trip_millis = micros / MILLISECOND;
+        measured.window_bytes = WINDOW_BYTES;
         // Messages arrive whole, so nothing but a message shows that the peer is alive.
-        (measured.silence_millis, measured.window_bytes) = (u64::MAX, WINDOW_BYTES);
+        measured.silence_millis = u64::MAX;
         Some(measured)
     }
 
@@ -270,6 +303,7 @@ impl Network {
             }
             from == to
         };
+
         pairs.filter(delivers).map(|(from, to)| (from as u64 + 1, to as u64 + 1)).collect()
     }
 
@@ -283,9 +317,11 @@ impl Network {
     }
 
     /// Samples the latency of one packet on a direct link, and whether the packet is lost.
-    pub(crate) fn sample_packet(&mut self, now: u64, (from, to): (usize, usize)) -> (u64, bool) {
+    pub(crate) fn sample_packet(&mut self, now: u64, from: usize, to: usize) -> (u64, bool) {
         let link_idx = from * self.member_count + to;
-        let (link, random) = (&self.links[link_idx], self.streams.stream(link_idx, now));
+        let link = &self.links[link_idx];
+        let random = self.streams.stream(link_idx, now);
+
         let is_lost = random.happens(link.loss);
         (sample_latency(random, self.latency, link.low, link.high), is_lost)
     }
@@ -303,11 +339,13 @@ impl Network {
         if self.is_usable(from, to) {
             return Some(to);
         }
+
         // Any other path needs relays. The run's settings may disable relaying, and so may active
         // faults, which `no_relay` counts.
         if !self.relaying || self.no_relay > 0 {
             return None;
         }
+
         // `routes` caches the result for each pair of members. The outer `None` means "not computed
         // yet", and `Some(None)` means "no path".
         if self.routes[from * self.member_count + to].is_none() {
@@ -325,6 +363,7 @@ impl Network {
         let mut distance = vec![usize::MAX; self.member_count];
         distance[to] = 0;
         let mut queue = std::collections::VecDeque::from([to]);
+
         while let Some(current) = queue.pop_front() {
             for neighbour in 0..self.member_count {
                 // Only running members relay. The sender starts the path and need not relay.
@@ -338,6 +377,7 @@ impl Network {
                 }
             }
         }
+
         let is_closer = |next: &usize| {
             self.is_usable(from, *next)
                 && distance[*next] != usize::MAX
@@ -357,7 +397,8 @@ impl Network {
                     let is_excluded = without.contains(&a) || without.contains(&b);
                     if self.links[a * self.member_count + b].exists && !is_excluded {
                         let min = component[a].min(component[b]);
-                        (component[a], component[b]) = (min, min);
+                        component[a] = min;
+                        component[b] = min;
                     }
                 }
             }
@@ -368,7 +409,10 @@ impl Network {
 
 fn sample_latency(random: &mut Random, distribution: Latency, low: u64, high: u64) -> u64 {
     match distribution {
-        Latency::LongTail => random.between(low, high) * if random.one_in(50) { 10 } else { 1 },
+        Latency::LongTail => {
+            let latency = random.between(low, high);
+            if random.one_in(LONG_TAIL_ONE_IN) { latency * LONG_TAIL_FACTOR } else { latency }
+        }
         Latency::MostlyLow if !random.one_in(4) => low,
         Latency::Uniform | Latency::MostlyLow => random.between(low, high),
     }
@@ -383,7 +427,9 @@ pub(crate) fn index_of_member(member: u64) -> usize {
 /// sender's log.
 pub(crate) fn off_the_wire(mut message: Message) -> Message {
     if let Body::Append { entries, .. } = &mut message.body {
-        entries.iter_mut().for_each(copy_data);
+        for entry in entries {
+            copy_data(entry);
+        }
     }
     message
 }
@@ -408,7 +454,9 @@ pub(crate) fn bytes(message: &Message) -> u64 {
 /// The caller must confirm that the log's last entry has changed.
 pub(crate) fn replaces(message: &Message, last: EntryId) -> bool {
     let Body::Append { prev, entries, .. } = &message.body else { return false };
-    let (Some(first), Some(end)) = (entries.first(), entries.last()) else { return false };
+    let Some(first) = entries.first() else { return false };
+    let Some(end) = entries.last() else { return false };
+
     // `held` is the message's entry at the log's last index, if the message has one. A message that
     // starts inside the log counts as truncating if that entry differs from `last`, or if the
     // message ends before `last`.
@@ -426,42 +474,43 @@ impl Simulation {
         if to >= self.members.len() {
             return;
         }
-        if let Err(violation) = self.check_witness_traffic((from, to), &message) {
+        if let Err(violation) = self.check_witness_traffic(from, to, &message) {
             self.record_violation(violation);
         }
+
         self.messages += 1;
         let id = self.messages;
         let mut via = std::mem::take(&mut self.relay_path);
-        let sent = self.network.send(self.now, (from, to), bytes(&message), &mut via);
+        let sent = self.network.send(self.now, from, to, bytes(&message), &mut via);
         if !via.is_empty() {
             self.coverage.count_event("relayed");
         }
-        let nodes = (from as u64 + 1, to as u64 + 1);
-        let kind = message.body.name();
+
         match sent {
             SendOutcome::Lost(loss) => {
                 self.report_unsent(from, &message, loss);
-                let (from, to) = nodes;
                 self.trace.record(self.now, || TraceEvent::Lost {
                     id,
-                    kind,
-                    from,
-                    to,
+                    kind: message.body.name(),
+                    from: from as u64 + 1,
+                    to: to as u64 + 1,
                     why: loss.name(),
                 });
             }
             SendOutcome::Arrives { arrives_at, duplicate_at } => {
                 self.outages.record_message(self.now, arrives_at);
-                self.trace_sent(id, &message, nodes, &via, arrives_at);
+                let original = InTransit { message, from, to, id };
+                self.trace_sent(&original, &via, arrives_at);
+
                 if let Some(duplicate_at) = duplicate_at {
                     self.messages += 1;
                     let id = self.messages;
                     self.coverage.count_event("arrived twice");
-                    self.trace_sent(id, &message, nodes, &via, duplicate_at);
-                    let copy = InTransit { message: message.clone(), from, to, id };
+                    let copy = InTransit { message: original.message.clone(), from, to, id };
+                    self.trace_sent(&copy, &via, duplicate_at);
                     self.schedule_delivery(copy, duplicate_at);
                 }
-                self.schedule_delivery(InTransit { message, from, to, id }, arrives_at);
+                self.schedule_delivery(original, arrives_at);
             }
         }
         self.relay_path = via;
@@ -482,25 +531,18 @@ impl Simulation {
     }
 
     fn schedule_delivery(&mut self, message: InTransit, arrives_at: u64) {
-        let in_transit: &mut Slab<InTransit> = &mut self.in_transit;
-        let slot = in_transit.insert(message);
+        let slot = self.in_transit.insert(message);
         self.schedule_at(arrives_at, SimEvent::Deliver(slot));
     }
 
     /// Records a sent message in the trace.
-    fn trace_sent(
-        &mut self,
-        id: u64,
-        message: &Message,
-        (from, to): (u64, u64),
-        via: &[usize],
-        arrives_at: u64,
-    ) {
+    fn trace_sent(&mut self, sent: &InTransit, via: &[usize], arrives_at: u64) {
+        let InTransit { ref message, from, to, id } = *sent;
         self.trace.record(self.now, || TraceEvent::Sent {
             id,
             kind: message.body.name(),
-            from,
-            to,
+            from: from as u64 + 1,
+            to: to as u64 + 1,
             term: message.term.0,
             via: via.iter().map(|relay| *relay as u64 + 1).collect(),
             due: arrives_at,

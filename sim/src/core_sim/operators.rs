@@ -4,7 +4,7 @@
 //! The operator follows Holm's rule: in every configuration that may be in force, a quorum must
 //! keep its disks and be reachable. Otherwise nothing could be committed any more.
 
-use super::member::StopReason;
+use super::member::{INCARNATIONS_PER_NODE, StopReason};
 use super::{SimEvent, Simulation};
 use crate::checkers::replication::is_quorum;
 use crate::common::excuse::Excuse;
@@ -38,6 +38,7 @@ impl Simulation {
             (summary.role == "leader" && self.members[*member_idx].is_up())
                 .then_some((summary.term, *member_idx))
         };
+
         (0..self.members.len())
             .filter_map(|member_idx| leadership(&member_idx))
             .max()
@@ -47,6 +48,7 @@ impl Simulation {
     /// Requests a membership change from the current leader, if one exists.
     pub(super) fn request_change(&mut self, request: MemberChange) {
         let Some(leader) = self.leader() else { return };
+
         let member = |member_idx: usize| self.members[member_idx].as_raft_member();
         let node = |member_idx: usize| self.members[member_idx].me.node;
         let steps = match request {
@@ -57,16 +59,19 @@ impl Simulation {
             MemberChange::RemoveLeader => vec![Step::Remove(node(leader))],
             MemberChange::Swap { joins, leaves } => {
                 let mut steps = vec![Step::Voter(member(joins)), Step::Remove(node(leaves))];
+
                 // Swap a second pair in the same change if the member after `joins` is a learner.
                 // Simplified runs swap only one pair.
                 let next = |member_idx: usize| (member_idx + 1) % self.members.len();
-                let (joins, leaves) = (next(joins), next(leaves));
+                let joins = next(joins);
+                let leaves = next(leaves);
                 if !self.plan.settings.is_simplified() && self.is_learner(leader, joins) {
                     steps.extend([Step::Voter(member(joins)), Step::Remove(node(leaves))]);
                 }
                 steps
             }
         };
+
         let random = self.streams.stream(leader, self.now);
         // In a quarter of the changes, a joint configuration stays until the operator asks to leave
         // it.
@@ -87,6 +92,7 @@ impl Simulation {
     fn submit_change(&mut self, leader: usize, steps: Vec<Step>, leave: Leave) {
         let Some(running) = &self.members[leader].running else { return };
         let current = running.raft.configuration();
+
         // A change that would add the plan's witness in any role only adds it as the witness.
         let new_witness = steps.iter().find_map(|step| match step {
             Step::Voter(member) | Step::Learner(member) | Step::Joining(member) => {
@@ -100,6 +106,7 @@ impl Simulation {
             None => current.change(&steps, leave),
         };
         let Ok(next) = next else { return };
+
         let final_configuration = next.after_leaving_joint().unwrap_or_else(|_| next.clone());
         let voters_min = if self.plan.settings.is_adversarial() { 1 } else { 2 };
         let keeps_quorum = |after| has_quorum(after, |id| self.is_available(id));
@@ -109,6 +116,7 @@ impl Simulation {
         {
             return;
         }
+
         let (configuration_index, _) =
             running.raft.configuration_at(running.raft.status_summary().last.index);
         let number = self.members[leader].next_request();
@@ -120,6 +128,7 @@ impl Simulation {
             }
             _ => self.handle(leader, Event::Change { number, expected, steps, leave }),
         }
+
         // Append the change at once, because the decision whether another disk may be lost depends
         // on the configurations in the logs.
         self.run_iteration(leader);
@@ -138,6 +147,7 @@ impl Simulation {
         if !self.members[member_idx].is_up() {
             return;
         }
+
         let Some(running) = &mut self.members[member_idx].running else { return };
         match running.snapshot_now(&mut self.checkers) {
             Ok(()) => self.run_iteration(member_idx),
@@ -173,6 +183,7 @@ impl Simulation {
                 .filter(|member_component| **member_component == component)
                 .count()
         };
+
         let all = self.component.iter().copied();
         // On a tie, the lowest component id wins.
         all.max_by_key(|component| (size(*component), usize::MAX - component)).unwrap_or(0)
@@ -183,17 +194,19 @@ impl Simulation {
     pub(super) fn has_quorum_without(&self, members: &[usize]) -> bool {
         let is_lost = |id| members.iter().any(|member_idx| self.members[*member_idx].me == id);
         let is_remaining = |id: MemberId| !is_lost(id) && self.is_available(id);
+
         let keeps_quorum =
-            self.configurations_in_force().iter().all(|it| has_quorum(it, is_remaining));
+            self.configurations_in_force().iter().all(|voters| has_quorum(voters, is_remaining));
         !Excuse::MajorityLost.applies_if(!keeps_quorum)
     }
 
     /// Returns all configurations that may be in force: the latest applied one, and any newer one
     /// in a member's log or in a message in transit.
     pub(super) fn configurations_in_force(&self) -> Vec<Configuration> {
-        let (configuration_index, applied) = &self.configuration;
+        let configuration_index = self.configuration_index;
         let logs = self.members.iter().map(|member| &member.log_model);
         let logged = logs.flat_map(|log| log.entries(configuration_index.next(), log.last().index));
+
         // Simplified runs ignore configurations in transit.
         let includes_in_transit = !self.plan.settings.is_simplified();
         let in_flight = self.in_transit.iter().filter(|_| includes_in_transit);
@@ -201,11 +214,12 @@ impl Simulation {
             Body::Append { entries, .. } => &entries[..],
             _ => &[],
         });
+
         let is_later = |entry: &&Entry| {
-            entry.kind == EntryKind::Configuration && entry.id.index > *configuration_index
+            entry.kind == EntryKind::Configuration && entry.id.index > configuration_index
         };
         let later = logged.chain(sent).filter(is_later);
-        let mut all = vec![applied.clone()];
+        let mut all = vec![self.configuration.clone()];
         all.extend(later.filter_map(|entry| Configuration::decode(entry.data.clone()).ok()));
         all
     }
@@ -214,9 +228,11 @@ impl Simulation {
     /// or takes the next step in replacing a member that lost its disk.
     pub(super) fn run_operator(&mut self) {
         self.schedule_after(OPERATOR_INTERVAL_MICROS, SimEvent::OperatorTick);
+
         let Some(leader) = self.leader() else { return };
         let Some(running) = &self.members[leader].running else { return };
         let configuration = running.raft.configuration();
+
         if configuration.is_joint() {
             // While faults are injected, leave with a probability of only 1/4, so that faults also
             // hit joint configurations.
@@ -227,6 +243,7 @@ impl Simulation {
             }
             return;
         }
+
         if let Some((step, name)) = self.next_replacement_step(configuration) {
             self.coverage.count_event(name);
             self.submit_change(leader, vec![step], Leave::Automatic);
@@ -248,21 +265,25 @@ impl Simulation {
             let me = self.members[*member_idx].me;
             was_wiped(me) && configuration.role(me) == Some(MemberRole::Learner)
         };
+
         let main = self.main_component();
         let is_reachable = |member_idx: &usize| {
             self.members[*member_idx].is_up() && self.component[*member_idx] == main
         };
         let all = || (0..self.members.len()).filter(is_reachable);
         let member = |member_idx: usize| self.members[member_idx].as_raft_member();
+
         // A voting witness needs two data members that vote or are joining.
         let has_data_voters = |step: &Step| {
             let next = configuration.change(std::slice::from_ref(step), Leave::Automatic);
             next != Err(ChangeError::TooFewDataVoters)
         };
+
         if let Some(member_idx) = all().find(has_stale_identity) {
             let step = Some(Step::Learner(member(member_idx))).filter(has_data_voters);
             return Some((step.unwrap_or(Step::Joining(member(member_idx))), "stranger let in"));
         }
+
         let mut promotions = all().filter(is_wiped_learner).map(member).map(Step::Voter);
         Some((promotions.find(has_data_voters)?, "stranger made a voter"))
     }
@@ -291,6 +312,7 @@ impl Simulation {
             self.trace.record(self.now, || TraceEvent::Note { says: message });
             return Ok("damage given up");
         }
+
         // Plan a salvage without applying it yet. The plan is `None` if no salvage is possible.
         let salvage = match self.members[member_idx].plan_salvage(&settings)? {
             Some(salvage) if salvage.lost().is_none() => salvage,
@@ -301,7 +323,9 @@ impl Simulation {
                 (repair_result, _) => return repair_result.map(|()| "damage repaired"),
             },
         };
-        let (kept, lost) = (salvage.kept(), salvage.lost());
+
+        let kept = salvage.kept();
+        let lost = salvage.lost();
         let message = format!("{} rebuilds its log up to {kept}", member_idx + 1);
         self.trace.record(self.now, || TraceEvent::Note { says: message });
         self.members[member_idx].salvage(salvage)?;
@@ -325,6 +349,7 @@ impl Simulation {
                 super::member::RepairOffer { log: &member.log_model, committed }
             })
             .collect();
+
         let repaired = corrupt.repair(&offers);
         let node = member_idx as u64 + 1;
         let result = if repaired.is_ok() { "repairs" } else { "fails to repair" };
@@ -334,10 +359,9 @@ impl Simulation {
     }
 }
 
-/// Returns whether the member `id` has lost its disk before. A member's first incarnation number is
-/// 1,000 times its node id, and each wipe increments the number.
+/// Returns whether the member `id` has lost its disk before, and so is not its first incarnation.
 pub(super) fn was_wiped(id: MemberId) -> bool {
-    id.incarnation.0 != id.node.0 * 1_000
+    id.incarnation.0 != id.node.0 * INCARNATIONS_PER_NODE
 }
 
 /// Returns whether the available members form a quorum of `configuration`, both now and while
@@ -352,6 +376,7 @@ pub(super) fn has_quorum(
         (member.clone(), if joins { MemberRole::Voter } else { *role })
     });
     let promoted = Configuration::with_roles(promoted);
+
     configuration.is_empty()
         || (is_quorum(configuration, &is_available) && is_quorum(&promoted, &is_available))
 }

@@ -8,11 +8,16 @@ use super::{SimEvent, Simulation};
 use crate::checkers::{Violation, describe};
 use crate::common::excuse::Excuse;
 use crate::common::outage::{DURATION_TIMEOUTS, FAILOVER_TIMEOUTS, Survivor, Target, find_excuse};
+use crate::common::units::MILLISECOND;
 use holm_raft_core::{EntryId, MemberId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of ticks between two checks, which is also the latency of a slow disk.
 const POLL_TICKS: u64 = 8;
+/// The disk jobs, each with an iteration, that are allowed for one election.
+const ELECTION_DISK_JOBS: u64 = 4;
+/// A member needs a long catch-up if it is behind by more than this many full appends.
+const LONG_CATCH_UP_APPENDS: u64 = 8;
 
 /// The outages that are due. Faults are identified by their index in the plan.
 #[derive(Default)]
@@ -62,9 +67,10 @@ impl Outages {
 impl Simulation {
     /// Begins an action whose time has come, or queues it if it is a persistent fault.
     pub(super) fn on_action_due(&mut self, action_idx: usize) {
-        if self.plan.happenings[action_idx].1.persistence().is_none() {
+        if self.plan.action(action_idx).persistence().is_none() {
             return self.begin_action(action_idx);
         }
+
         if self.outages.are_over() {
             self.schedule_after(0, SimEvent::CheckOutage);
         }
@@ -74,20 +80,26 @@ impl Simulation {
     /// Ends the current outage if the cluster has made progress, and begins the next.
     pub(super) fn check_outage(&mut self) {
         if !self.outages.active.is_empty() && self.poll_progress() {
-            std::mem::take(&mut self.outages.active).into_iter().for_each(|it| self.end_action(it));
+            for action_idx in std::mem::take(&mut self.outages.active) {
+                self.end_action(action_idx);
+            }
         } else if self.outages.active.is_empty()
             && self.now >= self.outages.disturbed_until
             && let Some((_, faults)) = self.outages.waiting.pop_first()
         {
             self.begin_outage(faults);
         }
+
         // A third of the stalled disks are only slow.
-        for action_idx in self.outages.active.clone().into_iter().filter(|it| it % 3 == 0) {
-            if let Action::Stall { member, .. } = self.plan.happenings[action_idx].1 {
+        for action_idx in self.outages.active.clone() {
+            if action_idx.is_multiple_of(3)
+                && let Action::Stall { member, .. } = *self.plan.action(action_idx)
+            {
                 self.resume_disk(index_of_member(member));
                 self.stall_disk(index_of_member(member));
             }
         }
+
         if !self.outages.are_over() {
             self.schedule_after(POLL_TICKS * self.plan.settings.tick, SimEvent::CheckOutage);
         } else if self.now >= self.plan.settings.faults_end && !self.faults_ended {
@@ -96,8 +108,19 @@ impl Simulation {
         }
     }
 
+    /// Returns the member number of the running leader, if there is one.
+    fn leader_number(&self) -> Option<u64> {
+        self.leader().map(|member_idx| member_idx as u64 + 1)
+    }
+
+    /// Returns the faults of the current outage.
+    fn outage_faults(&self) -> impl Iterator<Item = &Action> {
+        self.outages.active.iter().map(|action_idx| self.plan.action(*action_idx))
+    }
+
+    /// Begins these faults of the plan, which persist until the cluster has made progress.
     fn begin_outage(&mut self, mut faults: Vec<usize>) {
-        let leader = self.leader().unwrap_or(0) as u64 + 1;
+        let leader = self.leader_number().unwrap_or(1);
         for action_idx in &faults {
             let (time, action) = &mut self.plan.happenings[*action_idx];
             *time = self.now;
@@ -106,30 +129,45 @@ impl Simulation {
             }
             self.begin_action(*action_idx);
         }
+
+        // A fault whose preconditions do not hold has been skipped.
         faults.retain(|action_idx| self.active_faults.contains(action_idx));
-        (self.outages.active, self.outages.began_at) = (faults, self.now);
+        self.outages.active = faults;
+        self.outages.began_at = self.now;
         self.outages.round = Round { began_at: self.now, ..Round::default() };
     }
 
     /// Probes the members, and returns whether the outage may end.
     fn poll_progress(&mut self) -> bool {
-        let (survivors, connected) = (self.survivors(), self.network.connected_pairs());
+        // No progress is required if an `Excuse`, a documented limit of the guarantees, applies.
+        let survivors = self.survivors();
+        let connected = self.network.connected_pairs();
         let are_connected =
             |a: u64, b: u64| connected.contains(&(a, b)) && connected.contains(&(b, a));
-        if let Some(excuse) = find_excuse(&survivors, are_connected, |it| self.is_quorum(it)) {
+        if let Some(excuse) = find_excuse(&survivors, are_connected, |group| self.is_quorum(group))
+        {
             excuse.count();
             return true;
         }
-        let leader = self.leader().map(|leader| leader as u64 + 1);
-        let followers = survivors.iter().filter(|it| !it.is_witness).map(|it| it.node);
-        let followers = followers.filter(|it| leader.is_some_and(|to| are_connected(*it, to)));
+
+        // The leader, and each data member that is connected to it, must serve requests.
+        let leader = self.leader_number();
+        let followers =
+            survivors.iter().filter(|member| !member.is_witness).map(|member| member.node);
+        let followers =
+            followers.filter(|node| leader.is_some_and(|leader| are_connected(*node, leader)));
         let mut waiting: BTreeSet<u64> = followers.chain(leader).collect();
         waiting.retain(|member| !self.probe(*member));
-        let (timeout, is_slow) = (self.election_timeout(), self.is_replication_slow(&survivors));
-        let (attempt, are_catching_up) = (self.client_timeout(), self.are_catching_up(&waiting));
+
+        let timeout = self.election_timeout();
+        let is_slow = self.is_replication_slow(&survivors);
+        let client_timeout = self.client_timeout();
+        let are_catching_up = self.are_catching_up(&waiting);
         let Outages { round, began_at, disturbed_until, delayed_until, .. } = &mut self.outages;
         round.timeout = round.timeout.max(timeout);
-        round.has_more_time |= is_slow || leader.is_some_and(|it| !waiting.contains(&it));
+        round.has_more_time |= is_slow || leader.is_some_and(|leader| !waiting.contains(&leader));
+
+        // All requests have completed. Further rounds follow until the outage is long enough.
         if leader.is_some() && waiting.is_empty() {
             let is_over = round.began_at >= *began_at + DURATION_TIMEOUTS * timeout;
             *round = Round { began_at: self.now, ..Round::default() };
@@ -138,10 +176,14 @@ impl Simulation {
             }
             return is_over;
         }
-        let extra = if round.has_more_time { self.plan.settings.patience } else { 2 * attempt };
+
+        // Requests still wait. Their deadline counts from the end of the last transient fault.
+        let extra =
+            if round.has_more_time { self.plan.settings.patience } else { 2 * client_timeout };
         let bound = FAILOVER_TIMEOUTS * round.timeout + extra;
         let is_late = self.now > round.began_at.max(*disturbed_until).max(*delayed_until) + bound;
-        let term = self.summaries.iter().flatten().map(|it| it.term.0).max().unwrap_or(0);
+
+        let term = self.summaries.iter().flatten().map(|status| status.term.0).max().unwrap_or(0);
         let is_disrupted = term > *round.first_term.get_or_insert(term);
         if is_late
             && !Excuse::Overload.applies_if(are_catching_up)
@@ -149,40 +191,45 @@ impl Simulation {
             && !Excuse::UnstableConnections.applies_if(self.needs_flapping_link(&waiting))
             && !Excuse::QuorumWithFailedDisk.applies_if(self.needs_failed_disk(are_connected))
         {
-            let faults = self.outages.active.iter().map(|it| self.plan.happenings[*it].1.text());
+            let faults = self.outage_faults().map(Action::text);
             let says = format!(
                 "a majority is connected during {}, but after {} ms requests wait at {}",
                 describe::list(faults),
-                bound / 1_000,
+                bound / MILLISECOND,
                 describe::members(waiting)
             );
             self.record_violation(Violation { checker: "liveness", says });
         }
+
         is_late
     }
 
+    /// Returns whether `group` is a quorum of every configuration that may be in force.
     fn is_quorum(&self, group: &[Survivor]) -> bool {
-        let is_in_group =
-            |id: MemberId| group.iter().any(|it| self.members[index_of_member(it.node)].me == id);
-        self.configurations_in_force().iter().all(|it| has_quorum(it, is_in_group))
+        let is_in_group = |id: MemberId| {
+            group.iter().any(|member| self.members[index_of_member(member.node)].me == id)
+        };
+        self.configurations_in_force().iter().all(|voters| has_quorum(voters, is_in_group))
     }
 
     /// Returns whether a healthy leader reaches a quorum only with a stalled or full disk.
     fn needs_failed_disk(&self, are_connected: impl Fn(u64, u64) -> bool) -> bool {
-        let (mut group, leader) = (self.survivors(), self.leader().map_or(0, |it| it as u64 + 1));
-        group.retain(|it| are_connected(it.node, leader));
-        let mut faults = self.outages.active.iter().map(|it| self.plan.happenings[*it].1.keyword());
-        faults.any(|keyword| ["stall", "slow-start", "fill"].contains(&keyword))
-            && group.iter().any(|it| it.node == leader)
+        let leader = self.leader_number().unwrap_or(0);
+        let mut group = self.survivors();
+        group.retain(|member| are_connected(member.node, leader));
+
+        self.outage_faults().any(|fault| ["stall", "slow-start", "fill"].contains(&fault.keyword()))
+            && group.iter().any(|member| member.node == leader)
             && !self.is_quorum(&group)
     }
 
     /// Returns whether an election, a commit or each waiting member depends on a flapping link.
     fn needs_flapping_link(&mut self, waiting: &BTreeSet<u64>) -> bool {
+        // Find the pairs of members whose route avoids all flapping links.
         let mut pairs = self.network.connected_pairs();
         let mut has_flapping_link = false;
         for action_idx in &self.outages.active {
-            let Action::Flap { a, b, .. } = self.plan.happenings[*action_idx].1 else { continue };
+            let Action::Flap { a, b, .. } = *self.plan.action(*action_idx) else { continue };
             has_flapping_link = true;
             let is_flapping =
                 |hop: &[usize]| [a, b].iter().all(|end| hop.contains(&index_of_member(*end)));
@@ -191,12 +238,16 @@ impl Simulation {
                 !route.is_some_and(|route| route.windows(2).any(is_flapping))
             });
         }
+
         let is_stable = |a, b| pairs.contains(&(a, b)) && pairs.contains(&(b, a));
-        let (mut survivors, leader) = (self.survivors(), self.leader().map(|it| it as u64 + 1));
-        survivors.retain(|it| leader.is_none_or(|leader| is_stable(it.node, leader)));
+        let leader = self.leader_number();
+        let mut survivors = self.survivors();
+        survivors.retain(|member| leader.is_none_or(|leader| is_stable(member.node, leader)));
+
+        let none_waits = survivors.iter().all(|member| !waiting.contains(&member.node));
         has_flapping_link
-            && (find_excuse(&survivors, is_stable, |it| self.is_quorum(it)).is_some()
-                || (leader.is_some() && survivors.iter().all(|it| !waiting.contains(&it.node))))
+            && (find_excuse(&survivors, is_stable, |group| self.is_quorum(group)).is_some()
+                || (leader.is_some() && none_waits))
     }
 
     /// Returns whether all these members keep committing, but have a backlog of more than a window.
@@ -204,22 +255,33 @@ impl Simulation {
         let settings = &self.plan.settings;
         let window = settings.append_entries_max * settings.inflight_appends_max;
         let committed =
-            |member_idx: usize| self.summaries[member_idx].map_or(0, |it| it.committed.0);
-        let Some(leader) = self.leader().and_then(|it| self.summaries[it]) else { return false };
-        let Round { advanced, timeout, .. } = &mut self.outages.round;
-        let is_catching_up = |member: &&u64| {
-            let index = committed(index_of_member(**member));
-            let last = advanced.entry(**member).or_insert((index, 0));
-            *last = if index > last.0 { (index, self.now) } else { *last };
-            index + window < leader.last.index.0
-                && self.now <= last.1 + DURATION_TIMEOUTS * *timeout
+            |member_idx: usize| self.summaries[member_idx].map_or(0, |status| status.committed.0);
+        let Some(leader) = self.leader().and_then(|leader| self.summaries[leader]) else {
+            return false;
         };
-        members.iter().filter(is_catching_up).count() == members.len()
+
+        let Round { advanced, timeout, .. } = &mut self.outages.round;
+        let mut are_all_catching_up = true;
+        for &member in members {
+            let index = committed(index_of_member(member));
+            let (highest, advanced_at) = advanced.entry(member).or_insert((index, 0));
+            if index > *highest {
+                *highest = index;
+                *advanced_at = self.now;
+            }
+
+            are_all_catching_up &= index + window < leader.last.index.0
+                && self.now <= *advanced_at + DURATION_TIMEOUTS * *timeout;
+        }
+
+        are_all_catching_up
     }
 
     /// Sends a member the requests of this round, once. Returns whether they have completed.
     fn probe(&mut self, at: u64) -> bool {
-        let (client, key) = (PROBE_CLIENT + at, at % self.plan.settings.keys);
+        let client = PROBE_CLIENT + at;
+        let key = at % self.plan.settings.keys;
+
         if self.outages.round.probed.insert(at) {
             // All commands for a guest must come from the schedule.
             if self.guests.is_none() {
@@ -230,22 +292,26 @@ impl Simulation {
         self.clients.is_idle(client)
     }
 
+    /// Returns the running members of the cluster whose disks work.
     fn survivors(&self) -> Vec<Survivor> {
-        let faults = || self.active_faults.iter().map(|it| &self.plan.happenings[*it].1);
-        let is_full =
-            |node| faults().any(|it| matches!(*it, Action::Fill { member, .. } if member == node));
+        let faults = || self.active_faults.iter().map(|action_idx| self.plan.action(*action_idx));
+        let is_full = |node| {
+            faults().any(|fault| matches!(*fault, Action::Fill { member, .. } if member == node))
+        };
         let numbers = |id: EntryId| (id.term.0, id.index.0);
-        let members = self.members.iter().filter(|it| self.configuration.1.contains(it.me));
-        members
-            .filter(|it| it.is_up() && it.stalls == 0 && !is_full(it.me.node.0))
+
+        self.members
+            .iter()
+            .filter(|member| self.configuration.contains(member.me))
+            .filter(|member| member.is_up() && member.stalls == 0 && !is_full(member.me.node.0))
             // A member with an empty disk does not vote.
-            .filter(|it| it.log_model.last().max(it.log_model.lost) != EntryId::ZERO)
-            .map(|it| Survivor {
-                node: it.me.node.0,
-                is_witness: it.is_witness,
-                is_voter: self.configuration.1.is_voter(it.me),
-                last: numbers(it.log_model.last()),
-                lost: numbers(it.log_model.lost),
+            .filter(|member| member.log_model.last().max(member.log_model.lost) != EntryId::ZERO)
+            .map(|member| Survivor {
+                node: member.me.node.0,
+                is_witness: member.is_witness,
+                is_voter: self.configuration.is_voter(member.me),
+                last: numbers(member.log_model.last()),
+                lost: numbers(member.log_model.lost),
             })
             .collect()
     }
@@ -254,26 +320,31 @@ impl Simulation {
     /// election, in microseconds.
     fn election_timeout(&self) -> u64 {
         let settings = &self.plan.settings;
-        let voters = self.members.iter().filter(|it| self.configuration.1.is_voter(it.me));
-        let ticks = voters.flat_map(|it| &it.running).map(|it| it.raft.effective_election_ticks());
+        let voters = self.members.iter().filter(|member| self.configuration.is_voter(member.me));
+        let processes = voters.flat_map(|voter| &voter.running);
+        let ticks = processes.map(|running| running.raft.effective_election_ticks());
+
         u64::from(ticks.max().unwrap_or(0)) * settings.tick
-            + 4 * (settings.disk_high + settings.turn)
+            + ELECTION_DISK_JOBS * (settings.disk_high + settings.turn)
     }
 
     /// Returns whether messages are lost at random, or a member needs a snapshot or many appends.
     fn is_replication_slow(&self, survivors: &[Survivor]) -> bool {
         let settings = &self.plan.settings;
-        let mut faults = self.outages.active.iter().map(|it| self.plan.happenings[*it].1.keyword());
-        let summaries = || self.summaries.iter().flatten();
-        let committed = survivors
-            .iter()
-            .filter_map(|it| Some(self.summaries[index_of_member(it.node)]?.committed.0));
-        let lowest = committed.min().unwrap_or(0);
-        settings.loss + settings.reorders > 0
-            || faults.any(|keyword| ["lossy", "reorder", "flap"].contains(&keyword))
-            || summaries().any(|it| {
-                it.start.index.0 > lowest
-                    || it.last.index.0 > lowest + 8 * settings.append_entries_max
-            })
+        let is_lossy = settings.loss + settings.reorders > 0
+            || self
+                .outage_faults()
+                .any(|fault| ["lossy", "reorder", "flap"].contains(&fault.keyword()));
+
+        let statuses =
+            survivors.iter().filter_map(|member| self.summaries[index_of_member(member.node)]);
+        let lowest_commit = statuses.map(|status| status.committed.0).min().unwrap_or(0);
+        let long_backlog = LONG_CATCH_UP_APPENDS * settings.append_entries_max;
+        let has_lagging_member = self.summaries.iter().flatten().any(|status| {
+            status.start.index.0 > lowest_commit
+                || status.last.index.0 > lowest_commit + long_backlog
+        });
+
+        is_lossy || has_lagging_member
     }
 }

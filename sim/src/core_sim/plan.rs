@@ -6,6 +6,7 @@ use crate::checkers::protocol::Assumptions;
 use crate::common::coverage::World;
 use crate::common::schedule::shrink::Schedule;
 use crate::common::schedule::{Mode, Site, settings, summarize};
+use crate::common::units::PERMILLE;
 
 /// A complete description of one run of the core simulator: its settings, topology and scheduled
 /// actions. A plan is [generated](Plan::generate) from a seed or [parsed](Plan::parse) from a
@@ -148,14 +149,17 @@ impl Settings {
         self.variation() == Variation::WideArea
     }
 
-    /// A member that states no promise still refuses to vote for the plan's election timeout, minus
-    /// two ticks that may arrive at once.
+    /// Returns what trace validation may assume about the run's clocks and leases.
     pub(super) fn assumptions(&self) -> Assumptions {
+        // A member that states no promise still refuses to vote for the plan's election timeout,
+        // minus two ticks that may arrive at once.
+        let refusal_micros = (self.election_ticks - 2) * self.tick;
+
         Assumptions {
             world: World::Core,
             drift: self.drift,
             exceeds_drift: self.mode() == Mode::BeyondDrift,
-            implicit_promise: (self.election_ticks - 2) * self.tick * 1_000 / (1_000 + self.drift),
+            implicit_promise: refusal_micros * PERMILLE / (PERMILLE + self.drift),
         }
     }
 
@@ -172,6 +176,12 @@ impl Plan {
         let class = |(_, action): &(u64, Action)| (action.class(), action.field("client"));
         let classes: Vec<_> = self.happenings.iter().map(class).collect();
         summarize(self.settings.members, &classes)
+    }
+
+    /// Returns the scheduled action with this index.
+    pub(super) fn action(&self, action_idx: usize) -> &Action {
+        let (_, action) = &self.happenings[action_idx];
+        action
     }
 
     /// Returns the member that is the witness whenever it is in the configuration.

@@ -12,6 +12,10 @@ pub use crate::common::random::Random;
 /// the order of sampling.
 const SLICE_MICROS: u64 = 10_000;
 
+// The purposes of a run's streams, which make them independent of other uses of the seed.
+pub(crate) const LINK_STREAMS: u64 = 2;
+pub(crate) const MEMBER_STREAMS: u64 = 3;
+
 /// One random number stream for each link, or for each member.
 pub(crate) struct RandomStreams {
     seed: u64,
@@ -33,14 +37,21 @@ impl RandomStreams {
 
     /// Returns the generator for the stream with the index `stream` at the simulated time `now`.
     pub(crate) fn stream(&mut self, stream: usize, now: u64) -> &mut Random {
+        const STREAM_OFFSET_BITS: u32 = 48;
+        const SLICE_OFFSET_BITS: u32 = 16;
+        const KEY_MULTIPLIER: u64 = 0x9e6c_63d0_876a_3f6b;
+
         if let Some((last_slice, count)) = self.positions.get_mut(stream) {
-            // Reseed from the stream, the time slice and the number of calls in that slice, so that
-            // samples in earlier slices have no influence.
             let slice = now / SLICE_MICROS;
             *count = if *last_slice == slice { *count + 1 } else { 0 };
             *last_slice = slice;
-            let key = (stream as u64).rotate_left(48) ^ slice.rotate_left(16) ^ *count;
-            let seed = self.seed ^ key.wrapping_mul(0x9e6c_63d0_876a_3f6b);
+
+            // Reseed from the stream, the time slice and the number of calls in that slice, so that
+            // samples in earlier slices have no influence.
+            let key = (stream as u64).rotate_left(STREAM_OFFSET_BITS)
+                ^ slice.rotate_left(SLICE_OFFSET_BITS)
+                ^ *count;
+            let seed = self.seed ^ key.wrapping_mul(KEY_MULTIPLIER);
             self.random = Random::new(seed, self.purpose);
         }
         &mut self.random

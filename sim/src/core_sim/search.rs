@@ -10,9 +10,14 @@ use super::member::Member;
 use super::plan::Plan;
 use super::{Mode, Outcome, Simulation, Tracing};
 use crate::common::random::Random;
+use crate::common::units::{MILLISECOND, SECOND};
 use holm_raft_core::{Body, Message, StatusSummary};
 use std::cmp::Ordering;
 
+/// The random stream of the search's own choices.
+const SEARCH_STREAM: u64 = 11;
+/// The number of plans in the corpus from which on plans are mutated.
+const CORPUS_MIN: usize = 20;
 /// The maximum number of plans in the corpus. The oldest plan is evicted first.
 const CORPUS_MAX: usize = 500;
 /// The settings that a mutation may copy from another plan.
@@ -45,25 +50,25 @@ impl Search {
     /// Returns a search that starts with the plan of `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        // 11 selects the search's random stream. The total coverage belongs to no run, so it tracks
-        // 0 members.
-        let (random, corpus) = (Random::new(seed, 11), Vec::new());
-        Self { random, seed, corpus, coverage: Situations::new(0) }
+        // The total coverage belongs to no run, so it tracks 0 members.
+        let coverage = Situations::new(0);
+        Self { random: Random::new(seed, SEARCH_STREAM), seed, corpus: Vec::new(), coverage }
     }
 
     /// Runs one plan, either newly generated or mutated from the corpus, and returns it with its
     /// outcome. The plan joins the corpus if its run reached a new situation.
     pub fn step(&mut self) -> (Plan, Outcome) {
-        // Generate new plans until the corpus has 20, and afterwards in a third of the steps.
-        let plan = if self.corpus.len() < 20 || self.random.one_in(3) {
+        let plan = if self.corpus.len() < CORPUS_MIN || self.random.one_in(3) {
             self.seed += 1;
             Plan::generate(self.seed - 1, Mode::Within)
         } else {
             self.mutated_plan()
         };
+
         let mut simulation = Simulation::new(plan.clone(), Tracing::Off, None);
         simulation.situations = Some(Situations::new(plan.islands.len()));
         let (outcome, situations) = simulation.run_observed();
+
         if situations.is_some_and(|run| self.coverage.merge(&run) > 0) {
             if self.corpus.len() == CORPUS_MAX {
                 self.corpus.remove(0);
@@ -82,8 +87,10 @@ impl Search {
 
     /// Returns a plan from the corpus with a new seed and up to three random mutations.
     fn mutated_plan(&mut self) -> Plan {
-        let (mut plan, other) = (self.pick(), self.pick());
+        let mut plan = self.pick();
+        let other = self.pick();
         plan.settings.set_run_seed(self.random.next());
+
         for _ in 0..self.random.below(4) {
             match self.random.below(4) {
                 0 => self.remove_actions(&mut plan),
@@ -93,12 +100,15 @@ impl Search {
                     // Copy one setting from the other plan.
                     let key = self.random.pick(&CROSSOVER_SETTINGS);
                     let mut from = other.settings.clone();
-                    if let (Some(value), Some(new)) = (plan.settings.value(key), from.value(key)) {
+                    if let Some(value) = plan.settings.value(key)
+                        && let Some(new) = from.value(key)
+                    {
                         *value = *new;
                     }
                 }
             }
         }
+
         plan.happenings.sort();
         plan
     }
@@ -113,10 +123,13 @@ impl Search {
     /// `other`.
     fn splice(&mut self, plan: &mut Plan, other: &Plan) {
         let end = plan.settings.faults_end;
-        let (from, length) = (self.random.below(end), self.random.between(100_000, 2_000_000));
+        let from = self.random.below(end);
+        let length = self.random.between(100 * MILLISECOND, 2 * SECOND);
         let is_in_span = |time: u64| (from..from + length).contains(&time);
+
         plan.happenings
             .retain(|(time, action)| action.class() == Class::Client || !is_in_span(*time));
+
         let copied = other.happenings.iter().filter(|(time, action)| {
             action.class() != Class::Client && is_in_span(*time) && *time < end
         });
@@ -133,31 +146,19 @@ impl Search {
         if others.is_empty() {
             return;
         }
-        let (_, action) = self.random.pick(&others).clone();
+
+        let (_, mut copy) = self.random.pick(&others).clone();
         let (anchor_time, _) = *self.random.pick(&others);
+
         // The copy starts within `spread` microseconds of the other action, before the faults end.
-        let spread = self.random.pick(&[2_000, 30_000, 300_000]);
+        let spread = self.random.pick(&[2, 30, 300]) * MILLISECOND;
         let time = (anchor_time + self.random.below(2 * spread)).saturating_sub(spread);
-        let mut copy = action;
+
         // In half of the cases, the copy targets a random member.
         if copy.field("member").is_some() && self.random.one_in(2) {
             copy = copy.with("member", self.random.between(1, plan.settings.members));
         }
         plan.happenings.push((time.min(plan.settings.faults_end.saturating_sub(1)), copy));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn duplicate_without_fault_phase_is_at_zero() {
-        let mut plan = Plan::generate(1, Mode::Within);
-        plan.settings.faults_end = 0;
-        let count = plan.happenings.len();
-        Search::new(1).duplicate_action(&mut plan);
-        assert_eq!(plan.happenings.get(count).map(|(time, _)| *time), Some(0));
     }
 }
 
@@ -174,6 +175,8 @@ fn fit_to_members(action: &Action, members: u64) -> Action {
 
 /// The size of the bitmap. Different pairs of situations may hash to the same bit.
 const BITS: usize = 1 << 16;
+/// The size of one word of the bitmap.
+const WORD_BITS: usize = 64;
 
 /// The situation coverage of one run, or the union of many runs.
 #[derive(Clone)]
@@ -185,17 +188,17 @@ pub(super) struct Situations {
 
 impl Situations {
     pub(super) fn new(members: usize) -> Self {
-        Self { bitmap: vec![0; BITS / 64], last: vec![0; members] }
+        Self { bitmap: vec![0; BITS / WORD_BITS], last: vec![0; members] }
     }
 
     /// Merges the coverage of `other` into this one, and returns the number of new bits.
     pub(super) fn merge(&mut self, other: &Self) -> u32 {
-        let pairs = self.bitmap.iter_mut().zip(&other.bitmap);
-        pairs.fold(0, |new, (word, other)| {
-            let new_bits = other & !*word;
+        let mut new_bits = 0;
+        for (word, other) in self.bitmap.iter_mut().zip(&other.bitmap) {
+            new_bits += (other & !*word).count_ones();
             *word |= other;
-            new + new_bits.count_ones()
-        })
+        }
+        new_bits
     }
 
     /// Records the situation in which `member` is about to receive `message`: a hash of the message
@@ -209,8 +212,10 @@ impl Situations {
     ) {
         let Some(running) = &member.running else { return };
         let summary = running.raft.status_summary();
+
         let kind = message.body.name();
         let mut situation = kind.bytes().fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
+
         let compared = [message.term.cmp(&summary.term), compare_logs(message, &summary)];
         for part in [
             // The first letter and the length identify the role.
@@ -229,9 +234,10 @@ impl Situations {
         ] {
             situation = mix(situation ^ part);
         }
+
         let pair = mix(self.last[member_idx].rotate_left(1) ^ situation);
         let bit = usize::try_from(pair % BITS as u64).expect("a few bits");
-        self.bitmap[bit / 64] |= 1 << (bit % 64);
+        self.bitmap[bit / WORD_BITS] |= 1 << (bit % WORD_BITS);
         self.last[member_idx] = situation;
     }
 }
@@ -249,6 +255,23 @@ fn compare_logs(message: &Message, summary: &StatusSummary) -> Ordering {
 
 /// Mixes the bits of `word`, as one step of a hash function.
 const fn mix(word: u64) -> u64 {
-    let word = (word ^ 0x2545_f491_4f6c_dd1d).wrapping_mul(0x9fb2_1c65_1e98_df25);
+    const SALT: u64 = 0x2545_f491_4f6c_dd1d;
+    const MULTIPLIER: u64 = 0x9fb2_1c65_1e98_df25;
+
+    let word = (word ^ SALT).wrapping_mul(MULTIPLIER);
     word ^ (word >> 32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicate_without_fault_phase_is_at_zero() {
+        let mut plan = Plan::generate(1, Mode::Within);
+        plan.settings.faults_end = 0;
+        let count = plan.happenings.len();
+        Search::new(1).duplicate_action(&mut plan);
+        assert_eq!(plan.happenings.get(count).map(|(time, _)| *time), Some(0));
+    }
 }

@@ -21,6 +21,11 @@ use crate::common::schedule::{check_members, parse_lines, parse_values, push_act
 /// existing schedule differently.
 pub const VERSION: u64 = 3;
 
+/// The highest latency of a link.
+const LATENCY_MICROS_MAX: u64 = 1_000_000_000;
+/// The highest id of a client. Higher ids are reserved for the simulator's own probe clients.
+const CLIENT_MAX: u64 = 60_000;
+
 impl Plan {
     /// Returns the plan as the text of a schedule file.
     #[must_use]
@@ -34,12 +39,14 @@ impl Plan {
         let seed = self.settings.run_seed();
         let mut out = format!("holm-schedule {}\n", self.settings.version());
         out.push_str(&Settings { seed, ..self.settings.clone() }.text());
+
         for (member, island) in (1..).zip(&self.islands) {
             out += &format!("island member={member} is={island}\n");
         }
         for Link { from, to, low, high } in &self.links {
             out += &format!("link from={from} to={to} low={low} high={high}\n");
         }
+
         for (time, action) in &self.happenings {
             out += &format!("at {time} {}\n", format_action(action));
         }
@@ -58,10 +65,12 @@ impl Plan {
             links: Vec::new(),
             happenings: Vec::new(),
         };
+
         let version = parse_lines(text, ("holm-schedule", Settings::VERSIONS), |words| {
             plan.parse_line(words)
         })?;
         plan.settings.record_version(version);
+
         // An error that spans several lines is reported at the last line.
         let last = text.lines().count();
         plan.validate().map_err(|message| TextError { line: last, what: message })?;
@@ -82,17 +91,19 @@ impl Plan {
                         "`member` is {member}; list the islands in member order, write {next}"
                     ));
                 }
+
                 self.islands.push(island);
                 Ok(())
             }
             ["link", ref rest @ ..] => {
                 let [from, to, low, high] = parse_values(rest, ["from", "to", "low", "high"])?;
-                if low > high || high > 1_000_000_000 {
+                if low > high || high > LATENCY_MICROS_MAX {
                     return Err(format!(
                         "`low` is {low} and `high` is {high}; write microseconds, `low` not above \
                          `high`"
                     ));
                 }
+
                 self.links.push(Link { from, to, low, high });
                 Ok(())
             }
@@ -123,30 +134,34 @@ impl Plan {
                  {election_ticks}"
             ));
         }
+
         if self.islands.len() as u64 != members {
             let found = self.islands.len();
             return Err(format!(
                 "there are {found} `island` lines; write one per member, {members}"
             ));
         }
+
         let is_member = |member: &u64| (1..=members).contains(member);
         for Link { from, to, .. } in &self.links {
             if !is_member(from) || !is_member(to) || from == to {
                 return Err(format!("a link from {from} to {to}; members are 1 to {members}"));
             }
         }
+
         for (time, action) in &self.happenings {
             let fields = action.fields();
             check_members(*time, (action.keyword(), &fields), members)?;
+
             let key = fields.iter().find(|(key, _)| *key == "key").map_or(0, |(_, key)| *key);
             if key >= self.settings.keys {
                 let last = self.settings.keys - 1;
                 return Err(format!("at {time}, key={key}; write a key from 0 to {last}"));
             }
+
             let client = fields.iter().find(|(key, _)| *key == "client");
-            // Higher ids are reserved for the simulator's own probe client.
-            if client.is_some_and(|(_, client)| *client > 60_000) {
-                return Err(format!("at {time}, `client` is too high; write at most 60000"));
+            if client.is_some_and(|(_, client)| *client > CLIENT_MAX) {
+                return Err(format!("at {time}, `client` is too high; write at most {CLIENT_MAX}"));
             }
         }
         Ok(())

@@ -24,6 +24,7 @@ pub(crate) fn one_island(members: u64, random: &mut Random) -> (Vec<u64>, Vec<Li
 pub(super) fn sample(members: u64, voters: u64, random: &mut Random) -> (Vec<u64>, Vec<Link>) {
     let mut islands = vec![1; usize::try_from(members).expect("a few")];
     let all = || (1..=members).flat_map(move |a| (a + 1..=members).map(move |b| (a, b)));
+
     let pairs: Vec<(u64, u64)> = match random.below(8) {
         // One island.
         0..=1 => all().collect(),
@@ -68,6 +69,7 @@ pub(super) fn sample(members: u64, voters: u64, random: &mut Random) -> (Vec<u64
             all().filter(|pair| tree.contains(pair) || random.one_in(3)).collect()
         }
     };
+
     let links = sample_latencies(&pairs, &islands, random);
     (islands, links)
 }
@@ -77,6 +79,7 @@ pub(super) fn sample(members: u64, voters: u64, random: &mut Random) -> (Vec<u64
 pub(super) fn two_sites(members: u64, witness: u64, random: &mut Random) -> (Vec<u64>, Vec<Link>) {
     let site = |member: u64| Site::alternating(member, witness).island();
     let islands: Vec<u64> = (1..=members).map(site).collect();
+
     let is_mesh = random.one_in(2);
     let all = (1..=members).flat_map(|a| (a + 1..=members).map(move |b| (a, b)));
     let is_linked =
@@ -95,7 +98,8 @@ fn sample_latencies(pairs: &[(u64, u64)], islands: &[u64], random: &mut Random) 
         } else {
             random.between(50, 300)
         };
-        Link { from, to, low, high: low + random.pick(&[100, 1_000, 3_000, low]) }
+        let jitter = random.pick(&[100, 1_000, 3_000, low]);
+        Link { from, to, low, high: low + jitter }
     });
     links.collect()
 }
@@ -119,23 +123,27 @@ impl FixedTopology {
     /// If the core simulator does not support the topology. It needs 3 to 64 members that are
     /// numbered from 1, and relaying must be enabled on all members or on none.
     pub fn from_topology(topology: &Topology) -> Result<Self, FileError> {
-        let (count, allowed) = (topology.members.len(), Self::MEMBERS);
+        let count = topology.members.len();
+        let allowed = Self::MEMBERS;
         if !allowed.contains(&count) {
             let problem = format!("there are {count}");
             let hint = format!("give {} to {}", allowed.start(), allowed.end());
             return Err(FileError::new("members", problem, hint));
         }
+
         let mut islands = Vec::with_capacity(count);
         for id in 1..=count as u64 {
             let Some(member) = topology.member(id) else {
                 let problem = format!("none of the {count} members has the id {id}");
                 return Err(FileError::new("id", problem, "number them from 1 on"));
             };
+
             let island = topology.islands.iter().position(|island| island.name == member.island);
             let island = island.map_or(1, |index| index as u64 + 1);
             let site = if member.is_witness() { Site::Witness } else { Site::Data(island) };
             islands.push(site.island());
         }
+
         let relaying = topology.members.iter().filter(|member| member.relay).count();
         if relaying != 0 && relaying != count {
             let problem = format!("{relaying} of {count} members relay");
@@ -143,6 +151,7 @@ impl FixedTopology {
              for all";
             return Err(FileError::new("relay", problem, hint));
         }
+
         let all = (1..=count as u64).flat_map(|a| (a + 1..=count as u64).map(move |b| (a, b)));
         // Two members have a link if either may dial the other. The dialling member comes first.
         let dials = |(a, b): (u64, u64)| match (topology.may_dial(a, b), topology.may_dial(b, a)) {
@@ -150,6 +159,7 @@ impl FixedTopology {
             (false, true) => Some((b, a)),
             (false, false) => None,
         };
+
         Ok(Self {
             islands,
             pairs: all.filter_map(dials).collect(),

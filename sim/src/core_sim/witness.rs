@@ -34,13 +34,11 @@ impl WitnessHistory {
 
 impl Simulation {
     /// Checks a message that the member `from` sends to the member `to`.
-    pub(super) fn check_witness_traffic(
-        &self,
-        (from, to): (usize, usize),
-        message: &Message,
-    ) -> Check {
+    pub(super) fn check_witness_traffic(&self, from: usize, to: usize, message: &Message) -> Check {
         let Some(history) = &self.witness else { return Ok(()) };
-        let (sender, body) = (message.from.node, &message.body);
+        let sender = message.from.node;
+        let body = &message.body;
+
         if from == history.member_idx {
             return ensure(is_response(body).into(), RESPONDS, || {
                 format!("member {sender} sends the request `{}`", body.name())
@@ -49,6 +47,7 @@ impl Simulation {
         if to != history.member_idx {
             return Ok(());
         }
+
         let has_data = match body {
             Body::Append { entries, .. } => {
                 entries.iter().any(|entry| entry.kind == EntryKind::Command)
@@ -71,6 +70,7 @@ impl Simulation {
     pub(super) fn trace_witness_mode(&mut self, member_idx: usize) {
         let leader = self.witness.as_ref().and_then(|_| self.latest_leader(member_idx));
         let Some(status) = leader.and_then(Raft::witness_status) else { return };
+
         if let Some(history) = &mut self.witness
             && std::mem::replace(&mut history.was_active, status.is_active) != status.is_active
         {
@@ -88,20 +88,25 @@ impl Simulation {
         if !leader.and_then(Raft::witness_status).is_some_and(|status| status.is_redundant) {
             return false;
         }
+
         let island = self.streams.stream(0, self.now).pick(&self.plan.islands);
         let site: Vec<usize> =
             (0..self.members.len()).filter(|idx| self.plan.islands[*idx] == island).collect();
         if !self.can_stay_down(&site) {
             return false;
         }
+
         for member_idx in &site {
             if self.members[*member_idx].running.is_some() {
                 self.crash_member(*member_idx, Crash::Kill);
             }
         }
+
         self.kept_down = site;
         self.coverage.count_event("site lost while redundant");
-        self.witness.iter_mut().for_each(|history| history.has_lost_site = true);
+        if let Some(history) = &mut self.witness {
+            history.has_lost_site = true;
+        }
         true
     }
 
@@ -122,17 +127,21 @@ impl Simulation {
         let is_up_to_date = |id: MemberId, log: &LogModel| {
             id.node != witness.me.node && log.last() >= witness.log_model.last_acknowledged()
         };
+
         let has_candidate = self.members.iter().any(|member| {
             let running = member.running.as_ref();
             running.is_some_and(|running| running.raft.configuration().is_voter(member.me))
                 && self.is_available(member.me)
                 && is_up_to_date(member.me, &member.log_model)
         });
+
+        // A site that was lost while the leader reported redundancy is no explanation.
         let kept_down = self.kept_down.iter().filter(|_| !history.has_lost_site);
         let kept_down = kept_down.map(|idx| (self.members[*idx].me, &self.members[*idx].log_model));
         let gone = kept_down.chain(self.lost_disks.iter().map(|(id, log)| (*id, log)));
         let holders: Vec<_> = gone.filter(|(id, log)| is_up_to_date(*id, log)).collect();
         let holds = |id| id == witness.me || holders.iter().any(|(holder, _)| *holder == id);
+
         let mut running = self.members.iter().filter_map(|member| member.running.as_ref());
         self.leader().is_none()
             && !has_candidate

@@ -13,11 +13,12 @@ use crate::checkers::describe::seconds;
 use crate::common::active_member;
 use crate::common::coverage::Coverage;
 use crate::common::outcome::{Outcome, catch_panic};
+use crate::common::units::{MILLISECOND, SECOND};
 use crate::common::violation::Violation;
 use crate::core_sim::action::Action;
 use crate::core_sim::network::{HEADER_BYTES, Network, index_of_member};
 use crate::core_sim::plan::{Plan, Variation};
-use crate::core_sim::random::RandomStreams;
+use crate::core_sim::random::{MEMBER_STREAMS, RandomStreams};
 use crate::trace::{State, Trace, TraceEvent};
 use observer::Observer;
 use std::collections::{BTreeMap, VecDeque};
@@ -75,6 +76,22 @@ struct Process<P: Protocol> {
     traced: (State, Vec<(u64, u64)>),
 }
 
+impl<P: Protocol> Process<P> {
+    /// Records in `trace` how the state of this process, the member `node`, has changed.
+    fn trace_changes(&mut self, node: u64, now: u64, trace: &mut Trace) {
+        let (state, terms) = self.protocol.trace_state();
+        let (traced_state, traced_terms) = &self.traced;
+
+        if terms != *traced_terms {
+            trace.record(now, || TraceEvent::Log { node, terms: terms.clone() });
+        }
+        if state != *traced_state {
+            trace.record(now, || TraceEvent::Member(State { node, ..state }));
+        }
+        self.traced = (state, terms);
+    }
+}
+
 /// The settings of a run that its plan can't express.
 #[derive(Default)]
 pub(crate) struct Options {
@@ -120,11 +137,12 @@ impl<P: Protocol> Cluster<P> {
             deferred: Vec::new(),
         };
         let connections = |_| (0..count).map(|_| Connection::new()).collect();
+
         let mut cluster = Self {
             options,
             now: 0,
             instant_events: 0,
-            streams: RandomStreams::new(&plan, 3, count),
+            streams: RandomStreams::new(&plan, MEMBER_STREAMS, count),
             queue: BTreeMap::new(),
             scheduled: 0,
             actions: 0,
@@ -135,6 +153,8 @@ impl<P: Protocol> Cluster<P> {
             observer: Observer::new(count),
             plan,
         };
+
+        // Each machine begins as held down, so the end of a power cut starts it.
         for member in 1..=count as u64 {
             cluster.schedule(0, Event::End(0, Action::PowerCut { member, lasting: 0 }));
         }
@@ -152,6 +172,7 @@ impl<P: Protocol> Cluster<P> {
             cluster.end_faults()?;
             cluster.check_liveness()
         });
+
         Outcome {
             seed: cluster.plan.settings.run_seed(),
             commits: cluster.observer.commits(),
@@ -172,13 +193,16 @@ impl<P: Protocol> Cluster<P> {
 
     /// Proposes commands until all members have committed one of them.
     fn check_liveness(&mut self) -> Result<(), Violation> {
-        let (known, start) = (self.observer.commits(), self.now);
+        let known = self.observer.commits();
+        let start = self.now;
+
         while let Some(member) = self.observer.member_without_more_than(known) {
             if self.now - start > self.plan.settings.patience {
-                let seconds = self.plan.settings.patience / 1_000_000;
+                let seconds = self.plan.settings.patience / SECOND;
                 let says = format!("member {member} has committed no new command in {seconds} s");
                 return Err(self.observer.violation("liveness", &says));
             }
+
             self.propose(None, 0)?;
             self.run_until(self.now + PROBE_MICROS)?;
         }
@@ -195,17 +219,21 @@ impl<P: Protocol> Cluster<P> {
     /// and returns false.
     pub(crate) fn run_next(&mut self, end: u64) -> Result<bool, Violation> {
         let Some(first) = self.queue.first_entry().filter(|first| first.key().0 <= end) else {
-            (self.now, self.instant_events) = (end, 0);
+            self.now = end;
+            self.instant_events = 0;
             return Ok(false);
         };
+
         let ((time, _), event) = first.remove_entry();
         self.instant_events = if time == self.now { self.instant_events + 1 } else { 0 };
         if self.instant_events > INSTANT_EVENTS_MAX {
             let says = format!("the members exchange messages without end at {}", seconds(time));
             return Err(self.observer.violation("liveness", &says));
         }
+
         self.now = time;
-        self.dispatch(event).map(|()| true)
+        self.dispatch(event)?;
+        Ok(true)
     }
 
     /// Returns the id of the newest leader, unless it is down or paused, or has resigned.
@@ -215,7 +243,8 @@ impl<P: Protocol> Cluster<P> {
 
     /// Starts a read at the [available leader](Self::available_leader).
     pub(crate) fn read(&mut self, leader: u64) -> Result<(), Violation> {
-        let (member, now_millis) = (index_of_member(leader), self.now / 1_000);
+        let member = index_of_member(leader);
+        let now_millis = self.now / MILLISECOND;
         let number = self.observer.new_read(member);
         self.step(member, |protocol, out| protocol.start_read(number, now_millis, out))
     }
@@ -223,11 +252,13 @@ impl<P: Protocol> Cluster<P> {
     /// Gives a new command of `bytes` bytes to the member `preferred` if that member considers
     /// itself the leader, and otherwise to the newest leader, if any.
     pub(crate) fn propose(&mut self, preferred: Option<u64>, bytes: u64) -> Result<(), Violation> {
-        let preferred = preferred.map(index_of_member).filter(|it| self.observer.is_leader(*it));
+        let preferred =
+            preferred.map(index_of_member).filter(|member| self.observer.is_leader(*member));
         let leader = preferred.or_else(|| self.observer.leader().map(index_of_member));
         let Some(leader) = leader.filter(|leader| self.machines[*leader].paused == 0) else {
             return Ok(());
         };
+
         let command = self.observer.new_command(leader, bytes);
         self.step(leader, |protocol, out| protocol.propose(command, out))
     }
@@ -237,6 +268,7 @@ impl<P: Protocol> Cluster<P> {
         self.queue.insert((time, self.scheduled), event);
     }
 
+    /// Processes one event from the queue.
     fn dispatch(&mut self, event: Event<P::Message>) -> Result<(), Violation> {
         let member = match event {
             Event::Begin(action) => return self.begin(action),
@@ -254,6 +286,7 @@ impl<P: Protocol> Cluster<P> {
                 return Ok(());
             }
             Event::Tick(member, start) | Event::Synced(member, start) => {
+                // Ignore the events of an earlier process.
                 if self.machines[member].starts != start {
                     return Ok(());
                 }
@@ -261,6 +294,13 @@ impl<P: Protocol> Cluster<P> {
             }
             Event::Deliver(Envelope { to, .. }) => to,
         };
+
+        self.dispatch_to(member, event)
+    }
+
+    /// Passes a message, a finished sync or a tick to a member. The event is lost if the member is
+    /// down, and deferred during a pause or, for a sync, during a disk stall.
+    fn dispatch_to(&mut self, member: usize, event: Event<P::Message>) -> Result<(), Violation> {
         let machine = &mut self.machines[member];
         if machine.process.is_none() {
             if let Event::Deliver(envelope) = event {
@@ -268,10 +308,12 @@ impl<P: Protocol> Cluster<P> {
             }
             return Ok(());
         }
+
         if machine.paused > 0 || (machine.stalled > 0 && matches!(event, Event::Synced(..))) {
             machine.deferred.push(event);
             return Ok(());
         }
+
         match event {
             Event::Deliver(Envelope { line, from, message, .. }) => {
                 self.connections[from][member].delivered_at = self.now;
@@ -287,6 +329,7 @@ impl<P: Protocol> Cluster<P> {
     /// Starts a process on the member's machine.
     fn start(&mut self, member: usize) -> Result<(), Violation> {
         let _scope = active_member::enter(member);
+
         let settings = &self.plan.settings;
         let ticks = |ticks: u64| u32::try_from(ticks).expect("bounded by the settings");
         let random = self.streams.stream(member, self.now);
@@ -295,7 +338,7 @@ impl<P: Protocol> Cluster<P> {
             members: self.machines.len() as u64,
             witness: self.options.witness,
             seed: random.next(),
-            tick_millis: settings.tick / 1_000,
+            tick_millis: settings.tick / MILLISECOND,
             election_ticks: ticks(settings.election_ticks),
             heartbeat_ticks: ticks(settings.heartbeat_ticks),
             pre_vote: settings.pre_vote == 1,
@@ -303,22 +346,35 @@ impl<P: Protocol> Cluster<P> {
             lease_reads: self.options.lease_reads,
         };
         let first_tick = self.now + random.between(1, settings.tick);
-        let (machine, mut out) = (&mut self.machines[member], Output(Vec::new()));
-        let protocol = P::start(&setup, &machine.disk, &mut out);
-        let (pending, held, traced) = Default::default();
-        machine.process = Some(Process { protocol, ticks: 0, pending, syncing: 0, held, traced });
+
+        let machine = &mut self.machines[member];
+        let mut out = Output(Vec::new());
+        machine.process = Some(Process {
+            protocol: P::start(&setup, &machine.disk, &mut out),
+            ticks: 0,
+            pending: VecDeque::new(),
+            syncing: 0,
+            held: VecDeque::new(),
+            traced: Default::default(),
+        });
         machine.starts += 1;
         let tick = Event::Tick(member, machine.starts);
         self.schedule(first_tick, tick);
+
         self.network.up[member] = true;
         self.network.invalidate_routes();
+
+        // The effects of the start are executed like those of any other call.
         self.step(member, |_, output| *output = out)
     }
 
+    /// Delivers a tick to a running member, sometimes preceded by measurements of its links.
     fn tick(&mut self, member: usize) -> Result<(), Violation> {
         let _scope = active_member::enter(member);
-        let (now, next) = (self.now, Event::Tick(member, self.machines[member].starts));
+        let now = self.now;
+        let next = Event::Tick(member, self.machines[member].starts);
         self.schedule(now + self.plan.settings.tick, next);
+
         let process = self.machines[member].process.as_mut().expect("the member is running");
         let is_measurement_due = process.ticks.is_multiple_of(CONNECTED_TICKS);
         process.ticks += 1;
@@ -326,9 +382,12 @@ impl<P: Protocol> Cluster<P> {
             let peers = (0..self.machines.len()).filter(|peer| *peer != member);
             peers.filter_map(|peer| Some((peer as u64 + 1, self.measure(member, peer)?))).collect()
         });
+
         self.step(member, |protocol, out| {
-            links.inspect(|links| protocol.links_measured(links));
-            protocol.tick(now / 1_000, out);
+            if let Some(links) = links {
+                protocol.links_measured(&links);
+            }
+            protocol.tick(now / MILLISECOND, out);
         })
     }
 
@@ -341,19 +400,17 @@ impl<P: Protocol> Cluster<P> {
         let _scope = active_member::enter(member);
         let machine = &mut self.machines[member];
         let process = machine.process.as_mut().expect("the member is running");
-        let (mut out, mut immediate, mut awaited_writes) = (Output(Vec::new()), Vec::new(), 0);
+
+        let mut out = Output(Vec::new());
         call(&mut process.protocol, &mut out);
         if self.trace.is_recording() {
-            let (node, (state, terms)) = (member as u64 + 1, process.protocol.trace_state());
-            if terms != process.traced.1 {
-                self.trace.record(self.now, || TraceEvent::Log { node, terms: terms.clone() });
-            }
-            if state != process.traced.0 {
-                self.trace.record(self.now, || TraceEvent::Member(State { node, ..state }));
-            }
-            process.traced = (state, terms);
+            process.trace_changes(member as u64 + 1, self.now, &mut self.trace);
         }
         self.observer.on_leadership(self.now, member, process.protocol.leadership())?;
+
+        // The effects after a `WaitForDisk` are held until the writes before it are durable.
+        let mut immediate = Vec::new();
+        let mut awaited_writes = 0;
         let is_commit = |effect: &Effect<P>| matches!(effect, Effect::Commit(_));
         for effect in out.0 {
             let writes = machine.disk.len() + process.pending.len();
@@ -372,20 +429,35 @@ impl<P: Protocol> Cluster<P> {
                 _ => immediate.push(effect),
             }
         }
+
         self.start_sync(member);
-        immediate.into_iter().try_for_each(|effect| self.execute(member, effect))
+        for effect in immediate {
+            self.execute(member, effect)?;
+        }
+        Ok(())
     }
 
+    /// Executes an effect of the member `from` that no longer waits for the disk.
     fn execute(&mut self, from: usize, effect: Effect<P>) -> Result<(), Violation> {
         match effect {
             Effect::Commit(command) => return self.observer.on_commit(from, &command),
             Effect::FinishRead(number) => return self.observer.on_read(from, number),
             Effect::Send { to, message, payload_bytes, is_urgent } => {
                 assert!((1..=self.machines.len() as u64).contains(&to), "there is no member {to}");
-                let (to, bytes) = (index_of_member(to), HEADER_BYTES + payload_bytes);
+                let to = index_of_member(to);
+                let bytes = HEADER_BYTES + payload_bytes;
                 self.observer.bytes_to[to] += bytes;
-                let (line, route) = (self.trace.lines().len(), Vec::new());
-                self.send(Envelope { line, from, to, message, bytes, is_urgent, route });
+
+                let line = self.trace.lines().len();
+                self.send(Envelope {
+                    line,
+                    from,
+                    to,
+                    message,
+                    bytes,
+                    is_urgent,
+                    route: Vec::new(),
+                });
             }
             Effect::Persist(_) | Effect::WaitForDisk => unreachable!("`step` has handled these"),
         }
@@ -399,13 +471,17 @@ impl<P: Protocol> Cluster<P> {
         if process.syncing > 0 || process.pending.is_empty() {
             return;
         }
+
         process.syncing = process.pending.len();
-        let (settings, random) = (&self.plan.settings, self.streams.stream(member, self.now));
+        let settings = &self.plan.settings;
+        let random = self.streams.stream(member, self.now);
         let duration = random.between(settings.disk_low, settings.disk_high);
         let event = Event::Synced(member, machine.starts);
         self.schedule(self.now + duration, event);
     }
 
+    /// Makes the writes of a sync durable, and releases the effects that waited for them. A planned
+    /// power cut interrupts the sync instead.
     fn finish_sync(&mut self, member: usize) -> Result<(), Violation> {
         let machine = &mut self.machines[member];
         if machine.planned_cuts > 0 {
@@ -413,14 +489,20 @@ impl<P: Protocol> Cluster<P> {
             return self
                 .begin(Action::PowerCut { member: member as u64 + 1, lasting: RESTART_MICROS });
         }
+
         let process = machine.process.as_mut().expect("the member is running");
         let count = std::mem::take(&mut process.syncing);
         machine.disk.extend(process.pending.drain(..count));
+
         let is_released = |(awaited, _): &&(usize, Effect<P>)| *awaited <= machine.disk.len();
         let released = process.held.iter().take_while(is_released).count();
         for (_, effect) in process.held.drain(..released).collect::<Vec<_>>() {
             self.execute(member, effect)?;
         }
-        (0..count).try_for_each(|_| self.step(member, P::persisted))
+
+        for _ in 0..count {
+            self.step(member, P::persisted)?;
+        }
+        Ok(())
     }
 }

@@ -5,10 +5,13 @@ use crate::trace::State;
 use bytes::Bytes;
 use holm_raft_core::{
     Body, Boot, Config, Configuration, Entry, EntryKind, Event, Incarnation, Index, LogStart,
-    Member, MemberId, Message, NodeId, Outbound, PeerLink, Persist, Raft, RequestNumber, Restored,
-    Switch, WriteNumber,
+    Member, MemberId, Message, NodeId, Outbound, PeerLink, Persist, Raft, Ready, RequestNumber,
+    Restored, Switch, WriteNumber,
 };
 use std::collections::VecDeque;
+
+/// The election timeouts after which a write counts as stalled.
+const STALLED_WRITE_TIMEOUTS: u32 = 4;
 
 /// Holm's Raft core.
 pub struct Holm {
@@ -55,24 +58,42 @@ impl Holm {
             if ready.is_empty() {
                 break;
             }
-            self.reads.extend(ready.reads.iter().filter_map(|(read, at)| Some((read.0, (*at)?))));
-            if let Some(mut write) = ready.persist {
-                apply(&write, &mut self.entries);
-                self.writes.push_back((write.number, std::mem::take(&mut write.then)));
-                out.persist(write);
+            self.execute(ready, out);
+        }
+
+        // `handed` is the last index that the core has handed over for applying.
+        let is_applied =
+            |(_, index): &mut (u64, Index)| *index <= self.raft.status_summary().handed;
+        for (number, _) in self.reads.extract_if(.., is_applied) {
+            out.finish_read(number);
+        }
+    }
+
+    /// Executes one batch of the core's work.
+    fn execute(&mut self, ready: Ready, out: &mut Output<Self>) {
+        // A refused read has no index, and is dropped.
+        for (number, index) in ready.reads {
+            if let Some(index) = index {
+                self.reads.push((number.0, index));
             }
-            for outbound in ready.send {
-                send(self.fill(outbound), out);
-            }
-            let Some(range) = ready.committed else { continue };
+        }
+
+        if let Some(mut write) = ready.persist {
+            apply(&write, &mut self.entries);
+            self.writes.push_back((write.number, std::mem::take(&mut write.then)));
+            out.persist(write);
+        }
+
+        for outbound in ready.send {
+            send(self.fill(outbound), out);
+        }
+
+        if let Some(range) = ready.committed {
             let committed = &self.entries[end_of(range.start().prev())..end_of(*range.end())];
             for entry in committed.iter().filter(|entry| entry.kind == EntryKind::Command) {
                 out.commit(entry.data.to_vec());
             }
         }
-        let is_applied =
-            |(_, index): &mut (u64, Index)| *index <= self.raft.status_summary().handed;
-        self.reads.extract_if(.., is_applied).for_each(|(number, _)| out.finish_read(number));
     }
 
     /// Reads the entries of an append from the log.
@@ -84,6 +105,7 @@ impl Holm {
                 if self.raft.configuration().is_witness(to) {
                     entries = entries.into_iter().map(Entry::without_command).collect();
                 }
+
                 let from = self.raft.leader().expect("only a leader sends entries");
                 Message { from, to, term, body: Body::Append { prev, entries, commit } }
             }
@@ -103,26 +125,40 @@ impl Protocol for Holm {
             tick_millis: setup.tick_millis,
             election_ticks: setup.election_ticks,
             heartbeat_ticks: setup.heartbeat_ticks,
-            stalled_write_ticks: 4 * setup.election_ticks,
+            stalled_write_ticks: STALLED_WRITE_TIMEOUTS * setup.election_ticks,
             pre_vote: switch(setup.pre_vote),
             check_quorum: switch(setup.pre_vote),
             ..Config::new(member_id(setup.id), Boot(setup.seed), setup.seed)
         };
+
         let mut entries = Vec::new();
-        disk.iter().for_each(|write| apply(write, &mut entries));
+        for write in disk {
+            apply(write, &mut entries);
+        }
         let restored = Restored {
             hard_state: disk.iter().rev().find_map(|write| write.hard_state).unwrap_or_default(),
             ..Restored::from_entries(LogStart::default(), &entries).expect("the log is intact")
         };
+
         let mut raft = Raft::new(config, restored).expect("the settings are valid");
         raft.adapt_to_links(switch(setup.adaptive));
-        let (writes, reads, lease_reads) = (VecDeque::new(), Vec::new(), setup.lease_reads);
-        let mut holm = Self { raft, entries, writes, proposals: 0, lease_reads, reads };
+        let mut holm = Self {
+            raft,
+            entries,
+            writes: VecDeque::new(),
+            proposals: 0,
+            lease_reads: setup.lease_reads,
+            reads: Vec::new(),
+        };
+
+        // Every member bootstraps an empty log with the same configuration.
         if holm.entries.is_empty() {
             let voter = |node| Member { id: member_id(node), info: Bytes::new() };
-            let voters = Configuration::new((1..=setup.members).map(voter));
-            let witness = setup.witness.map(NodeId).into_iter();
-            holm.handle(Event::Form(witness.fold(voters, Configuration::with_witness)), out);
+            let mut voters = Configuration::new((1..=setup.members).map(voter));
+            if let Some(witness) = setup.witness {
+                voters = voters.with_witness(NodeId(witness));
+            }
+            holm.handle(Event::Form(voters), out);
         }
         holm
     }
@@ -137,27 +173,34 @@ impl Protocol for Holm {
 
     fn propose(&mut self, command: Vec<u8>, out: &mut Output<Self>) {
         self.proposals += 1;
-        let (number, data) = (RequestNumber(self.proposals), command.into());
-        self.handle(Event::Propose { number, data }, out);
+        let number = RequestNumber(self.proposals);
+        self.handle(Event::Propose { number, data: command.into() }, out);
     }
 
     fn start_read(&mut self, number: u64, now: u64, out: &mut Output<Self>) {
         let number = RequestNumber(number);
-        let by_lease = self.lease_reads.then_some(Event::ReadByLease { number, now });
-        self.handle(by_lease.unwrap_or(Event::Read { number }), out);
+        let event = if self.lease_reads {
+            Event::ReadByLease { number, now }
+        } else {
+            Event::Read { number }
+        };
+        self.handle(event, out);
     }
 
     fn persisted(&mut self, out: &mut Output<Self>) {
         let (number, messages) = self.writes.pop_front().expect("a write is outstanding");
-        messages.into_iter().for_each(|message| send(message, out));
+        for message in messages {
+            send(message, out);
+        }
         self.handle(Event::Persisted(number), out);
     }
 
     fn connected(&mut self, peers: &[(u64, u64)]) {
         self.raft.set_links(peers.iter().map(|&(node, round_trip_millis)| {
             let mut link = PeerLink::default();
+            link.round_trip_millis = round_trip_millis;
             // Messages arrive whole, so nothing but a message shows that the peer is alive.
-            (link.round_trip_millis, link.silence_millis) = (round_trip_millis, u64::MAX);
+            link.silence_millis = u64::MAX;
             (NodeId(node), link)
         }));
     }
@@ -176,11 +219,13 @@ impl Protocol for Holm {
     }
 
     fn trace_state(&self) -> (State, Vec<(u64, u64)>) {
-        let (mut terms, mut rest) = (Vec::new(), &self.entries[..]);
+        let mut terms = Vec::new();
+        let mut rest = &self.entries[..];
         while let Some(Entry { id, .. }) = rest.first() {
             terms.push((id.index.0, id.term.0));
             rest = &rest[rest.partition_point(|entry| entry.id.term == id.term)..];
         }
+
         let summary = self.raft.status_summary();
         let state = State {
             role: summary.role,

@@ -3,6 +3,7 @@
 
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
+use crate::common::units::{MILLISECOND, SECOND};
 use crate::core_sim::action::{Action, Class};
 use crate::core_sim::plan::{Settings, Variation};
 
@@ -10,6 +11,10 @@ type Actions = Vec<(u64, Action)>;
 
 /// The first client id for bursts of concurrent writes. It is above the ids of the regular clients.
 const BURST_CLIENT_FIRST: u64 = 40;
+/// The time that a scenario allows for its initial leadership transfer.
+const TRANSFER_TIME: u64 = 200 * MILLISECOND;
+/// The loss rate of a link that drops every message, in millionths.
+const TOTAL_LOSS: u64 = 1_000_000;
 
 /// A combination of faults that independent random sampling would rarely produce.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,6 +61,8 @@ impl Focus {
         if settings.mode() == Mode::BeyondDrift {
             return Self::None;
         }
+
+        // The width of each range is the weight of its focus.
         let focus = match random.below(26) {
             0..=2 => Self::Crashes,
             3 => Self::Recycling,
@@ -73,6 +80,7 @@ impl Focus {
             24 => Self::LateEntries,
             _ => Self::None,
         };
+
         focus.adjust_settings(settings, random);
         focus
     }
@@ -89,6 +97,7 @@ impl Focus {
             // check slow.
             settings.keys = 8;
         }
+
         match self {
             Self::None | Self::FaultSeries => {}
             Self::Crashes => {
@@ -98,16 +107,20 @@ impl Focus {
                 settings.padding = random.pick(&[61, 900]);
             }
             Self::Recycling => {
-                (settings.segment_bytes, settings.padding) = (2_048, 900);
-                (settings.snapshot_entries, settings.recent_entries) = (5, 0);
+                settings.segment_bytes = 2_048;
+                settings.padding = 900;
+                settings.snapshot_entries = 5;
+                settings.recent_entries = 0;
             }
             Self::Terms => {
                 // A heartbeat announces a new term before any entry does. With a long batching
                 // window, the member processes both together.
                 settings.turn = random.pick(&[2_000, 20_000]);
                 settings.reorders = random.pick(&[0, 300_000]);
+
                 // A write can only be torn if it spans several sectors.
-                (settings.padding, settings.append_entries_max) = (900, 64);
+                settings.padding = 900;
+                settings.append_entries_max = 64;
             }
             Self::Snapshots => {
                 settings.snapshot_entries = random.pick(&[5, 20]);
@@ -134,7 +147,8 @@ impl Focus {
             }
             Self::LateDuplicates => {
                 // Duplicate 60% of the messages, with a delay of up to 3 s.
-                (settings.repeats, settings.repeat_late) = (600_000, 3_000_000);
+                settings.repeats = 600_000;
+                settings.repeat_late = 3 * SECOND;
                 settings.loss = 50_000;
             }
             Self::FullDisk => {
@@ -145,8 +159,10 @@ impl Focus {
             Self::LateEntries => {
                 // Disable relaying, because a relay would bridge the partition.
                 settings.relaying = 0;
-                (settings.members, settings.voters) = (5, 5);
-                (settings.append_entries_max, settings.inflight_appends_max) = (64, 16);
+                settings.members = 5;
+                settings.voters = 5;
+                settings.append_entries_max = 64;
+                settings.inflight_appends_max = 16;
                 settings.turn = 2_000;
                 settings.election_ticks = random.pick(&[10, 15]);
             }
@@ -159,9 +175,12 @@ impl Focus {
     /// entries in a short time. `turn` (the input batching window) and `disk_high` (the longest
     /// disk job) are in microseconds.
     fn adjust_for_heavy_writes(self, settings: &mut Settings, random: &mut Random) {
-        (settings.append_entries_max, settings.inflight_appends_max) = (64, 16);
+        settings.append_entries_max = 64;
+        settings.inflight_appends_max = 16;
+
         if self == Self::StaleMinority {
-            (settings.members, settings.voters) = (5, 5);
+            settings.members = 5;
+            settings.voters = 5;
             settings.election_ticks = random.pick(&[10, 15]);
             settings.snapshot_entries = random.pick(&[1, 2, 5]);
             settings.snapshot_chunk_bytes = 4_096;
@@ -170,7 +189,8 @@ impl Focus {
             // With batching, a burst of entries shares one log write.
             settings.turn = 2_000;
         } else {
-            (settings.segment_bytes, settings.padding) = (2_048, 900);
+            settings.segment_bytes = 2_048;
+            settings.padding = 900;
             settings.turn = random.pick(&[0, 2_000]);
             settings.disk_high = random.pick(&[4_000, 20_000]);
             settings.snapshot_entries = random.pick(&[20, 200]);
@@ -231,7 +251,8 @@ impl Focus {
     /// appends one scenario and returns its duration. Times are in microseconds.
     pub(super) fn scenarios(self, settings: &Settings, random: &mut Random) -> Actions {
         let mut builder = ScenarioBuilder { settings, random, actions: Vec::new() };
-        let mut time = builder.random.between(500_000, 1_200_000);
+        let mut time = builder.random.between(500 * MILLISECOND, 1_200 * MILLISECOND);
+
         while time < settings.faults_end {
             let member = builder.random.between(1, settings.members);
             let duration = match self {
@@ -252,7 +273,9 @@ impl Focus {
                 _ if self.has_partitions() => builder.partition(time),
                 _ => break,
             };
-            time += duration + builder.random.between(0, 600_000);
+
+            let pause = builder.random.between(0, 600 * MILLISECOND);
+            time += duration + pause;
         }
         builder.actions
     }
@@ -272,6 +295,11 @@ impl ScenarioBuilder<'_> {
         self.settings.election_ticks * self.settings.tick
     }
 
+    /// Returns a random duration in microseconds, between two bounds in milliseconds.
+    const fn between_millis(&mut self, low: u64, high: u64) -> u64 {
+        self.random.between(low * MILLISECOND, high * MILLISECOND)
+    }
+
     /// Returns a random member other than `member`.
     const fn other_member(&mut self, member: u64) -> u64 {
         1 + (member + self.random.below(self.settings.members - 1)) % self.settings.members
@@ -283,7 +311,8 @@ impl ScenarioBuilder<'_> {
     /// of the cases, one member or its disk also stalls until after the partition heals, and the
     /// leader may then be isolated.
     fn partition(&mut self, time: u64) -> u64 {
-        let duration = self.random.between(100_000, 1_500_000);
+        let duration = self.between_millis(100, 1_500);
+
         // Often make one group a pair, such as the leader and one follower, whose writes will be
         // discarded.
         // Groups are bit masks, in which bit `n - 1` stands for member `n`.
@@ -291,9 +320,11 @@ impl ScenarioBuilder<'_> {
             | 1 << self.random.below(self.settings.members);
         let any = self.random.between(1, (1 << self.settings.members) - 2);
         let group = if self.random.one_in(2) { pair } else { any };
-        // `kind` selects how the links fail. If `isolates_all`, the links between all members fail.
-        let (kind, isolates_all) = (self.random.below(4), self.random.one_in(6));
         let is_in_group = |member: u64| !(group >> (member - 1)).is_multiple_of(2);
+
+        // `kind` selects how the links fail. If `isolates_all`, the links between all members fail.
+        let kind = self.random.below(4);
+        let isolates_all = self.random.one_in(6);
         for a in 1..=self.settings.members {
             for b in (1..=self.settings.members).filter(|b| *b != a) {
                 if !(isolates_all && a < b || is_in_group(a) && !is_in_group(b)) {
@@ -301,61 +332,69 @@ impl ScenarioBuilder<'_> {
                 }
                 let fault = match kind {
                     0 => Action::HalfOpen { a, b, lasting: duration },
-                    1 => Action::Lossy { from: a, to: b, millionths: 1_000_000, lasting: duration },
+                    1 => {
+                        Action::Lossy { from: a, to: b, millionths: TOTAL_LOSS, lasting: duration }
+                    }
                     _ => Action::Part { a, b, lasting: duration },
                 };
                 self.actions.push((time, fault));
             }
         }
+
         // Optionally pause one member of the group, or stall its disk, until after the partition.
         let member = (1..=self.settings.members)
             .find(|member| is_in_group(*member) && self.random.one_in(2));
         let Some(member) = member.filter(|_| self.random.one_in(2)) else { return duration };
-        let (stall_delay, delay) =
-            (self.random.between(1_000, 200_000), self.random.between(1_000, 500_000));
-        let stall = (duration + delay).saturating_sub(stall_delay).max(10_000);
-        self.actions.push((
-            time + stall_delay,
-            match self.random.below(3) {
-                0 => Action::Pause { member, lasting: stall },
-                _ => Action::Stall { member, lasting: stall },
-            },
-        ));
+        let stall_delay = self.between_millis(1, 200);
+        let overrun = self.between_millis(1, 500);
+        let lasting = (duration + overrun).saturating_sub(stall_delay).max(10 * MILLISECOND);
+        let stall = if self.random.one_in(3) {
+            Action::Pause { member, lasting }
+        } else {
+            Action::Stall { member, lasting }
+        };
+        self.actions.push((time + stall_delay, stall));
+
         if self.random.one_in(2) {
-            let next = time + duration + self.random.between(0, 300_000);
-            self.actions.push((
-                next,
-                Action::IsolateLeader { lasting: self.random.between(50_000, 400_000) },
-            ));
+            let isolated_at = time + duration + self.between_millis(0, 300);
+            let lasting = self.between_millis(50, 400);
+            self.actions.push((isolated_at, Action::IsolateLeader { lasting }));
         }
-        duration + delay
+
+        duration + overrun
     }
 
     /// Partitions `leader` and one follower from the majority until the majority has elected a new
     /// leader. The follower, or its disk, stalls while the follower appends the old leader's
     /// entries. Returns the scenario's duration in microseconds.
     fn stale_minority(&mut self, time: u64, leader: u64) -> u64 {
+        const WRITES: u64 = 24;
+
         let member = self.other_member(leader);
         let election_timeout = self.election_timeout();
-        let (cut_at, duration) =
-            (time + 200_000, self.random.between(2 * election_timeout, 3 * election_timeout));
+        let cut_at = time + TRANSFER_TIME;
+        let duration = self.random.between(2 * election_timeout, 3 * election_timeout);
+
         self.actions.push((time, Action::Transfer { member: leader }));
         for a in [leader, member] {
             for b in (1..=self.settings.members).filter(|b| ![leader, member].contains(b)) {
                 self.actions.push((cut_at, Action::Part { a, b, lasting: duration }));
             }
         }
-        let stall = cut_at + self.random.between(1_000, election_timeout);
-        self.write_burst(stall + 1, leader, 24);
-        let duration = duration + self.random.between(1_000, 2 * election_timeout);
-        self.actions.push((
-            stall,
-            match self.random.below(4) {
-                0 => Action::Pause { member, lasting: duration },
-                _ => Action::Stall { member, lasting: duration },
-            },
-        ));
-        200_000 + 2 * duration
+
+        let stalled_at = cut_at + self.random.between(MILLISECOND, election_timeout);
+        self.write_burst(stalled_at + 1, leader, WRITES);
+
+        // The stall outlasts the partition.
+        let lasting = duration + self.random.between(MILLISECOND, 2 * election_timeout);
+        let stall = if self.random.one_in(4) {
+            Action::Pause { member, lasting }
+        } else {
+            Action::Stall { member, lasting }
+        };
+        self.actions.push((stalled_at, stall));
+
+        TRANSFER_TIME + 2 * lasting
     }
 
     /// Keeps the disk of `member` full during many leader changes. The new terms use up the disk's
@@ -363,28 +402,33 @@ impl ScenarioBuilder<'_> {
     /// duration in microseconds.
     fn full_disk(&mut self, time: u64, member: u64) -> u64 {
         let election_timeout = self.election_timeout();
-        let duration = self.random.between(1_000_000, 4_000_000);
+        let duration = self.random.between(SECOND, 4 * SECOND);
         self.actions.push((time, Action::Fill { member, lasting: duration }));
-        let (mut transfer_at, mut cut_at) = (time, time + duration / 2);
+
+        let mut transfer_at = time;
         while transfer_at < time + duration {
             let next = self.other_member(member);
             self.actions.push((transfer_at, Action::Transfer { member: next }));
-            transfer_at += self.random.between(20_000, 60_000);
+            transfer_at += self.between_millis(20, 60);
         }
+
+        let mut cut_at = time + duration / 2;
         while cut_at < time + duration {
             let duration = self.random.between(election_timeout, 2 * election_timeout);
             self.actions.push((cut_at, Action::IsolateLeader { lasting: duration }));
             cut_at += duration + self.random.between(0, 2 * election_timeout);
         }
+
         duration
     }
 
     /// Adds `count` clients that all write at the member `target` at the same time.
     fn write_burst(&mut self, time: u64, target: u64, count: u64) {
         let keys = self.settings.keys;
-        let write =
-            |client| (time, Action::AddTo { client, key: client % keys, value: 1, at: target });
-        self.actions.extend((BURST_CLIENT_FIRST..BURST_CLIENT_FIRST + count).map(write));
+        for client in BURST_CLIENT_FIRST..BURST_CLIENT_FIRST + count {
+            let write = Action::AddTo { client, key: client % keys, value: 1, at: target };
+            self.actions.push((time, write));
+        }
     }
 
     /// Makes `member` truncate its log twice in one write, the second time at a higher index.
@@ -395,50 +439,65 @@ impl ScenarioBuilder<'_> {
     /// its entry only to `member`. On resuming, `member` processes the conflicting entries of these
     /// leaders together.
     fn double_truncation(&mut self, time: u64, member: u64) -> u64 {
-        let (election_timeout, next) = (self.election_timeout(), self.other_member(member));
-        let (cut_at, duration) = (time + 200_000, 7 * election_timeout);
+        const WRITES: u64 = 6;
+        const PAUSE_DELAY: u64 = 10 * MILLISECOND;
+        const SECOND_CUT_DELAY: u64 = 40 * MILLISECOND;
+        const VOTER_STALL: u64 = 50 * MILLISECOND;
+
+        let election_timeout = self.election_timeout();
+        let next = self.other_member(member);
+        let cut_at = time + TRANSFER_TIME;
+        let duration = 7 * election_timeout;
         let second_transfer_at =
             cut_at + self.random.between(2 * election_timeout, 3 * election_timeout);
+
         self.actions.push((time, Action::Transfer { member }));
-        self.write_burst(cut_at + 1, member, 6);
-        self.actions.push((cut_at + 10_000, Action::Pause { member, lasting: duration }));
+        self.write_burst(cut_at + 1, member, WRITES);
+        self.actions.push((cut_at + PAUSE_DELAY, Action::Pause { member, lasting: duration }));
         self.actions.push((second_transfer_at, Action::Transfer { member: next }));
+
         for to in (1..=self.settings.members).filter(|other| *other != member) {
             self.actions.push((cut_at, Action::Cut { from: member, to, lasting: duration }));
             if to != next {
                 // Stall the voters' disks, so that their votes are sent only after the link is cut.
-                self.actions
-                    .push((second_transfer_at, Action::Stall { member: to, lasting: 50_000 }));
-                let duration = 3 * election_timeout;
-                self.actions.push((
-                    second_transfer_at + 40_000,
-                    Action::Cut { from: next, to, lasting: duration },
-                ));
+                let stall = Action::Stall { member: to, lasting: VOTER_STALL };
+                self.actions.push((second_transfer_at, stall));
+                let cut = Action::Cut { from: next, to, lasting: 3 * election_timeout };
+                self.actions.push((second_transfer_at + SECOND_CUT_DELAY, cut));
             }
         }
-        200_000 + duration
+
+        TRANSFER_TIME + duration
     }
 
     /// Makes `leader` append proposals that a follower has forwarded, while the responses to that
     /// follower are lost. The leader then restarts, and receives duplicates of some of those
     /// proposals. Returns the scenario's duration in microseconds.
     fn duplicate_proposals(&mut self, time: u64, leader: u64) -> u64 {
-        let (to, proposed_at, duration) = (self.other_member(leader), time + 200_000, 30_000);
+        const WRITES: u64 = 8;
+        const LOSS_TIME: u64 = 30 * MILLISECOND;
+
         self.actions.push((time, Action::Transfer { member: leader }));
-        let loss = Action::Lossy { from: leader, to, millionths: 1_000_000, lasting: duration };
+
+        let to = self.other_member(leader);
+        let proposed_at = time + TRANSFER_TIME;
+        let loss = Action::Lossy { from: leader, to, millionths: TOTAL_LOSS, lasting: LOSS_TIME };
         self.actions.push((proposed_at, loss));
-        self.write_burst(proposed_at + 1, to, 8);
-        self.actions
-            .push((proposed_at + duration, Action::Kill { member: leader, lasting: 1_000 }));
-        200_000 + 2 * self.election_timeout()
+        self.write_burst(proposed_at + 1, to, WRITES);
+
+        let restart = Action::Kill { member: leader, lasting: MILLISECOND };
+        self.actions.push((proposed_at + LOSS_TIME, restart));
+
+        TRANSFER_TIME + 2 * self.election_timeout()
     }
 
     /// Restarts `member` and then drops its new traffic, so that the member receives only delayed
     /// responses meant for its previous process. Returns the scenario's duration in microseconds.
     fn stale_responses(&mut self, time: u64, member: u64) -> u64 {
-        let (delay, duration) =
-            (self.random.between(30_000, 120_000), self.random.between(200_000, 450_000));
-        self.actions.push((time, Action::Kill { member, lasting: 1_000 }));
+        let delay = self.between_millis(30, 120);
+        let duration = self.between_millis(200, 450);
+
+        self.actions.push((time, Action::Kill { member, lasting: MILLISECOND }));
         for b in (1..=self.settings.members).filter(|other| *other != member) {
             self.actions.push((time + delay, Action::HalfOpen { a: member, b, lasting: duration }));
         }
@@ -450,18 +509,25 @@ impl ScenarioBuilder<'_> {
     /// writes from the page cache, and a power cut then loses those writes. In the other variant,
     /// the power fails during writes and again during recovery.
     fn double_crash(&mut self, time: u64, member: u64) -> u64 {
-        let (duration, delay) = (self.random.between(100, 5_000), self.random.between(50, 40_000));
+        const WRITES: u64 = 8;
+        const SCENARIO_TIME: u64 = 100 * MILLISECOND;
+
+        let duration = self.random.between(100, 5 * MILLISECOND);
+        let delay = self.random.between(50, 40 * MILLISECOND);
+
         if self.random.one_in(2) {
             self.actions.push((time, Action::Kill { member, lasting: duration }));
             self.actions
                 .push((time + duration + delay, Action::PowerCut { member, lasting: duration }));
         } else {
-            let (operations, cuts) = (self.random.pick(&[5, 20, 60]), self.random.between(2, 3));
+            let operations = self.random.pick(&[5, 20, 60]);
+            let cuts = self.random.between(2, 3);
+
             // A burst of writes makes one batch span several segments.
-            self.write_burst(time, member, 8);
+            self.write_burst(time, member, WRITES);
             self.actions.push((time, Action::LightsOut { member, operations, cuts }));
         }
-        100_000
+        SCENARIO_TIME
     }
 
     /// Cuts the power of `member` after a file has been renamed to a log segment, but before the
@@ -477,54 +543,66 @@ impl ScenarioBuilder<'_> {
     /// entries in one batch, and cuts the power during that write. Does so ten times, and returns
     /// the total duration in microseconds.
     fn cut_in_term_batch(&mut self, time: u64, mut member: u64) -> u64 {
-        let duration = 60_000;
-        for round in 0..10 {
-            let (time, next) = (time + round * 2 * duration, self.other_member(member));
-            self.actions.push((time, Action::Pause { member, lasting: duration }));
+        const ROUNDS: u64 = 10;
+        const PAUSE_TIME: u64 = 60 * MILLISECOND;
+        const ROUND_TIME: u64 = 2 * PAUSE_TIME;
+
+        for round in 0..ROUNDS {
+            let time = time + round * ROUND_TIME;
+            let next = self.other_member(member);
+            self.actions.push((time, Action::Pause { member, lasting: PAUSE_TIME }));
             self.actions.push((time, Action::CutAtTerm { member, cuts: 1 }));
-            self.actions.push((time + 1_000, Action::Transfer { member: next }));
+            self.actions.push((time + MILLISECOND, Action::Transfer { member: next }));
+
             member = self.other_member(member);
         }
-        20 * duration
+        ROUNDS * ROUND_TIME
     }
 
     /// Isolates `member` until it needs a snapshot, restarts the member after the snapshot is
     /// installed, and then transfers leadership to the member. Returns the scenario's duration in
     /// microseconds.
     fn lead_after_snapshot(&mut self, time: u64, member: u64) -> u64 {
-        let duration = self.random.between(300_000, 1_200_000);
-        let killed_at = time + duration + self.random.between(50_000, 300_000);
-        let next = killed_at + self.random.between(30_000, 300_000);
+        let duration = self.between_millis(300, 1_200);
+        let killed_at = time + duration + self.between_millis(50, 300);
+        let transfer_at = killed_at + self.between_millis(30, 300);
+
         self.actions.push((time, Action::Isolate { member, lasting: duration }));
-        self.actions.push((killed_at, Action::Kill { member, lasting: 10_000 }));
-        self.actions.push((next, Action::Transfer { member }));
-        next - time
+        self.actions.push((killed_at, Action::Kill { member, lasting: 10 * MILLISECOND }));
+        self.actions.push((transfer_at, Action::Transfer { member }));
+        transfer_at - time
     }
 
     /// Applies two to six random faults and operator actions to `member` in quick succession.
     /// Returns the scenario's duration in microseconds.
     fn fault_series(&mut self, time: u64, member: u64) -> u64 {
+        const GAPS_MICROS: [u64; 4] = [100, 3_000, 30_000, 200_000];
+
         let targets_one_member = |(_, class, keys): &&(&str, Class, &[&str])| {
             *class != Class::Client && *class != Class::Clock && keys.contains(&"member")
         };
         let words: Vec<&str> =
             Action::KEYWORDS.iter().filter(targets_one_member).map(|(word, ..)| *word).collect();
+
         let mut delay = 0;
         for _ in 0..self.random.between(2, 6) {
             let word = self.random.pick(&words);
             let built = Action::build(word, |key| {
                 Ok::<_, ()>(match key {
                     "member" => member,
-                    "lasting" => self.random.between(1_000, 400_000),
-                    "period" => self.random.between(20_000, 100_000),
+                    "lasting" => self.between_millis(1, 400),
+                    "period" => self.between_millis(20, 100),
                     "operations" => self.random.between(1, 60),
                     "cuts" | "times" => self.random.between(1, 3),
                     "soon" => self.random.below(4),
                     _ => self.random.between(1, self.settings.members),
                 })
             });
-            self.actions.extend(built.and_then(Result::ok).map(|action| (time + delay, action)));
-            delay += self.random.pick(&[100, 3_000, 30_000, 200_000]);
+
+            if let Some(Ok(action)) = built {
+                self.actions.push((time + delay, action));
+            }
+            delay += self.random.pick(&GAPS_MICROS);
         }
         delay
     }

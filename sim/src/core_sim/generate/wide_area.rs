@@ -3,16 +3,21 @@
 //! on links that may be thin or asymmetric.
 
 use crate::common::random::Random;
+use crate::common::units::MILLISECOND;
 use crate::core_sim::action::{Action, Class};
 use crate::core_sim::plan::{Latency, Link, Plan, Variation};
 
 /// The factor by which a wide-area run stretches the schedule. Its ticks are longer and its clients
 /// send fewer requests, so the run costs about as much as any other.
 const STRETCH: u64 = 8;
+/// The factor by which a `slow` fault lengthens the latency of a wide-area link.
+const SLOWDOWN_FACTOR: u64 = 3;
+/// The rates of thin links, in bytes per millisecond.
+const THIN_LINK_RATES: [u64; 2] = [16, 32];
 
 /// Makes one plan in eight a wide-area run, and lets the members adapt in another one.
 pub(super) fn vary(plan: &mut Plan) {
-    let random = &mut Random::new(plan.settings.seed, 13);
+    let random = &mut Random::new(plan.settings.seed, super::WIDE_AREA_STREAM);
     match random.below(8) {
         0 => plan.settings.set_variation(Variation::Adaptive),
         1 => {
@@ -23,6 +28,7 @@ pub(super) fn vary(plan: &mut Plan) {
         }
         _ => return,
     }
+
     // Without pre-vote, all members would need the same election timeout.
     plan.settings.pre_vote = 1;
 }
@@ -30,35 +36,41 @@ pub(super) fn vary(plan: &mut Plan) {
 /// Slows the schedule down, and sets a base election timeout of 200 ms.
 fn stretch(plan: &mut Plan, random: &mut Random) {
     let settings = &mut plan.settings;
-    (settings.tick, settings.election_ticks, settings.heartbeat_ticks) = (40_000, 5, 1);
+    settings.tick = 40 * MILLISECOND;
+    settings.election_ticks = 5;
+    settings.heartbeat_ticks = 1;
     settings.faults_end *= STRETCH;
     settings.patience *= STRETCH;
+
     // A long tail, or a reordered message, would be delayed for a large part of the run.
     settings.set_distribution(random.pick(&[Latency::Uniform, Latency::MostlyLow]));
     settings.reorders /= 10;
+
     plan.happenings.retain(|(_, action)| action.class() != Class::Client || random.one_in(3));
     for (time, action) in &mut plan.happenings {
         *time *= STRETCH;
         for key in ["lasting", "period"] {
             *action = action.with(key, action.field(key).unwrap_or(0) * STRETCH);
         }
-        *action = action.with("factor", 3);
+        *action = action.with("factor", SLOWDOWN_FACTOR);
     }
 }
 
 /// Gives the links latencies with which the longest path has a round trip of up to 2 s. Until the
 /// faults end, some directions carry only 128 or 256 kbit/s, and some take twice as long.
 fn lengthen_links(plan: &mut Plan, random: &mut Random) {
-    let one_way = random.pick(&[100_000, 300_000, 300_000, 1_000_000]);
+    let one_way = random.pick(&[100, 300, 300, 1_000]) * MILLISECOND;
     let members = plan.settings.members;
     let is_mesh = plan.links.len() as u64 == members * (members - 1) / 2;
     let latency_max = if is_mesh { one_way } else { one_way / (members - 1) };
+
     let lasting = plan.settings.faults_end;
     for Link { from, to, low, high } in &mut plan.links {
         *high = (*high).max(latency_max / random.pick(&[1, 1, 2, 100]));
         *low = *high - *high / 10;
+
         for (from, to) in [(*from, *to), (*to, *from)] {
-            let bytes = random.pick(&[16, 32]);
+            let bytes = random.pick(&THIN_LINK_RATES);
             match random.below(6) {
                 0 | 1 => plan.happenings.push((0, Action::Narrow { from, to, bytes, lasting })),
                 2 => plan.happenings.push((0, Action::Slow { from, to, factor: 2, lasting })),

@@ -2,35 +2,44 @@
 
 use crate::common::random::Random;
 use crate::common::schedule::Site;
+use crate::common::units::MILLISECOND;
 use crate::core_sim::action::Action;
 use crate::core_sim::plan::Plan;
 use crate::core_sim::topology;
 
 /// Makes the last founding voter the witness or, in some plans, a member that joins later.
 pub(super) fn add(plan: &mut Plan) {
-    let random = &mut Random::new(plan.settings.seed, 18);
+    let random = &mut Random::new(plan.settings.seed, super::WITNESS_STREAM);
     let settings = &mut plan.settings;
+
     // Some topologies rely on the number of founders for a connected majority.
     let keeps_topology = random.one_in(3);
+
     // Prefer sites of equal size.
     if !keeps_topology && settings.voters.is_multiple_of(2) && !random.one_in(4) {
         settings.voters -= 1;
     }
+
+    // A witness that joins later gets three attempts, in the first half of the faults.
     let witness = settings.voters;
     if !keeps_topology && random.one_in(4) {
         settings.voters -= 1;
         let times = (1..=3).map(|attempt| attempt * settings.faults_end / 6);
         plan.happenings.extend(times.map(|time| (time, Action::Join { member: witness })));
     }
+
     if !keeps_topology {
         (plan.islands, plan.links) = topology::two_sites(settings.members, witness, random);
         settings.relaying = 1;
         super::fit_election_timeout(settings, &plan.links);
     }
     plan.islands[usize::try_from(witness - 1).expect("a few")] = Site::Witness.island();
+
+    // The islands have changed, so the faults that name one need a new target.
     for (_, action) in &mut plan.happenings {
         *action = action.with("island", random.pick(&plan.islands));
     }
+
     settings.keep_down = u64::from(random.one_in(2));
     if !random.one_in(3) {
         fail_sites(plan, random);
@@ -42,16 +51,20 @@ pub(super) fn add(plan: &mut Plan) {
 /// the previous island has caught up.
 fn fail_sites(plan: &mut Plan, random: &mut Random) {
     let timeout = plan.settings.election_ticks * plan.settings.tick;
-    let mut time = random.between(500_000, 1_500_000);
+    let mut time = random.between(500 * MILLISECOND, 1_500 * MILLISECOND);
+
     while time < plan.settings.faults_end {
-        let (island, lasting) = (random.pick(&plan.islands), random.between(timeout, 8 * timeout));
+        let island = random.pick(&plan.islands);
+        let lasting = random.between(timeout, 8 * timeout);
         if random.one_in(2) {
             plan.happenings.push((time, Action::IslandOff { island, lasting }));
         } else {
             let members = (1..).zip(&plan.islands).filter(|(_, other)| **other == island);
-            let power_cut = |(member, _)| (time, Action::PowerCut { member, lasting });
-            plan.happenings.extend(members.map(power_cut));
+            for (member, _) in members {
+                plan.happenings.push((time, Action::PowerCut { member, lasting }));
+            }
         }
+
         time += lasting + random.below(4 * timeout);
     }
 }

@@ -5,6 +5,9 @@
 use super::Member;
 use crate::common::random::Random;
 
+/// The `limit` of a power cut whose trigger has not fired yet.
+const UNTRIGGERED: u64 = u64::MAX;
+
 /// Whether a member's machine has power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::core_sim) enum Power {
@@ -17,8 +20,7 @@ pub(super) struct PowerCuts {
     trigger: Trigger,
     /// The number of cuts that remain.
     remaining: u64,
-    /// The disk operation count at which the next cut occurs, or `u64::MAX` until the trigger has
-    /// fired.
+    /// The disk operation count at which the next cut occurs, or [`UNTRIGGERED`].
     limit: u64,
 }
 
@@ -42,9 +44,7 @@ impl Member {
         random: Random,
     ) {
         let trigger = Trigger::Within(operations, random);
-        // `u64::MAX` is a placeholder until `arm_power_cut` samples the first cut's operation
-        // count.
-        self.power_cuts = Some(PowerCuts { trigger, remaining: cuts, limit: u64::MAX });
+        self.power_cuts = Some(PowerCuts { trigger, remaining: cuts, limit: UNTRIGGERED });
         self.arm_power_cut();
     }
 
@@ -70,8 +70,8 @@ impl Member {
         if let Some(running) = self.running.as_mut().filter(|running| !running.is_simplified()) {
             running.wrote_mixed = false;
         }
-        // A `limit` of `u64::MAX` means that the trigger has not fired yet.
-        self.power_cuts = Some(PowerCuts { trigger, remaining: cuts, limit: u64::MAX });
+
+        self.power_cuts = Some(PowerCuts { trigger, remaining: cuts, limit: UNTRIGGERED });
     }
 
     /// Returns the sorted names of the segment files on the disk.
@@ -93,12 +93,13 @@ impl Member {
     }
 
     /// Arms the next planned power cut: sets the operation count at which the disk stops (`limit`),
-    /// or resets the trigger. A `limit` of `u64::MAX` means that the cut waits for its trigger.
+    /// or resets the trigger.
     pub(super) fn arm_power_cut(&mut self) {
         let files = match &self.power_cuts {
             Some(PowerCuts { trigger: Trigger::Files { .. }, .. }) => self.segment_files(),
             _ => Vec::new(),
         };
+
         let Some(power_cuts) = &mut self.power_cuts else { return };
         match &mut power_cuts.trigger {
             Trigger::Within(operations, random) => {
@@ -107,17 +108,17 @@ impl Member {
             }
             // The member restarted for another reason, so this cut is still pending.
             Trigger::Files { known_files, .. } => {
-                (power_cuts.limit, *known_files) = (u64::MAX, files)
+                power_cuts.limit = UNTRIGGERED;
+                *known_files = files;
             }
-            Trigger::Terms => power_cuts.limit = u64::MAX,
+            Trigger::Terms => power_cuts.limit = UNTRIGGERED,
         }
     }
 
     /// Checks whether the trigger of the planned power cut has fired, and if so sets the operation
-    /// count at which the disk stops. A `limit` of `u64::MAX` means that the trigger has not fired
-    /// yet.
+    /// count at which the disk stops.
     pub(super) fn check_power_cut_trigger(&mut self) {
-        let Some(PowerCuts { trigger, limit: u64::MAX, .. }) = &self.power_cuts else { return };
+        let Some(PowerCuts { trigger, limit: UNTRIGGERED, .. }) = &self.power_cuts else { return };
         let (delay_operations, changed) = match trigger {
             Trigger::Within(..) => return,
             Trigger::Files { known_files, delay_operations } => {
@@ -125,14 +126,17 @@ impl Member {
             }
             Trigger::Terms => (0, false),
         };
+
         // A log write with both a term and entries fires either trigger.
         let mixed =
             self.running.as_mut().is_some_and(|running| std::mem::take(&mut running.wrote_mixed));
+
         if changed || mixed {
             let limit = self.disk.operations() + delay_operations;
             self.disk.stop_after(limit);
-            self.power_cuts =
-                self.power_cuts.take().map(|power_cuts| PowerCuts { limit, ..power_cuts });
+            if let Some(power_cuts) = &mut self.power_cuts {
+                power_cuts.limit = limit;
+            }
         }
     }
 
@@ -158,10 +162,11 @@ impl Member {
 
     /// Counts one planned power cut as done, and discards the plan after the last cut.
     pub(in crate::core_sim) fn count_power_cut(&mut self) {
-        if let Some(power_cuts) = &mut self.power_cuts {
-            power_cuts.remaining -= 1;
+        let Some(power_cuts) = &mut self.power_cuts else { return };
+        power_cuts.remaining -= 1;
+        if power_cuts.remaining == 0 {
+            self.power_cuts = None;
         }
-        self.power_cuts = self.power_cuts.take().filter(|power_cuts| power_cuts.remaining > 0);
     }
 
     /// Cancels the remaining power cuts. Returns the state of the power before the cancellation.

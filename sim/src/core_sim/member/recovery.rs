@@ -16,6 +16,7 @@ use crate::common::corruption::corrupt_newest_segment;
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::restart_states::Found;
+use crate::common::units::MILLISECOND;
 use crate::core_sim::network;
 use crate::core_sim::plan::{Settings, Variation};
 use holm_raft_core as raft;
@@ -25,6 +26,18 @@ use holm_wal::{CommitHint, Error, Identity, Proof, Recovered, Salvage, Snapshot,
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+
+/// The snapshot chunks that may be in flight to one follower.
+const INFLIGHT_CHUNKS_MAX: u64 = 3;
+/// The election timeouts after which a write counts as stalled.
+const STALLED_WRITE_TIMEOUTS: u64 = 6;
+/// The highest drift bound that the settings allow.
+const DRIFT_PERMILLE_MAX: u64 = 900;
+
+// The random streams of a member's own settings. The last is offset by the node id.
+const SETTINGS_STREAM: u64 = 12;
+const PRIORITY_STREAM: u64 = 13;
+const PROMISE_STREAMS: u64 = 100;
 
 impl Member {
     /// Starts the member's process: recovers the log and the snapshots, checks the recovered state,
@@ -42,83 +55,112 @@ impl Member {
         let attached_disk = self.disk.attach();
         self.arm_power_cut();
         let is_simplified = settings.is_simplified();
+
         // A fast open trusts the footers of log segments, and would hide corruption until the
         // entries are read. Use it for half of the starts, and never on a disk that was corrupted.
         let is_fast_open = !is_simplified && !self.was_corrupted && seed.is_multiple_of(2);
         let open = || {
-            let (disk, options) = (Arc::clone(&attached_disk), options(settings));
+            let disk = Arc::clone(&attached_disk);
+            let options = options(settings);
             if is_fast_open { Wal::open_fast(disk, options) } else { Wal::open(disk, options) }
         };
+
         let pending_jobs = self.jobs.lock().expect("the lock is not poisoned").len();
         let names = &attached_disk.list().unwrap_or_default();
         let (_, mut found_log) = open().map_err(|error| self.open_failed(error))?;
         let first = Opened::from(&found_log);
+
         // The entries would keep their segment mapped.
-        found_log.configurations.iter_mut().for_each(network::copy_data);
+        for entry in &mut found_log.configurations {
+            network::copy_data(entry);
+        }
         // Discard the disk jobs that the first open submitted.
         self.jobs.lock().expect("the lock is not poisoned").truncate(pending_jobs);
+
         // Recovery must be idempotent, so a second open must find nothing to repair.
         let (wal, recovered) = open().map_err(|error| self.open_failed(error))?;
         durable::check_reopen(self.me, &first, &Opened::from(&recovered))?;
+
         let (snapshots, newest, receiving) =
             Snapshots::open_checked(Arc::clone(&attached_disk)).map_err(|e| self.open_failed(e))?;
         let meta = newest.as_ref().map(|snapshot| snapshot.meta.clone());
         recovered.check_snapshot(meta.as_ref()).map_err(|e| self.open_failed(e))?;
+
         let commit_hint = (!is_simplified).then(|| CommitHint::for_wal(&wal)).transpose();
         let commit_hint = commit_hint.map_err(|error| self.open_failed(error))?;
         self.check_recovered(&wal, &recovered, first.tail, newest.as_ref(), checkers)?;
-        let (snapshot, partial) =
-            (meta.as_ref().map_or(EntryId::ZERO, |it| it.last), receiving.as_ref());
+
         let states = commit_hint.as_ref().map_or_else(Vec::new, |hint| {
-            let (wal, log, snapshots) = (&wal, &found_log, &snapshots);
-            Found { names, wal, log, hint, snapshots, snapshot, partial, database: None }
-                .states()
-                .collect()
+            let found = Found {
+                names,
+                wal: &wal,
+                log: &found_log,
+                hint,
+                snapshots: &snapshots,
+                snapshot: meta.as_ref().map_or(EntryId::ZERO, |meta| meta.last),
+                partial: receiving.as_ref(),
+                database: None,
+            };
+            found.states().collect()
         });
+
         let log = recovered.restored(&wal).map_err(|e| self.open_failed(e))?;
         let restored = Restored { snapshot: meta, receiving, ..log };
-        let mut raft =
-            Raft::new(self.config(settings, seed), restored).expect("the settings are valid");
+        let raft = self.start_core(seed, restored, commit_hint.as_ref(), protocol);
 
-        self.own_settings.apply_to(&mut raft);
-        commit_hint.iter().for_each(|commit_hint| commit_hint.recall(&mut raft));
-        let raft = ObservedRaft { raft, protocol: Rc::clone(protocol) };
-        raft.observe(Probe::Started { raft: &raft, is_witness: self.is_witness });
-        let guests = self.guests.clone();
-        let me = self.me;
         let parts = RunningParts {
-            me,
+            me: self.me,
             is_witness: self.is_witness,
             raft,
             wal,
             disk: attached_disk,
             snapshots,
             newest_snapshot: newest,
-            guests,
+            guests: self.guests.clone(),
             commit_hint,
         };
         self.running = Some(Box::new(Running::new(parts, settings, seed, &checkers.committed)?));
-        (self.ticks, self.lost_power) = (0, false);
-        (self.must_salvage, self.is_salvaged) = (false, false);
-        (self.may_be_corrupt, self.failed_repairs, self.proven_after) = (false, 0, 0);
+        self.ticks = 0;
+        self.clear_disk_faults();
         Ok(states)
+    }
+
+    /// Creates the Raft core from the recovered state, and reports its start to the checkers.
+    fn start_core(
+        &mut self,
+        seed: u64,
+        restored: Restored,
+        commit_hint: Option<&CommitHint>,
+        protocol: &Rc<RefCell<Protocol>>,
+    ) -> ObservedRaft {
+        let config = self.config(&self.own_settings.settings, seed);
+        let mut raft = Raft::new(config, restored).expect("the settings are valid");
+        self.own_settings.apply_to(&mut raft);
+        if let Some(commit_hint) = commit_hint {
+            commit_hint.recall(&mut raft);
+        }
+
+        let raft = ObservedRaft { raft, protocol: Rc::clone(protocol) };
+        raft.observe(Probe::Started { raft: &raft, is_witness: self.is_witness });
+        raft
     }
 
     /// Builds the Raft core's configuration from the simulator's settings.
     fn config(&self, settings: &Settings, seed: u64) -> raft::Config {
         let ticks = |value: u64| u32::try_from(value).expect("bounded by the settings");
         let count = |value: u64| usize::try_from(value).expect("bounded by the settings");
+
         raft::Config {
             election_ticks: ticks(settings.election_ticks),
             heartbeat_ticks: ticks(settings.heartbeat_ticks),
             append_entries_max: settings.append_entries_max,
             inflight_appends_max: count(settings.inflight_appends_max),
             snapshot_chunk_bytes: settings.snapshot_chunk_bytes,
-            snapshot_inflight_bytes_max: settings.snapshot_chunk_bytes * 3,
+            snapshot_inflight_bytes_max: settings.snapshot_chunk_bytes * INFLIGHT_CHUNKS_MAX,
             install_log_bytes_max: settings.install_log_bytes_max,
             pre_vote: if settings.pre_vote == 1 { Switch::On } else { Switch::Off },
-            stalled_write_ticks: ticks(settings.election_ticks * 6),
-            tick_millis: settings.tick / 1_000,
+            stalled_write_ticks: ticks(settings.election_ticks * STALLED_WRITE_TIMEOUTS),
+            tick_millis: settings.tick / MILLISECOND,
             clock_drift_permille: settings.drift,
             ..raft::Config::new(self.me, Boot(self.boots), seed)
         }
@@ -138,12 +180,14 @@ impl Member {
         let mut recovered_log = LogModel::default();
         // `lost` is the log's last entry before a corruption, and carries over to the new model.
         recovered_log.lost = self.log_model.lost;
+
         // Find the hash at the log's start in the old model or else in the committed history. After
         // a salvage (a rebuild of a corrupt log), use only the committed history.
         let own_chain = self.log_model.chain(start.index).filter(|_| !self.is_salvaged);
         let chain = own_chain.or_else(|| checkers.committed.chain(start.index));
         let chain = chain.unwrap_or_default();
         recovered_log.restore(start, chain, recovered.hard_state);
+
         for index in (start.index.0 + 1..=recovered.last.index.0).map(Index) {
             let mut entry = wal.entry(index).map_err(|error| self.open_failed(error))?;
             network::copy_data(&mut entry);
@@ -153,6 +197,7 @@ impl Member {
             recovered_log.push(entry);
         }
         recovered_log.finish_restore();
+
         let time = recovered_log
             .entry(recovered.last.index)
             .map_or(recovered.start.time, |last| last.time);
@@ -162,6 +207,7 @@ impl Member {
                 self.me.node, recovered.last_time
             )
         })?;
+
         // A salvaged log may have lost acknowledged entries, and a corrupt log may end anywhere, so
         // each skips the corresponding check.
         if !self.is_salvaged {
@@ -176,6 +222,7 @@ impl Member {
                 (crash, tail),
             )?;
         }
+
         // If a snapshot became durable before its entries did, the snapshot replaces the log.
         if let Some(last) = newest.map(|snapshot| snapshot.meta.last)
             && last.index > start.index
@@ -221,6 +268,7 @@ impl Member {
         let opened = Snapshots::open_checked(Arc::clone(&disk));
         let (_, newest, _) = opened.map_err(|error| self.open_failed(error))?;
         let Some(newest) = newest else { return Ok(false) };
+
         let start = newest.meta.log_start();
         let me = self.me;
         let is_own_identity = |identity: Identity| identity.member == me;
@@ -230,8 +278,10 @@ impl Member {
             Err(Error::Missing { .. }) => false,
             discarded => discarded.map_err(|error| self.open_failed(error))?,
         };
+
         // Discard the disk jobs of the stopped process.
         self.jobs.lock().expect("the lock is not poisoned").clear();
+
         // Update the log model if that model lacks the snapshot's last entry.
         let last = self.log_model.entry(start.id.index).map(|entry| entry.id);
         if discarded && start.id.index > self.log_model.start.index && last != Some(start.id) {
@@ -254,6 +304,7 @@ impl Member {
             Error::Io { .. } => StopReason::from_disk_error(&error),
             _ => StopReason::Lost(error.to_string()),
         };
+
         // `missing` is the index range of the entries that the corruption has destroyed.
         let Some(missing) =
             Wal::plan_repair(&*disk).map_err(stop_reason)?.map(|corruption| corruption.missing())
@@ -262,6 +313,7 @@ impl Member {
                 "the log does not reach back to an intact snapshot".to_owned(),
             ));
         };
+
         for offer in offers {
             // Skip an offer unless it has the entry before the range and reaches the range's end.
             let Some(before) = offer.id(missing.start().prev()) else { continue };
@@ -273,12 +325,14 @@ impl Member {
             if entries.last().is_none_or(|entry| entry.id.index != *missing.end()) {
                 continue;
             }
+
             // The log accepts the entries with one of two proofs: they match the remains of the
             // corrupt records (`Same`), or the leader reports them as committed.
             let mut proofs = vec![Proof::Same];
             if offer.committed.is_some_and(|committed| committed >= *missing.end()) {
                 proofs.push(Proof::Committed { before });
             }
+
             for proof in proofs {
                 let Some(repair) = Wal::plan_repair(&*disk).map_err(stop_reason)? else {
                     return Ok(());
@@ -289,6 +343,7 @@ impl Member {
                 }
             }
         }
+
         self.failed_repairs += 1;
         if self.failed_repairs > REPAIRS_MAX {
             return Err(StopReason::Lost("no member has the corrupt entries".to_owned()));
@@ -335,17 +390,22 @@ impl MemberSettings {
     /// require.
     pub(super) fn sample(&mut self, plan: &Settings, node: NodeId, seed: u64) {
         self.settings = plan.clone();
+
         // If settings vary per member, one member in six does not exchange lease promises. Such a
         // member keeps the plan's settings, because its leases are safe only with the minimum
         // election timeout.
-        self.exchanges_promises = plan.variation() >= Variation::Settings
-            && (plan.is_wide_area() || !Random::new(plan.seed, 100 + node.0).one_in(6));
+        let is_left_out = Random::new(plan.seed, PROMISE_STREAMS + node.0).one_in(6);
+        self.exchanges_promises =
+            plan.variation() >= Variation::Settings && (plan.is_wide_area() || !is_left_out);
         self.priority = (self.exchanges_promises && plan.variation() >= Variation::Adaptive)
-            .then(|| Random::new(seed, 13).pick(&[0, 50, 50, 90]));
+            .then(|| Random::new(seed, PRIORITY_STREAM).pick(&[0, 50, 50, 90]));
         if !self.exchanges_promises {
             return;
         }
-        let (settings, mut random) = (&mut self.settings, Random::new(seed, 12));
+
+        let settings = &mut self.settings;
+        let mut random = Random::new(seed, SETTINGS_STREAM);
+
         // Without pre-vote, a member with a stale log and a short timeout would keep raising the
         // term before any other member campaigns.
         if plan.pre_vote == 1 {
@@ -353,7 +413,8 @@ impl MemberSettings {
         }
         settings.heartbeat_ticks =
             random.between(plan.heartbeat_ticks.div_ceil(2), plan.heartbeat_ticks);
-        settings.drift = (plan.drift + random.pick(&[0, 0, 100])).min(900);
+        settings.drift = (plan.drift + random.pick(&[0, 0, 100])).min(DRIFT_PERMILLE_MAX);
+
         for value in [
             &mut settings.append_entries_max,
             &mut settings.inflight_appends_max,
@@ -401,7 +462,9 @@ impl Member {
     /// Corrupts the newest log segment of this member, which must be stopped.
     pub(in crate::core_sim) fn corrupt_log(&mut self, random: &mut Random) {
         corrupt_newest_segment(&self.disk, random);
-        (self.may_be_corrupt, self.was_corrupted, self.must_salvage) = (true, true, true);
+        self.may_be_corrupt = true;
+        self.was_corrupted = true;
+        self.must_salvage = true;
     }
 
     /// Plans the salvage of the corrupt log: a rebuild from the parts that are still readable.
@@ -414,6 +477,7 @@ impl Member {
         if settings.is_simplified() {
             return Ok(None);
         }
+
         let disk = self.disk.attach();
         let result = Snapshots::open_checked(Arc::clone(&disk)).and_then(|(_, newest, _)| {
             Salvage::plan(
@@ -422,6 +486,7 @@ impl Member {
                 newest.map(|snapshot| snapshot.meta.log_start()),
             )
         });
+
         match result {
             Ok(salvage) => Ok(Some(salvage)),
             Err(error @ Error::Io { .. }) => Err(StopReason::from_disk_error(&error)),
@@ -445,8 +510,10 @@ impl Member {
         // The last entry that the member knows of: the last lost entry or, without a loss, the last
         // kept entry.
         let last = salvage.lost().unwrap_or(salvage.kept());
-        let (hard_state, acked) = (salvage.hard_state(), self.log_model.acked);
+        let hard_state = salvage.hard_state();
+        let acked = self.log_model.acked;
         let knows_acked_state = hard_state == acked.hard_state && last >= acked.last;
+
         // Skip the check if an earlier salvage has already changed the log, or if a write was in
         // flight, which may or may not have become durable.
         ensure(
@@ -460,6 +527,7 @@ impl Member {
                 )
             },
         )?;
+
         self.log_model.lost = salvage.lost().unwrap_or(EntryId::ZERO);
         self.is_salvaged = true;
         salvage.apply().map_err(|error| {

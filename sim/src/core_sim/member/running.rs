@@ -24,6 +24,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex};
 
+/// The random stream for the choices of an adversarial driver.
+const CHOICES_STREAM: u64 = 14;
+
+// How often an adversarial driver makes each unusual choice.
+const SPLIT_APPEND_ONE_IN: u64 = 4;
+const INSTALL_CRASH_ONE_IN: u64 = 12;
+const INSTALL_OVER_LOG_CRASH_ONE_IN: u64 = 2;
+const DELETED_SNAPSHOT_ONE_IN: u64 = 100;
+const CORRUPT_CHUNK_ONE_IN: u64 = 12;
+const FULL_COMPACTION_ONE_IN: u64 = 8;
+
 /// A member's running process: the Raft core, with the storage and the state machine that it
 /// drives.
 pub(in crate::core_sim) struct Running {
@@ -127,12 +138,14 @@ impl Running {
             guests,
             commit_hint,
         } = parts;
+
         let applied =
             newest_snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
         let state = match newest_snapshot.as_ref().filter(|_| !is_witness) {
             Some(snapshot) => GuestState::restore(guests.as_deref(), &snapshot.data)?,
             None => GuestState::initial(guests.as_deref())?,
         };
+
         Ok(Self {
             me,
             is_witness,
@@ -166,7 +179,7 @@ impl Running {
             truncations: 0,
             snapshot_failed_at: Index(0),
             commit_hint,
-            choices: settings.is_adversarial().then(|| Random::new(seed, 14)),
+            choices: settings.is_adversarial().then(|| Random::new(seed, CHOICES_STREAM)),
             batches: 0,
             batches_synced: 0,
             syncs: 0,
@@ -208,33 +221,48 @@ impl Running {
         if !self.has_work() {
             return Ok(());
         }
+
         let completions =
             std::mem::take(&mut *self.completions.lock().expect("the lock is not poisoned"));
         for completion in completions {
             self.handle_completion(completion, log_model)?;
         }
         self.wal.check().map_err(|error| stop_reason(&error))?;
+
         loop {
             self.release_durable(effects);
-            let ready = self.raft.has_ready().then(|| self.raft.ready());
-            let Some(ready) = ready.filter(|ready| !ready.is_empty()) else { break };
+            if !self.raft.has_ready() {
+                break;
+            }
+
+            let ready = self.raft.ready();
+            if ready.is_empty() {
+                break;
+            }
             self.process_ready(ready, log_model, effects, checkers)?;
         }
+
         // Simplified runs start a sync only in `process_ready`.
         if !self.is_simplified() {
             self.sync();
         }
-        // Tell the log model which entries the core has not written yet.
+
+        self.record_unwritten(log_model, checkers);
+        self.snapshot_if_due(checkers)
+    }
+
+    /// Tells the log model which entries the core holds only in memory, because the disk is full.
+    fn record_unwritten(&self, log_model: &mut LogModel, checkers: &Checkers) {
         let last = self.raft.status_summary().last.index;
         if log_model.has_unwritten_entries() || self.raft.unwritten(last).is_some() {
             let is_unwritten = |index: &Index| self.raft.unwritten(*index).is_some();
             let first = (1..=last.0).rev().map(Index).take_while(is_unwritten).last();
+
             // Without an unwritten entry, `u64::MAX` makes the range empty.
             let waiting = (first.map_or(u64::MAX, |first| first.0)..=last.0).map(Index);
             let entries = waiting.filter_map(|index| self.raft.unwritten(index).cloned());
             log_model.set_unwritten_entries(entries.map(|entry| self.original(entry, checkers)));
         }
-        self.snapshot_if_due(checkers)
     }
 
     /// Returns an entry of this member's log as its leader created it.
@@ -255,35 +283,21 @@ impl Running {
             self.persist(persist, log_model, effects, checkers)?;
         }
         self.store_chunks(ready.chunks);
+
         for outbound in ready.send {
-            let mut message = self.build_message(outbound, log_model)?;
-            if self.raft.configuration().is_witness(message.to)
-                && let Body::Append { entries, .. } = &mut message.body
-            {
-                entries.iter_mut().for_each(|entry| checkers.matching.remove_command(entry));
-            }
-            self.raft.observe(Probe::Sent(&message));
-            if let Body::Append { prev, entries, commit } = &mut message.body
-                && entries.len() > 1
-                && self.deviates(4)
-            {
-                // Entries that exceed a frame are sent in several messages.
-                let head: Vec<_> = entries.drain(..entries.len() / 2).collect();
-                let prev = std::mem::replace(prev, head[head.len() - 1].id);
-                let body = Body::Append { prev, entries: head, commit: *commit };
-                effects.messages.push(Message { body, ..message });
-            }
-            effects.messages.push(message);
+            let message = self.build_message(outbound, log_model)?;
+            self.send(message, effects, checkers);
         }
+
         if let Some(range) = ready.committed {
             for index in range.start().0..=range.end().0 {
                 self.apply(Index(index), log_model, effects, checkers)?;
             }
         }
-        let outcomes = ready.proposals.into_iter();
-        effects
-            .responses
-            .extend(outcomes.map(|(number, outcome)| (number, ClientResponse::Proposed(outcome))));
+
+        for (number, outcome) in ready.proposals {
+            effects.responses.push((number, ClientResponse::Proposed(outcome)));
+        }
         for (number, index) in ready.reads {
             match index {
                 Some(index) => self.reads.push((index, number)),
@@ -291,6 +305,38 @@ impl Running {
             }
         }
         effects.changes.extend(ready.changes.into_iter().map(|(_, changed)| changed));
+        self.release_reads(effects);
+
+        self.sync();
+        Ok(())
+    }
+
+    /// Sends a message that need not wait for the disk. A witness gets entries without commands.
+    fn send(&mut self, mut message: Message, effects: &mut Effects, checkers: &mut Checkers) {
+        if self.raft.configuration().is_witness(message.to)
+            && let Body::Append { entries, .. } = &mut message.body
+        {
+            for entry in entries {
+                checkers.matching.remove_command(entry);
+            }
+        }
+        self.raft.observe(Probe::Sent(&message));
+
+        // Entries that exceed a frame are sent in several messages.
+        if let Body::Append { prev, entries, commit } = &mut message.body
+            && entries.len() > 1
+            && self.deviates(SPLIT_APPEND_ONE_IN)
+        {
+            let head: Vec<_> = entries.drain(..entries.len() / 2).collect();
+            let prev = std::mem::replace(prev, head[head.len() - 1].id);
+            let body = Body::Append { prev, entries: head, commit: *commit };
+            effects.messages.push(Message { body, ..message });
+        }
+        effects.messages.push(message);
+    }
+
+    /// Responds to the confirmed reads whose read index has been applied.
+    fn release_reads(&mut self, effects: &mut Effects) {
         let applied = self.applied;
         self.reads.retain(|(index, number)| {
             let is_pending = *index > applied;
@@ -299,8 +345,6 @@ impl Running {
             }
             is_pending
         });
-        self.sync();
-        Ok(())
     }
 
     /// Starts a sync of the log, if one is needed and none is in progress. Also saves the commit
@@ -311,8 +355,10 @@ impl Running {
             None => self.wal.begin_sync().map(SyncJob::into_job),
         };
         let Some(mut job) = job else { return };
+
         self.syncing = WriteNumber(self.writes);
         self.raft.observe(Probe::SyncStarted(self.me));
+
         // Write the hint in the same disk job, before the sync. The hint names the last applied
         // entry, which is known to be committed.
         if let Some(commit_hint) = &self.commit_hint
@@ -321,6 +367,7 @@ impl Running {
         {
             job = Box::new(move || write().and_then(|()| job()));
         }
+
         self.disk.run(job, self.completion_callback(Completion::Sync));
     }
 
@@ -340,18 +387,23 @@ impl Running {
         if persist.truncate.is_some() && truncations > 1 {
             effects.coverage_events.push("two truncations in a write");
         }
+
         if let Some(meta) = persist.snapshot.take() {
             self.install(&meta, log_model, effects, checkers)?;
         }
+
         let appended = self.wal.append(&Batch::from(&persist));
         let is_refused = matches!(appended, Err(Error::Full { .. })) && !self.is_simplified();
         if !is_refused {
             self.raft.observe(Probe::Written(self.me, &persist));
         }
+
+        // The model of a witness's log keeps the commands, to be comparable with the other logs.
         if self.is_witness && !is_refused {
             let entries = persist.entries.into_iter();
             persist.entries = entries.map(|entry| self.original(entry, checkers)).collect();
         }
+
         let chain_at = |id: EntryId| checkers.committed.chain(id.index).unwrap_or_default();
         let number = match appended {
             Ok(number) => number,
@@ -367,10 +419,12 @@ impl Running {
                 return Err(stop_reason(&error));
             }
         };
+
         assert_eq!(number, persist.number, "the core and the log count the same writes");
         self.writes = number.0;
         self.wrote_mixed |= persist.hard_state.is_some() && !persist.entries.is_empty();
         self.batches += u64::from(!persist.entries.is_empty() || persist.hard_state.is_some());
+
         log_model.write(&persist, chain_at);
         self.held_messages.push_back((number, persist.then));
         Ok(())
@@ -383,6 +437,7 @@ impl Running {
         if durable <= self.acknowledged {
             return;
         }
+
         self.acknowledged = durable;
         while self.held_messages.front().is_some_and(|(write, _)| *write <= durable) {
             for message in self.held_messages.pop_front().into_iter().flat_map(|(_, then)| then) {
@@ -390,6 +445,7 @@ impl Running {
                 effects.messages.push(message);
             }
         }
+
         self.raft.handle(Event::Persisted(durable));
     }
 
@@ -418,6 +474,7 @@ impl Running {
                 (to, term, Body::Snapshot(chunk.into()))
             }
         };
+
         Ok(Message { from: self.me, to, term, body })
     }
 
@@ -435,9 +492,11 @@ impl Running {
                 |index| self.raft.unwritten(index).or_else(|| log_model.entry(index)).cloned();
             return Ok((from.0..=to.0).map(Index).filter_map(entry).collect());
         }
+
         if from.0 + self.recent_entries > log_model.last().index.0 || from > to {
             return Ok(log_model.entries(from, to).cloned().collect());
         }
+
         // `u64::MAX`: no limit on the size of the entries.
         self.wal.entries(from..=to, u64::MAX).map_err(|error| stop_reason(&error))
     }
@@ -454,16 +513,19 @@ impl Running {
         ensure((index == self.applied.next()).into(), "applied in order", || {
             format!("member {} gets entry {index} after entry {}", self.me.node, self.applied)
         })?;
+
         let entry = self.wal.entry(index).map_err(|error| stop_reason(&error))?;
         let entry = self.original(entry, checkers);
         self.applied = index;
         self.chain = self.chain.extended_by(&entry);
+
         let term = self.raft.status_summary().term;
         checkers.committed.record_commit((index, index), term, log_model)?;
         StateMachineSafety::check_applied(self.me, index, self.chain, &checkers.committed)?;
         if self.is_witness {
             return Ok(());
         }
+
         checkers.exactly_once.record_applied(&entry);
         // A command's padding identifies the client's attempt. With a guest, the guest's command
         // replaces the padding.
@@ -473,6 +535,7 @@ impl Running {
         {
             checkers.exactly_once.record_entry(attempt, entry.id)?;
         }
+
         // Only the first member to apply a configuration reports it.
         if index > checkers.fresh_reads.required_index() && entry.kind == EntryKind::Configuration {
             let configuration = Configuration::decode(entry.data.clone())
@@ -480,12 +543,16 @@ impl Running {
             effects.configurations.push((index, configuration));
         }
         checkers.fresh_reads.record_applied(index);
+
         if let Some((command, applied)) = self.state.apply(&entry)? {
             if let Some((reply, state)) = applied.guest {
                 checkers.machine.check_user_apply(self.me, index, &reply, &state)?;
-                let (client, at) = (command.client, Position::of(index, entry.time));
-                let command = entry.data.slice(Command::BYTES..);
-                effects.guests.push(GuestApplied { client, position: at, command, reply });
+                effects.guests.push(GuestApplied {
+                    client: command.client,
+                    position: Position::of(index, entry.time),
+                    command: entry.data.slice(Command::BYTES..),
+                    reply,
+                });
             }
             effects.applied.push((command, applied.reply));
         }
@@ -509,6 +576,7 @@ impl Running {
                     Err(Error::Full { .. }) if !self.is_simplified() => return Ok(()),
                     synced => synced.map_err(|error| stop_reason(&error))?,
                 };
+
                 if synced {
                     // Count only syncs that made a new batch durable.
                     self.syncs += u64::from(self.batches > self.batches_synced);
@@ -524,7 +592,8 @@ impl Running {
             Completion::Snapshot(Err(error))
                 if error.kind() == io::ErrorKind::StorageFull && !self.is_simplified() =>
             {
-                (self.saving_snapshot, self.snapshot_failed_at) = (None, self.applied);
+                self.saving_snapshot = None;
+                self.snapshot_failed_at = self.applied;
             }
             Completion::Snapshot(result) => {
                 result.map_err(disk_error)?;
@@ -558,16 +627,24 @@ impl Running {
         if log_model.last().index > meta.last.index && !log_model.is_durable() {
             effects.coverage_events.push("snapshot over a longer write");
         }
-        self.crash_point(12)?;
+
+        self.crash_point(INSTALL_CRASH_ONE_IN)?;
+
         // Run the job that completes the received snapshot at once, without a simulated delay.
         let result = (self.snapshots.finish_job(meta.last))();
         result.map_err(|error| StopReason::Disk(error.to_string()))?;
-        self.crash_point(if log_model.last().index >= meta.last.index { 2 } else { 12 })?;
+
+        let overlaps_log = log_model.last().index >= meta.last.index;
+        let one_in =
+            if overlaps_log { INSTALL_OVER_LOG_CRASH_ONE_IN } else { INSTALL_CRASH_ONE_IN };
+        self.crash_point(one_in)?;
+
         let snapshot = self.snapshots.take_received().expect("the job has completed the snapshot");
         assert_eq!(snapshot.meta, *meta, "the core installed this snapshot");
         self.applied = snapshot.meta.last.index;
         self.chain = checkers.committed.chain(self.applied).unwrap_or_default();
         checkers.machine.installed += 1;
+
         if !self.is_witness {
             self.state = GuestState::restore(self.guests.as_deref(), &snapshot.data)?;
             checkers.machine.check_state(self.me, self.applied, &self.state.machine)?;
@@ -575,6 +652,7 @@ impl Running {
                 checkers.machine.check_user_restore(self.me, self.applied, &guest_snapshot)?;
             }
         }
+
         self.newest_snapshot = Some(snapshot);
         Ok(())
     }
@@ -590,9 +668,10 @@ impl Running {
         bytes_max: u64,
     ) -> Chunk {
         // The snapshot may have been deleted.
-        if self.deviates(100) {
+        if self.deviates(DELETED_SNAPSHOT_ONE_IN) {
             self.sending.remove(&to.node);
         }
+
         let current = self.sending.get(&to.node).filter(|current| Some(current.id()) == snapshot);
         let (source, offset) = match current.cloned() {
             Some(current) => (current, offset),
@@ -606,6 +685,7 @@ impl Running {
                 (newest, offset)
             }
         };
+
         let chunk = source.chunk(offset, bytes_max);
         self.sending.insert(to.node, source);
         chunk
@@ -617,10 +697,11 @@ impl Running {
         // A checksum mismatch makes the driver discard the snapshot.
         if let Some(first) = chunks.first_mut()
             && first.offset == 0
-            && self.deviates(12)
+            && self.deviates(CORRUPT_CHUNK_ONE_IN)
         {
             first.data = first.data.iter().map(|byte| !byte).collect();
         }
+
         self.incoming_chunks.extend(chunks);
         if !self.is_storing_chunks && !self.incoming_chunks.is_empty() {
             self.is_storing_chunks = true;
@@ -662,6 +743,7 @@ impl Running {
         if self.saving_snapshot.is_some() || self.applied <= newest {
             return Ok(());
         }
+
         let entry = self.wal.entry(self.applied).map_err(|error| stop_reason(&error))?;
         let meta = self.raft.snapshot_meta(&entry);
         let mut data = Bytes::new();
@@ -669,6 +751,7 @@ impl Running {
             data = self.state.snapshot(self.salt)?;
             checkers.machine.check_state(self.me, self.applied, &self.state.machine)?;
         }
+
         let snapshot = Snapshot::new(meta, data);
         let done = self.completion_callback(Completion::Snapshot);
         self.disk.run(self.snapshots.save_job(&snapshot), done);
@@ -680,11 +763,13 @@ impl Running {
     /// the previous snapshot, or sometimes up to this one.
     fn on_snapshot_saved(&mut self) {
         let saved = self.saving_snapshot.take().expect("a snapshot was being saved");
+
         // A newer snapshot from the leader may have been installed during the save.
         if self.newest_snapshot.as_ref().is_some_and(|newest| newest.meta.last >= saved.meta.last) {
             return;
         }
-        let newest = self.deviates(8).then(|| saved.meta.log_start());
+
+        let newest = self.deviates(FULL_COMPACTION_ONE_IN).then(|| saved.meta.log_start());
         let older = self.newest_snapshot.replace(saved).map(|older| older.meta.log_start());
         if let Some(start) = newest.or(older) {
             self.raft.handle(Event::Compact(start));

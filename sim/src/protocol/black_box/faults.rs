@@ -14,18 +14,24 @@ use crate::trace::TraceEvent;
 
 /// The maximum number of repetitions of one action.
 const REPEATS_MAX: u64 = 1_000;
+/// The random stream for a topology that replaces a disconnected one.
+const TOPOLOGY_STREAM: u64 = 1;
 
 /// Generates the plan of a seed, with a fixed membership and only the actions that apply.
 pub(crate) fn generate(seed: u64) -> Plan {
     let mut plan = Plan::generate_with(seed, Mode::Within, &Overrides::NONE);
     let members = plan.settings.members;
+
     // Every member must commit in the end, so every member needs a path to the others.
     if Network::new(&plan).components(&[]).iter().any(|component| *component != 0) {
-        (plan.islands, plan.links) = topology::one_island(members, &mut Random::new(seed, 1));
+        let random = &mut Random::new(seed, TOPOLOGY_STREAM);
+        (plan.islands, plan.links) = topology::one_island(members, random);
     }
+
     // Half of the runs adapt to their links.
     let variation = if seed % 2 == 1 { Variation::Adaptive } else { Variation::None };
     plan.settings.set_variation(variation);
+
     plan.settings = Settings { voters: members, keep_down: 0, ..plan.settings };
     plan.happenings.retain(|(_, action)| match action {
         Action::Put { .. } | Action::AddTo { .. } | Action::Stall { .. } => true,
@@ -39,9 +45,13 @@ impl<P: Protocol> Cluster<P> {
     /// Begins an action now, and schedules its end.
     pub(crate) fn begin(&mut self, action: Action) -> Result<(), Violation> {
         self.actions += 1;
-        let (n, what) = (self.actions, action.keyword());
-        let with = || action.fields().into_iter().collect();
-        self.trace.record(self.now, || TraceEvent::Begin { n, what, with: with() });
+        let number = self.actions;
+        self.trace.record(self.now, || TraceEvent::Begin {
+            n: number,
+            what: action.keyword(),
+            with: action.fields().into_iter().collect(),
+        });
+
         match action {
             Action::Put { at, .. } | Action::AddTo { at, .. } => return self.propose(Some(at), 0),
             Action::IsolateLeader { lasting } => {
@@ -66,11 +76,12 @@ impl<P: Protocol> Cluster<P> {
             | Action::CutAtTerm { member, cuts } => {
                 self.machines[index_of_member(member)].planned_cuts = cuts;
             }
+            // A kill keeps all pending writes, and a power cut a random prefix of them.
             Action::Kill { member, .. } => self.crash(index_of_member(member), u64::MAX),
             Action::PowerCut { member, .. } => {
                 let member = index_of_member(member);
-                let pending =
-                    self.machines[member].process.as_ref().map_or(0, |it| it.pending.len());
+                let process = self.machines[member].process.as_ref();
+                let pending = process.map_or(0, |process| process.pending.len());
                 let kept = self.streams.stream(member, self.now).between(0, pending as u64);
                 self.crash(member, kept);
             }
@@ -79,8 +90,9 @@ impl<P: Protocol> Cluster<P> {
             Action::NoRelay { .. } => self.network.no_relay += 1,
             _ => self.change_links(&action, Phase::Begin),
         }
+
         if let Some(duration) = action.duration() {
-            self.schedule(self.now.saturating_add(duration), Event::End(n, action));
+            self.schedule(self.now.saturating_add(duration), Event::End(number, action));
         }
         Ok(())
     }
@@ -97,8 +109,12 @@ impl<P: Protocol> Cluster<P> {
             }
             Action::Pause { member, .. } | Action::Stall { member, .. } => {
                 let machine = &mut self.machines[index_of_member(member)];
-                let is_pause = matches!(action, Action::Pause { .. });
-                *(if is_pause { &mut machine.paused } else { &mut machine.stalled }) -= 1;
+                if matches!(action, Action::Pause { .. }) {
+                    machine.paused -= 1;
+                } else {
+                    machine.stalled -= 1;
+                }
+
                 for event in std::mem::take(&mut machine.deferred) {
                     self.schedule(self.now, event);
                 }
@@ -114,7 +130,10 @@ impl<P: Protocol> Cluster<P> {
         let is_action =
             |_: &_, event: &mut Event<_>| matches!(event, Event::Begin(_) | Event::End(..));
         let actions: Vec<_> = self.queue.extract_if(.., is_action).collect();
-        self.machines.iter_mut().for_each(|machine| machine.planned_cuts = 0);
+
+        for machine in &mut self.machines {
+            machine.planned_cuts = 0;
+        }
         for (_, event) in actions {
             if let Event::End(_, action) = event {
                 self.end(&action)?;
@@ -141,9 +160,11 @@ impl<P: Protocol> Cluster<P> {
             let kept = usize::try_from(kept).unwrap_or(usize::MAX);
             machine.disk.extend(process.pending.into_iter().take(kept));
         }
+
         self.observer.on_stop(self.now, member);
         self.network.up[member] = false;
         self.network.invalidate_routes();
+
         let node = member as u64 + 1;
         self.trace.record(self.now, || TraceEvent::Down { node, why: "crashed".into() });
         self.close_broken_connections();

@@ -87,6 +87,7 @@ impl Observer {
         let mut command = (self.attempts.len() as u64).to_le_bytes().to_vec();
         let bytes = usize::try_from(bytes).expect("the size is limited").max(command.len());
         command.resize(bytes, 0);
+
         self.attempts.push(Attempt { member, bytes, acknowledged: self.acknowledged });
         command
     }
@@ -102,29 +103,40 @@ impl Observer {
         let number = usize::try_from(number).unwrap_or(usize::MAX);
         let read = self.attempts.get(number).filter(|attempt| attempt.bytes == 0);
         let required = read.expect("the number belongs to a read").acknowledged;
-        let (id, observed) = (member + 1, self.positions[member]);
+
+        let id = member + 1;
+        let observed = self.positions[member];
         if observed < required {
             let says = format!("member {id} reads {observed} of {required} acknowledged commands");
             return Err(self.violation("linearizability", &says));
         }
+
         self.responses.push(number);
         Ok(())
     }
 
     /// Checks and records a member's next committed command.
     pub(super) fn on_commit(&mut self, member: usize, command: &[u8]) -> Result<(), Violation> {
-        let (id, position) = (member + 1, self.positions[member]);
+        let id = member + 1;
+        let position = self.positions[member];
+
+        // A command begins with the number of its proposal.
         let number = command.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
         let index = usize::try_from(number).unwrap_or(usize::MAX);
-        let Some(proposal) = self.attempts.get(index).filter(|it| it.bytes == command.len()) else {
+        let proposal = self.attempts.get(index).filter(|attempt| attempt.bytes == command.len());
+        let Some(proposal) = proposal else {
             let says =
                 format!("member {id} commits {} bytes that no client has proposed", command.len());
             return Err(self.violation("validity", &says));
         };
+
+        // Only the process that has received the command responds to its client.
         if proposal.member == member && index >= self.attempts_at_start[member] {
             self.responses.push(index);
             self.acknowledged = self.acknowledged.max(position + 1);
         }
+
+        // The first member to reach a position sets the command that all others must commit there.
         self.positions[member] += 1;
         match self.log.get(position) {
             None => self.log.push((number, member)),
@@ -152,6 +164,7 @@ impl Observer {
         if std::mem::replace(&mut self.claims[member], term) == term {
             return Ok(());
         }
+
         if let Some(term) = term {
             let (first, _) = *self.elections.entry(term).or_insert((member, now));
             if first != member {
@@ -160,17 +173,20 @@ impl Observer {
                 return Err(self.violation("election safety", &says));
             }
         }
+
         self.track_leaderless(now);
         Ok(())
     }
 
     /// Records that a member's process has ended.
     pub(super) fn on_stop(&mut self, now: u64, member: usize) {
-        (self.positions[member], self.claims[member]) = (0, None);
+        self.positions[member] = 0;
+        self.claims[member] = None;
         self.attempts_at_start[member] = self.attempts.len();
         self.track_leaderless(now);
     }
 
+    /// Begins or ends a period without a leader. A period that is still open ends at `u64::MAX`.
     fn track_leaderless(&mut self, now: u64) {
         let has_leader = self.leader().is_some();
         match self.leaderless.last_mut() {

@@ -6,6 +6,7 @@
 //! window, a backlog waits in the sender's queue, where urgent messages overtake it.
 
 use super::{Cluster, Event};
+use crate::common::units::MILLISECOND;
 use crate::core_sim::network::{Loss, OVERTAKING_MICROS, RELAY_MICROS, SendOutcome};
 use crate::protocol::Protocol;
 use crate::trace::TraceEvent;
@@ -34,7 +35,11 @@ pub(crate) enum Transport {
 }
 
 /// The sender and the receiver on a direct link.
-pub(super) type Hop = (usize, usize);
+#[derive(Clone, Copy)]
+pub(super) struct Hop {
+    from: usize,
+    to: usize,
+}
 
 /// A message in flight.
 #[derive(Clone)]
@@ -76,39 +81,53 @@ struct Segment<M> {
 
 impl<M> Connection<M> {
     pub(super) fn new() -> Self {
-        let (queues, segments, undetected) = Default::default();
-        Self { queues, segments, undetected, busy_until: 0, delivered_at: 0 }
+        Self {
+            queues: Default::default(),
+            segments: BTreeMap::new(),
+            undetected: Vec::new(),
+            busy_until: 0,
+            delivered_at: 0,
+        }
     }
 
     /// Takes the next segment from the queues, unless the send window is full.
     fn next_segment(&mut self, now: u64) -> Option<Segment<M>> {
         let queue = self.queues.iter_mut().find(|queue| !queue.is_empty());
         let queue = queue.filter(|_| self.busy_until <= now + OVERTAKING_MICROS)?;
-        let bytes = queue[0].0.min(SEGMENT_BYTES_MAX);
-        queue[0].0 -= bytes;
-        let envelope = queue.pop_front_if(|(unsent, _)| *unsent == 0).map(|(_, it)| it);
+
+        let (unsent, _) = &mut queue[0];
+        let bytes = SEGMENT_BYTES_MAX.min(*unsent);
+        *unsent -= bytes;
+
+        // A message arrives with its last segment.
+        let envelope = queue.pop_front_if(|(unsent, _)| *unsent == 0).map(|(_, envelope)| envelope);
         Some(Segment { bytes, envelope, is_lost: false, due: now, timeouts: 0 })
     }
 }
 
 impl<P: Protocol> Cluster<P> {
+    /// Routes and traces a message, and sends it over TCP or as a datagram.
     pub(super) fn send(&mut self, mut envelope: Envelope<P::Message>) {
         let Envelope { line, from, to, bytes, .. } = envelope;
         envelope.route = self.network.route(from, to).unwrap_or_default();
+
         self.trace.record(self.now, || {
             let (kind, term, says) = P::trace_message(&envelope.message);
             let relays = envelope.route.iter().filter(|member| ![from, to].contains(member));
             let via = relays.map(|relay| *relay as u64 + 1).collect();
-            let (from, to) = (from as u64 + 1, to as u64 + 1);
+            let from = from as u64 + 1;
+            let to = to as u64 + 1;
             TraceEvent::Sent { id: line as u64, kind, from, to, term, via, due: self.now, says }
         });
+
         if from == to {
             return self.schedule(self.now, Event::Deliver(envelope));
         }
         if self.options.transport == Transport::Tcp {
             return self.enqueue(envelope);
         }
-        match self.network.send(self.now, (from, to), bytes, &mut Vec::new()) {
+
+        match self.network.send(self.now, from, to, bytes, &mut Vec::new()) {
             SendOutcome::Lost(loss) => self.trace_loss(&envelope, loss.name()),
             SendOutcome::Arrives { arrives_at, duplicate_at } => {
                 if let Some(time) = duplicate_at {
@@ -122,21 +141,25 @@ impl<P: Protocol> Cluster<P> {
     pub(super) fn trace_loss(&mut self, envelope: &Envelope<P::Message>, why: &'static str) {
         self.trace.record(self.now, || {
             let (kind, ..) = P::trace_message(&envelope.message);
-            let (from, to) = (envelope.from as u64 + 1, envelope.to as u64 + 1);
+            let from = envelope.from as u64 + 1;
+            let to = envelope.to as u64 + 1;
             TraceEvent::Lost { id: envelope.line as u64, kind, from, to, why }
         });
     }
 
     /// Queues a message for the next hop of its route.
     pub(super) fn enqueue(&mut self, mut envelope: Envelope<P::Message>) {
-        let hop = envelope.route.first_chunk().map(|&[from, to]| (from, to));
+        let hop = envelope.route.first_chunk().map(|&[from, to]| Hop { from, to });
         let Some(hop) = hop.filter(|hop| self.is_connected(*hop)) else {
             return self.trace_loss(&envelope, Loss::NoRoute.name());
         };
-        let queue = &mut self.connections[hop.0][hop.1].queues[usize::from(!envelope.is_urgent)];
+
+        let [urgent, others] = &mut self.connections[hop.from][hop.to].queues;
+        let queue = if envelope.is_urgent { urgent } else { others };
         if queue.len() >= QUEUE_MESSAGES_MAX {
             return self.trace_loss(&envelope, Loss::FullQueue.name());
         }
+
         envelope.route.remove(0);
         queue.push_back((envelope.bytes, envelope));
         self.poll(hop, None);
@@ -144,24 +167,30 @@ impl<P: Protocol> Cluster<P> {
 
     /// Retransmits the segment `number` if that is due, sends queued data, and passes on the
     /// messages that have arrived in order.
-    pub(super) fn poll(&mut self, hop @ (from, to): Hop, number: Option<u64>) {
-        let (now, connection) = (self.now, &mut self.connections[from][to]);
+    pub(super) fn poll(&mut self, hop: Hop, number: Option<u64>) {
+        let Hop { from, to } = hop;
+        let now = self.now;
+
+        let connection = &mut self.connections[from][to];
         if let Some(number) = number
             && let Some(segment) = connection.segments.get_mut(&number)
             && (segment.is_lost && segment.due <= now)
         {
-            let undetected = connection.undetected.extract_if(.., |it| *it == number).next();
+            // If no later segment has revealed the loss, the retransmission timer has expired.
+            let undetected = connection.undetected.extract_if(.., |lost| *lost == number).next();
             segment.timeouts += u32::from(undetected.is_some());
             if segment.timeouts == TIMEOUTS_MAX {
                 return self.close(hop);
             }
             self.transmit(hop, number);
         }
+
         while let Some(segment) = self.connections[from][to].next_segment(now) {
             // Each transmission schedules an event, so the numbers increase.
             self.connections[from][to].segments.insert(self.scheduled, segment);
             self.transmit(hop, self.scheduled);
         }
+
         while let Some(first) = self.connections[from][to].segments.first_entry()
             && (!first.get().is_lost && first.get().due <= now)
         {
@@ -174,72 +203,103 @@ impl<P: Protocol> Cluster<P> {
     }
 
     /// Puts a segment on the link, and schedules its arrival or its retransmission.
-    fn transmit(&mut self, hop @ (from, to): Hop, number: u64) {
-        let (latency, is_lost) = self.network.sample_packet(self.now, hop);
+    fn transmit(&mut self, hop: Hop, number: u64) {
+        let Hop { from, to } = hop;
+        let (latency, is_lost) = self.network.sample_packet(self.now, from, to);
+        let round_trip = 2 * latency;
+
+        // The segment queues behind the earlier ones. A rate of 0 means unlimited.
         let bytes_per_milli = self.network.direction(from, to).bytes_per_milli;
-        let (connection, round_trip) = (&mut self.connections[from][to], 2 * latency);
+        let connection = &mut self.connections[from][to];
         let segment = connection.segments.get_mut(&number).expect("the segment is in flight");
-        let duration = (segment.bytes * 1_000).checked_div(bytes_per_milli).unwrap_or(0);
+        let duration = (segment.bytes * MILLISECOND).checked_div(bytes_per_milli).unwrap_or(0);
         let sent_at = connection.busy_until.max(self.now) + duration;
+        connection.busy_until = sent_at;
+
         let timeout = (round_trip + TIMEOUT_MICROS_MIN) << segment.timeouts;
         let due = sent_at + if is_lost { timeout } else { latency };
-        (connection.busy_until, segment.is_lost, segment.due) = (sent_at, is_lost, due);
+        segment.is_lost = is_lost;
+        segment.due = due;
+
         if is_lost {
             connection.undetected.push(number);
             let says = || format!("a TCP segment from {} to {} is lost", from + 1, to + 1);
             self.trace.record(self.now, || TraceEvent::Said { node: 0, says: says() });
         } else {
-            // RACK allows a quarter of a round trip for reordering.
+            // This segment's acknowledgement reveals the earlier losses. RACK (RFC 8985) allows a
+            // quarter of a round trip for reordering.
             let detected_at = sent_at + round_trip + round_trip / 4;
             for lost in std::mem::take(&mut connection.undetected) {
-                let segment = self.connections[from][to].segments.entry(lost);
-                segment.and_modify(|segment| segment.due = segment.due.min(detected_at));
+                if let Some(segment) = self.connections[from][to].segments.get_mut(&lost) {
+                    segment.due = segment.due.min(detected_at);
+                }
                 self.schedule(detected_at, Event::Poll(hop, Some(lost)));
             }
         }
+
         self.schedule(due, Event::Poll(hop, Some(number)));
+
+        // If the send window is now full, continue when it has room again.
         if sent_at > self.now + OVERTAKING_MICROS {
             self.schedule(sent_at - OVERTAKING_MICROS, Event::Poll(hop, None));
         }
     }
 
-    fn is_connected(&self, (from, to): Hop) -> bool {
+    fn is_connected(&self, hop: Hop) -> bool {
+        let Hop { from, to } = hop;
         self.network.up[from] && self.network.up[to] && self.network.is_usable(from, to)
     }
 
     /// Closes the connections that a crash or a cut has broken.
     pub(super) fn close_broken_connections(&mut self) {
         let count = self.machines.len();
-        for hop in (0..count * count).map(|pair| (pair / count, pair % count)) {
-            if !self.is_connected(hop) {
-                self.close(hop);
+        for from in 0..count {
+            for to in 0..count {
+                let hop = Hop { from, to };
+                if !self.is_connected(hop) {
+                    self.close(hop);
+                }
             }
         }
     }
 
     /// Drops the messages that are queued or behind a lost segment. The others still arrive.
-    fn close(&mut self, (from, to): Hop) {
-        let Connection { queues, segments, undetected, .. } = &mut self.connections[from][to];
-        let first_lost = segments.iter().find(|(_, it)| it.is_lost).map_or(u64::MAX, |it| *it.0);
-        let blocked = segments.split_off(&first_lost).into_values().filter_map(|it| it.envelope);
+    fn close(&mut self, hop: Hop) {
+        let Connection { queues, segments, undetected, .. } =
+            &mut self.connections[hop.from][hop.to];
+        let first_lost = segments.iter().find(|(_, segment)| segment.is_lost);
+        let first_lost = first_lost.map_or(u64::MAX, |(number, _)| *number);
+
+        let blocked =
+            segments.split_off(&first_lost).into_values().filter_map(|segment| segment.envelope);
         let queued = std::mem::take(queues).into_iter().flatten().map(|(_, envelope)| envelope);
         undetected.clear();
-        blocked.chain(queued).for_each(|it| self.trace_loss(&it, "the connection is closed"));
+
+        for envelope in blocked.chain(queued) {
+            self.trace_loss(&envelope, "the connection is closed");
+        }
     }
 
     /// Returns the measurements of the path to a peer, if the peer is running and reachable.
     pub(super) fn measure(&mut self, from: usize, to: usize) -> Option<PeerLink> {
         let unloaded = self.network.measure(self.now, from, to).filter(|_| self.network.up[to])?;
         let mut link = PeerLink::default();
-        (link.round_trip_millis, link.silence_millis) = (unloaded.round_trip_millis, u64::MAX);
+        link.round_trip_millis = unloaded.round_trip_millis;
+        link.silence_millis = u64::MAX;
+
         if self.options.transport == Transport::Tcp {
-            link.silence_millis = (self.now - self.connections[to][from].delivered_at) / 1_000;
+            link.silence_millis =
+                (self.now - self.connections[to][from].delivered_at) / MILLISECOND;
+
+            // Pings wait behind the segments on the link.
+            let backlog_millis = |connection: &Connection<_>| {
+                connection.busy_until.saturating_sub(self.now) / MILLISECOND
+            };
             for &[a, b] in self.network.route(from, to)?.array_windows() {
-                // Pings wait behind the segments on the link.
-                let backlog = |it: &Connection<_>| it.busy_until.saturating_sub(self.now) / 1_000;
-                let (outbound, inbound) = (&self.connections[a][b], &self.connections[b][a]);
-                link.round_trip_millis += backlog(outbound) + backlog(inbound);
-                link.is_sending |= backlog(outbound) > 0;
+                let outbound = backlog_millis(&self.connections[a][b]);
+                let inbound = backlog_millis(&self.connections[b][a]);
+                link.round_trip_millis += outbound + inbound;
+                link.is_sending |= outbound > 0;
             }
         }
         Some(link)
