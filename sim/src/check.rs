@@ -126,46 +126,51 @@ pub fn check<M: StateMachine>(
     sweep: Sweep,
 ) -> Result<Checked, Failed> {
     let subject = TestSubject::new(&machine, workload);
+    let checked = run_seeds(&subject, &sweep)?;
+
+    if checked.seeds > 0 {
+        let first_script = Script::generate(sweep.seeds.start, &sweep.overrides);
+        check_repeatable(&first_script, &checked, &subject)?;
+    }
+    Ok(checked)
+}
+
+/// Runs the seeds of a sweep in parallel. Returns their totals, or the lowest failing seed.
+fn run_seeds<M: StateMachine>(subject: &TestSubject<M>, sweep: &Sweep) -> Result<Checked, Failed> {
     let next_seed = AtomicU64::new(sweep.seeds.start);
     let checked = Mutex::new(Checked::default());
     let first_failure = Mutex::new(None::<(Script, Violation)>);
+
+    let worker = || {
+        while let seed = next_seed.fetch_add(1, Ordering::Relaxed)
+            && seed < sweep.seeds.end
+        {
+            let script = Script::generate(seed, &sweep.overrides);
+            let outcome = subject.run(&script, Tracing::Off);
+            let mut checked = checked.lock().expect("lock is not poisoned");
+            checked.add(seed == sweep.seeds.start, &outcome);
+
+            let Some(violation) = outcome.violation else { continue };
+            let mut first_failure = first_failure.lock().expect("lock is not poisoned");
+            if first_failure.as_ref().is_none_or(|(failed_script, _)| seed < failed_script.seed()) {
+                *first_failure = Some((script, violation));
+            }
+
+            // Exhaust the seed counter, so that no thread starts another seed.
+            next_seed.fetch_max(sweep.seeds.end, Ordering::Relaxed);
+        }
+    };
+
     std::thread::scope(|scope| {
         for _ in 0..sweep.jobs.max(1) {
-            scope.spawn(|| {
-                while let seed = next_seed.fetch_add(1, Ordering::Relaxed)
-                    && seed < sweep.seeds.end
-                {
-                    let script = Script::generate(seed, &sweep.overrides);
-                    let outcome = subject.run(&script, Tracing::Off);
-                    let mut checked = checked.lock().expect("lock is not poisoned");
-                    checked.add(seed == sweep.seeds.start, &outcome);
-                    if let Some(violation) = outcome.violation {
-                        let mut first_failure = first_failure.lock().expect("lock is not poisoned");
-                        if first_failure
-                            .as_ref()
-                            .is_none_or(|(failed_script, _)| seed < failed_script.seed())
-                        {
-                            *first_failure = Some((script, violation));
-                        }
-                        // Exhaust the seed counter, so that no thread starts another seed.
-                        next_seed.fetch_max(sweep.seeds.end, Ordering::Relaxed);
-                    }
-                }
-            });
+            scope.spawn(worker);
         }
     });
-    if let Some((script, violation)) = first_failure.into_inner().expect("lock is not poisoned") {
-        return Err(Failed::shrink_and_report(script, violation, &subject));
+
+    match first_failure.into_inner().expect("lock is not poisoned") {
+        Some((script, violation)) => Err(Failed::shrink_and_report(script, violation, subject)),
+        None => Ok(checked.into_inner().expect("lock is not poisoned")),
     }
-    let checked = checked.into_inner().expect("lock is not poisoned");
-    if checked.seeds > 0 {
-        check_repeatable(
-            &Script::generate(sweep.seeds.start, &sweep.overrides),
-            &checked,
-            &subject,
-        )?;
-    }
-    Ok(checked)
 }
 
 /// Replays a schedule, such as [`Failed::schedule`], against a state machine. Use it to keep a
@@ -198,6 +203,7 @@ fn check_repeatable<M: StateMachine>(
     if outcome.violation.is_none() && outcome.digest == checked.first_digest {
         return Ok(());
     }
+
     let message =
         "the first seed produced a different result when it was run again; `apply`, `snapshot` \
      or the command generator depends on external state"
@@ -254,6 +260,7 @@ impl Sweep {
             allowed.start(),
             allowed.end()
         );
+
         self.overrides.members = Some(members);
         self
     }
@@ -282,15 +289,20 @@ impl Sweep {
     /// to 8. Afterwards all members must recover.
     #[must_use]
     pub fn fault_duration(mut self, duration: Duration) -> Self {
+        const MICROS_MIN: u64 = 1_000_000;
+        const MICROS_MAX: u64 = 1_000_000_000_000;
+
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        self.overrides.faults_end = Some(micros.clamp(1_000_000, 1_000_000_000_000));
+        self.overrides.faults_end = Some(micros.clamp(MICROS_MIN, MICROS_MAX));
         self
     }
 
     /// Sets the number of entries that a member applies between two snapshots, at least 1.
     #[must_use]
     pub fn snapshot_every(mut self, entries: u64) -> Self {
-        self.overrides.snapshot_entries = Some(entries.clamp(1, 1_000_000));
+        const ENTRIES_MAX: u64 = 1_000_000;
+
+        self.overrides.snapshot_entries = Some(entries.clamp(1, ENTRIES_MAX));
         self
     }
 }
@@ -409,6 +421,7 @@ impl Failed {
                 format!("To view the run in a browser: `{VIEW_ENV_VAR}=run.html cargo test {test}`")
             }
         };
+
         Self {
             seed: script.seed(),
             violation,
@@ -435,9 +448,11 @@ impl Failed {
 /// or the error.
 fn write_view(trace: &Trace, page: &Path) -> String {
     let text = page.with_extension("txt");
-    let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.into());
     let text_result = std::fs::write(&text, format!("{}\n\n{}", Trace::COLUMNS, trace.text()));
-    let (text, page_result) = (absolute(&text), write_page(trace, page));
+    let page_result = write_page(trace, page);
+
+    let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.into());
+    let text = absolute(&text);
     match (text_result, page_result) {
         (Err(error), _) => {
             format!(

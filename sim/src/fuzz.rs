@@ -14,6 +14,7 @@ use crate::{core_sim, node_sim, view};
 #[must_use]
 pub fn fuzz_files(data: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(data) else { return false };
+
     let core = core_sim::plan::Plan::parse(text).inspect(|plan| {
         assert_eq!(core_sim::plan::Plan::parse(&plan.text()).as_ref(), Ok(plan));
     });
@@ -24,10 +25,12 @@ pub fn fuzz_files(data: &[u8]) -> bool {
         let written = script.text(|_| String::new());
         assert_eq!(Script::parse(&written).map(|copy| copy.text(|_| String::new())), Ok(written));
     });
+
     let page = view::page(text).inspect(|page| {
         let starts = page.matches("<script").count();
         assert_eq!(page.matches("</script").count(), starts, "the trace stays text");
     });
+
     core.is_ok()
         || node.is_ok()
         || script.is_ok()

@@ -6,6 +6,7 @@ use crate::common::excuse;
 use crate::common::outcome::Outcome;
 use crate::common::restart_states::{NODE_STATES, STATES};
 use crate::common::schedule::Class;
+use crate::common::units::MILLISECOND;
 use crate::core_sim::action::Action;
 use crate::node_sim::plan::limits;
 use std::collections::BTreeSet;
@@ -24,9 +25,10 @@ impl fmt::Display for Outcome {
             self.answered,
             self.operations,
             self.coverage.fault_summary(),
-            self.micros / 1_000,
+            self.micros / MILLISECOND,
             self.events,
         )?;
+
         match &self.violation {
             Some(violation) => write!(f, "; BROKEN: {violation}"),
             None => Ok(()),
@@ -67,15 +69,18 @@ impl Coverage {
         if self.world == World::Node {
             return BTreeSet::new();
         }
+
         let reached = |table: &[Vec<u64>], row: usize, column: usize| {
             table.get(row).and_then(|row| row.get(column)).is_some_and(|count| *count > 0)
         };
+
         let missing_messages = KINDS.iter().enumerate().flat_map(|(column, kind)| {
             let has_received = |role: &&str| reached(&self.taken, index_of(ROLES, role), column);
             let listed_roles =
                 RECEIVED_BY_ROLES.iter().find(|(entry, _)| entry == kind).map(|(_, roles)| *roles);
             let expected_roles =
                 listed_roles.or_else(|| RECEIVED_BY_ALL_ROLES.contains(kind).then_some(ROLES));
+
             match expected_roles {
                 Some(roles) => {
                     let missing = roles.iter().filter(|role| !has_received(role));
@@ -85,6 +90,7 @@ impl Coverage {
                 None => vec![format!("any role receives {kind}")],
             }
         });
+
         let missing_transitions = ROLE_TRANSITIONS.iter().filter(|(from, to)| {
             !reached(&self.became, index_of(ROLES, from), index_of(ROLES, to))
         });
@@ -101,6 +107,7 @@ impl Coverage {
             faults.filter_map(|(keyword, ..)| Some((keyword, self.happened.get(*keyword)?)));
         let counted: Vec<String> =
             counted.map(|(keyword, count)| format!("{keyword} {count}")).collect();
+
         let breakdown =
             if counted.is_empty() { String::new() } else { format!(" ({})", counted.join(", ")) };
         format!("{} faults{breakdown}", self.faults())
@@ -115,11 +122,13 @@ impl Coverage {
             let count = self.happened.get(*keyword).copied().unwrap_or(0);
             out.push_str(&format!("{keyword:<28} {count:>7}\n"));
         }
+
         let (excuses, events): (Vec<_>, Vec<_>) =
             self.others.iter().partition(|(name, _)| name.starts_with(excuse::PREFIX));
         for (name, count) in events.into_iter().chain(excuses) {
             out.push_str(&format!("{name:<28} {count:>7}\n"));
         }
+
         let roles: String = ROLES.iter().map(|role| format!("{role:>14}")).collect();
         out.push_str("\nmessage        ");
         out.push_str(&roles);
@@ -129,6 +138,7 @@ impl Coverage {
                 (0..ROLES.len()).map(|role| format!("{:>14}", count(role).unwrap_or(0))).collect();
             out.push_str(&format!("\n{kind:<15}{row}"));
         }
+
         out.push_str("\n\nfrom \\ to      ");
         out.push_str(&roles);
         for (index, role) in ROLES.iter().enumerate() {
@@ -137,6 +147,7 @@ impl Coverage {
                 (0..ROLES.len()).map(|to| format!("{:>14}", count(to).unwrap_or(0))).collect();
             out.push_str(&format!("\n{role:<15}{row}"));
         }
+
         out.push('\n');
         out
     }

@@ -23,6 +23,12 @@ use std::path::Path;
 
 /// The number of random steps in each phase of a run.
 const STEPS_PER_PHASE: usize = 30;
+/// The size of the cluster, unless the sweep sets one.
+const DEFAULT_MEMBERS: u64 = 3;
+/// The random stream that chooses the steps of a run.
+const PLAN_STREAM: u64 = 40;
+/// The numbers of consecutive steps that the passes of shrinking try to remove.
+const SHRINK_LENGTHS: [usize; 3] = [16, 4, 1];
 
 /// Tests a state machine that keeps its state on disk, once for each seed. `open` opens the
 /// database in a member's directory, and creates it if the directory is empty. It usually returns a
@@ -88,14 +94,18 @@ pub fn check_upgrade<Old: StateMachine, New: StateMachine>(
 
 /// Runs the seeds in groups of as many as the sweep has jobs, and stops at the first failure.
 fn run_sweep(builds: &[&dyn AnyBuild], sweep: &Sweep) -> Result<Restarted, FailedRestarts> {
-    let (members, jobs) = (sweep.overrides.members.unwrap_or(3), sweep.jobs.max(1));
-    let (Range { start, end }, mut total) = (sweep.seeds.clone(), Restarted::default());
+    let members = sweep.overrides.members.unwrap_or(DEFAULT_MEMBERS);
+    let jobs = sweep.jobs.max(1);
+    let Range { start, end } = sweep.seeds;
+
+    let mut total = Restarted::default();
     for first in (start..end).step_by(jobs) {
         let results: Vec<_> = std::thread::scope(|scope| {
             let spawn = |seed| scope.spawn(move || (seed, run(builds, members, &generate(seed))));
             let threads: Vec<_> = (first..end).take(jobs).map(spawn).collect();
             threads.into_iter().map(|thread| thread.join().expect("panics are caught")).collect()
         });
+
         for (seed, result) in results {
             match result {
                 Ok(counts) => total.add(&counts),
@@ -108,26 +118,34 @@ fn run_sweep(builds: &[&dyn AnyBuild], sweep: &Sweep) -> Result<Restarted, Faile
 
 /// Draws the steps of a run: one phase in which members switch builds, and one after the upgrade.
 fn generate(seed: u64) -> Vec<Step> {
-    let mut random = Random::new(seed, 40);
+    let mut random = Random::new(seed, PLAN_STREAM);
     let mut kinds = Vec::new();
     for end in [[StepKind::UpgradeAll, StepKind::RaiseVersion], [StepKind::Compare; 2]] {
         kinds.extend((0..STEPS_PER_PHASE).map(|_| random.pick(StepKind::RANDOM)));
         kinds.extend(end);
     }
+
     kinds.into_iter().map(|kind| Step { kind, seed: random.next() }).collect()
 }
 
 /// A violation, and the description of the steps up to it.
-type Failure = (Violation, Vec<String>);
+struct Failure {
+    violation: Violation,
+    history: Vec<String>,
+}
 
+/// Executes the steps on a new cluster. A panic counts as a violation.
 fn run(builds: &[&dyn AnyBuild], members: u64, steps: &[Step]) -> Result<Restarted, Failure> {
     let mut history = Vec::new();
     let result = catch_panic(|| {
         let mut cluster = Cluster::open(builds, members, &mut history)?;
-        steps.iter().try_for_each(|step| cluster.execute(*step))?;
+        for step in steps {
+            cluster.execute(*step)?;
+        }
         Ok(cluster.counts)
     });
-    result.flatten().map_err(|violation| (violation, history))
+
+    result.flatten().map_err(|violation| Failure { violation, history })
 }
 
 /// Removes ever shorter ranges of steps for as long as the same property is violated.
@@ -138,18 +156,21 @@ fn shrink(
     mut failure: Failure,
 ) -> FailedRestarts {
     let mut steps = generate(seed);
-    for length in [16, 4, 1] {
+    for length in SHRINK_LENGTHS {
         for start in (0..steps.len()).step_by(length).rev() {
             let mut fewer = steps.clone();
             fewer.drain(start..steps.len().min(start + length));
+
             if let Err(other) = run(builds, members, &fewer)
-                && other.0.checker == failure.0.checker
+                && other.violation.checker == failure.violation.checker
             {
-                (steps, failure) = (fewer, other);
+                steps = fewer;
+                failure = other;
             }
         }
     }
-    FailedRestarts { seed, violation: failure.0, steps: failure.1 }
+
+    FailedRestarts { seed, violation: failure.violation, steps: failure.history }
 }
 
 /// The totals of a [`check_durable`] or [`check_upgrade`] in which every seed passed.
@@ -195,7 +216,10 @@ impl fmt::Display for FailedRestarts {
         let Self { seed, violation, steps } = self;
         writeln!(f, "seed {seed} fails: {violation}")?;
         writeln!(f, "To run it again: `Sweep::seeds({seed}..{})`. The failure needs:", seed + 1)?;
-        steps.iter().try_for_each(|step| writeln!(f, "  {step}"))
+        for step in steps {
+            writeln!(f, "  {step}")?;
+        }
+        Ok(())
     }
 }
 

@@ -25,17 +25,20 @@ const MODULES: [&str; 4] = [
 /// Fails if the text is not a valid trace.
 pub fn page(trace: &str) -> Result<String, TraceError> {
     check(trace)?;
+
     let header = trace.lines().next().unwrap_or_default();
     let header: Value = serde_json::from_str(header).unwrap_or_default();
     let title = match text(&header["world"]) {
         "experiment" => format!("holm-sim, experiment, seed {}", header["seed"]),
         world => format!("holm-sim, {world} simulator, seed {}", header["seed"]),
     };
+
     let keywords = World::Core.keywords().iter().chain(World::Node.keywords());
     let classes: serde_json::Map<String, Value> = keywords
         .map(|(keyword, class, _)| ((*keyword).to_owned(), json!(class_name(*class))))
         .collect();
     let classes = Value::Object(classes).to_string();
+
     let substitute = |key: &str| match key {
         "title" => Some(escape_html(&title)),
         "style" => Some(format!("{}{STYLE}", picture::STYLE)),
@@ -44,6 +47,7 @@ pub fn page(trace: &str) -> Result<String, TraceError> {
         "trace" => Some(escape_script(trace)),
         _ => None,
     };
+
     // Substitute in a single pass, so that inserted text is never scanned for placeholders.
     let mut parts = TEMPLATE.split("{{");
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -58,6 +62,8 @@ pub fn page(trace: &str) -> Result<String, TraceError> {
 /// Joins the modules into one script, by removing their imports and `export` keywords.
 fn script() -> String {
     let mut script = String::from("\"use strict\";\n");
+
+    // An import may span several lines, up to its semicolon.
     let mut is_import = false;
     for line in MODULES.iter().flat_map(|module| module.lines()) {
         is_import |= line.starts_with("import ");

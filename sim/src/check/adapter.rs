@@ -18,6 +18,11 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The random stream from which clients generate their commands.
+const COMMAND_STREAM: u64 = 4;
+/// The length at which the description of a value is truncated.
+const DESCRIPTION_CHARS_MAX: usize = 200;
+
 /// An application's state machine and workload, ready to be run on any schedule.
 pub(super) struct TestSubject<M: StateMachine> {
     /// The encoded snapshot of the initial state, from which every member starts.
@@ -95,6 +100,7 @@ impl<M: StateMachine> Guest for EmbeddedMachine<M> {
     /// timed work is still due at that timestamp.
     fn advance(&mut self, position: Position) -> Check {
         self.machine.advance(position);
+
         let due = self.machine.due();
         ensure(due.is_none_or(|due| due > position.time).into(), "due", || {
             format!(
@@ -110,12 +116,14 @@ impl<M: StateMachine> Guest for EmbeddedMachine<M> {
     /// reply.
     fn apply(&mut self, command: &[u8]) -> Result<Bytes, Violation> {
         let reply = self.machine.apply(decode(command, "a command")?);
+
         let result = (self.workload.invariant)(&self.machine);
         result.map_err(|message| {
             let says =
                 format!("{message}; the last command was {}", describe::<M::Command>(command));
             Violation { checker: "invariant", says }
         })?;
+
         encode(&reply, "a reply")
     }
 
@@ -165,18 +173,21 @@ impl<M: StateMachine> GuestClients for Clients<M> {
         let commands = Arc::clone(&self.commands);
         let state = self.client(request.client);
         let request_id = [request.client, request.key, request.value];
+
         let recorded = commands.lock().expect("lock is not poisoned").get(&request_id).cloned();
         let command = if let Some(recorded) = recorded {
             recorded
         } else {
             // Seed the generator from the request's identity, so that equal requests draw equal
-            // numbers. 4 selects the random stream for commands.
+            // numbers.
             let seed = request.key.rotate_left(32) ^ request.value.rotate_left(8) ^ request.client;
-            let next = state.client.next(&mut Random::new(seed, 4));
+            let next = state.client.next(&mut Random::new(seed, COMMAND_STREAM));
             encode(&next, "a command")?
         };
+
         commands.lock().expect("lock is not poisoned").insert(request_id, command.clone());
-        (state.command, state.reply) = (command.clone(), None);
+        state.command = command.clone();
+        state.reply = None;
         Ok(command)
     }
 
@@ -187,8 +198,10 @@ impl<M: StateMachine> GuestClients for Clients<M> {
         if position.index <= self.applied {
             return Ok(());
         }
+
         self.applied = position.index;
         self.client(*client).reply = Some(reply.clone());
+
         let Some(model) = &mut self.model else { return Ok(()) };
         let expected =
             encode(&model(decode(command, "a command")?, *position), "the model's reply")?;
@@ -208,7 +221,9 @@ impl<M: StateMachine> GuestClients for Clients<M> {
     fn on_reply(&mut self, client: u64) -> Check {
         let state = self.client(client);
         let Some(reply) = &state.reply else { return Ok(()) };
-        let (command, reply) = (decode(&state.command, "a command")?, decode(reply, "a reply")?);
+
+        let command = decode(&state.command, "a command")?;
+        let reply = decode(reply, "a reply")?;
         state.client.replied(command, reply).map_err(|message| client_violation(client, &message))
     }
 
@@ -258,13 +273,14 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], description: &str) -> Re
     })
 }
 
-/// Decodes a value and formats it like `Debug`, truncated to 200 characters.
+/// Decodes a value and formats it like `Debug`, truncated if it is long.
 pub(crate) fn describe<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> String {
     let Ok(value) = postcard::from_bytes::<T>(bytes) else {
         return format!("{} bytes that can't be decoded", bytes.len());
     };
+
     let text = format!("{:?}", serde_fmt::to_debug(&value));
-    match text.char_indices().nth(200) {
+    match text.char_indices().nth(DESCRIPTION_CHARS_MAX) {
         Some((end, _)) => format!("{} …", &text[..end]),
         None => text,
     }

@@ -32,6 +32,10 @@ pub(crate) struct Script {
 /// The `value` that identifies the first command of a parsed script. Later commands count up from
 /// it.
 const FIRST_COMMAND_ID: u64 = 1 << 40;
+/// The random stream for the first command identifier of a generated script.
+const COMMAND_ID_STREAM: u64 = 5;
+/// The low bits of a generated identifier, which count the commands.
+const COMMAND_COUNTER_BITS: u32 = 20;
 
 impl Script {
     /// Generates the script of a seed. Each scheduled write becomes an `AddTo` action, which is
@@ -39,8 +43,9 @@ impl Script {
     /// The commands themselves are generated and recorded when the script runs.
     pub(super) fn generate(seed: u64, overrides: &Overrides) -> Self {
         let mut plan = Plan::generate_with(seed, Mode::Within, overrides);
-        // Identifiers count up from a base that depends on the seed (random stream 5).
-        let mut value = Random::new(seed, 5).next() << 20;
+
+        // Identifiers count up from a base that depends on the seed.
+        let mut value = Random::new(seed, COMMAND_ID_STREAM).next() << COMMAND_COUNTER_BITS;
         for (_, action) in &mut plan.happenings {
             if let Action::Put { client, at: member, .. }
             | Action::AddTo { client, at: member, .. } = *action
@@ -49,6 +54,7 @@ impl Script {
                 *action = Action::AddTo { client, key: 0, value, at: member };
             }
         }
+
         Self { plan, commands: Arc::default() }
     }
 
@@ -75,6 +81,7 @@ impl Script {
             let Some(command) = commands.get(&[client, key, value]) else {
                 return action.text();
             };
+
             let hex: String = command.iter().map(|byte| format!("{byte:02x}")).collect();
             format!("ask client={client} at={member} command={hex}  # {}", describe(command))
         })
@@ -84,7 +91,9 @@ impl Script {
     /// line becomes a placeholder `AddTo` action, whose unique `value` identifies the command in
     /// `commands`. Other lines are parsed unchanged.
     pub(crate) fn parse(text: &str) -> Result<Self, TextError> {
-        let (mut plain_schedule, mut commands) = (String::new(), BTreeMap::new());
+        let mut plain_schedule = String::new();
+        let mut commands = BTreeMap::new();
+
         for (line, text) in (1..).zip(text.lines()) {
             let (content, _) = text.split_once('#').unwrap_or((text, ""));
             let words: Vec<&str> = content.split_whitespace().collect();
@@ -94,6 +103,7 @@ impl Script {
                 let (client, member, command) = request;
                 let value = FIRST_COMMAND_ID + commands.len() as u64;
                 commands.insert([client, 0, value], command);
+
                 let add = Action::AddTo { client, key: 0, value, at: member };
                 write!(plain_schedule, "at {time} {}", add.text())
                     .expect("writing to a String cannot fail");
@@ -102,6 +112,7 @@ impl Script {
             }
             plain_schedule.push('\n');
         }
+
         Ok(Self { plan: Plan::parse(&plain_schedule)?, commands: Arc::new(Mutex::new(commands)) })
     }
 }
@@ -109,7 +120,9 @@ impl Script {
 /// Parses the `KEY=VALUE` words of an `ask` line, the schedule line that sends an application
 /// command. Returns the client, the receiving member (key `at`) and the encoded command.
 fn parse_ask(words: &[&str]) -> Result<(u64, u64, Bytes), String> {
-    let [client, member, command] = ["client", "at", "command"].map(|key| {
+    const KEYS: [&str; 3] = ["client", "at", "command"];
+
+    let [client, member, command] = KEYS.map(|key| {
         let values = words.iter().filter_map(|word| word.split_once('='));
         let mut values = values.filter(|(name, _)| *name == key).map(|(_, value)| value);
         let value = values.next().filter(|_| values.next().is_none());
@@ -117,9 +130,10 @@ fn parse_ask(words: &[&str]) -> Result<(u64, u64, Bytes), String> {
             format!("`{key}` must appear exactly once; write `{key}=` and its value")
         })
     });
-    if words.len() > 3 {
+    if words.len() > KEYS.len() {
         return Err("`ask` takes `client`, `at` and `command`; remove the other keys".to_owned());
     }
+
     let command =
         decode_hex(command?).ok_or("`command` must be hexadecimal, with two digits per byte")?;
     Ok((parse_number("client", client?)?, parse_number("at", member?)?, command))

@@ -99,7 +99,8 @@ impl<M: StateMachine> Workload<M> {
     ) -> Self {
         let apply = Arc::new(apply);
         self.model = Some(Box::new(move || {
-            let (mut state, apply) = (initial.clone(), Arc::clone(&apply));
+            let mut state = initial.clone();
+            let apply = Arc::clone(&apply);
             Box::new(move |command, position| apply(&mut state, command, position))
         }));
         self

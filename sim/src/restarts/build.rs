@@ -63,7 +63,7 @@ pub(super) trait AnyClients {
     /// Returns the client's next command, and the version that the command needs.
     fn next(&mut self, client: u64, random: &mut Random) -> Result<(Bytes, u32), Violation>;
     /// Lets the client check its reply, and a later state.
-    fn check(&mut self, client: u64, exchange: (&[u8], &[u8]), state: &dyn Any) -> Check;
+    fn check(&mut self, client: u64, command: &[u8], reply: &[u8], state: &dyn Any) -> Check;
     /// Returns the model's reply, if there is a model.
     fn model_reply(&mut self, command: &[u8], at: Position) -> Result<Option<Bytes>, Violation>;
     fn has_model(&self) -> bool;
@@ -116,11 +116,16 @@ impl<M: StateMachine> AnyClients for Clients<'_, M> {
         Ok((encode(&command, "a command")?, M::required_version(&command)))
     }
 
-    fn check(&mut self, number: u64, (command, reply): (&[u8], &[u8]), state: &dyn Any) -> Check {
-        let (command, reply) = (decode(command, "a command")?, decode(reply, "a reply")?);
+    fn check(&mut self, number: u64, command: &[u8], reply: &[u8], state: &dyn Any) -> Check {
+        let command = decode(command, "a command")?;
+        let reply = decode(reply, "a reply")?;
+
         let client = self.client(number);
         let result = client.replied(command, reply).and_then(|()| client.sees(downcast(state)));
-        result.map_err(|it| Violation { checker: "client", says: format!("client {number}: {it}") })
+        result.map_err(|problem| Violation {
+            checker: "client",
+            says: format!("client {number}: {problem}"),
+        })
     }
 
     fn model_reply(&mut self, command: &[u8], at: Position) -> Result<Option<Bytes>, Violation> {

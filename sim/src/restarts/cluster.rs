@@ -20,6 +20,14 @@ const CLIENTS: u64 = 3;
 const BATCH_ENTRIES_MAX: u64 = 4;
 /// The distance by which a restore moves the log's index.
 const RESTORE_JUMP: u64 = 1_000;
+/// The random stream for the choices within a step.
+const STEP_STREAM: u64 = 41;
+/// Each entry advances log time by less than this.
+const ENTRY_GAP_MILLIS: u64 = 20;
+/// A step that passes time advances it by less than this.
+const IDLE_GAP_MILLIS: u64 = 2_000;
+/// A retry repeats one of this many latest commands that have an idempotency key.
+const RETRY_CANDIDATES: usize = 8;
 
 /// One step of a run. Its choices come from its own seed, so removing other steps keeps them.
 #[derive(Clone, Copy)]
@@ -104,8 +112,10 @@ impl Member {
     /// Empties the directory and Holm's storage.
     fn wipe(&mut self) {
         self.crash(&Contents::default());
-        (self.synced, self.disk) = (Contents::default(), Arc::new(MemoryDisk::new()));
-        (self.incarnation, self.snapshot) = (self.incarnation + 1, None);
+        self.synced = Contents::default();
+        self.disk = Arc::new(MemoryDisk::new());
+        self.incarnation += 1;
+        self.snapshot = None;
     }
 }
 
@@ -116,6 +126,7 @@ struct Observed {
     due: Option<Duration>,
 }
 
+/// Reports an error that stops a member, with a hint at its usual cause.
 fn stopped(member: u64, error: &str) -> Violation {
     let hint = if error.starts_with("the command at") {
         ". Does `required_version` declare each new command?"
@@ -162,32 +173,37 @@ impl<'a> Cluster<'a> {
             snapshot: None,
             applied: Position::default(),
         };
-        let (log, last, replies, states, counts) = Default::default();
+
         let mut cluster = Self {
             builds,
             clients: builds.iter().map(|build| build.clients()).collect(),
             members: (1..=count).map(member).collect(),
-            log,
-            last,
+            log: Vec::new(),
+            last: Position::default(),
             version: 0,
-            replies,
-            states,
+            replies: BTreeMap::new(),
+            states: BTreeMap::new(),
             random: Random::new(0, 0),
             history,
-            counts,
+            counts: Restarted::default(),
         };
-        (0..cluster.members.len()).try_for_each(|member| cluster.start(member).map(drop))?;
+
+        for member in 0..cluster.members.len() {
+            cluster.start(member)?;
+        }
         Ok(cluster)
     }
 
-    pub(super) fn execute(&mut self, Step { kind, seed }: Step) -> Check {
-        self.random = Random::new(seed, 41);
+    /// Executes one step, on a random member unless it concerns the whole cluster.
+    pub(super) fn execute(&mut self, step: Step) -> Check {
+        self.random = Random::new(step.seed, STEP_STREAM);
         let member = self.pick(self.members.len());
-        match kind {
+
+        match step.kind {
             StepKind::Propose => self.propose(member),
             StepKind::Retry => self.retry(member),
             StepKind::PassTime => {
-                self.last.time += Duration::from_millis(self.random.below(2_000));
+                self.last.time += Duration::from_millis(self.random.below(IDLE_GAP_MILLIS));
                 self.append(Payload::AdvanceClock, "a clock entry");
                 Ok(())
             }
@@ -209,17 +225,27 @@ impl<'a> Cluster<'a> {
             StepKind::SwitchBuild => {
                 self.switch_build(member, (self.members[member].build + 1) % self.builds.len())
             }
-            StepKind::UpgradeAll => (0..self.members.len())
-                .try_for_each(|member| self.switch_build(member, self.builds.len() - 1)),
+            StepKind::UpgradeAll => {
+                for member in 0..self.members.len() {
+                    self.switch_build(member, self.builds.len() - 1)?;
+                }
+                Ok(())
+            }
             StepKind::RaiseVersion => {
-                let versions = self.members.iter().map(|it| self.builds[it.build].version());
+                let versions =
+                    self.members.iter().map(|member| self.builds[member.build].version());
                 if let Some(version) = versions.min().filter(|version| *version > self.version) {
                     self.version = version;
                     self.append(Payload::RaiseVersion(version), &format!("version {version}"));
                 }
                 Ok(())
             }
-            StepKind::Compare => (0..self.members.len()).try_for_each(|it| self.catch_up(it)),
+            StepKind::Compare => {
+                for member in 0..self.members.len() {
+                    self.catch_up(member)?;
+                }
+                Ok(())
+            }
         }
     }
 
@@ -231,9 +257,11 @@ impl<'a> Cluster<'a> {
         self.history.push(format!("member {} {event}", self.members[member].id));
     }
 
+    /// Appends an entry to the agreed log, and returns its index and log time.
     fn append(&mut self, payload: Payload, description: &str) -> Position {
         self.last.index = self.last.index.next();
-        self.last.time += Duration::from_millis(self.random.below(20));
+        self.last.time += Duration::from_millis(self.random.below(ENTRY_GAP_MILLIS));
+
         self.history.push(format!("entry {}: {description}", self.last.index));
         self.log.push((self.last, payload));
         self.last
@@ -241,49 +269,62 @@ impl<'a> Cluster<'a> {
 
     /// Proposes a command for each of some clients through `member`, and checks the replies.
     fn propose(&mut self, member: usize) -> Check {
-        let (build, mut proposed) = (self.members[member].build, Vec::new());
+        let build = self.members[member].build;
+        let mut proposed = Vec::new();
         for client in 1..=self.random.between(1, CLIENTS) {
             let (command, version) = self.clients[build].next(client, &mut self.random)?;
             if version <= self.version {
                 self.counts.commands += 1;
                 self.counts.new_commands += u64::from(version > self.builds[0].version());
+
+                // Most commands have an idempotency key, so that they can be retried.
                 let key = (!self.random.one_in(4)).then_some(self.last.index.0);
                 let description = self.clients[build].describe_command(&command);
                 let at = self.append(Payload::Command(command.clone(), key), &description);
                 proposed.push((client, command, at));
             }
         }
+
         self.catch_up(member)?;
         for (client, command, at) in proposed {
-            let reply = &self.replies[&at.index].1.reply;
-            let newest = self.clients.last_mut().expect("there is a build");
-            if let Some(expected) = newest.model_reply(&command, at)? {
-                ensure((expected == *reply).into(), "model", || {
-                    let [reply, expected] =
-                        [reply, &expected[..]].map(|it| newest.describe_reply(it));
-                    format!(
-                        "entry {} has the reply {reply}, but the model's is {expected}",
-                        at.index
-                    )
-                })?;
-            }
-            let (id, index) = (self.members[member].id, at.index);
-            let state = self.members[member].replica().state();
-            let result = self.clients[build].check(client, (&command, reply), state);
-            result
-                .map_err(|it| it.with_context(format!("member {id} replied to entry {index}")))?;
+            self.check_reply(member, client, &command, at)?;
         }
         Ok(())
+    }
+
+    /// Lets the model and the client check the reply to a command that `member` has applied.
+    fn check_reply(&mut self, member: usize, client: u64, command: &[u8], at: Position) -> Check {
+        let (_, Applied { reply, .. }) = &self.replies[&at.index];
+
+        // Only the newest build's model is used.
+        let newest = self.clients.last_mut().expect("there is a build");
+        if let Some(expected) = newest.model_reply(command, at)? {
+            ensure((expected == *reply).into(), "model", || {
+                let reply = newest.describe_reply(reply);
+                let expected = newest.describe_reply(&expected);
+                format!("entry {} has the reply {reply}, but the model's is {expected}", at.index)
+            })?;
+        }
+
+        let Member { id, build, .. } = self.members[member];
+        let state = self.members[member].replica().state();
+        let result = self.clients[build].check(client, command, reply, state);
+        result.map_err(|violation| {
+            violation.with_context(format!("member {id} replied to entry {}", at.index))
+        })
     }
 
     /// Proposes an earlier command again with its idempotency key.
     fn retry(&mut self, member: usize) -> Check {
         let is_keyed =
             |(_, payload): &&(_, Payload)| matches!(payload, Payload::Command(_, Some(_)));
-        let keyed: Vec<_> = self.log.iter().rev().filter(is_keyed).take(8).cloned().collect();
+        let keyed: Vec<_> =
+            self.log.iter().rev().filter(is_keyed).take(RETRY_CANDIDATES).cloned().collect();
         let Some((first, payload)) = keyed.get(self.pick(keyed.len().max(1))) else {
             return Ok(());
         };
+
+        // The retry must get the reply of the first attempt.
         let at = self.append(payload.clone(), &format!("a retry of entry {}", first.index));
         self.replies.insert(at.index, self.replies[&first.index].clone());
         self.counts.commands += 1;
@@ -302,17 +343,21 @@ impl<'a> Cluster<'a> {
         if let Some((first, _)) = entries.first() {
             self.note(member, &format!("applies entries {} to {}", first.index, self.last.index));
         }
+
         let length = self.random.between(1, BATCH_ENTRIES_MAX);
         for batch in entries.chunks(usize::try_from(length).expect("small value")) {
             self.apply(member, batch)?;
-            let (member, last) = (&mut self.members[member], batch[batch.len() - 1].0);
+            let member = &mut self.members[member];
+            let (last, _) = batch[batch.len() - 1];
             member.run(|replica| replica.end_batch(last))?;
             member.applied = last;
-            let (_scope, id, index) = (member.enter(), member.id, last.index);
+
+            let _scope = member.enter();
             let result = self.builds[member.build].check_invariant(member.replica().state());
-            result
-                .map_err(|it| it.with_context(format!("member {id} has applied entry {index}")))?;
+            let context = || format!("member {} has applied entry {}", member.id, last.index);
+            result.map_err(|violation| violation.with_context(context()))?;
         }
+
         self.compare(member)
     }
 
@@ -321,11 +366,13 @@ impl<'a> Cluster<'a> {
         let member = &mut self.members[member];
         for (at, payload) in entries {
             let Some(result) = member.run(|replica| replica.apply(*at, payload))? else { continue };
+
             let (other, first) =
                 self.replies.entry(at.index).or_insert((member.id, result.clone()));
             ensure((*first == result).into(), "exactly once", || {
                 let clients = &self.clients[member.build];
-                let [now, before] = [&result, first].map(|it| clients.describe_reply(&it.reply));
+                let now = clients.describe_reply(&result.reply);
+                let before = clients.describe_reply(&first.reply);
                 format!(
                     "member {} replies {now} to entry {}, but member {other} first replied {before}",
                     member.id, at.index
@@ -338,8 +385,11 @@ impl<'a> Cluster<'a> {
     /// Compares the state of `member` with all that the same build had at the same index.
     fn compare(&mut self, member: usize) -> Check {
         let member = &mut self.members[member];
-        let (hash, index) = (member.run(|replica| replica.hash())?, member.applied.index);
-        let (id, due) = (member.id, member.run(|replica| replica.due())?);
+        let id = member.id;
+        let index = member.applied.index;
+        let hash = member.run(|replica| replica.hash())?;
+        let due = member.run(|replica| replica.due())?;
+
         let states = self.states.entry(index).or_default();
         for other in states.iter().filter(|other| other.hash.has_same_build(&hash)) {
             ensure((other.hash.unordered() == hash.unordered()).into(), "equal states", || {
@@ -350,9 +400,13 @@ impl<'a> Cluster<'a> {
                     other.member
                 )
             })?;
+
             ensure((other.due == due).into(), "due", || {
-                let [due, other_due] = [due, other.due]
-                    .map(|due| describe::or_else(due.map(|due| format!("{due:?}")), "no deadline"));
+                let deadline = |due: Option<Duration>| {
+                    describe::or_else(due.map(|due| format!("{due:?}")), "no deadline")
+                };
+                let due = deadline(due);
+                let other_due = deadline(other.due);
                 format!(
                     "after entry {index}, `due` returns {due} on member {id}, but returned \
                      {other_due} on member {}. Is a cached value stale after a restart or a \
@@ -361,19 +415,23 @@ impl<'a> Cluster<'a> {
                 )
             })?;
         }
+
         states.push(Observed { member: id, hash, due });
         Ok(())
     }
 
+    /// Lets `member` sync and take a snapshot, which a later power cut keeps.
     fn checkpoint(&mut self, member: usize) -> Check {
         if self.members[member].applied.index == Index(0) {
             return Ok(());
         }
+
         self.note(member, "syncs, takes a snapshot and compacts its log");
         let member = &mut self.members[member];
         let previous = member.snapshot.as_ref().map_or(Index(0), |(_, at)| at.index);
         let bytes = member.run(|replica| replica.checkpoint(previous))?;
-        (member.snapshot, member.synced) = (Some((bytes, member.applied)), member.directory.copy());
+        member.snapshot = Some((bytes, member.applied));
+        member.synced = member.directory.copy();
         Ok(())
     }
 
@@ -384,17 +442,21 @@ impl<'a> Cluster<'a> {
             member,
             if entries.is_empty() { "is killed" } else { "is killed during a batch" },
         );
+
         self.apply(member, &entries)?;
         self.members[member].kill();
         self.restart(member)
     }
 
+    /// Restarts `member` with another build, unless that is too old for the cluster's version.
     fn switch_build(&mut self, member: usize, build: usize) -> Check {
         if build == self.members[member].build || self.builds[build].version() < self.version {
             return Ok(());
         }
+
         self.note(member, ["restarts with the old build", "restarts with the new build"][build]);
-        (self.members[member].replica, self.members[member].build) = (None, build);
+        self.members[member].replica = None;
+        self.members[member].build = build;
         self.restart(member)
     }
 
@@ -402,6 +464,7 @@ impl<'a> Cluster<'a> {
     fn start(&mut self, member: usize) -> Result<Index, Violation> {
         let member = &mut self.members[member];
         let _scope = member.enter();
+
         let start = Start {
             directory: member.directory.path(),
             identity: (member.id, member.incarnation),
@@ -410,28 +473,34 @@ impl<'a> Cluster<'a> {
         };
         let opened = self.builds[member.build].open(start);
         let (replica, stored) = opened.map_err(|error| stopped(member.id, &error))?;
+
         member.applied = member.snapshot.as_ref().map_or_else(Position::default, |(_, at)| *at);
         member.replica = Some(replica);
         Ok(stored)
     }
 
+    /// Starts a stopped member again, and lets it catch up.
     fn restart(&mut self, member: usize) -> Check {
         let applied = self.members[member].applied.index;
         let stored = self.start(member)?;
+
         self.counts.restarts += 1;
         if Index(0) < stored {
             self.counts.lost_commits += u64::from(stored < applied);
             self.note(member, &format!("finds that its database ends at entry {stored}"));
         }
+
         self.catch_up(member)
     }
 
     /// Takes a view of `source`, and saves the view after `source` has applied further commands.
     fn export(&mut self, source: usize) -> Result<SnapshotAt, Violation> {
         self.catch_up(source)?;
-        let (at, id) = (self.last, self.members[source].id);
+        let at = self.last;
+        let id = self.members[source].id;
         self.note(source, &format!("takes a view after entry {}", at.index));
         let save = self.members[source].run(|replica| Ok(replica.export()))?;
+
         self.propose(source)?;
         let _scope = self.members[source].enter();
         Ok((save().map_err(|error| stopped(id, &error))?, at))
@@ -443,24 +512,30 @@ impl<'a> Cluster<'a> {
         self.append(Payload::AdvanceClock, "a clock entry");
         let source = (member + 1 + self.pick(self.members.len() - 1)) % self.members.len();
         let snapshot = self.export(source)?;
+
         if self.random.one_in(2) {
             self.note(member, "is wiped");
             self.members[member].wipe();
             self.start(member)?;
         }
+
         self.counts.snapshots += 1;
         self.members[member].snapshot = Some(snapshot.clone());
-        let interrupted = interrupted_snapshot(&snapshot.0, self.pick(100));
+
+        let (bytes, at) = &snapshot;
+        let readable_percent = self.pick(100);
+        let interrupted = interrupted_snapshot(bytes, readable_percent);
         if let Some(bytes) = interrupted.filter(|_| self.random.one_in(2)) {
             self.note(member, "is killed while it loads that view");
             // The load fails by design.
-            let _ = self.members[member].replica().install(&(bytes, snapshot.1));
+            let _ = self.members[member].replica().install(&(bytes, *at));
             self.members[member].kill();
             return self.restart(member);
         }
+
         self.note(member, "loads that view");
         self.members[member].run(|replica| replica.install(&snapshot))?;
-        self.members[member].applied = snapshot.1;
+        self.members[member].applied = *at;
         self.compare(member)
     }
 
@@ -470,10 +545,12 @@ impl<'a> Cluster<'a> {
         if self.clients.iter().any(|clients| clients.has_model()) {
             return Ok(());
         }
+
         self.append(Payload::AdvanceClock, "a clock entry");
         self.catch_up(source)?;
         let backup = (self.members[source].run(|replica| replica.export()())?, self.last);
         self.note(source, "takes a backup, from which all members are restored");
+
         self.last.index.0 += RESTORE_JUMP;
         for member in 0..self.members.len() {
             self.members[member].wipe();

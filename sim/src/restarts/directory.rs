@@ -42,19 +42,27 @@ impl Directory {
 
     /// Replaces all files. The database must be closed.
     pub(super) fn replace(&self, contents: &Contents) {
-        let write = |(path, bytes): &(PathBuf, Option<Vec<u8>>)| match bytes {
-            Some(bytes) => fs::write(path, bytes),
-            None => fs::create_dir(path),
-        };
+        self.try_replace(contents).expect("the directory is writable");
+    }
+
+    fn try_replace(&self, contents: &Contents) -> io::Result<()> {
         // The directory itself stays, so that no other thread can take its name.
-        let remove = |entry: io::Result<fs::DirEntry>| {
+        for entry in fs::read_dir(self.path())? {
             let path = entry?.path();
-            if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
-        };
-        fs::read_dir(self.path())
-            .and_then(|mut entries| entries.try_for_each(remove))
-            .and_then(|()| contents.0.iter().try_for_each(write))
-            .expect("the directory is writable");
+            if path.is_dir() {
+                fs::remove_dir_all(path)?;
+            } else {
+                fs::remove_file(path)?;
+            }
+        }
+
+        for (path, bytes) in &contents.0 {
+            match bytes {
+                Some(bytes) => fs::write(path, bytes)?,
+                None => fs::create_dir(path)?,
+            }
+        }
+        Ok(())
     }
 }
 
@@ -66,9 +74,13 @@ impl Drop for Directory {
 }
 
 impl Contents {
+    /// Adds the files and directories below `directory`, recursively.
     fn add_below(&mut self, directory: &Path) -> io::Result<()> {
         for entry in fs::read_dir(directory)? {
-            let (kind, path) = entry.and_then(|entry| Ok((entry.file_type()?, entry.path())))?;
+            let entry = entry?;
+            let kind = entry.file_type()?;
+            let path = entry.path();
+
             if kind.is_dir() {
                 self.0.push((path.clone(), None));
                 self.add_below(&path)?;

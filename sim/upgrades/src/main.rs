@@ -35,7 +35,10 @@ fn count(what: &'static str, times: u64) {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let seeds = std::env::args().nth(1).unwrap_or_default();
     let (first, end) = seeds.split_once("..").ok_or("name the seeds, as in 0..300")?;
-    (first.parse()?..end.parse()?).try_for_each(run)?;
+    for seed in first.parse::<u64>()?..end.parse()? {
+        run(seed)?;
+    }
+
     for (what, times) in COUNTS.lock()?.iter() {
         println!("{times:>9}  {what}");
     }
@@ -50,6 +53,7 @@ fn run(seed: u64) -> Result<(), FailedService> {
     let text = topology(seed);
     let topology = Topology::parse(&text).expect("a sound topology");
     let sweep = Sweep::seeds(seed..seed + 1).fault_duration(FAULTS).topology(&topology);
+
     // In every fifth run, machine 2 always runs the released version.
     let has_pinned_member = seed.is_multiple_of(5);
     let versions = Arc::new(Mutex::new(BTreeMap::new()));
@@ -58,13 +62,16 @@ fn run(seed: u64) -> Result<(), FailedService> {
         let is_old =
             machine.edges.entropy.draw().is_multiple_of(2) || has_pinned_member && machine.id == 2;
         let version = if is_old { Version::Released } else { Version::Today };
+
         let before = versions.lock().expect("lock is not poisoned").insert(machine.id, version);
         if before.is_some_and(|before| before != version) {
             count(if is_old { "downgrades" } else { "upgrades" }, 1);
         }
+
         let text = text.clone();
         async move { Member::open(machine, version, &text).await }
     };
+
     let clients = move |machines: Machines<Member>| async move {
         let history = RefCell::default();
         tokio::try_join!(biased; client("a", &machines, &history), client("b", &machines, &history))?;
@@ -73,14 +80,17 @@ fn run(seed: u64) -> Result<(), FailedService> {
         }
         check_agreement(&machines, &history.into_inner()).await
     };
+
     check_node(sweep.expect("the simulator supports it"), service, clients)
 }
 
 /// Returns a topology file with three or five members. For odd seeds, all members except the first
 /// only dial, so the first has to relay.
 fn topology(seed: u64) -> String {
+    let members = if seed.is_multiple_of(3) { 5 } else { 3 };
+
     let mut text = "[[islands]]\nname = 'here'\n".to_owned();
-    for id in 1..=if seed.is_multiple_of(3) { 5 } else { 3 } {
+    for id in 1..=members {
         text += &format!("[[members]]\nid = {id}\nisland = 'here'\nkey = '{}'\n", public_key(id));
         if id == 1 || seed.is_multiple_of(2) {
             text += &format!("address = '10.0.0.{id}:7600'\n");
@@ -105,19 +115,24 @@ async fn client(
 ) -> Result<(), String> {
     let start = Instant::now();
     for number in (0..).take_while(|_| start.elapsed() < FAULTS) {
-        let (name, before) = (format!("{name}{number}"), history.borrow().highest);
+        let name = format!("{name}{number}");
+        let before = history.borrow().highest;
         let written = retry_until_some(async || machines.any().await.write(&name).await).await;
         if written <= before || !history.borrow_mut().written.insert(written) {
             return Err(format!("write {name} got revision {written}, after {before} was known"));
         }
+
+        // `name` is the idempotency key, so this is a retry.
         if machines.any().await.write(&name).await.is_some_and(|again| again != written) {
             return Err(format!("a retry of write {name} got another revision than {written}"));
         }
+
         let before = history.borrow().highest.max(written);
         let read = retry_until_some(async || machines.any().await.read().await).await;
         if read < before {
             return Err(format!("revision {read} was read after {before} was known"));
         }
+
         let highest = &mut history.borrow_mut().highest;
         *highest = read.max(*highest);
         count("writes", 1);
@@ -140,6 +155,7 @@ async fn retry_until_some(request: impl AsyncFn() -> Option<u64>) -> u64 {
 async fn try_new_commands(machines: &Machines<Member>) -> Result<(), String> {
     for id in 1..=machines.count() {
         let Some(Member::Today(node)) = machines.handle(id) else { continue };
+
         // `change` and `courier` both propose commands that the released version lacks. The
         // arguments are arbitrary, because both calls must fail.
         let terms = Terms::new(public_key(1));
@@ -163,11 +179,12 @@ async fn check_agreement(machines: &Machines<Member>, history: &History) -> Resu
         if revision != writes {
             return Err(format!("member {id} has revision {revision} after {writes} writes"));
         }
+
         match machines.handle(id) {
-            Some(it @ Member::Today(_)) => {
-                count("snapshots installed by today's code", it.installed())
+            Some(member @ Member::Today(_)) => {
+                count("snapshots installed by today's code", member.installed())
             }
-            Some(it) => count("snapshots installed by the release", it.installed()),
+            Some(member) => count("snapshots installed by the release", member.installed()),
             None => {}
         }
     }

@@ -25,10 +25,12 @@ macro_rules! open {
         let pair = KeyPair::of([$id as u8 * 8; 32].into());
         let ring = KeyRing::of(Secret::generate(&mut |bytes| bytes.fill(1)));
         let topology = topology::Topology::parse($topology)?;
+
         let open = |start| {
             let security = Security::Sealed { pair: pair.clone(), ring: ring.clone() };
+            let address = topology.member($id).and_then(|member| member.address.clone());
             let config = Config {
-                listen: topology.member($id).and_then(|it| it.address.clone()).map(Listen::Address),
+                listen: address.map(Listen::Address),
                 start,
                 request_timeout: REQUEST_TIMEOUT,
                 segment_bytes: 8 << 10,
@@ -39,11 +41,13 @@ macro_rules! open {
             };
             Node::open_with(config, $env, store::Store::default())
         };
+
         let node = match open(Start::Bootstrap).await {
             // The storage already belongs to the cluster.
             Err(OpenError::Storage(_)) => open(Start::Join).await?,
             opened => opened?,
         };
+
         let watched = node.clone();
         tokio::spawn(
             async move { panic!("{} stops: {}", stringify!($holm), watched.stopped().await) },
@@ -97,6 +101,7 @@ impl Member {
             let put = Command::Put { key: "key".into(), value: vec![7; 200].into(), expect: None };
             let key = Some(name.to_owned().into());
             let applied = node.propose_with(put, version::ProposeOptions { key, timeout: None });
+
             match applied.await.ok()?.reply {
                 Reply::Put { revision } => Some(revision),
                 other => panic!("a put was answered with {other:?}"),
@@ -107,7 +112,8 @@ impl Member {
     /// Reads the test key's revision linearizably.
     pub(crate) async fn read(&self) -> Option<u64> {
         with_node!(self, version, node => {
-            let revision = |it: &version::store::Store| it.key("key").map_or(0, |it| it.revision);
+            use version::store::Store;
+            let revision = |store: &Store| store.key("key").map_or(0, |entry| entry.revision);
             node.read(revision).await.ok()
         })
     }
