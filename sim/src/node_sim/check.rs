@@ -8,7 +8,7 @@ use crate::node_sim::context;
 use crate::node_sim::context::findings::{
     has_violation, now, record_check, report, report_violation,
 };
-use crate::node_sim::plan::address;
+use crate::node_sim::plan::{address, streams};
 use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::machines::{FaultInjector, Machine, Machines, ServiceError};
 use holm_runtime::topology::Topology;
@@ -21,6 +21,9 @@ use tokio::time::{sleep, timeout};
 const DEFAULT_FAULT_DURATION: Duration = Duration::from_secs(10);
 /// The time that the clients have to finish after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+const DEFAULT_MEMBERS: u64 = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Tests a whole service on simulated machines, once for each seed. Processes are killed and
 /// paused, machines lose power, links are cut, and clocks jump.
@@ -76,7 +79,9 @@ where
     T: Future<Output = Result<(), String>> + 'static,
 {
     for seed in sweep.seeds.clone() {
-        let (sweep, service, clients) = (sweep.clone(), service.clone(), clients.clone());
+        let sweep = sweep.clone();
+        let service = service.clone();
+        let clients = clients.clone();
         let findings = context::isolate(Tracing::Kept, move || {
             let result = catch_panic(|| {
                 let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
@@ -84,12 +89,14 @@ where
                     .overrides
                     .faults_end
                     .map_or(DEFAULT_FAULT_DURATION, Duration::from_micros);
+
                 // A backstop for runs that hang: madsim panics at this simulated time.
                 runtime.set_time_limit(duration + 10 * RECOVERY_TIMEOUT);
                 runtime.block_on(run_scenario(seed, duration, sweep, service, clients));
             });
             record_check(result);
         });
+
         if let Some(violation) = findings.violation {
             return Err(FailedService { seed, violation, faults: findings.trace.text() });
         }
@@ -110,22 +117,27 @@ async fn run_scenario<H, S, T>(
     S: Future<Output = Result<H, ServiceError>> + Send + 'static,
     T: Future<Output = Result<(), String>> + 'static,
 {
-    let addresses = (1..=sweep.overrides.members.unwrap_or(3)).map(address);
+    let addresses = (1..=sweep.overrides.members.unwrap_or(DEFAULT_MEMBERS)).map(address);
     let topology = sweep.topology.unwrap_or_else(|| Topology::from_addresses(addresses));
     let machines = Machines::start(seed, &topology, String::new(), service);
     let mut clients = madsim::task::spawn_local(clients(machines.clone()));
+
     let faults_end = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let faults = FaultInjector::new(&machines, sweep.overrides.faults.as_deref(), faults_end);
     // Two injectors run concurrently, so that faults can overlap. Each has its own random stream.
     let injectors = [1, 2].map(|stream| {
-        madsim::task::spawn_local(faults.clone().run(Random::new(seed, 100 + stream)))
+        madsim::task::spawn_local(
+            faults.clone().run(Random::new(seed, streams::INJECTOR_BASE + stream)),
+        )
     });
+
     while now() < faults_end && !has_violation() && !clients.is_finished() {
-        sleep(Duration::from_millis(10)).await;
+        sleep(POLL_INTERVAL).await;
     }
-    for faults in injectors {
-        _ = faults.await;
+    for injector in injectors {
+        _ = injector.await;
     }
+
     if !has_violation() {
         // The nested results are those of the timeout, of joining the task, and of the clients.
         match timeout(RECOVERY_TIMEOUT, &mut clients).await {
@@ -142,6 +154,7 @@ async fn run_scenario<H, S, T>(
             }
         }
     }
+
     clients.abort();
     switch_off(machines.hosts()).await;
 }

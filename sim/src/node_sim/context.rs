@@ -19,6 +19,9 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+/// The stack size of a run's thread.
+const STACK_BYTES: usize = 8 << 20;
+
 std::thread_local! {
     /// One `RefCell<T>` for each [`RunState`] that the run has used.
     static CONTEXT: RefCell<Vec<(TypeId, Rc<dyn Any>)>> = RefCell::default();
@@ -37,6 +40,7 @@ pub(crate) trait RunState: Default + 'static {
     }
 }
 
+/// Returns the run's value of the type `T`, which is created at its first use.
 fn state<T: RunState>() -> Rc<RefCell<T>> {
     CONTEXT.with_borrow_mut(|states| {
         let id = TypeId::of::<T>();
@@ -54,14 +58,17 @@ pub(crate) fn isolate(tracing: Tracing, run: impl FnOnce() + Send + 'static) -> 
     let run = move || {
         Findings::with(|findings| *findings = Findings::new(tracing));
         run();
+
         cluster::trace_lost_messages();
         let mut findings = Findings::take();
         excuse::collect(&mut findings.coverage);
+
         // A state's destructor may use the context, which is inaccessible once the thread ends.
         drop(CONTEXT.take());
         findings
     };
-    let thread = std::thread::Builder::new().stack_size(8 << 20).spawn(run);
+
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run);
     thread.expect("the thread starts").join().expect("panics are caught")
 }
 

@@ -33,6 +33,9 @@ const MICROS_MAX: u64 = 600_000_000;
 /// The number of actions that may start a new history, which the checkers number with one byte.
 const DISASTERS_MAX: usize = 250;
 
+/// The largest jump of a clock.
+const CLOCK_JUMP_MS_MAX: u64 = 5_000;
+
 actions! {
     #![non_exhaustive]
     /// Cuts the link between two members of a cluster.
@@ -150,7 +153,10 @@ impl Plan {
     /// # Errors
     /// The error names the first invalid line, the key and the fix.
     pub fn parse(text: &str) -> Result<Self, TextError> {
-        let (mut plan, mut bundles, mut disasters) = (Self::default(), BTreeSet::new(), 0);
+        let mut plan = Self::default();
+        let mut bundles = BTreeSet::new();
+        let mut disasters = 0;
+
         parse_lines(text, (NAME, &[VERSION]), |words| match *words {
             ["set", ref rest @ ..] if plan.actions.is_empty() => plan.settings.set(rest),
             ["set", ..] => Err("`set` follows an action; write the settings first".to_owned()),
@@ -158,7 +164,10 @@ impl Plan {
                 push_action(&mut plan.actions, time, || Action::parse(keyword, rest))?;
                 let (time, action) = plan.actions.last().expect("an action was just added");
                 check_action(*time, action, &plan.settings)?;
-                disasters += usize::from(action.starts_history());
+
+                if action.starts_history() {
+                    disasters += 1;
+                }
                 match action {
                     Action::Export { bundle, .. } if !bundles.insert(*bundle) => {
                         Err(format!("`bundle` {bundle} is exported twice; write a new number"))
@@ -180,6 +189,7 @@ impl Plan {
 }
 
 impl Action {
+    /// Returns whether the cluster continues from an earlier state, or under a new origin.
     const fn starts_history(&self) -> bool {
         matches!(self, Self::ReAdd { .. } | Self::Restore { .. } | Self::Recover { .. })
             || matches!(self, Self::RollBack { .. } | Self::RollBackRequest { .. })
@@ -194,16 +204,18 @@ fn check_action(time: u64, action: &Action, settings: &Settings) -> Result<(), S
             "cluster" => (1, 2),
             "full" | "reset" | "force" => (0, 1),
             "at" | "lasting" => (0, MICROS_MAX),
-            "millis" => (0, 5_000),
+            "millis" => (0, CLOCK_JUMP_MS_MAX),
             _ => continue,
         };
         if !(low..=high).contains(&value) {
             return Err(format!("`{key}` is {value}; write a number from {low} to {high}"));
         }
     }
+
     if matches!(action, Action::Part { a, b, .. } if a == b) {
         return Err("`part` names the same member twice; use two different members".to_owned());
     }
+
     let members = settings.members(action.field("cluster").unwrap_or(1));
     check_members(time, (action.keyword(), &fields), members)
 }

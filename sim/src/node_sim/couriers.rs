@@ -90,12 +90,17 @@ pub(crate) fn replay_wrapped(
         // The `tracing` crate caches for the whole process whether a log line is enabled. A thread
         // without a subscriber could thus disable lines for the simulations on other threads.
         let _log = tracing::subscriber::set_default(NoSubscriber::new());
+
         Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(async {
             trace_header(&plan);
             let sides = Side::create_pair(&plan.settings);
             record_check(run_plan(&plan, &sides).await);
+
             let commits = sides.iter().map(Side::commit_index).sum();
-            Findings::with(|findings| (findings.micros, findings.commit) = (now(), commits));
+            Findings::with(|findings| {
+                findings.micros = now();
+                findings.commit = commits;
+            });
             switch_off(sides.iter().flat_map(|side| side.machines.hosts())).await;
         });
     })
@@ -126,9 +131,11 @@ async fn run_plan(plan: &Plan, sides: &[Side; 2]) -> Check {
     let mut operator = Operator::new(sides, plan.settings.seed);
     let setup = run_step(operator.set_up(), Instant::now()).await;
     setup.map_err(|violation| violation.with_context("during the setup"))?;
+
     let started = Instant::now();
     let at = |micros: u64| started + Duration::from_micros(micros);
     let faults_end = at(faults_end(plan));
+
     // Only the faults of machines have a duration, or move a clock.
     let (faults, steps): (Vec<_>, Vec<_>) = plan.actions.iter().partition(|(_, action)| {
         action.duration().is_some() || matches!(action, Action::Jump { .. })
@@ -137,20 +144,23 @@ async fn run_plan(plan: &Plan, sides: &[Side; 2]) -> Check {
         let side = operator.side_of(action).expect("a fault names its cluster");
         madsim::task::spawn_local(inject(side.machines.clone(), at(*time), action.clone()));
     }
+
     for (time, action) in steps {
         sleep_until(at(*time)).await;
         if has_violation() {
             return Ok(());
         }
         let Some(side) = operator.side_of(action) else { continue };
+
         let line = || format!("`at {time} {}`", action.text());
         trace_note(|| format!("{} runs {}", side.name, line()));
-        Findings::with(|findings| findings.operations.0 += 1);
+        Findings::with(|findings| findings.operations.started += 1);
         run_step(operator.perform(action), faults_end).await.map_err(|violation| {
             violation.with_context(format!("during {} on {}", line(), side.describe()))
         })?;
-        Findings::with(|findings| findings.operations.1 += 1);
+        Findings::with(|findings| findings.operations.completed += 1);
     }
+
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     run_step(operator.converge(), faults_end).await.map_err(|violation| {
         let [first, second] = sides.each_ref().map(Side::describe);
@@ -171,6 +181,7 @@ async fn run_step(step: impl Future<Output = Check>, faults_end: Instant) -> Che
 async fn inject(machines: Machines<Node<Store>>, start: Instant, action: Action) {
     sleep_until(start).await;
     count_action(action.keyword());
+
     let duration = Duration::from_micros(action.duration().unwrap_or(0));
     let (member, fault) = match action {
         Action::Part { a, b, .. } => return machines.cut_off(a, &[b], duration).await,
@@ -183,6 +194,7 @@ async fn inject(machines: Machines<Node<Store>>, start: Instant, action: Action)
         Action::PowerCut { member, .. } => (member, ProcessFault::PowerCut),
         _ => return,
     };
+
     // The operator may have stopped the machine.
     if machines.host(member).try_reserve() {
         machines.disrupt_reserved(member, duration, fault).await;

@@ -15,14 +15,15 @@ use crate::common::random::Random;
 use crate::node_sim::action::{Action, Class};
 use crate::node_sim::context::cluster;
 use crate::node_sim::context::findings::{count_action, has_violation, now, trace_event};
-use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::step::Step;
+use crate::node_sim::plan::{Plan, streams};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::Net;
 use crate::trace::TraceEvent;
 use madsim::task::spawn_local;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,25 +54,27 @@ impl Nemesis {
         members: Rc<Vec<Member>>,
         started: Instant,
     ) -> Self {
-        let random = Rc::new(RefCell::new(Random::new(plan.settings.seed, 7)));
-        let (stay_cut_links, is_operating, transient_faults, disturbed_at) = Default::default();
+        let random = Rc::new(RefCell::new(Random::new(plan.settings.seed, streams::NEMESIS)));
         Self {
             plan,
             net,
             members,
             started,
-            stay_cut_links,
+            stay_cut_links: Rc::default(),
             random,
-            is_operating,
-            transient_faults,
-            disturbed_at,
+            is_operating: Rc::default(),
+            transient_faults: Rc::default(),
+            disturbed_at: Rc::default(),
         }
     }
 
     /// Executes the plan's scheduled actions, except client requests, each in its own task. Returns
     /// when the actions have ended and the fault phase is over.
     pub(crate) async fn run(&self) {
-        let persistent = self.plan.happenings.iter().filter(|(_, it)| it.persistence().is_some());
+        // An outage consists of the faults that begin together and persist until the cluster has
+        // made progress. All other faults are transient.
+        let persistent =
+            self.plan.happenings.iter().filter(|(_, action)| action.persistence().is_some());
         let mut outages: BTreeMap<_, _> = persistent.map(|(time, _)| (*time, Vec::new())).collect();
         let mut tasks = Vec::new();
         for (number, (time, action)) in (1..).zip(self.plan.happenings.clone()) {
@@ -84,10 +87,12 @@ impl Nemesis {
                 _ => tasks.push(spawn_local(self.clone().execute(planned))),
             }
         }
+
         for (time, faults) in outages {
             sleep_until(self.started + Duration::from_micros(time)).await;
             self.run_outage(faults).await;
         }
+
         for task in tasks {
             task.await.expect("no fault panics");
         }
@@ -97,6 +102,7 @@ impl Nemesis {
     /// Executes a transient action at its scheduled time.
     async fn execute(self, planned: Planned) {
         sleep_until(self.started + Duration::from_micros(planned.time)).await;
+
         self.transient_faults.update(|count| count + 1);
         self.clone().inject(planned).await;
         self.transient_faults.update(|count| count - 1);
@@ -108,9 +114,12 @@ impl Nemesis {
         if has_violation() {
             return;
         }
-        let (planned, step) = (&planned, Step::decode(&planned.action));
+
+        let planned = &planned;
+        let step = Step::decode(&planned.action);
         let loses_data = matches!(planned.action, Action::Wipe { .. } | Action::Lie { .. })
             || planned.action.corruption().is_some();
+
         match planned.action.class() {
             _ if matches!(step, Step::CrashPoint { .. }) => self.crash_between_steps(planned).await,
             _ if let Step::StateFault { fault, member } = step => {
@@ -132,7 +141,7 @@ impl Nemesis {
     }
 
     pub(crate) fn member(&self, node: u64) -> Option<&Member> {
-        self.members.iter().find(|it| it.node == node)
+        self.members.iter().find(|member| member.node == node)
     }
 
     /// Returns the leader with the highest term.
@@ -145,6 +154,15 @@ impl Nemesis {
         let mut all: Vec<T> = items.collect();
         let index = self.between(0, u64::try_from(all.len()).expect("small value").checked_sub(1)?);
         Some(all.swap_remove(usize::try_from(index).expect("small value")))
+    }
+
+    /// Returns true with a probability of `1 / count`.
+    pub(crate) fn one_in(&self, count: u64) -> bool {
+        self.random.borrow_mut().one_in(count)
+    }
+
+    fn in_range(&self, range: RangeInclusive<u64>) -> u64 {
+        self.random.borrow_mut().in_range(range)
     }
 
     pub(crate) fn between(&self, low: u64, high: u64) -> u64 {
@@ -164,7 +182,8 @@ struct Planned {
 impl Planned {
     /// Counts the action and records its start in the trace. Skipped actions are never recorded.
     fn record_begin(&self) {
-        let (n, what) = (self.number, self.action.keyword());
+        let n = self.number;
+        let what = self.action.keyword();
         count_action(what);
         trace_event(|| TraceEvent::Begin {
             n,
@@ -177,6 +196,7 @@ impl Planned {
         trace_event(|| TraceEvent::End { n: self.number, what: self.action.keyword() });
     }
 
+    /// Sleeps for the action's duration, and then until its outage, if any, has ended.
     async fn sleep_for_duration(&self) {
         sleep(Duration::from_micros(self.action.duration().unwrap_or(0))).await;
         while self.is_persisting.get() {

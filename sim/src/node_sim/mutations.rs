@@ -45,7 +45,8 @@ impl Bug {
     #[must_use]
     pub fn replay(self, plan: Plan, tracing: Tracing) -> (Outcome, u64) {
         let reached = Arc::new(AtomicU64::new(0));
-        (replay_wrapped(plan, tracing, self.wrapper(&reached)), reached.load(Ordering::Relaxed))
+        let outcome = replay_wrapped(plan, tracing, self.wrapper(&reached));
+        (outcome, reached.load(Ordering::Relaxed))
     }
 
     /// Like [`run`](Self::run), for a plan of the courier simulation.
@@ -60,11 +61,11 @@ impl Bug {
     fn wrapper(self, counter: &Arc<AtomicU64>) -> impl FnOnce(&mut dyn FnMut()) + Send + use<> {
         let counter = Arc::clone(counter);
         move |run: &mut dyn FnMut()| {
-            let reached = match self {
-                Self::Transport(bug) => holm_transport::with_mutation(Some(bug), run).1,
-                Self::Node(bug) => holm_runtime::with_mutation(Some(bug), run).1,
-                Self::Log(bug) => holm_wal::with_mutation(Some(bug), run).1,
-                Self::Core(bug) => holm_raft_core::with_mutation(Some(bug), run).1,
+            let ((), reached) = match self {
+                Self::Transport(bug) => holm_transport::with_mutation(Some(bug), run),
+                Self::Node(bug) => holm_runtime::with_mutation(Some(bug), run),
+                Self::Log(bug) => holm_wal::with_mutation(Some(bug), run),
+                Self::Core(bug) => holm_raft_core::with_mutation(Some(bug), run),
             };
             counter.store(reached, Ordering::Relaxed);
         }

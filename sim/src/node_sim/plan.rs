@@ -4,8 +4,10 @@
 
 mod generate;
 pub(crate) mod limits;
+mod ranges;
 mod sites;
 pub(crate) mod step;
+pub(crate) mod streams;
 pub(crate) mod topologies;
 pub(crate) mod wide_area;
 
@@ -48,6 +50,17 @@ pub struct Place {
     pub rate: u64,
     /// The initial offset of the member's clock, in milliseconds.
     pub ahead: u64,
+}
+
+impl Place {
+    /// The `rate` of a clock without drift.
+    pub(crate) const EXACT_RATE: u64 = 1_000_000;
+
+    /// Converts a duration in microseconds on this member's clock to simulated microseconds.
+    #[must_use]
+    pub const fn to_simulated_micros(&self, micros: u64) -> u64 {
+        micros * Self::EXACT_RATE / self.rate
+    }
 }
 
 /// The quality of a link in one direction.
@@ -177,11 +190,13 @@ impl Plan {
             member.relay = place.relays == 1;
             if Site::of_island(place.island) == Site::Witness { member.witness() } else { member }
         };
+
         let used_islands: BTreeSet<u64> = self.places.iter().map(|place| place.island).collect();
         let closed = self.closed.iter().filter(|(from, to)| {
             from != to && used_islands.contains(from) && used_islands.contains(to)
         });
         let link = |(from, to): &(u64, u64)| Link { from: name(*from), to: name(*to), dial: false };
+
         Topology {
             islands: used_islands.iter().map(|island| Island { name: name(*island) }).collect(),
             members: (1..).zip(&self.places).map(member).collect(),
@@ -229,9 +244,16 @@ impl Plan {
         pairs.filter(|(one, other)| one < other && may_link(*one, *other)).collect()
     }
 
+    /// Returns whether every two members have a direct link, so that none needs a relay.
+    pub(crate) fn is_full_mesh(&self) -> bool {
+        let members = self.settings.members;
+        self.linked_pairs().len() as u64 == members * (members - 1) / 2
+    }
+
     /// Returns whether the members keep their registers, if they have any, in databases.
     pub(crate) fn uses_databases(&self) -> bool {
-        self.settings.mode() == Mode::Within && Random::new(self.settings.seed, 40).one_in(3)
+        self.settings.mode() == Mode::Within
+            && Random::new(self.settings.seed, streams::USES_DATABASES).one_in(3)
     }
 
     /// Returns the topology without public keys.
@@ -265,10 +287,12 @@ impl Schedule for Plan {
     fn without_members_above(&self, members: u64) -> Option<Self> {
         let mut plan = self.clone();
         plan.settings.members = members;
+
         // The founders that keep their logs in memory must remain a minority.
         plan.settings.voters = plan.settings.voters.min(members);
         let minority = plan.founders().saturating_sub(1) / 2;
         plan.settings.in_memory = plan.settings.in_memory.min(minority);
+
         plan.places.truncate(usize::try_from(members).unwrap_or(usize::MAX));
         plan.qualities.retain(|link| link.from <= members && link.to <= members);
         plan.happenings.retain(|(_, action)| !action.involves_member_above(members));

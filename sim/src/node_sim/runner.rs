@@ -13,13 +13,14 @@ use crate::common::schedule::{Mode, shrink};
 use crate::node_sim::checkers::{outcomes, protocol, witness};
 use crate::node_sim::context::conditions::{is_witness, uses_store};
 use crate::node_sim::context::findings::{
-    Findings, count_event, has_violation, record_check, report, report_violation, trace_event,
+    Findings, OperationCounts, count_event, has_violation, record_check, report, report_violation,
+    trace_event,
 };
 use crate::node_sim::context::{
     RunState, cluster, conditions, configurations, findings, wait_until,
 };
 use crate::node_sim::faults::Nemesis;
-use crate::node_sim::plan::Plan;
+use crate::node_sim::plan::{Plan, streams};
 use crate::node_sim::scenarios::{
     address_change, divergence, first_use, idle_expiry, old_cluster, site_failures, stability,
 };
@@ -28,6 +29,7 @@ use crate::node_sim::workloads::{claims, watches};
 use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::{LinkSecurity, Net, RelayFaults};
+use crate::node_sim::world::register::Register;
 use crate::node_sim::{context, workloads};
 use crate::trace::{Place, TraceEvent, VERSION};
 use holm_raft_core::probe;
@@ -49,6 +51,9 @@ const LOOKUP_MILLIS: [u64; 4] = [0, 0, 1_500, 5_000];
 /// The number of readers in the watch workload.
 const MIRRORS: u64 = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The longest tick with which the idle expiry scenario runs.
+const IDLE_EXPIRY_TICK_MICROS_MAX: u64 = 10_000;
 
 /// Generates the plan of a seed and runs it.
 #[must_use]
@@ -95,13 +100,14 @@ pub(crate) fn run_on_new_thread(
             record_check(result);
         });
     });
+
     Outcome {
         seed,
         commits: findings.commit - findings.first_index.unwrap_or(0),
         elections: findings.election.terms(),
         installed: findings.coverage.others.get("snapshots installed").copied().unwrap_or(0),
-        operations: findings.operations.0,
-        answered: findings.operations.1,
+        operations: findings.operations.started,
+        answered: findings.operations.completed,
         stale_leases: findings.stale_leases,
         messages: findings.messages,
         events: findings.iterations,
@@ -125,36 +131,51 @@ fn classify_panic(Violation { says, .. }: Violation) -> Violation {
 fn run_on_current_thread(plan: &Plan) {
     protocol::begin(plan.settings.mode());
     probe::OBSERVER.set(Some(observer::observe));
+
     tracing::subscriber::with_default(Capture, || {
         let settings = &plan.settings;
         let config = madsim::Config::default();
         let mut runtime = Runtime::with_seed_and_config(settings.seed, config);
         let planned = Duration::from_micros(settings.faults_end + 3 * settings.patience);
         runtime.set_time_limit(planned + EXTRA_TIME);
-        runtime.block_on(async {
-            trace_header(plan);
-            let (shared, net) = (Arc::new(plan.clone()), create_network(plan));
-            conditions::choose(plan);
-            let members = Rc::new(Member::create_all(&shared, &net));
-            let observations = Rc::new(Observations::default());
-            findings::until_violation(run_phases(shared, net, &members, &observations)).await;
-            // The store's workload counts its own operations.
-            if !uses_store() {
-                Findings::with(|it| it.operations = observations.history.borrow().counts());
-            }
-            check_disks(plan, &members);
-            site_failures::excuse_documented_limit(plan, &members);
-            Findings::with(|findings| findings.micros = findings::now());
-            Findings::with(|findings| findings.coverage.count_pairs());
-            protocol::count_steps();
-            switch_off(members.iter().map(|member| &member.host)).await;
-        });
+        runtime.block_on(run_plan(plan));
     });
+}
+
+/// Creates the simulated cluster, runs the plan until its end or its first violation, and completes
+/// the findings.
+async fn run_plan(plan: &Plan) {
+    trace_header(plan);
+    let shared = Arc::new(plan.clone());
+    let net = create_network(plan);
+    conditions::choose(plan);
+    let members = Rc::new(Member::create_all(&shared, &net));
+    let observations = Rc::new(Observations::default());
+
+    findings::until_violation(run_phases(shared, net, &members, &observations)).await;
+
+    // The store's workload counts its own operations.
+    if !uses_store() {
+        let (started, completed) = observations.history.borrow().counts();
+        Findings::with(|findings| findings.operations = OperationCounts { started, completed });
+    }
+    check_disks(plan, &members);
+    site_failures::excuse_documented_limit(plan, &members);
+
+    Findings::with(|findings| findings.micros = findings::now());
+    Findings::with(|findings| findings.coverage.count_pairs());
+    protocol::count_steps();
+
+    switch_off(members.iter().map(|member| &member.host)).await;
 }
 
 /// Searches all disks for commands, if the run has a witness.
 fn check_disks(plan: &Plan, members: &[Member]) {
-    for member in members.iter().filter(|_| plan.witness().is_some()) {
+    if plan.witness().is_none() {
+        return;
+    }
+
+    for member in members {
         witness::check_disk(member.node, &member.disk());
     }
 }
@@ -170,26 +191,31 @@ async fn run_phases(
     let settings = &plan.settings;
     old_cluster::prepare(&plan, members).await;
     wait_until_formed(&plan, members).await;
+
     trace_event(|| TraceEvent::Phase { phase: "safety" });
     let started = Instant::now();
     let clients = NodeClient::all(&plan, members, observations, started);
     let spawn = |client: NodeClient| (client.id(), spawn_local(client.run()));
     let clients: Vec<_> = clients.into_iter().map(spawn).collect();
+
     // Start the readers that mirror a replicated table through watches.
     for reader in 0..MIRRORS {
-        let random = Random::new(settings.seed, 2_000_000 + reader);
+        let random = Random::new(settings.seed, streams::MIRROR_BASE + reader);
         spawn_local(watches::follow(Rc::clone(members), Rc::clone(observations), random));
     }
+
     let recovery_timeout = Duration::from_micros(settings.patience);
     let nemesis = Nemesis::new(plan, net, Rc::clone(members), started);
     spawn_local(nemesis.clone().readmit_members());
     spawn_local(nemesis.clone().monitor_state_machines());
     let copies = spawn_local(nemesis.clone().monitor_copies());
     nemesis.run().await;
+
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     nemesis.check_recovery().await;
     observations.stop.set(true);
     wait_for_clients(&clients, recovery_timeout).await;
+
     workloads::check_at_end(&nemesis.plan, &nemesis.net, members).await;
     check_final_state(members, observations).await;
     copies.abort();
@@ -203,6 +229,7 @@ fn create_network(plan: &Plan) -> Net {
     let links = if is_encrypted { LinkSecurity::Encrypted } else { LinkSecurity::Insecure };
     count_event(if is_encrypted { "links sealed" } else { "links insecure" });
     count_event(settings.topology_shape().event_name());
+
     let faults = RelayFaults {
         lose: settings.relays_lose,
         repeat: settings.relays_repeat,
@@ -211,12 +238,13 @@ fn create_network(plan: &Plan) -> Net {
     };
     let topology = plan.layout();
     let quality = |from, to| plan.quality(from, to);
-    let net = Net::new(&topology, quality, (links, faults), settings.seed);
+    let net = Net::new(&topology, quality, links, faults, settings.seed);
     net.make_adversarial();
+
     if plan.is_wide_area() {
         count_event("wide-area runs");
         net.set_lookup_time(Duration::from_millis(
-            Random::new(settings.seed, 42).pick(&LOOKUP_MILLIS),
+            Random::new(settings.seed, streams::LOOKUP_TIME).pick(&LOOKUP_MILLIS),
         ));
     }
     net
@@ -234,10 +262,12 @@ async fn wait_for_clients(clients: &[(u64, JoinHandle<()>)], timeout: Duration) 
 /// Runs the scenarios that end a run, which the seed selects.
 async fn run_closing_scenarios(nemesis: &Nemesis) {
     let Nemesis { plan, members, .. } = nemesis;
+    // Selects one in `period` seeds, of the runs that stay within the fault model.
     let is_selected = |period, phase| {
         plan.settings.mode() == Mode::Within && plan.settings.seed % period == phase
     };
     check_disks(plan, members);
+
     if plan.is_wide_area() {
         claims::clear();
         stability::check(plan, members).await;
@@ -248,10 +278,12 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         }
         return;
     }
+
     // Only the sleeper scenario works without registers.
     if plan.uses_store() {
         return nemesis.run_sleeper_scenario().await;
     }
+
     if is_selected(4, 2) {
         address_change::check(plan, members).await;
     }
@@ -259,9 +291,10 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         first_use::check(nemesis).await;
     }
     // The scenario needs clock entries that are frequent compared with its TTL.
-    if is_selected(1, 0) && plan.settings.tick <= 10_000 {
+    if is_selected(1, 0) && plan.settings.tick <= IDLE_EXPIRY_TICK_MICROS_MAX {
         idle_expiry::check(members).await;
     }
+
     claims::clear();
     if is_selected(3, 0) {
         nemesis.fail_while_tolerated().await;
@@ -269,6 +302,7 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     if plan.witness().is_some() {
         nemesis.fail_sites_in_turn().await;
     }
+
     if is_selected(if plan.witness().is_some() { 2 } else { 4 }, 1) {
         divergence::check(nemesis).await;
     } else {
@@ -306,23 +340,8 @@ async fn wait_until_formed(plan: &Plan, members: &[Member]) {
 /// Checks at the end of a run that the client history is linearizable, that every member applied
 /// each command exactly once, and that no frame was duplicated except by a faulty relay.
 async fn check_final_state(members: &[Member], observations: &Observations) {
-    record_check(observations.history.borrow().check());
-    // The history that includes lease reads is recorded only if clocks exceed the drift bound.
-    // Stale reads in that history are counted, and are no violation.
-    let (lease_check, already_failed) =
-        (observations.history_with_leases.borrow().check(), has_violation());
-    if lease_check.is_err() && !already_failed {
-        Findings::with(|findings| findings.stale_leases += 1);
-        count_event("stale lease reads");
-        Excuse::ClockDrift.count();
-    }
-    let (operations, answered) = observations.history.borrow().counts();
-    if operations > 0 && answered == 0 {
-        report_violation("progress", "no client ever got a response".to_owned());
-    }
-    if let Some(member) = cluster::find_false_stop() {
-        report!("expected errors", "member {member} responded that it had stopped, but never did");
-    }
+    check_responses(observations);
+
     let mut repeated = 0;
     let configuration = configurations::latest_committed();
     let has_state = |node| configuration.member(node).is_some() && !is_witness(node);
@@ -333,34 +352,18 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
         };
         let caught_up = node.read(|_| ()).await.is_ok();
         let state = node.read_local(|register| register.clone()).await;
-        let (true, Ok(ReadResult { value: state, .. })) = (caught_up, state) else {
+        let Some(ReadResult { value: state, .. }) = state.ok().filter(|_| caught_up) else {
             return report!("liveness", "member {} serves no read", member.node);
         };
+
         old_cluster::check_import(member.node, &state);
-        // Expect all acknowledged commands, plus any number of the commands whose outcome is
-        // unknown.
-        let (tracked, uncertain) = outcomes::tracked_counts();
-        let (count, applied) = (observations.completed_count() + tracked, state.applied());
-        let expected = count..=count + observations.uncertain() + uncertain;
-        if !expected.contains(&applied) {
-            let (node, low, high) = (member.node, expected.start(), expected.end());
-            let message = format!("member {node} applied {applied} commands, not {low} to {high}");
-            report_violation("exactly once", message);
-        }
-        for (register, sum) in observations.expected_sums() {
-            let actual = state.value(register);
-            if actual != sum {
-                report!(
-                    "exactly once",
-                    "member {} has a sum of {actual} in key {register}, not {sum}",
-                    member.node
-                );
-            }
-        }
+        check_exactly_once(member, &state, observations);
+
         // `lost` counts the frames that the member discarded, by reason.
         let peers = member.status().into_iter().flat_map(|status| status.members);
         repeated += peers.filter_map(|peer| peer.lost.get("repeated").copied()).sum::<u64>();
     }
+
     // A delayed frame may be too old for the replay window, in which case it also counts as
     // repeated.
     let injected = findings::event_count("frames that a relay repeated")
@@ -369,5 +372,56 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
         let message =
             format!("{repeated} frames were repeated, but relays only repeated {injected}");
         report_violation("frames are forwarded once", message);
+    }
+}
+
+/// Checks that the clients got responses, and that those were linearizable and true.
+fn check_responses(observations: &Observations) {
+    record_check(observations.history.borrow().check());
+
+    // The history that includes lease reads is recorded only if clocks exceed the drift bound.
+    // Stale reads in that history are counted, and are no violation.
+    let lease_check = observations.history_with_leases.borrow().check();
+    let already_failed = has_violation();
+    if lease_check.is_err() && !already_failed {
+        Findings::with(|findings| findings.stale_leases += 1);
+        count_event("stale lease reads");
+        Excuse::ClockDrift.count();
+    }
+
+    let (operations, answered) = observations.history.borrow().counts();
+    if operations > 0 && answered == 0 {
+        report_violation("progress", "no client ever got a response".to_owned());
+    }
+    if let Some(member) = cluster::find_false_stop() {
+        report!("expected errors", "member {member} responded that it had stopped, but never did");
+    }
+}
+
+/// Checks that a member's final state includes each acknowledged command exactly once.
+fn check_exactly_once(member: &Member, state: &Register, observations: &Observations) {
+    // Expect all acknowledged commands, plus any number of the commands whose outcome is
+    // unknown.
+    let (tracked, uncertain) = outcomes::tracked_counts();
+    let count = observations.completed_count() + tracked;
+    let applied = state.applied();
+    let expected = count..=count + observations.uncertain() + uncertain;
+    if !expected.contains(&applied) {
+        let node = member.node;
+        let low = expected.start();
+        let high = expected.end();
+        let message = format!("member {node} applied {applied} commands, not {low} to {high}");
+        report_violation("exactly once", message);
+    }
+
+    for (register, sum) in observations.expected_sums() {
+        let actual = state.value(register);
+        if actual != sum {
+            report!(
+                "exactly once",
+                "member {} has a sum of {actual} in key {register}, not {sum}",
+                member.node
+            );
+        }
     }
 }

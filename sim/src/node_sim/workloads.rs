@@ -35,6 +35,7 @@ impl NodeClient {
     /// `number` is the position of the request in the client's schedule.
     async fn perform(&self, number: u64, action: &Action, session: &mut Option<ClientSession>) {
         count_action(action.keyword());
+
         let write = |change| self.write_with_retries(number, action.into(), change);
         match *action {
             Action::Put { value, .. } => write(Change::Put(value)).await,
@@ -48,7 +49,7 @@ impl NodeClient {
             Action::Issue { ticket, millis, at, .. } => self.issue(ticket, millis, at).await,
             Action::Present { ticket, at, .. } => self.present(ticket, at).await,
             Action::Claim { key, millis, at, lasting, .. } => {
-                let claim = self.claim(number, (key, millis), at, lasting);
+                let claim = self.claim(number, key, millis, at, lasting);
                 tokio::join!(claim, self.lead(number, at, lasting));
             }
             Action::Browse { at, .. } => self.update_session(at).await,
@@ -94,12 +95,14 @@ pub(crate) async fn check_at_end(plan: &Plan, net: &Net, members: &[Member]) {
         if uses_store() {
             return store::check_at_end(members).await;
         }
+
         upgrades::check_at_end(members).await;
         proposals::check_at_end(members).await;
         proposals::check_disconnection(net, members).await;
         claims::check_at_end(members).await;
         tokens::check_at_end(members).await;
     };
+
     let seed = plan.settings.seed;
     tokio::join!(biased; backups::check_at_end(seed), lifetimes::check(seed), services);
 }

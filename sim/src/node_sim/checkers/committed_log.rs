@@ -32,31 +32,37 @@ impl RunState for Log {}
 
 /// Records or checks an entry that a member passes to its applier.
 pub(crate) fn record(member: u64, Entry { id, data, .. }: &Entry) {
-    let (index, term, checksum) = (id.index.0, id.term.0, crc32fast::hash(data));
     // The witness's entries have no commands.
     if is_witness(member) {
-        return check(member, "commits", (index, term), None);
+        return check(member, "commits", *id, None);
     }
-    let entry = Committed { term, checksum, member };
-    Log::with(|Log(entries)| _ = entries.entry(index).or_insert(entry));
-    check(member, "commits", (index, term), Some(checksum));
+
+    let checksum = crc32fast::hash(data);
+    let entry = Committed { term: id.term.0, checksum, member };
+    Log::with(|Log(entries)| {
+        entries.entry(id.index.0).or_insert(entry);
+    });
+    check(member, "commits", *id, Some(checksum));
 }
 
 /// Checks the disk of a member that has just started with this status.
 pub(crate) fn check_disk(status: &Status, disk: &SimDisk) {
-    let (member, commit) = (status.node, status.commit);
+    let member = status.node;
+    let commit = status.commit;
     let options = Options { segment_bytes: Options::SEGMENT_BYTES_MIN };
+
     // Opening a log may write to it, so read a copy. Other checkers cover a disk that has faults.
     let copy = SimDisk::new(0, SimDisk::inline_runner());
     let copied = copy_files(disk).and_then(|files| restore_files(&copy, &files));
-    let (Ok(()), Ok((wal, _)), Ok((_, snapshot, _))) =
-        (copied, Wal::open(copy.attach(), options), Snapshots::open(copy.attach()))
-    else {
-        return;
-    };
-    let numbers = |id: EntryId| (id.index.0, id.term.0);
+    let opened_log = Wal::open(copy.attach(), options);
+    let opened_snapshots = Snapshots::open(copy.attach());
+    let Ok(()) = copied else { return };
+    let Ok((wal, _)) = opened_log else { return };
+    let Ok((_, snapshot, _)) = opened_snapshots else { return };
+
     if let Some(snapshot) = snapshot {
-        check(member, "restarts with a snapshot that ends at", numbers(snapshot.meta.last), None);
+        check(member, "restarts with a snapshot that ends at", snapshot.meta.last, None);
+
         // After a crash during an installation, the member discards the log that the snapshot has
         // superseded, and only then replaces it on the disk.
         let EntryId { term, index } = snapshot.meta.last;
@@ -64,16 +70,22 @@ pub(crate) fn check_disk(status: &Status, disk: &SimDisk) {
             return count_event("restarts with a superseded log");
         }
     }
+
     for index in wal.start().id.index.0 + 1..=commit.min(wal.last().index.0) {
         let Ok(entry) = wal.entry(Index(index)) else { return };
         let checksum = (!is_witness(member)).then(|| crc32fast::hash(&entry.data));
-        check(member, "restarts with the committed", numbers(entry.id), checksum);
+        check(member, "restarts with the committed", entry.id, checksum);
     }
     count_event("committed prefixes checked");
 }
 
-fn check(member: u64, verb: &str, (index, term): (u64, u64), checksum: Option<u32>) {
+/// Compares a member's entry with the one that was first committed at its index. `verb` says in the
+/// violation what the member does with the entry.
+fn check(member: u64, verb: &str, id: EntryId, checksum: Option<u32>) {
+    let index = id.index.0;
+    let term = id.term.0;
     let Some(first) = Log::with(|Log(entries)| entries.get(&index).copied()) else { return };
+
     let other = if term != first.term {
         format!("one of term {}", first.term)
     } else if checksum.is_some_and(|checksum| checksum != first.checksum) {
@@ -81,6 +93,7 @@ fn check(member: u64, verb: &str, (index, term): (u64, u64), checksum: Option<u3
     } else {
         return;
     };
+
     let subject = format!("member {member} {verb} entry {index} of term {term}");
     report!(NAME, "{subject}, but member {} committed {other}", first.member);
 }

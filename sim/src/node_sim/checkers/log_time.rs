@@ -17,10 +17,13 @@ use std::time::Duration;
 const FOLLOWS_CLOCK: &str = "log time follows the leader's clock";
 const CLOCK_ENTRIES: &str = "an idle leader advances log time";
 
+/// An idle leader appends an entry after this time, or after [`CLOCK_ENTRY_TICKS`] if longer.
+const CLOCK_ENTRY_INTERVAL: Duration = Duration::from_millis(200);
+const CLOCK_ENTRY_TICKS: u32 = 20;
+
 #[derive(Default)]
 struct Times {
-    /// The clock and the tick of each member, and the reading at its latest iteration as leader.
-    clocks: BTreeMap<u64, (Arc<dyn Clock>, Duration, u64)>,
+    clocks: BTreeMap<u64, MemberClock>,
     /// The leader's clock readings before and after each append, by the last appended entry.
     appended: BTreeMap<EntryId, [u64; 2]>,
     /// The id and the log time of each committed entry.
@@ -29,40 +32,61 @@ struct Times {
     offset: Option<[i128; 2]>,
     /// The log time that must be reached without any request.
     due_ms: u64,
-    /// The latest entry that a leader has applied as its last, and the simulated time of that.
-    idle_since: (EntryId, u64),
+    /// The latest entry that a leader has applied as its last.
+    idle_entry: EntryId,
+    /// The simulated time since which the leader has been idle at `idle_entry`.
+    idle_since_micros: u64,
+}
+
+struct MemberClock {
+    clock: Arc<dyn Clock>,
+    tick: Duration,
+    /// The reading at the member's latest iteration as leader.
+    reading: u64,
 }
 
 impl RunState for Times {}
 
 pub(crate) fn record_start(node: u64, clock: Arc<dyn Clock>, tick: Duration) {
-    Times::with(|times| times.clocks.insert(node, (clock, tick, 0)));
+    Times::with(|times| times.clocks.insert(node, MemberClock { clock, tick, reading: 0 }));
 }
 
 /// Requires clock entries until `ttl` after the entry `index`. The TTL must be at most 2 s, and the
 /// leaders must have no faults but crashes.
 pub(crate) fn expect_expiry(index: Index, ttl: Duration) {
     let due_ms = time_at(index.0) + u64::try_from(ttl.as_millis()).expect("the TTL is short");
-    Times::with(|times| (times.due_ms, times.idle_since.1) = (due_ms, now()));
+    Times::with(|times| {
+        times.due_ms = due_ms;
+        times.idle_since_micros = now();
+    });
 }
 
+/// Records a leader's clock after an iteration of its driver, and checks that the leader does not
+/// stay idle while an expiry is near.
 pub(crate) fn record_iteration(node: u64, status: &StatusSummary, applied: Index) {
     if status.role != "leader" {
         return;
     }
+
     Times::with(|times| {
-        let (clock, tick, reading) = times.clocks.get_mut(&node).expect("the member has started");
+        let MemberClock { clock, tick, reading } =
+            times.clocks.get_mut(&node).expect("the member has started");
         let before = std::mem::replace(reading, clock.now());
         times.appended.entry(status.last).or_insert([before, *reading]);
-        if applied < status.last.index || status.last < times.idle_since.0 {
+
+        if applied < status.last.index || status.last < times.idle_entry {
             return;
         }
-        times.idle_since =
-            if status.last == times.idle_since.0 { times.idle_since } else { (status.last, now()) };
-        let idle = Duration::from_micros(now() - times.idle_since.1);
+        if status.last != times.idle_entry {
+            times.idle_entry = status.last;
+            times.idle_since_micros = now();
+        }
+        let idle = Duration::from_micros(now() - times.idle_since_micros);
+
         // The clock may run 10% slow, and the leader acts at its next tick.
-        let limit = (Duration::from_millis(200) * 10 / 9).max(*tick * 20) + *tick * 2;
-        let is_over = || times.committed.get(&applied.0).is_none_or(|it| it.1 >= times.due_ms);
+        let limit = (CLOCK_ENTRY_INTERVAL * 10 / 9).max(*tick * CLOCK_ENTRY_TICKS) + *tick * 2;
+        let is_over =
+            || times.committed.get(&applied.0).is_none_or(|(_, time)| *time >= times.due_ms);
         ensure(idle <= limit || is_over(), CLOCK_ENTRIES, || {
             format!("member {node} has appended nothing for {idle:?}, although an expiry is near")
         });
@@ -72,6 +96,7 @@ pub(crate) fn record_iteration(node: u64, status: &StatusSummary, applied: Index
 /// Checks the next committed entry.
 pub(crate) fn record_committed(&Entry { id, time, kind, .. }: &Entry) {
     Times::with(|times| {
+        // A new leader continues from the previous entry's time, with a clock of its own.
         let previous = times.committed.values().next_back();
         if let Some((_, before)) = previous.filter(|(previous, _)| previous.term < id.term) {
             ensure(time.0 == *before, FOLLOWS_CLOCK, || {
@@ -80,11 +105,18 @@ pub(crate) fn record_committed(&Entry { id, time, kind, .. }: &Entry) {
             times.offset = None;
         }
         times.committed.insert(id.index.0, (id, time.0));
+
+        // Each command narrows the possible offsets between log time and the leader's clock. One
+        // offset must fit all commands of the term.
         let append = times.appended.range(id..).next().filter(|(last, _)| last.term == id.term);
-        if let (Some((_, readings)), EntryKind::Command) = (append, kind) {
+        if kind == EntryKind::Command
+            && let Some((_, readings)) = append
+        {
             let [high, low] = readings.map(|reading| i128::from(time.0) - i128::from(reading));
             let [min, max] = times.offset.get_or_insert([low, high]);
-            (*min, *max) = (low.max(*min), high.min(*max));
+            *min = low.max(*min);
+            *max = high.min(*max);
+
             let error = *min - *max;
             ensure(error <= 0, FOLLOWS_CLOCK, || {
                 format!("by entry {id}, log time and the leader's clock differ by {error} ms")

@@ -16,7 +16,11 @@ pub(crate) const REPLY_MATCHES: &str = "a reply belongs to its command";
 pub(crate) const NO_EFFECT: &str = "a failed proposal has no effect";
 
 /// A command's client and sequence number.
-pub(crate) type CommandId = (u64, u64);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CommandId {
+    pub(crate) client: u64,
+    pub(crate) number: u64,
+}
 
 #[derive(Default)]
 struct Outcomes {
@@ -88,9 +92,11 @@ pub(crate) fn is_applied(id: CommandId) -> bool {
 /// Checks the result of a command's only proposal.
 pub(crate) fn check_result(
     member: u64,
-    id @ (client, number): CommandId,
+    id: CommandId,
     result: &Result<Applied<u64>, impl ProposalError>,
 ) {
+    let CommandId { client, number } = id;
+
     Outcomes::with(|outcomes| match (result, outcomes.applied.get(&id)) {
         (Ok(actual), expected) if expected == Some(actual) => {}
         (Ok(actual), expected) => {
@@ -134,7 +140,9 @@ pub(crate) async fn track_batch(
     if let [first, .., last] = commands {
         Outcomes::with(|outcomes| outcomes.batches.push([*first, *last]));
     }
+
     let result = count_outcome(commands.len() as u64, proposal).await;
+
     for (position, command) in commands.iter().enumerate() {
         // A missing reply is reported as a wrong one.
         let single = |batch: Applied<Vec<u64>>| {
@@ -156,9 +164,14 @@ async fn count_outcome<R, E: ProposalError>(
     // Count the outcome as unknown first, because this future may be dropped while it waits.
     Outcomes::with(|outcomes| outcomes.uncertain_count += count);
     let result = proposal.await;
+
     Outcomes::with(|outcomes| {
-        outcomes.uncertain_count -= count * u64::from(!result.as_ref().is_err_and(E::is_uncertain));
-        outcomes.acknowledged_count += count * u64::from(result.is_ok());
+        if !result.as_ref().is_err_and(E::is_uncertain) {
+            outcomes.uncertain_count -= count;
+        }
+        if result.is_ok() {
+            outcomes.acknowledged_count += count;
+        }
     });
     result
 }
@@ -167,7 +180,7 @@ async fn count_outcome<R, E: ProposalError>(
 pub(crate) fn check_batches(has_applied: impl Fn(CommandId) -> bool) {
     let is_partial = |[first, last]: &[CommandId; 2]| has_applied(*first) != has_applied(*last);
     let partial = Outcomes::with(|outcomes| outcomes.batches.iter().copied().find(is_partial));
-    if let Some([(client, first), (_, last)]) = partial {
+    if let Some([CommandId { client, number: first }, CommandId { number: last, .. }]) = partial {
         let message = format!("a state has a part of client {client}'s commands {first} to {last}");
         report_violation("a batch is atomic", message);
     }
@@ -185,8 +198,12 @@ pub(crate) fn describe(applied: &Applied<u64>) -> String {
 }
 
 impl Outcomes {
-    fn check_no_effect(&self, id @ (client, number): CommandId) {
-        if let (Some(failure), Some(applied)) = (self.failed.get(&id), self.applied.get(&id)) {
+    /// Reports a violation if a command was applied despite an error that rules out an effect.
+    fn check_no_effect(&self, id: CommandId) {
+        if let Some(failure) = self.failed.get(&id)
+            && let Some(applied) = self.applied.get(&id)
+        {
+            let CommandId { client, number } = id;
             report!(
                 NO_EFFECT,
                 "command {number} of client {client} was applied at index {}, although {failure}",

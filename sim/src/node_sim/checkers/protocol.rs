@@ -12,12 +12,14 @@ const DRIFT: u64 = 100;
 
 impl RunState for Protocol {}
 
+/// Creates the checkers of a run with this fault mode.
 pub(crate) fn begin(mode: Mode) {
     let exceeds_drift = mode == Mode::BeyondDrift;
     let run = Assumptions { world: World::Node, drift: DRIFT, exceeds_drift, implicit_promise: 0 };
     Protocol::with(|protocol| *protocol = Protocol::new(run));
 }
 
+/// Passes a probe to the checkers, and records their first violation.
 pub(crate) fn observe(probe: Probe<'_>) {
     let violation = Protocol::with(|protocol| {
         let has_failed = protocol.violation.is_some();
@@ -25,6 +27,7 @@ pub(crate) fn observe(probe: Probe<'_>) {
         protocol.observe(probe);
         protocol.violation.as_ref().filter(|_| !has_failed).cloned()
     });
+
     if let Some(violation) = violation {
         // Unlike the other checkers, these allow for reverted disks.
         Findings::with(|findings| findings.is_suspended = false);
@@ -46,5 +49,7 @@ pub(crate) fn last_lost(node: u64) -> (u64, u64) {
 }
 
 pub(crate) fn count_steps() {
-    Findings::with(|findings| Protocol::with(|it| it.count_steps(&mut findings.coverage)));
+    Findings::with(|findings| {
+        Protocol::with(|protocol| protocol.count_steps(&mut findings.coverage))
+    });
 }

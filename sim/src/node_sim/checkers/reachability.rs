@@ -30,12 +30,14 @@ impl Reachability {
     ) -> Self {
         let members = || topology.members.iter().filter(|member| is_member(member.id));
         let links = links.filter(|(one, other)| is_member(*one) && is_member(*other));
+
         let empty = members().map(|member| (member.id, BTreeSet::new()));
         let mut adjacency: BTreeMap<u64, BTreeSet<u64>> = empty.collect();
         for (one, other) in links {
             adjacency.entry(one).or_default().insert(other);
             adjacency.entry(other).or_default().insert(one);
         }
+
         let relays = members().filter(|member| member.relay).map(|member| member.id);
         Self { links: adjacency, relays: relays.collect() }
     }
@@ -51,9 +53,11 @@ impl Reachability {
         if self.links[&from].contains(&to) {
             return Route::Direct;
         }
+
         let neighbours = self.links[&from].iter().copied();
         let distances = neighbours.filter_map(|next| Some((self.distance(next, to, from)?, next)));
         let distances: Vec<(usize, u64)> = distances.collect();
+
         let Some((min_hops, _)) = distances.iter().min() else { return Route::None };
         Route::Via(
             distances.iter().filter(|(hops, _)| hops == min_hops).map(|(_, next)| *next).collect(),
@@ -84,6 +88,7 @@ impl Reachability {
     pub(crate) fn quorum(&self, voters: &[u64]) -> Option<BTreeSet<u64>> {
         let members: Vec<u64> = self.links.keys().copied().collect();
         let reaches = |one: u64, other: u64| one == other || self.route(one, other) != Route::None;
+
         // Grow a set greedily from each member.
         let sets = members.iter().map(|start| {
             let mut set: BTreeSet<u64> = BTreeSet::from([*start]);
@@ -95,6 +100,7 @@ impl Reachability {
             set
         });
         let largest = sets.max_by_key(BTreeSet::len)?;
+
         let is_disconnected = |one: &u64| largest.iter().all(|other| !reaches(*one, *other));
         let are_outsiders_disconnected =
             members.iter().filter(|node| !largest.contains(node)).all(is_disconnected);

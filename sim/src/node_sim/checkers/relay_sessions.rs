@@ -26,13 +26,13 @@ impl RunState for SessionLog {}
 
 /// Checks that a relayed frame that `member` decrypted is not a duplicate, and does not come from a
 /// superseded boot of its source.
-pub(crate) fn check_accepted(member: u64, (source, boot_id): (u64, u64), frame: (u64, u64)) {
-    let (exchange, number) = frame;
+pub(crate) fn check_accepted(member: u64, source: u64, boot_id: u64, exchange: u64, number: u64) {
     let (is_duplicate, superseded) = SessionLog::with(|sessions| {
         let is_duplicate = !sessions.accepted.insert((member, source, exchange, number));
         (is_duplicate, sessions.superseded.contains(&(member, source, boot_id)))
     });
     count_event("relayed frames taken");
+
     if is_duplicate {
         report!(NO_REPLAY, "member {member} accepts frame {number} of member {source} again");
     }
@@ -61,9 +61,13 @@ pub(crate) fn record_start(boot_id: u64) {
 pub(crate) fn record_reachable(member: u64, peer: u64, boot_id: u64) {
     SessionLog::with(|sessions| {
         let previous = sessions.current_boots.insert((member, peer), boot_id);
+
         let position = |id| sessions.boots.iter().position(|boot| *boot == id);
-        let earlier = previous.filter(|previous| position(*previous) < position(boot_id));
-        sessions.superseded.extend(earlier.map(|earlier| (member, peer, earlier)));
+        if let Some(previous) = previous
+            && position(previous) < position(boot_id)
+        {
+            sessions.superseded.insert((member, peer, previous));
+        }
         sessions.superseded.remove(&(member, peer, boot_id));
     });
 }

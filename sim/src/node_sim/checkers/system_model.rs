@@ -7,9 +7,26 @@ use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{Findings, ensure};
 use holm_raft_core::{Configuration, Entry, EntryKind, Index, NodeId, limit};
 use holm_runtime::members::Change;
+use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 const CHANGES: &str = "a returned change is committed";
+
+// The header of a system command: the envelope, followed by the command's version.
+const HEADER_BYTES: usize = 20;
+const ENVELOPE_V2: u8 = 2;
+const SYSTEM: u8 = 1;
+const IDEMPOTENT: u8 = 4;
+const COMMAND_V1: u8 = 1;
+
+// A system command begins with the tag of its table, and that of its operation.
+const TICKETS: u8 = 1;
+const ISSUE: u8 = 0;
+const CONSUME: u8 = 1;
+const CLAIMS: u8 = 4;
+const ACQUIRE: u8 = 0;
+const RENEW: u8 = 1;
+const RELEASE: u8 = 2;
 
 /// The history of the system state. All times are log times in milliseconds.
 #[derive(Default)]
@@ -27,10 +44,24 @@ impl RunState for SystemModel {}
 
 pub(crate) struct Grant {
     pub(crate) key: Vec<u8>,
-    /// The member, and its id for the claim.
-    holder: (u64, u64),
+    holder: Holder,
     /// The expiry after each entry that granted, renewed or released the claim.
     pub(crate) expiries: BTreeMap<u64, u64>,
+}
+
+#[derive(PartialEq, Eq, Deserialize)]
+struct Holder {
+    member: u64,
+    /// The member's id for the claim.
+    claim_id: u64,
+}
+
+/// The command that claims a key, with its fields in the order of their encoding.
+#[derive(Deserialize)]
+struct ClaimRequest {
+    key: Vec<u8>,
+    holder: Holder,
+    duration: u64,
 }
 
 #[derive(Default)]
@@ -60,10 +91,13 @@ pub(crate) fn record_committed(member: u64, entry: &Entry) {
     if is_witness(member) || entry.id.index.0 <= log_time::last_index() {
         return;
     }
+
     log_time::record_committed(entry);
-    SystemModel::with(|model| match (entry.kind, entry.data.split_at_checked(20)) {
-        // The envelope of an idempotent system command, and the command's version.
-        (EntryKind::Command, Some(([2, 1, 4, .., 1], command))) => {
+    SystemModel::with(|model| match (entry.kind, entry.data.split_at_checked(HEADER_BYTES)) {
+        (
+            EntryKind::Command,
+            Some(([ENVELOPE_V2, SYSTEM, IDEMPOTENT, .., COMMAND_V1], command)),
+        ) => {
             model.apply(entry.id.index.0, entry.time.0, command).expect("the command is valid");
         }
         (EntryKind::Configuration, _) => {
@@ -88,6 +122,7 @@ pub(crate) fn check_change(change: &Change, index: Index) {
         }
     };
     let holds = SystemModel::with(|model| model.configurations.get(&index).map(is_included));
+
     // A leader commits an entry before applying it if its own disk is slow.
     let is_unapplied = || {
         (log_time::last_index() + 1..=Findings::with(|findings| findings.commit)).contains(&index.0)
@@ -98,14 +133,18 @@ pub(crate) fn check_change(change: &Change, index: Index) {
 }
 
 impl SystemModel {
+    /// Applies the encoded system command of the entry `index`, whose log time is `now`.
     fn apply(&mut self, index: u64, now: u64, command: &[u8]) -> postcard::Result<()> {
         use postcard::from_bytes;
+
         match command {
-            [1, 0, issue @ ..] => {
+            [TICKETS, ISSUE, issue @ ..] => {
                 let (hash, _, payload, [ttl, retention, void_after]): (_, &[u8], _, [u64; 3]) =
                     from_bytes(issue)?;
+
                 // A call that outlasts its own ticket issues it again.
-                if now < void_after && self.tickets.get(&hash).is_none_or(|it| it.kept_until <= now)
+                if now < void_after
+                    && self.tickets.get(&hash).is_none_or(|ticket| ticket.kept_until <= now)
                 {
                     let kept_until = void_after.max(now + ttl + retention);
                     self.tickets.insert(
@@ -114,29 +153,38 @@ impl SystemModel {
                     );
                 }
             }
-            [1, 1, consume @ ..] => {
+            [TICKETS, CONSUME, consume @ ..] => {
                 let (hash, _, consumer): (_, &[u8], _) = from_bytes(consume)?;
                 self.tickets.entry(hash).or_default().first_use.get_or_insert((now, consumer));
             }
-            [4, 0, claim @ ..] => self.claim(index, now, from_bytes(claim)?),
-            [4, 1, renewal @ ..] => {
+            [CLAIMS, ACQUIRE, claim @ ..] => self.claim(index, now, from_bytes(claim)?),
+            [CLAIMS, RENEW, renewal @ ..] => {
                 let (_, token, duration): (&[u8], u64, u64) = from_bytes(renewal)?;
                 self.update(token, index, |remaining| now + remaining.max(duration));
             }
-            [4, 2, release @ ..] => self.update(from_bytes::<(&[u8], _)>(release)?.1, index, |_| 0),
+            [CLAIMS, RELEASE, release @ ..] => {
+                let (_, token): (&[u8], u64) = from_bytes(release)?;
+                self.update(token, index, |_| 0);
+            }
             _ => {}
         }
         Ok(())
     }
 
-    fn claim(&mut self, index: u64, now: u64, (key, holder, duration): (Vec<u8>, (u64, u64), u64)) {
+    /// Grants a free key, extends the claim of the key's holder, or records a refusal.
+    fn claim(&mut self, index: u64, now: u64, request: ClaimRequest) {
+        let ClaimRequest { key, holder, duration } = request;
         let grants = self.grants.iter();
-        let valid = grants.filter_map(|(token, it)| Some((*token, it, it.remaining_at(index)?)));
+        let valid =
+            grants.filter_map(|(token, grant)| Some((*token, grant, grant.remaining_at(index)?)));
+
         match valid.clone().find(|(_, grant, _)| grant.key == key) {
             Some((token, grant, _)) if grant.holder == holder => {
                 self.update(token, index, |remaining| now + remaining.max(duration));
             }
-            Some((token, grant, left)) => _ = self.refusals.insert((grant.holder.0, token, left)),
+            Some((token, grant, left)) => {
+                self.refusals.insert((grant.holder.member, token, left));
+            }
             None if valid.count() >= limit::value("claims_max", 100_000) => {}
             None => {
                 let expiries = [(index, now + duration)].into();

@@ -13,8 +13,10 @@ use holm_wal::SimDisk;
 const NO_DATA: &str = "witness receives no data";
 const RESPONDS: &str = "witness only responds";
 
+/// The byte with which clients pad their commands.
+pub(crate) const PADDING_BYTE: u8 = 7;
 /// Parts of the clients' commands: the padding, and the text of idempotency keys.
-pub(crate) const MARKERS: [&[u8]; 2] = [&[7; 12], b" command "];
+pub(crate) const MARKERS: [&[u8]; 2] = [&[PADDING_BYTE; 12], b" command "];
 
 fn has_marker(bytes: &[u8]) -> bool {
     MARKERS.iter().any(|marker| bytes.windows(marker.len()).any(|window| window == *marker))
@@ -25,7 +27,9 @@ pub(crate) fn check_received(message: &Message) {
     match &message.body {
         Body::Append { entries, .. } => {
             let commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
-            commands.for_each(|entry| check_payload("command", &entry.data, |_| true));
+            for entry in commands {
+                check_payload("command", &entry.data, |_| true);
+            }
         }
         Body::Propose { data, .. } => check_payload("command", data, |_| true),
         // A witness's snapshot holds only a format version.
@@ -38,6 +42,7 @@ pub(crate) fn check_control(bytes: &[u8]) {
     check_payload("control message", bytes, has_marker);
 }
 
+/// Reports a violation if `is_data` finds application data in a payload that the witness received.
 fn check_payload(kind: &str, bytes: &[u8], is_data: fn(&[u8]) -> bool) {
     if is_data(bytes) {
         report!(NO_DATA, "the witness receives a {kind} of {} bytes", bytes.len());

@@ -9,6 +9,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use tokio::sync::Notify;
 
+/// The time after which the trace shows an undelivered message as lost.
+const LOST_AFTER_MICROS: u64 = 1_000_000;
+
 /// The tasks that wait for a member to enter a new term, by member.
 type TermWaiters = BTreeMap<u64, Rc<Notify>>;
 
@@ -43,9 +46,11 @@ fn message_key(Message { from, to, term, body }: &Message) -> Option<String> {
     is_traced.then(|| format!("{} {} {} {term} {body}", from.node, to.node, body.name()))
 }
 
+/// Records whether a member's core reports redundancy, and how much of its log is durable.
 pub(crate) fn record_redundancy(member: u64, raft: &Raft) {
     let is_redundant = raft.witness_status().is_some_and(|status| status.is_redundant);
     let is_redundant = is_redundant || raft.configuration().witness().is_none();
+
     ClusterState::with(|cluster| {
         cluster.redundant.insert(member, is_redundant);
         let durable = cluster.durable_max.entry(member).or_default();
@@ -58,30 +63,41 @@ pub(crate) fn is_redundant(leader: u64) -> bool {
     ClusterState::with(|cluster| cluster.redundant.get(&leader) == Some(&true))
 }
 
+/// Returns whether a member's log has ever been durable up to `index`.
 pub(crate) fn was_durable(member: u64, index: u64) -> bool {
     ClusterState::with(|cluster| cluster.durable_max.get(&member) >= Some(&index))
 }
 
+/// Traces a message, and remembers its line so that the arrival can be matched with it.
 pub(crate) fn record_sent(message: &Message) {
     let Some(key) = message_key(message) else { return };
+
     let line_index = Findings::with(|findings| findings.trace.lines().len());
     let id = ClusterState::with(|cluster| {
         cluster.sent += 1;
         cluster.in_flight.entry(key).or_default().push_back((line_index, cluster.sent));
         cluster.sent
     });
-    let (from, to, term) = (message.from.node.0, message.to.node.0, message.term.0);
-    // The delivery time `due` is set when the message arrives.
-    let (kind, says, due) = (message.body.name(), message.body.to_string(), findings::now());
+
+    let from = message.from.node.0;
+    let to = message.to.node.0;
+    let term = message.term.0;
+    let kind = message.body.name();
+    let says = message.body.to_string();
+    let due = findings::now();
+
+    // The delivery time `due` is corrected when the message arrives.
     trace_event(|| TraceEvent::Sent { id, kind, from, to, term, via: Vec::new(), due, says });
 }
 
+/// Counts a message that has arrived, and traces its delivery.
 pub(crate) fn record_received(message: &Message) {
     let role = ClusterState::with(|cluster| Some(cluster.states.get(&message.to.node.0)?.role));
     Findings::with(|findings| {
         findings.messages += 1;
         findings.coverage.count_message(role.unwrap_or("follower"), message.body.name());
     });
+
     let Some(key) = message_key(message) else { return };
     let sent = ClusterState::with(|cluster| cluster.in_flight.get_mut(&key)?.pop_front());
     let Some((line_index, id)) = sent else { return };
@@ -106,6 +122,7 @@ pub(crate) fn record_iteration(member: MemberId, status: &StatusSummary, applied
         commit: status.committed.0,
         applied: applied.0,
     };
+
     Findings::with(|findings| {
         findings.iterations += 1;
         if state.commit > 0 {
@@ -113,11 +130,18 @@ pub(crate) fn record_iteration(member: MemberId, status: &StatusSummary, applied
         }
         findings.commit = findings.commit.max(state.commit);
     });
-    if ClusterState::with(|cluster| cluster.states.get(&node) == Some(&state)) {
-        return;
+
+    if ClusterState::with(|cluster| cluster.states.get(&node) != Some(&state)) {
+        record_change(member, status, state);
     }
+}
+
+/// Records and traces a member's new state, and checks that a leader is the only one of its term.
+fn record_change(member: MemberId, status: &StatusSummary, state: State) {
+    let node = state.node;
     let (before, terms) = ClusterState::with(|cluster| {
         let before = cluster.states.insert(node, state.clone());
+
         // An advance of the durable index counts as a sync. A new term wakes the fault, if any,
         // that waits for one.
         if before.as_ref().is_some_and(|before| before.durable < state.durable) {
@@ -128,11 +152,13 @@ pub(crate) fn record_iteration(member: MemberId, status: &StatusSummary, applied
         {
             term_waiters.notify_one();
         }
+
         // `terms` lists the first index of each term in the member's log, for the trace.
         let terms = cluster.terms.entry(node).or_default();
         let changed = update_terms(terms, before.as_ref(), &state);
         (before, changed.then(|| terms.clone()))
     });
+
     let role = before.as_ref().map_or("follower", |before| before.role);
     if role != state.role {
         Findings::with(|findings| findings.coverage.count_transition(role, state.role));
@@ -142,6 +168,7 @@ pub(crate) fn record_iteration(member: MemberId, status: &StatusSummary, applied
             findings.election.record_leader(status.term, member)
         }));
     }
+
     if let Some(terms) = terms {
         trace_event(|| TraceEvent::Log { node, terms });
     }
@@ -154,8 +181,10 @@ pub(crate) fn record_iteration(member: MemberId, status: &StatusSummary, applied
 /// between `before` and `current`, all are attributed to the last term.
 fn update_terms(terms: &mut Vec<(u64, u64)>, before: Option<&State>, current: &State) -> bool {
     let old_terms = terms.clone();
+
     // Drop the runs that a truncation has removed.
     terms.retain(|(first, _)| *first <= current.last);
+
     let previous_last = before.map_or(current.start, |before| before.last);
     if terms.last().is_none_or(|(_, term)| *term != current.last_term)
         && current.last > current.start
@@ -165,10 +194,12 @@ fn update_terms(terms: &mut Vec<(u64, u64)>, before: Option<&State>, current: &S
         terms.retain(|(other, _)| *other < first);
         terms.push((first, current.last_term));
     }
+
     // Drop the runs that compaction has removed entirely.
     let first_retained =
         terms.iter().rposition(|(first, _)| *first <= current.start + 1).unwrap_or(0);
     terms.drain(..first_retained);
+
     old_terms != *terms
 }
 
@@ -188,8 +219,8 @@ pub(crate) fn record_stop_error(node: u64) {
 
 /// Returns a member that has responded with `Stopped`, but has never stopped.
 pub(crate) fn find_false_stop() -> Option<u64> {
-    ClusterState::with(|it| {
-        it.reported_as_stopped.iter().find(|id| !it.ended.contains_key(id)).copied()
+    ClusterState::with(|cluster| {
+        cluster.reported_as_stopped.iter().find(|id| !cluster.ended.contains_key(id)).copied()
     })
 }
 
@@ -214,26 +245,28 @@ pub(crate) fn has_synced(node: u64) -> bool {
 /// Returns the index at which `term` begins in a member's log, or a lower index.
 pub(crate) fn first_index_of(node: u64, term: u64) -> Option<u64> {
     ClusterState::with(|cluster| {
-        let run = cluster.terms.get(&node)?.iter().find(|(_, of)| *of == term);
+        let run = cluster.terms.get(&node)?.iter().find(|(_, run_term)| *run_term == term);
         run.map(|(first, _)| *first)
     })
 }
 
 /// Returns the term and the index of the last entry in a running member's log.
 pub(crate) fn last_entry(node: u64) -> Option<(u64, u64)> {
-    ClusterState::with(|cluster| cluster.states.get(&node).map(|it| (it.last_term, it.last)))
+    ClusterState::with(|cluster| {
+        cluster.states.get(&node).map(|state| (state.last_term, state.last))
+    })
 }
 
 /// Returns whether another member has compacted entries that this one may lack.
 pub(crate) fn needs_snapshot(node: u64) -> bool {
     ClusterState::with(|ClusterState { states, .. }| {
-        states.get(&node).is_some_and(|own| states.values().any(|it| it.start > own.commit))
+        states.get(&node).is_some_and(|own| states.values().any(|other| other.start > own.commit))
     })
 }
 
 /// Returns the highest term among the running members.
 pub(crate) fn highest_term() -> u64 {
-    ClusterState::with(|cluster| cluster.states.values().map(|it| it.term).max().unwrap_or(0))
+    ClusterState::with(|cluster| cluster.states.values().map(|state| state.term).max().unwrap_or(0))
 }
 
 /// Returns the leader with the highest term among the running members.
@@ -249,5 +282,5 @@ pub(super) fn trace_lost_messages() {
     let in_flight = ClusterState::with(|cluster| std::mem::take(&mut cluster.in_flight));
     let mut undelivered: Vec<(usize, u64)> = in_flight.into_values().flatten().collect();
     undelivered.sort_unstable();
-    Findings::with(|findings| findings.trace.record_lost(&undelivered, 1_000_000));
+    Findings::with(|findings| findings.trace.record_lost(&undelivered, LOST_AFTER_MICROS));
 }

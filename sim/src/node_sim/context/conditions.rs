@@ -2,8 +2,12 @@
 
 use super::{RunState, limits};
 use crate::common::random::Random;
+use crate::node_sim::plan::{Plan, streams};
 
-use crate::node_sim::plan::Plan;
+// The limits on the store's size.
+const STORE_BASE_BYTES: [u64; 2] = [1_500, 4_000];
+const STORE_STEP_BYTES: u64 = 100;
+const STORE_STEPS: u64 = 8;
 
 #[derive(Default)]
 struct Conditions {
@@ -14,10 +18,15 @@ struct Conditions {
 
 impl RunState for Conditions {}
 
+/// Sets the conditions and the limits of the current run.
 pub(crate) fn choose(plan: &Plan) {
-    let (witness, uses_store, uses_databases) =
-        (plan.witness(), plan.uses_store(), plan.uses_databases());
-    Conditions::with(|run| *run = Conditions { witness, uses_store, uses_databases });
+    let conditions = Conditions {
+        witness: plan.witness(),
+        uses_store: plan.uses_store(),
+        uses_databases: plan.uses_databases(),
+    };
+    Conditions::with(|run| *run = conditions);
+
     limits::choose(plan);
 }
 
@@ -37,6 +46,13 @@ pub(crate) fn uses_databases() -> bool {
 
 /// Returns a member's limit on the store's size. A third of the runs have limits.
 pub(crate) fn store_bytes_max(seed: u64, member: u64) -> Option<u64> {
-    let mut random = Random::new(seed, 62);
-    random.one_in(3).then(|| random.pick(&[1_500, 4_000]) + 100 * ((random.below(8) + member) % 8))
+    let mut random = Random::new(seed, streams::STORE_LIMITS);
+    if !random.one_in(3) {
+        return None;
+    }
+
+    // Members have different limits, in steps above a common base.
+    let base_bytes = random.pick(&STORE_BASE_BYTES);
+    let step = (random.below(STORE_STEPS) + member) % STORE_STEPS;
+    Some(base_bytes + STORE_STEP_BYTES * step)
 }

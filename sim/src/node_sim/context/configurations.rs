@@ -41,17 +41,19 @@ struct Memberships {
 impl RunState for Memberships {}
 
 /// Records and checks the latest configuration in the log of `node`, if it has changed.
-pub(crate) fn record_latest(node: u64, (Index(index), latest): (Index, &raft::Configuration)) {
+pub(crate) fn record_latest(node: u64, Index(index): Index, latest: &raft::Configuration) {
     let convert = |(raft::Member { id, .. }, role): &(raft::Member, MemberRole)| ConfiguredMember {
         node: id.node.0,
         incarnation: id.incarnation.0,
         role: *role,
     };
     let members: Vec<_> = latest.members().map(convert).collect();
+
     let is_equal = |known: &Configuration| known.index == index && known.members == members;
     if Memberships::with(|memberships| memberships.by_member.get(&node).is_some_and(is_equal)) {
         return;
     }
+
     check_configuration(&members);
     Memberships::with(|memberships| {
         for member in &members {
@@ -68,9 +70,14 @@ pub(crate) fn record_commit(node: u64, commit: u64) {
     let newer = Memberships::with(|memberships| {
         let latest = memberships.by_member.get(&node)?;
         let is_newer = latest.index <= commit && latest.index > memberships.committed.index;
-        is_newer.then(|| memberships.committed = latest.clone())?;
+        if !is_newer {
+            return None;
+        }
+
+        memberships.committed = latest.clone();
         Some(memberships.committed.clone())
     });
+
     if let Some(newer) = newer {
         trace_event(|| TraceEvent::Configured {
             index: newer.index,
@@ -83,7 +90,7 @@ pub(crate) fn record_commit(node: u64, commit: u64) {
 
 /// Forgets the latest configuration in the log of a member that has lost its disk.
 pub(crate) fn forget(node: u64) {
-    Memberships::with(|memberships| _ = memberships.by_member.remove(&node));
+    Memberships::with(|memberships| memberships.by_member.remove(&node));
 }
 
 /// Returns whether the latest configuration in the log of `node` contains `other`.
@@ -125,9 +132,11 @@ pub(crate) fn in_force() -> Vec<Configuration> {
 /// Lists the voters of each configuration that may be in force. Returns `None` if no configuration
 /// is known.
 pub(crate) fn describe_voters() -> Option<String> {
-    let (committed_index, mut configurations) = (latest_committed().index, in_force());
+    let committed_index = latest_committed().index;
+    let mut configurations = in_force();
     configurations.sort_by_key(|configuration| configuration.index);
     configurations.dedup_by_key(|configuration| configuration.describe_voters());
+
     let describe = |configuration: &Configuration| match configuration.index {
         index if index == committed_index => configuration.describe_voters(),
         index => format!("{} by the uncommitted entry {index}", configuration.describe_voters()),
@@ -145,7 +154,9 @@ impl Configuration {
     /// Lists the members with their roles.
     pub(crate) fn describe_members(&self) -> String {
         let members = self.members.iter();
-        describe::members(members.map(|it| format!("{} ({:?})", it.node, it.role).to_lowercase()))
+        describe::members(
+            members.map(|member| format!("{} ({:?})", member.node, member.role).to_lowercase()),
+        )
     }
 
     fn nodes_with_role(&self, roles: &[MemberRole]) -> Vec<u64> {
@@ -176,6 +187,7 @@ impl Configuration {
         // and `Demoted` members only in the old half.
         let halves: [&[MemberRole]; 2] = [&[Voter, Incoming], &[Voter, Outgoing, Demoted]];
         let is_promoted = |member: &ConfiguredMember| member.role == Joining && !is_healthy(member);
+
         halves.into_iter().all(|half| {
             let is_voter =
                 |member: &&ConfiguredMember| half.contains(&member.role) || is_promoted(member);
@@ -217,11 +229,13 @@ fn check_configuration(members: &[ConfiguredMember]) {
         };
         let new_voter =
             members.iter().filter(is_voter).find(is_new).filter(|_| !is_founding).cloned();
+
         incarnations
             .configured
             .extend(members.iter().map(|member| (member.node, member.incarnation)));
         new_voter
     });
+
     if let Some(ConfiguredMember { node, incarnation, .. }) = new_voter {
         report!(NAME, "new incarnation {incarnation:016x} of member {node} is a voter");
     }

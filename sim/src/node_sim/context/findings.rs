@@ -32,8 +32,7 @@ pub(crate) struct Findings {
     pub(crate) first_index: Option<u64>,
     /// The highest known commit index.
     pub(crate) commit: u64,
-    /// The number of client operations that started, and the number that completed.
-    pub(crate) operations: (u64, u64),
+    pub(crate) operations: OperationCounts,
     /// The number of stale lease reads, which are tolerated when clocks drift beyond the bound.
     pub(crate) stale_leases: u64,
     /// The time at which the run ended, in simulated microseconds.
@@ -41,6 +40,13 @@ pub(crate) struct Findings {
 }
 
 impl RunState for Findings {}
+
+/// The numbers of client operations.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct OperationCounts {
+    pub(crate) started: u64,
+    pub(crate) completed: u64,
+}
 
 /// Signals the first violation.
 #[derive(Default)]
@@ -106,6 +112,7 @@ pub(crate) fn record_check(check: Check) {
     {
         return;
     }
+
     let violation = add_context(violation);
     Findings::with(|findings| {
         let Violation { checker, says } = violation.clone();
@@ -131,14 +138,20 @@ fn add_context(mut violation: Violation) -> Violation {
     if let Some(name) = active_member::name().filter(|name| !violation.says.contains(name)) {
         violation = violation.with_context(format!("detected on {name}"));
     }
+
     let Some(voters) = configurations::describe_voters() else { return violation };
     violation = violation.with_context(format!("the voters in force are {voters}"));
     if violation.checker != "liveness" {
         return violation;
     }
+
     let members = configurations::latest_committed().members;
-    let down = members.iter().map(|it| it.node).filter(|node| cluster::last_entry(*node).is_none());
-    let (leader, down) = (describe::members(cluster::leader()), describe::list(down));
+    let down = members
+        .iter()
+        .map(|member| member.node)
+        .filter(|node| cluster::last_entry(*node).is_none());
+    let leader = describe::members(cluster::leader());
+    let down = describe::list(down);
     violation.with_context(format!("{leader} leads; members that are down: {down}"))
 }
 

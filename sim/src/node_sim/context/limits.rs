@@ -4,8 +4,8 @@ use super::findings::{count_event, event_count, trace_note};
 use super::{RunState, state_faults};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::limits::{LIMITS, When};
+use crate::node_sim::plan::{Plan, streams};
 use holm_raft_core::limit::{self, HOOKS, Hooks};
 use holm_runtime::Config;
 use std::collections::BTreeMap;
@@ -13,6 +13,11 @@ use std::time::Duration;
 
 const RETENTION: &str = "idempotency_retention";
 const REAL_RETENTION_MS: u64 = 600_000;
+
+/// The possible shares of the limits that a run lowers.
+const LOWERED_PERCENTS: [u64; 3] = [15, 30, 60];
+/// The share of the runs with a short retention.
+const LOWERED_RETENTION_PERCENT: u64 = 50;
 
 #[derive(Default)]
 struct Lowered(BTreeMap<&'static str, u64>);
@@ -22,26 +27,32 @@ impl RunState for Lowered {}
 /// Draws the limits of the run. Runs beyond the fault model keep the real ones.
 pub(crate) fn choose(plan: &Plan) {
     let seed = plan.settings.seed;
+
     // Some runs lower few limits and some many, as with the kinds of faults.
-    let percent = Random::new(seed, 50).pick(&[15, 30, 60]);
+    let percent = Random::new(seed, streams::LOWERED_LIMITS).pick(&LOWERED_PERCENTS);
     let draw = |&(name, when, values): &(&'static str, When, &[u64])| {
         // Each limit has its own stream, so that a new limit leaves the others as they are.
         let mut random = Random::new(seed, crc32fast::hash(name.as_bytes()).into());
-        let percent = if name == RETENTION { 50 } else { percent };
+        let percent = if name == RETENTION { LOWERED_RETENTION_PERCENT } else { percent };
         let is_allowed = when == When::Always || !plan.is_wide_area();
         (is_allowed && !values.is_empty() && random.below(100) < percent)
             .then(|| (name, when, random.pick(values)))
     };
     let mut drawn: Vec<_> = LIMITS.iter().filter_map(draw).collect();
+
+    // A small table fills up for good unless its entries expire during the run.
     let expires = drawn.iter().any(|(name, ..)| *name == RETENTION);
     drawn.retain(|(_, when, _)| {
         plan.settings.mode() == Mode::Within && (expires || *when != When::Expiring)
     });
+
     for (name, _, value) in &drawn {
         trace_note(|| format!("{name} is {value}"));
     }
     let values = drawn.into_iter().map(|(name, _, value)| (name, value));
     Lowered::with(|Lowered(lowered)| lowered.extend(values));
+
+    // The same hook tells a member whether a fault makes its applier or its save hang.
     let lowered = |name: &'static str| {
         Lowered::with(|Lowered(lowered)| lowered.get(name).copied())
             .or_else(|| (name.starts_with("hang-") && state_faults::is_active(name)).then_some(1))

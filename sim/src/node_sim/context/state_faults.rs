@@ -32,14 +32,17 @@ pub(crate) fn check_problem(member: u64, problem: &StateProblem) {
     });
 }
 
+/// Returns whether an injected fault or a lowered limit explains a problem that a member reports.
 pub(crate) fn has_cause(member: u64, problem: &StateProblem) -> bool {
     use StateFault::{FailSave, HangApplier, HangSave, LoseDatabase};
     let had = |fault| StateFaults::with(|faults| faults.causes.contains(&(member, fault)));
     let disk_faults = ["fill", "fail-read", "fail-sync", "fail-sync-and-cut", "cut-amid-stall"];
+    let had_disk_fault = || disk_faults.into_iter().any(|keyword| action_count(keyword) > 0);
+
     match problem {
         StateProblem::Stalled => had(HangApplier) || limits::is_lowered("applier_delay_ms"),
         StateProblem::Loading => had(HangApplier) || had(LoseDatabase),
         StateProblem::DatabaseLost => had(LoseDatabase),
-        _ => had(FailSave) || had(HangSave) || disk_faults.map(action_count) != [0; 5],
+        _ => had(FailSave) || had(HangSave) || had_disk_fault(),
     }
 }

@@ -2,6 +2,8 @@
 
 use super::{Action, Plan, Settings};
 use crate::common::random::Random;
+use crate::node_sim::plan::streams;
+use std::ops::RangeInclusive;
 
 /// The time before which all actions start, in microseconds.
 const DURATION_MICROS: u64 = 30_000_000;
@@ -10,11 +12,14 @@ const STEP_GAP_MICROS_MAX: u64 = 380_000;
 /// The upper bound of the `seed` of an action, which keeps a schedule's lines short.
 const ACTION_SEEDS: u64 = 100_000;
 
+/// The possible numbers of bundles that are newer than a delivered one.
+const BUNDLE_AGES: [usize; 7] = [0, 0, 0, 1, 2, 5, 20];
+
 impl Plan {
     /// Generates the plan of a seed.
     #[must_use]
     pub fn generate(seed: u64) -> Self {
-        let mut random = Random::new(seed, 201);
+        let mut random = Random::new(seed, streams::COURIER_PLAN);
         let settings = Settings {
             seed,
             one_way: random.one_in(5).into(),
@@ -24,6 +29,7 @@ impl Plan {
             harbour_members: 3,
             plant_members: random.pick(&[1, 3]),
         };
+
         let mut generator = Generator {
             has_disasters: !random.one_in(3),
             plan: Self { settings, actions: Vec::new() },
@@ -32,12 +38,14 @@ impl Plan {
             exports: 0,
             bundles: Default::default(),
         };
+
         while generator.time < DURATION_MICROS {
             generator.add_step();
             generator.time += generator.random.below(STEP_GAP_MICROS_MAX);
         }
         generator.add_faults(1);
         generator.add_faults(2);
+
         generator.plan.actions.sort_by_key(|(time, _)| *time);
         generator.plan
     }
@@ -62,10 +70,14 @@ impl Generator {
 
     /// Adds one operation of a client or of the operator.
     fn add_step(&mut self) {
-        let (cluster, seed) = (self.random.between(1, 2), self.random.below(ACTION_SEEDS));
+        let cluster = self.random.between(1, 2);
+        let seed = self.random.below(ACTION_SEEDS);
+        let other_cluster = if cluster == 1 { 2 } else { 1 };
         let settings = &self.plan.settings;
-        let (can_roll_back, members) = (settings.can_roll_back(), settings.members(cluster));
+        let can_roll_back = settings.can_roll_back();
+        let members = settings.members(cluster);
         let member = self.random.between(1, members);
+
         // The width of each range is the weight of its operation.
         match self.random.below(45) {
             0..7 => self.add(Action::Write { cluster, seed }),
@@ -82,32 +94,38 @@ impl Generator {
             41 if self.has_disasters && can_roll_back => self.add(Action::RollBack { cluster }),
             42 if self.has_disasters && can_roll_back => {
                 self.add(Action::RollBackRequest { cluster, seed });
-                self.add_export(3 - cluster, 1);
-                self.add_delivery(3 - cluster);
+                self.add_export(other_cluster, 1);
+                self.add_delivery(other_cluster);
             }
             43 if self.has_disasters => match self.random.below(4) {
                 0 | 1 => self.add(Action::Restore { cluster }),
                 2 if members > 1 => self.add(Action::Recover { cluster, member }),
                 _ => self.add(Action::ReAdd { cluster }),
             },
-            44 if settings.has_checkpoints(3 - cluster) => self.add(Action::ReplaceKey { cluster }),
+            44 if settings.has_checkpoints(other_cluster) => {
+                self.add(Action::ReplaceKey { cluster })
+            }
             _ => {}
         }
     }
 
+    /// Adds an export under a new bundle number. `full` is 1 for a full bundle, and otherwise 0.
     fn add_export(&mut self, cluster: u64, full: u64) {
         self.exports += 1;
-        let (bundle, seed) = (self.exports, self.random.below(ACTION_SEEDS));
+        let bundle = self.exports;
+        let seed = self.random.below(ACTION_SEEDS);
         self.bundles[usize::from(cluster == 2)].push(bundle);
         self.add(Action::Export { cluster, bundle, full, seed });
     }
 
     /// Picks one of a cluster's bundles, usually a recent one, and loses, corrupts or imports it.
     fn add_delivery(&mut self, cluster: u64) {
-        let (bundles, random) = (&mut self.bundles[usize::from(cluster == 2)], &mut self.random);
+        let bundles = &mut self.bundles[usize::from(cluster == 2)];
+        let random = &mut self.random;
         let Some(newest) = bundles.len().checked_sub(1) else { return };
-        let position = newest.saturating_sub(random.pick(&[0, 0, 0, 1, 2, 5, 20]));
+        let position = newest.saturating_sub(random.pick(&BUNDLE_AGES));
         let bundle = bundles[position];
+
         let action = if random.one_in(8) {
             Action::Lose { bundle: bundles.remove(position) }
         } else if random.one_in(4) {
@@ -122,16 +140,23 @@ impl Generator {
 
     /// Adds link, process and clock faults for one cluster, one at a time.
     fn add_faults(&mut self, cluster: u64) {
+        const GAP_MS: RangeInclusive<u64> = 100..=1_500;
+        const FAULT_MS: RangeInclusive<u64> = 20..=2_500;
+
         let members = self.plan.settings.members(cluster);
         self.time = 0;
         loop {
             let random = &mut self.random;
-            self.time += 1_000 * random.between(100, 1_500);
+            self.time += 1_000 * random.in_range(GAP_MS);
             if self.time >= DURATION_MICROS {
                 return;
             }
-            let (member, lasting) = (random.between(1, members), 1_000 * random.between(20, 2_500));
-            // A single machine has no links to cut.
+
+            let member = random.between(1, members);
+            let lasting = 1_000 * random.in_range(FAULT_MS);
+
+            // The width of each range is the weight of its fault. The last two are link faults,
+            // which a single machine can't have.
             let action = match random.below(if members == 1 { 12 } else { 18 }) {
                 0..6 => Action::Jump { cluster, member, millis: random.pick(&[5, 50, 500]) },
                 6..8 => Action::Pause { cluster, member, lasting },
@@ -140,6 +165,7 @@ impl Generator {
                 12..15 => Action::Isolate { cluster, member, lasting },
                 _ => Action::Part { cluster, a: member, b: member % members + 1, lasting },
             };
+
             let duration = action.duration().unwrap_or(0);
             self.add(action);
             self.time += duration;

@@ -16,6 +16,11 @@ use holm_runtime::store::remote::Chunk;
 use holm_runtime::{KeyPair, PublicKey};
 use std::time::{Duration, SystemTime};
 
+/// The possible size limits of a bundle's chunks.
+const CHUNK_BYTES: [usize; 3] = [1, 100, 4_000];
+/// The bound on the readings of a wrong wall clock: about 140 years after 1970.
+const WRONG_TIME_MICROS_LIMIT: u64 = 1 << 52;
+
 /// Selects an incremental or a full bundle.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Extent {
@@ -52,14 +57,17 @@ impl ExportedBundle {
         let Manifest { since, revision, keys, requests, answers, .. } = bundle.manifest;
         let counts = format!("{keys} keys, {requests} requests, {answers} answers");
         trace_note(|| format!("{} exports revisions {since} to {revision}: {counts}", side.name));
+
         for chunk in &bundle.chunks {
             let Chunk::Keys(keys) = chunk else { continue };
-            let private = keys.iter().filter(|it| !rules::is_shared(&it.key, it.value.as_ref()));
+            let private =
+                keys.iter().filter(|entry| !rules::is_shared(&entry.key, entry.value.as_ref()));
             let private: Vec<_> = private.map(|entry| &entry.key).collect();
             ensure(private.is_empty(), rules::ONLY_SHARED_KEYS, || {
                 format!("{} exports {}, private or with a TTL", side.name, messages::keys(&private))
             })?;
         }
+
         if extent == Extent::Full {
             // Record the full export in the sender's log.
             side.step(Step::Packed(bundle.manifest.clone())).await?.expect("the courier exists");
@@ -80,28 +88,31 @@ impl ExportedBundle {
         let epoch = side.model().epoch;
         let contents =
             side.model().store.contents(COURIER_NAME, epoch).expect("checked after each entry");
-        let contents = contents.with_chunk_bytes(random.pick(&[1, 100, 4_000]));
+        let contents = contents.with_chunk_bytes(random.pick(&CHUNK_BYTES));
         let mut contents = if extent == Extent::Full { contents.full() } else { contents };
+
         if side.has_checkpoints {
             side.step(contents.checkpoint(random.next())).await?.expect("no concurrent pack");
         }
+
         // Some clusters stamp their bundles with a random time, as if the wall clock were wrong.
-        let micros = if side.has_clock { now() } else { random.below(1 << 52) };
+        let micros = if side.has_clock { now() } else { random.below(WRONG_TIME_MICROS_LIMIT) };
         let chunks = contents.chunks(SystemTime::UNIX_EPOCH + Duration::from_micros(micros));
         let chunks: Vec<_> = chunks.expect("within the limits").collect();
-        let ((files, manifest), model) =
-            (encrypt(&chunks, &side.key.borrow(), random), side.model());
-        let (history, shared_keys) = (model.history, model.shared_keys());
-        let (keys, exported_at_ms) = ((side.public_key(), manifest.to), now() / 1000);
+        let (files, manifest) = encrypt(&chunks, &side.key.borrow(), random);
+
+        let model = side.model();
+        let keys = (side.public_key(), manifest.to);
+
         Ok(Self {
             files,
             manifest,
             chunks,
-            history,
-            shared_keys,
+            history: model.history,
+            shared_keys: model.shared_keys(),
             was_imported: false,
             keys,
-            exported_at_ms,
+            exported_at_ms: now() / 1000,
         })
     }
 
@@ -113,6 +124,7 @@ impl ExportedBundle {
         let file = files.0.get_mut(name).expect("the name was picked from the files");
         let offset =
             usize::try_from(random.below(file.len() as u64)).expect("the data is in memory");
+
         let (event, phrases): (_, &[_]) = match random.below(4) {
             0 => {
                 file.truncate(offset);
@@ -120,7 +132,7 @@ impl ExportedBundle {
             }
             // Forge the bundle by encrypting its chunks with a key that the receiver does not know.
             1 => {
-                files = encrypt(&self.chunks, &random_key_pair(random), random).0;
+                (files, _) = encrypt(&self.chunks, &random_key_pair(random), random);
                 ("bundles forged", &["no courier has the key"])
             }
             2 if self.files.0.len() > 1 => {
@@ -132,6 +144,7 @@ impl ExportedBundle {
                 ("bundles altered", &["altered", "not a bundle", "format version"])
             }
         };
+
         count_event(event);
         (files, phrases)
     }
@@ -183,42 +196,42 @@ impl From<BundleError> for ImportError {
 /// courier starts a new history with a new origin.
 pub(super) async fn import(
     bundle: &ExportedBundle,
-    (from, side): (&Side, &Side),
+    from: &Side,
+    side: &Side,
     flags: Flags,
     power_cut_at: Option<u64>,
 ) -> Result<Result<(), ImportError>, Violation> {
     let before = side.model().replica_keys();
     let result = deliver(bundle, &bundle.files, side, flags, power_cut_at).await?;
     let after = side.model().replica_keys();
-    let message = || describe_import(bundle, flags, &result, [&before, &after]);
+    let message = || describe_import(bundle, flags, &result, &before, &after);
+
     let is_other_history = before.history().is_some_and(|history| history != bundle.history);
-    let is_same_origin = |history| from.model().have_same_origin([history, bundle.history]);
+    let is_same_origin = |history| from.model().have_same_origin(history, bundle.history);
     let is_other_origin = before.history().is_some_and(|history| !is_same_origin(history));
+
     match &result {
         Ok(imported) => {
             ensure(!is_other_origin || flags != Flags::None, rules::ORIGINS, message)?;
             ensure(after.history().is_some_and(is_same_origin), rules::ORIGINS, message)?;
+
             // The replica must equal the bundle's keys, or be unchanged because it was already at
             // least as new.
             let is_replica_correct = after == bundle.shared_keys
                 || after == before && from.model().is_ancestor(&bundle.shared_keys, &after);
             let checker = if is_other_history { rules::FORKS } else { rules::REPLICA_MATCHES };
             ensure(is_replica_correct, checker, message)?;
+
             // Switching to a history that does not descend from the replica needs a requested
             // reset.
             let continues = !is_other_history || from.model().is_ancestor(&before, &after);
             ensure(continues || imported.reset && flags != Flags::None, rules::FORKS, message)?;
-            let model = side.model();
-            // The bundle's receipt names the last request of `side` that the sender has served.
-            // Unless `side` has left its first history, that request must now have a response.
-            if let (Some(receipt), 1) = (bundle.manifest.receipt, model.history) {
-                let is_open = model.courier().outcome(receipt.served) == Outcome::Open;
-                ensure(!is_open, rules::LOSS_RECOVERY, || {
-                    format!("the response to request {} is not imported", receipt.served)
-                })?;
-            }
+
+            check_receipt(bundle, side)?;
             count_event(if imported.reset { "resets" } else { "bundles taken" });
-            (0..imported.requests).for_each(|_| count_event("requests that took effect"));
+            for _ in 0..imported.requests {
+                count_event("requests that took effect");
+            }
         }
         Err(ImportError::PowerCut) => {
             count_event("power cuts amid a take");
@@ -247,14 +260,31 @@ pub(super) async fn import(
         }
         Err(_) => ensure(false, rules::LOSS_RECOVERY, message)?,
     }
+
     // Whatever the result, the replica never moves back within a history, or to an earlier history.
     let is_monotonic = is_other_history || after.revision >= before.revision;
     ensure(is_monotonic, rules::MONOTONIC_REPLICA, message)?;
     ensure(after.history() >= before.history(), rules::NEWER_HISTORY_WINS, message)?;
+
     if result.is_ok() && side.has_checkpoints {
-        check_import_time(bundle, (from, side)).await?;
+        check_import_time(bundle, from, side).await?;
     }
     Ok(result.map(drop))
+}
+
+/// Checks an imported bundle's receipt, which names the last request of `side` that the sender has
+/// served. Unless `side` has left its first history, that request must now have a response.
+fn check_receipt(bundle: &ExportedBundle, side: &Side) -> Check {
+    let model = side.model();
+    let Some(receipt) = bundle.manifest.receipt else { return Ok(()) };
+    if model.history != 1 {
+        return Ok(());
+    }
+
+    let is_open = model.courier().outcome(receipt.served) == Outcome::Open;
+    ensure(!is_open, rules::LOSS_RECOVERY, || {
+        format!("the response to request {} is not imported", receipt.served)
+    })
 }
 
 /// Describes an import with the receiver's replica before and after.
@@ -262,14 +292,17 @@ fn describe_import(
     bundle: &ExportedBundle,
     flags: Flags,
     result: &Result<ImportStatus, ImportError>,
-    [before, after]: [&KeysAtRevision; 2],
+    before: &KeysAtRevision,
+    after: &KeysAtRevision,
 ) -> String {
     let flags = match flags {
         Flags::None => "without flags",
         Flags::Reset => "with --reset",
         Flags::Force => "with --reset --force",
     };
-    let (keys, result) = (&bundle.shared_keys, messages::import(result));
+
+    let keys = &bundle.shared_keys;
+    let result = messages::import(result);
     let effect = if after == before {
         format!("stays at {before}")
     } else if after == keys {
@@ -282,23 +315,29 @@ fn describe_import(
 
 /// Checks the time of the last import after `side` has imported `bundle`. Whatever the sender's
 /// clock says, that time lies between the true export time and now, and a repetition keeps it.
-async fn check_import_time(bundle: &ExportedBundle, (from, side): (&Side, &Side)) -> Check {
-    let (imported_at_ms, exported_at_ms) = (side.model().imported_at_ms(), bundle.exported_at_ms);
+async fn check_import_time(bundle: &ExportedBundle, from: &Side, side: &Side) -> Check {
+    let imported_at_ms = side.model().imported_at_ms();
+    let exported_at_ms = bundle.exported_at_ms;
     let time = |millis: Option<u64>| {
-        describe::or_else(millis.map(|it| describe::seconds(it * 1_000)), "unknown")
+        describe::or_else(millis.map(|millis| describe::seconds(millis * 1_000)), "unknown")
     };
     let message = || {
-        let [exported, imported] = [Some(exported_at_ms), imported_at_ms].map(time);
+        let exported = time(Some(exported_at_ms));
+        let imported = time(imported_at_ms);
         format!("a bundle was exported at {exported}, but the time of its import is {imported}")
     };
+
     let is_possible =
-        imported_at_ms.is_some_and(|it| (exported_at_ms..=now() / 1000).contains(&it));
+        imported_at_ms.is_some_and(|millis| (exported_at_ms..=now() / 1000).contains(&millis));
     ensure(is_possible, rules::IMPORT_TIME, message)?;
+
+    // About a quarter of the bundles are imported again.
     if exported_at_ms.is_multiple_of(4) {
         _ = deliver(bundle, &bundle.files, side, Flags::None, None).await?;
         let after = side.model().imported_at_ms();
         ensure(after == imported_at_ms, rules::IMPORT_TIME, || {
-            let [before, after] = [imported_at_ms, after].map(time);
+            let before = time(imported_at_ms);
+            let after = time(after);
             format!(
                 "a repeated bundle of {} moves the import time from {before} to {after}",
                 from.name
@@ -354,14 +393,19 @@ async fn deliver(
     power_cut_at: Option<u64>,
 ) -> Result<Result<ImportStatus, ImportError>, Violation> {
     let before = side.model().store.clone();
+
     // Proposes one chunk as a log entry. `Take` and `TakeChecked` are the import commands without
     // and with the sender's checkpoints, which reveal a rollback of the sender.
     let propose = |delivery: holm_runtime::store::remote::Delivery, checkpoints| async move {
         if power_cut_at.is_some_and(|chunk| delivery.number >= chunk) {
             return Err(ImportError::PowerCut);
         }
-        let (epoch, force, chunk) = (side.model().epoch, flags == Flags::Force, delivery.number);
+
+        let epoch = side.model().epoch;
+        let force = flags == Flags::Force;
+        let chunk = delivery.number;
         let before = side.model().replica_keys();
+
         // Propose about a fifth of the chunks twice, as if the first response had been lost.
         let is_repeated = (delivery.bundle ^ delivery.number).is_multiple_of(5);
         let step = if side.has_checkpoints {
@@ -373,9 +417,11 @@ async fn deliver(
             _ = side.step(step.clone()).await.map_err(ImportError::Violated)?;
         }
         let reply = side.step(step).await.map_err(ImportError::Violated)?;
+
         let replica = side.model().replica_keys();
         let message = || {
-            let (keys, difference) = (&bundle.shared_keys, replica.difference(&bundle.shared_keys));
+            let keys = &bundle.shared_keys;
+            let difference = replica.difference(&bundle.shared_keys);
             format!(
                 "after chunk {chunk} of {keys}, the replica has left {before} for {replica}, in \
                  which {difference}"
@@ -383,11 +429,13 @@ async fn deliver(
         };
         ensure(replica == before || replica == bundle.shared_keys, rules::REPLICA_MATCHES, message)
             .map_err(ImportError::Violated)?;
+
         match reply.map_err(ImportError::Refused)? {
             StepReply::Taken(imported) => Ok(imported),
             _ => unreachable!("an import gets the reply to a different step"),
         }
     };
+
     // `find` groups the files into bundles. The files hold at most one bundle.
     let (bundles, mut errors) = find(files).expect("the data is in memory");
     let new_origin = if flags == Flags::None { NewOrigin::Refuse } else { NewOrigin::Reset };
@@ -396,9 +444,12 @@ async fn deliver(
         Some(error) => Err(error.into()),
         None => bundles[0].import_checked(&key_pair, new_origin, propose).await,
     };
-    let (keys, name) = (&bundle.shared_keys, side.name);
+
+    let keys = &bundle.shared_keys;
+    let name = side.name;
     let message = || format!("the import of {keys} into {name} {}", messages::import(&result));
     trace_note(message);
+
     match &result {
         Err(ImportError::Violated(violation)) => return Err(violation.clone()),
         Err(ImportError::Corrupt(_) | ImportError::Refused(_)) => {

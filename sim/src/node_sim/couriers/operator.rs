@@ -9,22 +9,33 @@ use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::courier_plan::Action;
+use crate::node_sim::plan::streams;
 use holm_runtime::courier::CourierError;
 
 /// The random stream of an action's `seed`.
 const ACTION_STREAM: u64 = 210;
 
+/// The most writes with which a cluster regains its revision after a rollback.
+const CATCH_UP_WRITES_MAX: u32 = 20;
+
 pub(super) struct Operator<'a> {
     sides: &'a [Side; 2],
-    /// The bundles that are not lost, oldest first, each with its number and its sender.
-    bundles: Vec<(u64, u64, ExportedBundle)>,
+    /// The bundles that are not lost, oldest first.
+    bundles: Vec<CarriedBundle>,
     /// The source of keys and origins, which must differ even if two actions are equal.
     random: Random,
 }
 
+/// A bundle with its number in the plan, and the cluster that has exported it.
+struct CarriedBundle {
+    number: u64,
+    sender: u64,
+    bundle: ExportedBundle,
+}
+
 impl<'a> Operator<'a> {
     pub(super) const fn new(sides: &'a [Side; 2], seed: u64) -> Self {
-        Self { sides, bundles: Vec::new(), random: Random::new(seed, 200) }
+        Self { sides, bundles: Vec::new(), random: Random::new(seed, streams::COURIER_OPERATOR) }
     }
 
     /// Returns cluster 1 or 2, and the other cluster.
@@ -35,14 +46,17 @@ impl<'a> Operator<'a> {
     /// Returns the cluster on which an action runs, or `None` if the action's bundle is missing.
     pub(super) fn side_of(&self, action: &Action) -> Option<&'a Side> {
         if let Some(cluster) = action.field("cluster") {
-            return Some(self.pair(cluster).0);
+            let (side, _) = self.pair(cluster);
+            return Some(side);
         }
-        let (_, sender, _) = &self.bundles[self.position(action.field("bundle")?)?];
-        Some(self.pair(*sender).1)
+
+        let position = self.position(action.field("bundle")?)?;
+        let (_, receiver) = self.pair(self.bundles[position].sender);
+        Some(receiver)
     }
 
     fn position(&self, bundle: u64) -> Option<usize> {
-        self.bundles.iter().position(|(number, ..)| *number == bundle)
+        self.bundles.iter().position(|carried| carried.number == bundle)
     }
 
     pub(super) async fn set_up(&mut self) -> Check {
@@ -56,9 +70,11 @@ impl<'a> Operator<'a> {
     pub(super) async fn perform(&mut self, action: &Action) -> Check {
         let Some(cluster) = action.field("cluster") else { return self.deliver(action).await };
         let (side, other) = self.pair(cluster);
+
         // The bundle's number keeps the checkpoints of two exports with equal seeds distinct.
         let stream = ACTION_STREAM.wrapping_add(action.field("bundle").unwrap_or(0));
         let random = &mut Random::new(action.field("seed").unwrap_or(0), stream);
+
         match *action {
             Action::Write { .. } => side.write(random).await?,
             Action::Transact { .. } => edits::transact(side, random).await?,
@@ -67,7 +83,11 @@ impl<'a> Operator<'a> {
             Action::Export { bundle, full, .. } => {
                 let extent = if full == 1 { Extent::Full } else { Extent::Incremental };
                 let exported = ExportedBundle::export(side, extent, random).await?;
-                self.bundles.push((bundle, cluster, exported));
+                self.bundles.push(CarriedBundle {
+                    number: bundle,
+                    sender: cluster,
+                    bundle: exported,
+                });
             }
             Action::ReplaceKey { .. } if other.has_checkpoints => {
                 side.replace_key(other, &mut self.random).await?;
@@ -94,8 +114,9 @@ impl<'a> Operator<'a> {
         let Some(position) = action.field("bundle").and_then(|bundle| self.position(bundle)) else {
             return Ok(());
         };
-        let (_, sender, bundle) = &self.bundles[position];
-        let (sender, (from, to)) = (*sender, self.pair(*sender));
+        let CarriedBundle { sender, ref bundle, .. } = self.bundles[position];
+        let (from, to) = self.pair(sender);
+
         let (reset, force, cut_at) = match *action {
             Action::Lose { .. } => {
                 count_event("bundles lost");
@@ -112,12 +133,14 @@ impl<'a> Operator<'a> {
             Action::Import { reset, force, cut_at, .. } => (reset == 1, force == 1, cut_at),
             _ => return Ok(()),
         };
+
         let mut later = self.bundles[position + 1..].iter();
         if bundle.was_imported {
             count_event("bundles taken again");
-        } else if later.any(|(_, cluster, later)| *cluster == sender && later.was_imported) {
+        } else if later.any(|later| later.sender == sender && later.bundle.was_imported) {
             count_event("bundles taken out of order");
         }
+
         // Keep the flags that a careful operator could pass. After a restore or a rollback, the
         // sender has a new history, and `--reset` lets the receiver switch histories. A bundle of
         // the sender's current history is safe with any flag. A bundle of an abandoned history is
@@ -130,13 +153,16 @@ impl<'a> Operator<'a> {
             Flags::Reset
         } else {
             let excuse = if from.has_clock { Excuse::CourierTooOld } else { Excuse::CourierClock };
-            excuse.applies_if(reset || force);
+            if reset || force {
+                excuse.count();
+            }
             Flags::None
         };
+
         let cut_at = (cut_at > 0).then_some(cut_at);
-        let (.., bundle) = &mut self.bundles[position];
+        let bundle = &mut self.bundles[position].bundle;
         bundle.was_imported = true;
-        import(bundle, (from, to), flags, cut_at).await.map(drop)
+        import(bundle, from, to, flags, cut_at).await.map(drop)
     }
 
     /// Delivers three bundles reliably, and checks that both clusters have converged.
@@ -145,6 +171,7 @@ impl<'a> Operator<'a> {
         for (from, to) in [1, 2, 1].map(|cluster| self.pair(cluster)) {
             deliver_reliably(from, to, &mut self.random).await?;
         }
+
         rules::check_converged(&self.sides[0], &self.sides[1])?;
         rules::check_converged(&self.sides[1], &self.sides[0])
     }
@@ -154,15 +181,18 @@ impl<'a> Operator<'a> {
 /// has the number of the forgotten request.
 async fn reuse_request_number(side: &Side, random: &mut Random) -> Check {
     let last_number = || side.model().requests.keys().last().copied();
-    let (number, revision) = (last_number(), side.model().store.revision());
+    let number = last_number();
+    let revision = side.model().store.revision();
+
     side.roll_back().await?;
     while last_number() < number {
         side.queue_request(random).await?;
     }
+
     // Write until the store is back at its revision from before the rollback; each
     // `write_history_key` raises the revision. The attempts are bounded, because a restore from a
     // backup since the image was taken may have raised the old revision out of reach.
-    for _ in 0..20 {
+    for _ in 0..CATCH_UP_WRITES_MAX {
         if side.model().store.revision() < revision {
             side.write_history_key().await?;
         }
@@ -179,9 +209,9 @@ async fn deliver_reliably(from: &Side, to: &Side, random: &mut Random) -> Check 
     let mut result = Ok(());
     for extent in [Extent::Incremental, Extent::Full] {
         let bundle = ExportedBundle::export(from, extent, random).await?;
-        result = import(&bundle, (from, to), Flags::Reset, None).await?;
+        result = import(&bundle, from, to, Flags::Reset, None).await?;
         if let Err(ImportError::Refused(CourierError::MaybeOlder { .. })) = result {
-            result = import(&bundle, (from, to), Flags::Force, None).await?;
+            result = import(&bundle, from, to, Flags::Force, None).await?;
         }
         if !matches!(
             result,
@@ -190,6 +220,7 @@ async fn deliver_reliably(from: &Side, to: &Side, random: &mut Random) -> Check 
             break;
         }
     }
+
     let Err(error) = result else { return Ok(()) };
     rules::ensure(false, rules::LOSS_RECOVERY, || {
         let error = messages::import_error(&error);

@@ -86,10 +86,25 @@ pub(super) struct ClusterModel {
 /// The point at which a history branched off.
 #[derive(Clone, Copy)]
 struct HistoryStart {
-    /// The history and revision of the state that this history started from.
-    parent: (u8, u64),
+    /// The state that this history started from.
+    parent: HistoryPoint,
     /// The first history with the same origin.
     origin: u8,
+}
+
+/// A state of a cluster: a revision in one of its histories.
+#[derive(Clone, Copy)]
+struct HistoryPoint {
+    history: u8,
+    revision: u64,
+}
+
+/// The parts of a courier's state that the replacement of a key must not change.
+#[derive(PartialEq)]
+pub(super) struct CourierState {
+    pub(super) replica: KeysAtRevision,
+    pub(super) generation: u64,
+    pub(super) outcomes: Vec<Outcome<RemoteReply>>,
 }
 
 /// The cause of a new history.
@@ -126,6 +141,7 @@ impl KeysAtRevision {
         let Some(key) = keys.find(|key| self.rows.get(*key) != expected.rows.get(*key)) else {
             return "only the revision differs".to_owned();
         };
+
         let [actual, expected] = [self, expected].map(|keys| match keys.rows.get(key) {
             Some((revision, value)) => format!("{} (revision {revision})", describe::bytes(value)),
             None => "missing".to_owned(),
@@ -174,10 +190,14 @@ impl ClusterModel {
     }
 
     /// Returns the imported keys, their generation, and the outcomes of all requests.
-    pub(super) fn courier_state(&self) -> (KeysAtRevision, u64, Vec<Outcome<RemoteReply>>) {
+    pub(super) fn courier_state(&self) -> CourierState {
         let courier = self.courier();
         let outcomes = courier.request_numbers().map(|number| courier.outcome(number));
-        (self.replica_keys(), courier.generation(), outcomes.collect())
+        CourierState {
+            replica: self.replica_keys(),
+            generation: courier.generation(),
+            outcomes: outcomes.collect(),
+        }
     }
 
     /// Returns the time at which the newest bundle was imported.
@@ -191,18 +211,20 @@ impl ClusterModel {
     pub(super) fn is_ancestor(&self, earlier: &KeysAtRevision, later: &KeysAtRevision) -> bool {
         // Histories are numbered from 1, so 0 stands for the root, before the first history.
         let history = earlier.history().unwrap_or(0);
-        // `point` is a history number and a revision. A parent always has a lower number.
-        let mut point = (later.history().unwrap_or(0), later.revision);
-        while point.0 > history {
-            point = self.histories[&point.0].parent;
+
+        // A parent always has a lower number.
+        let mut point =
+            HistoryPoint { history: later.history().unwrap_or(0), revision: later.revision };
+        while point.history > history {
+            point = self.histories[&point.history].parent;
         }
-        point.0 == history && earlier.revision <= point.1
+        point.history == history && earlier.revision <= point.revision
     }
 
     /// Returns whether two histories of this cluster have the same origin, which means that only
     /// rollbacks separate them.
-    pub(super) fn have_same_origin(&self, histories: [u8; 2]) -> bool {
-        self.histories[&histories[0]].origin == self.histories[&histories[1]].origin
+    pub(super) fn have_same_origin(&self, one: u8, other: u8) -> bool {
+        self.histories[&one].origin == self.histories[&other].origin
     }
 
     /// Records that the cluster continues from `store`, which may be older than its previous state,
@@ -212,41 +234,57 @@ impl ClusterModel {
     /// rollback. Also reloads the requests in `store` that still await a response from the other
     /// cluster.
     pub(super) fn start_history(&mut self, epoch: u64, store: Store, cause: HistoryCause) -> Check {
-        let (before, after) = (self.store.revision(), store.revision());
+        let before = self.store.revision();
+        let after = store.revision();
         let is_new_epoch = epoch != self.epoch && cause != HistoryCause::Rollback;
         let message = || format!("the new epoch starts at revision {after}, after {before}");
         ensure(!is_new_epoch || after > before, UNIQUE_INDEXES, message)?;
+
         // The new history has no full export yet, so `last_full_revision` is 0.
-        (self.history, self.epoch, self.last_full_revision) = (self.history + 1, epoch, 0);
+        self.last_full_revision = 0;
+        self.history += 1;
+        self.epoch = epoch;
+
         // `HISTORY_KEY` holds the number of the history that `store` comes from; 0 means none.
-        let parent = (store.get(HISTORY_KEY).map_or(0, |item| item.value[0]), store.revision());
+        let history = store.get(HISTORY_KEY).map_or(0, |item| item.value[0]);
+        let parent = HistoryPoint { history, revision: store.revision() };
+
         // A rollback keeps the origin (the identity under which the other cluster knows this one).
         // Any other cause makes this history the first of a new origin.
         let origin = if cause == HistoryCause::Rollback {
-            self.histories[&parent.0].origin
+            self.histories[&parent.history].origin
         } else {
             self.history
         };
         self.histories.insert(self.history, HistoryStart { parent, origin });
-        (self.store, self.ordered_after) = (store.clone(), store.revision());
+
+        self.store = store.clone();
+        self.ordered_after = store.revision();
         self.requests.clear();
         self.replaced_keys.clear();
         self.advance(store)?;
+        self.load_open_requests();
+        Ok(())
+    }
+
+    /// Records the keys of the requests in the store that still await a response.
+    fn load_open_requests(&mut self) {
         // The open requests are read from the chunks of an export, whose timestamp is irrelevant.
-        let contents = self.store.contents(COURIER_NAME, epoch).expect("just checked");
+        let contents = self.store.contents(COURIER_NAME, self.epoch).expect("just checked");
         for chunk in contents.chunks(SystemTime::UNIX_EPOCH).expect("within the limits") {
             let Chunk::Requests(open) = chunk else { continue };
             for (number, (_, request)) in open {
                 match request {
-                    Request::Write(write) => drop(self.requests.insert(number, write.key)),
-                    Request::Change(item) => {
-                        self.requests.extend(item.put.into_keys().map(|item| (number, item)))
+                    Request::Write(write) => {
+                        self.requests.insert(number, write.key);
+                    }
+                    Request::Change(change) => {
+                        self.requests.extend(change.put.into_keys().map(|key| (number, key)))
                     }
                     _ => unreachable!("no client sends this request"),
                 }
             }
         }
-        Ok(())
     }
 
     /// Checks the cluster's next state, `store`, and adopts it. The courier to the other cluster
@@ -257,10 +295,13 @@ impl ClusterModel {
         ensure(store.couriers().get(COURIER_NAME).is_ok(), REPLICATED, || {
             "the courier is gone".into()
         })?;
-        let (tracked, counted) = (store.bytes(), store.count_bytes());
+
+        let tracked = store.bytes();
+        let counted = store.count_bytes();
         ensure(tracked == counted, STORE_SIZE, || {
             format!("the store reports {tracked} bytes, but holds {counted}")
         })?;
+
         let rejected_keys = KeysAtRevision::collect(&store, None, |key, _| {
             key.starts_with(STALE_PREFIX) || key.starts_with(FORBIDDEN_PREFIX)
         });
@@ -269,6 +310,7 @@ impl ClusterModel {
             format!("a forbidden or conflicting request has written {keys}")
         })?;
         self.check_responses_and_conditions(&store)?;
+
         // The generation rises when a reset replaces the keys imported from the other cluster.
         let generation =
             |store: &Store| store.couriers().get(COURIER_NAME).map(Courier::generation);
@@ -278,14 +320,23 @@ impl ClusterModel {
             Excuse::CourierEffectLost.count();
             self.ordered_after = self.store.revision();
         }
+        self.record_effects(&store)?;
+
+        self.store = store;
+        Ok(())
+    }
+
+    /// Records the effects of the other cluster's valid requests in the next state, `store`. Checks
+    /// that the requests have been applied once and in order.
+    fn record_effects(&mut self, store: &Store) -> Check {
+        let written = KeysAtRevision::collect(store, None, |key, _| key.starts_with(VALID_PREFIX));
         let mut latest_by_history = BTreeMap::new();
-        for (key, (revision, _)) in
-            &KeysAtRevision::collect(&store, None, |key, _| key.starts_with(VALID_PREFIX)).rows
-        {
+        for (key, (revision, _)) in &written.rows {
             let is_once = self.store.key(key).is_none_or(|before| before.revision == *revision);
             ensure(is_once, ONCE_IN_ORDER, || {
                 format!("the request for `{key}` takes effect again, at revision {revision}")
             })?;
+
             if *revision > self.ordered_after {
                 // A request's key has the form `in/sound/HISTORY/SUFFIX`, and suffixes sort in
                 // request order.
@@ -298,7 +349,6 @@ impl ClusterModel {
             }
             self.effects.entry(key.clone()).or_default().insert(*revision);
         }
-        self.store = store;
         Ok(())
     }
 
@@ -320,6 +370,7 @@ impl ClusterModel {
                 format!("request {number}, for `{key}`, is answered with {response}")
             })?;
         }
+
         let is_new =
             |key: &str| key.starts_with(CONDITIONAL_PREFIX) && self.store.get(key).is_none();
         for (key, (_, expected_value)) in
@@ -343,14 +394,18 @@ impl ClusterModel {
 /// Checks at the end of a run that `side` holds exactly the keys that `other` shares, and that each
 /// request of `side` has the correct response and effect.
 pub(super) fn check_converged(side: &Side, other: &Side) -> Check {
-    let (local, remote) = (side.model(), other.model());
-    let (replica_keys, shared_keys) = (local.replica_keys(), remote.shared_keys());
+    let local = side.model();
+    let remote = other.model();
+    let replica_keys = local.replica_keys();
+    let shared_keys = remote.shared_keys();
     ensure(replica_keys.rows == shared_keys.rows, REPLICA_MATCHES, || {
         format!("in the replica at {}, {}", side.name, replica_keys.difference(&shared_keys))
     })?;
+
     for (number, key) in &local.requests {
         // `effects` holds the revisions at which `other` applied the request, if it ever did.
-        let (outcome, effects) = (local.courier().outcome(*number), remote.effects.get(key));
+        let outcome = local.courier().outcome(*number);
+        let effects = remote.effects.get(key);
         let request = || format!("request {number} of {}, for `{key}`,", side.name);
         let message = || {
             let effect =
@@ -359,6 +414,7 @@ pub(super) fn check_converged(side: &Side, other: &Side) -> Check {
             format!("{} {}, and {effect}", request(), messages::outcome(&outcome))
         };
         ensure(outcome != Outcome::Open, LOSS_RECOVERY, message)?;
+
         // An import without checkpoints keeps no answered requests.
         let listed = local.courier().request(*number).map(|request| request.keys().0);
         let is_listed = listed == side.has_checkpoints.then(|| vec![key.as_str()]);
@@ -368,33 +424,46 @@ pub(super) fn check_converged(side: &Side, other: &Side) -> Check {
                 listed.as_ref().map(|keys| format!("with the keys {}", messages::keys(keys)));
             format!("{} is listed {}", request(), describe::or_else(listing, "nowhere"))
         })?;
+
         ensure(effects.is_some() == key.starts_with(VALID_PREFIX), ONCE_IN_ORDER, message)?;
-        let is_correct = match &outcome {
-            Outcome::Answered(RemoteReply::Written { key: response_key, reply, .. })
-                if response_key == key =>
-            {
-                match reply {
-                    Reply::Put { revision } => effects.is_some_and(|all| all.contains(revision)),
-                    other => {
-                        // A stale request expects a key that does not exist, which is revision 0.
-                        key.starts_with(STALE_PREFIX) && *other == Reply::Conflict { revision: 0 }
-                    }
-                }
-            }
-            Outcome::Answered(RemoteReply::Forbidden { key: response_key }) => {
-                response_key == key && key.starts_with(FORBIDDEN_PREFIX)
-            }
-            Outcome::Answered(RemoteReply::Changed { changed, .. }) => {
-                let is_applied = matches!(changed, Changed::Applied { .. });
-                is_applied == remote.store.get(key).is_some()
-                    || Excuse::CourierEffectLost.applies_if(remote.history > 1)
-            }
-            Outcome::Forgotten => {
-                Excuse::CourierResponseLost.applies_if(local.history > 1 || remote.history > 1)
-            }
-            _ => false,
-        };
-        ensure(is_correct, REQUEST_VALIDATION, message)?;
+        ensure(is_outcome_correct(&outcome, key, &local, &remote), REQUEST_VALIDATION, message)?;
     }
     Ok(())
+}
+
+/// Returns whether the outcome of `local`'s request for `key` agrees with the kind of the request,
+/// which the key's prefix shows, and with its effects in the cluster `remote`.
+fn is_outcome_correct(
+    outcome: &Outcome<RemoteReply>,
+    key: &str,
+    local: &ClusterModel,
+    remote: &ClusterModel,
+) -> bool {
+    let effects = remote.effects.get(key);
+
+    match outcome {
+        Outcome::Answered(RemoteReply::Written { key: response_key, reply, .. })
+            if response_key == key =>
+        {
+            match reply {
+                Reply::Put { revision } => effects.is_some_and(|all| all.contains(revision)),
+                other => {
+                    // A stale request expects a key that does not exist, which is revision 0.
+                    key.starts_with(STALE_PREFIX) && *other == Reply::Conflict { revision: 0 }
+                }
+            }
+        }
+        Outcome::Answered(RemoteReply::Forbidden { key: response_key }) => {
+            response_key == key && key.starts_with(FORBIDDEN_PREFIX)
+        }
+        Outcome::Answered(RemoteReply::Changed { changed, .. }) => {
+            let is_applied = matches!(changed, Changed::Applied { .. });
+            is_applied == remote.store.get(key).is_some()
+                || Excuse::CourierEffectLost.applies_if(remote.history > 1)
+        }
+        Outcome::Forgotten => {
+            Excuse::CourierResponseLost.applies_if(local.history > 1 || remote.history > 1)
+        }
+        _ => false,
+    }
 }

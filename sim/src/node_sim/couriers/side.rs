@@ -2,6 +2,7 @@
 //! operator perform.
 
 use super::bundles::random_key_pair;
+use super::edits::HOUR_MS;
 use super::rules::{COURIER_NAME, ClusterModel, HISTORY_KEY, HistoryCause, ensure};
 use super::{messages, rules};
 use crate::checkers::{Check, Violation, describe};
@@ -10,7 +11,7 @@ use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::courier_plan::Settings;
 use crate::node_sim::disk_image::copy_files;
-use crate::node_sim::plan::address;
+use crate::node_sim::plan::{address, streams};
 use crate::node_sim::workloads::backups::RISING_TERMS;
 use crate::node_sim::workloads::clients::check_error;
 use crate::node_sim::world::host::{CLUSTER_NAME, ProcessFault};
@@ -32,6 +33,10 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// them, the checker's [`HISTORY_KEY`] is not always the last shared key.
 const EDGE_KEYS: [&str; 8] =
     ["\0", "out", "out/", "out/\0", "out/z", "out/\u{10FFFF}", "out0", "\u{10FFFF}"];
+
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
+/// The number of ordinary keys that clients write under each prefix.
+pub(super) const KEYS_PER_PREFIX: u64 = 6;
 
 /// One of the two clusters, with the checkers' model of its state.
 pub(super) struct Side {
@@ -73,10 +78,11 @@ impl Side {
     /// Creates both clusters. Each shares its keys under `out/`, and accepts the other's requests
     /// for keys under `in/` unless the courier is one-way.
     pub(super) fn create_pair(settings: &Settings) -> [Self; 2] {
-        let mut random = Random::new(settings.seed, 202);
+        let mut random = Random::new(settings.seed, streams::COURIER_CLUSTERS);
         let Settings { snapshot_entries, wrong_clocks, .. } = *settings;
         let one_way = settings.one_way == 1;
         let key = |number: u8| KeyPair::from_private_key([number; 32].into());
+
         [("harbour", 1), ("plant", 2)].map(|(name, number)| {
             let members = settings.members(number.into());
             let topology = Topology::from_addresses((1..=members).map(address));
@@ -84,7 +90,9 @@ impl Side {
                 machine.config.snapshot_entries = snapshot_entries;
                 Ok(with_small_segments(machine).open(Store::default()).await?)
             };
-            let remote_key = key(3 - number).public();
+
+            let other_number = if number == 1 { 2 } else { 1 };
+            let remote_key = key(other_number).public();
             let accepts = if one_way { Vec::new() } else { vec!["in/".into()] };
             Self {
                 name,
@@ -124,7 +132,8 @@ impl Side {
 
     /// Checks that a restored or recovered cluster has a higher term than all earlier histories.
     fn check_term(&self) -> Check {
-        let (before, after) = (self.highest_term.get(), self.term());
+        let before = self.highest_term.get();
+        let after = self.term();
         ensure(after > before, RISING_TERMS, || {
             format!("{} continues in term {after}, after term {before}", self.name)
         })
@@ -146,11 +155,13 @@ impl Side {
         &self,
         request: impl AsyncFn(Node<Store>, ProposeOptions) -> Result<T, Error>,
     ) -> T {
-        let timeout = Duration::from_millis(300);
-        let options =
-            ProposeOptions { key: Some(self.unique_suffix().into()), timeout: Some(timeout) };
+        let options = ProposeOptions {
+            key: Some(self.unique_suffix().into()),
+            timeout: Some(REQUEST_TIMEOUT),
+        };
+
         loop {
-            let node = self.machines.any().await.with_request_timeout(timeout);
+            let node = self.machines.any().await.with_request_timeout(REQUEST_TIMEOUT);
             let member = node.id();
             match request(node, options.clone()).await {
                 Ok(response) => return response,
@@ -199,8 +210,10 @@ impl Side {
 
     async fn add_courier(&self, random: &mut Random) {
         let terms = Policy { key: self.remote_key.get(), ..self.policy.clone() };
-        // A restored courier may have a former key of the other cluster.
-        let (name, drawn) = (COURIER_NAME.into(), random.next());
+        let name = COURIER_NAME.into();
+        let drawn = random.next();
+
+        // A restored courier may have a former key of the other cluster, so replace it.
         self.propose(Step::Add { name, terms, drawn, replace: true })
             .await
             .expect("the terms are valid");
@@ -214,6 +227,7 @@ impl Side {
     pub(super) async fn replace_key(&self, other: &Self, random: &mut Random) -> Check {
         count_event("keys replaced");
         trace_note(|| format!("{} gets a new key", self.name));
+
         self.key.replace(random_key_pair(random));
         other.remote_key.set(self.public_key());
         other.update_remote_key().await
@@ -221,27 +235,34 @@ impl Side {
 
     /// Replaces the courier's key if it is outdated, and checks that nothing else changes.
     async fn update_remote_key(&self) -> Check {
-        let (key, old_key) = (self.remote_key.get(), self.model().courier().policy().key);
+        let key = self.remote_key.get();
+        let old_key = self.model().courier().policy().key;
         if key == old_key {
             return Ok(());
         }
+
         let before = self.model().courier_state();
         let reply = self.step(Step::ReplaceKey { name: COURIER_NAME.into(), key }).await?;
+
         let mut model = self.model();
         // Until the next full export, every bundle is full.
         model.last_full_revision = 0;
         model.replaced_keys.push(old_key);
-        let (after, policy) = (model.courier_state(), model.courier().policy());
+
+        let after = model.courier_state();
+        let policy = model.courier().policy();
         let is_kept = after == before && *policy == Policy { key, ..self.policy.clone() };
         ensure(is_kept, rules::KEY_REPLACEMENT, || {
-            let part = [
-                (before.0 != after.0, "replica"),
-                (before.1 != after.1, "generation"),
-                (before.2 != after.2, "requests"),
-            ]
-            .into_iter()
-            .find_map(|(differs, part)| differs.then_some(part));
-            let (reply, part) = (messages::step(&reply), part.unwrap_or("policy"));
+            let part = if before.replica != after.replica {
+                "replica"
+            } else if before.generation != after.generation {
+                "generation"
+            } else if before.outcomes != after.outcomes {
+                "requests"
+            } else {
+                "policy"
+            };
+            let reply = messages::step(&reply);
             format!(
                 "the replacement of the key {reply}, but leaves {} with the wrong {part}",
                 self.name
@@ -254,28 +275,37 @@ impl Side {
     pub(super) async fn write(&self, random: &mut Random) -> Check {
         let mut change = Change::default();
         for _ in 0..random.between(1, 3) {
-            let key = match random.one_in(3) {
-                true => random.pick(&EDGE_KEYS).to_owned(),
-                false => format!("{}/{}", random.pick(&["out", "out", "own"]), random.below(6)),
+            let key = if random.one_in(3) {
+                random.pick(&EDGE_KEYS).to_owned()
+            } else {
+                format!("{}/{}", random.pick(&["out", "out", "own"]), random.below(KEYS_PER_PREFIX))
             };
-            let expiring = Put { value: rules::EXPIRING_VALUE.into(), ttl_ms: Some(3_600_000) };
+
+            let expiring = Put { value: rules::EXPIRING_VALUE.into(), ttl_ms: Some(HOUR_MS) };
             let permanent = Put { value: self.unique_suffix().into(), ttl_ms: None };
             match random.below(6) {
-                0 | 1 => drop(change.delete.insert(key)),
-                2 => drop(change.put.insert(key, expiring)),
-                _ => drop(change.put.insert(key, permanent)),
+                0 | 1 => {
+                    change.delete.insert(key);
+                }
+                2 => {
+                    change.put.insert(key, expiring);
+                }
+                _ => {
+                    change.put.insert(key, permanent);
+                }
             }
         }
+
         self.change(change).await
     }
 
-    /// Queues a request for the other cluster to write a new key. The key's prefix encodes the
-    /// expected response.
-    pub(super) async fn queue_request(&self, random: &mut Random) -> Check {
+    /// Draws a request that writes a new key in the other cluster. Returns the key and the request.
+    fn random_request(&self, random: &mut Random) -> (String, Request) {
         let valid = (rules::VALID_PREFIX, None);
         // The second value is the key's expected revision. The key is new, so expecting 1
         // conflicts.
         let kinds = [valid, valid, (rules::STALE_PREFIX, Some(1)), (rules::FORBIDDEN_PREFIX, None)];
+
         // Some requests are conditional: they apply only if the other cluster's `HISTORY_KEY` still
         // has the revision that this cluster imported. A rollback there must make them fail.
         let condition = self
@@ -288,6 +318,7 @@ impl Side {
         } else {
             random.pick(&kinds)
         };
+
         let key = format!("{kind}{}/{}", self.model().history, self.unique_suffix());
         let request = match condition {
             Some((revision, value)) => Request::Change(Change {
@@ -300,17 +331,28 @@ impl Side {
                 Request::Write(Write { key: key.clone(), value, ttl_ms: None, expect })
             }
         };
+        (key, request)
+    }
+
+    /// Queues a request for the other cluster to write a new key. The key's prefix encodes the
+    /// expected response.
+    pub(super) async fn queue_request(&self, random: &mut Random) -> Check {
+        let (key, request) = self.random_request(random);
         let reply = self.propose_request(&key, &request).await.expect("the key is new");
         let accepted = AcceptedRequest { key: key.clone(), request, reply: reply.clone() };
         self.request.replace(Some(accepted));
         self.check_state().await?;
+
         let message =
             format!("the request of {} for `{key}` {}", self.name, messages::step(&reply));
         trace_note(|| message.clone());
         match reply {
-            Ok(StepReply::Requested(number)) => drop(self.model().requests.insert(number, key)),
+            Ok(StepReply::Requested(number)) => {
+                self.model().requests.insert(number, key);
+            }
             _ => count_event("requests refused one way"),
         }
+
         // A request must be refused if and only if data flows only one way between the clusters.
         ensure(reply.is_err() == self.policy.one_way, rules::ONE_WAY, || {
             let kind = if self.policy.one_way { "one-way" } else { "two-way" };
@@ -338,6 +380,7 @@ impl Side {
         let Some((backup, request)) = self.backup.borrow().clone() else { return Ok(()) };
         self.restore(&backup).await;
         count_event("restores");
+
         // The courier may be missing after a restore or a recovery, so always add it.
         self.set_up(random).await?;
         self.check_term()?;
@@ -349,6 +392,7 @@ impl Side {
         if self.members.borrow().len() == 1 {
             return Ok(());
         }
+
         self.stop().await;
         let Machine { config, edges: env, .. } =
             with_small_segments(self.machines.stopped(survivor));
@@ -356,6 +400,7 @@ impl Side {
         let plan = Recovery::plan(config, env, &[survivor], Duration::ZERO).await;
         let plan = plan.expect("the other members are stopped");
         plan.execute().await.expect("the disk has no faults");
+
         self.start(vec![survivor]);
         count_event("recoveries");
         self.set_up(random).await?;
@@ -377,6 +422,7 @@ impl Side {
         self.restore_image(&image).await;
         count_event("rollbacks");
         trace_note(|| format!("{} is rolled back", self.name));
+
         self.start_history(HistoryCause::Rollback).await?;
         self.model().last_full_revision = image.last_full_revision;
         self.update_remote_key().await?;
@@ -389,8 +435,10 @@ impl Side {
         let Some(AcceptedRequest { key, request, reply }) = accepted else { return Ok(()) };
         count_event("requests retried after a restore");
         let retry_reply = self.propose_request(&key, &request).await;
+
         ensure(retry_reply.as_ref() == Some(&reply), rules::RETRIES, || {
-            let (first, retry) = (messages::step(&reply), retry_reply.as_ref().map(messages::step));
+            let first = messages::step(&reply);
+            let retry = retry_reply.as_ref().map(messages::step);
             let retry = describe::or_else(retry, "is rejected for a reused idempotency key");
             format!("the request for `{key}` {first}, but its retry {retry}")
         })
@@ -403,8 +451,12 @@ impl Side {
         key: &str,
         request: &Request,
     ) -> Option<Result<StepReply, CourierError>> {
-        let (name, epoch, request) = (COURIER_NAME.into(), self.model().epoch, request.clone());
-        let (step, key) = (Step::Request { name, epoch, request }, Some(key.to_owned().into()));
+        let name = COURIER_NAME.into();
+        let epoch = self.model().epoch;
+        let request = request.clone();
+        let step = Step::Request { name, epoch, request };
+        let key = Some(key.to_owned().into());
+
         self.retry_until_ok(async |node, options| {
             match node.courier(&step, ProposeOptions { key: key.clone(), ..options }).await {
                 Err(Error::KeyReused) => Ok(None),
@@ -419,6 +471,7 @@ impl Side {
     async fn restore(&self, backup: &Backup) {
         self.stop().await;
         let all: Vec<u64> = (1..=self.machines.count() as u64).collect();
+
         let erase_disk = |id: &u64| {
             let Machine { config, edges: env, .. } =
                 with_small_segments(self.machines.stopped(*id));
@@ -428,6 +481,7 @@ impl Side {
             (config, env)
         };
         let members: Vec<_> = all.iter().map(erase_disk).collect();
+
         holm_runtime::restore(backup, CLUSTER_NAME, &members).await.expect("the disks are empty");
         self.start(all);
     }
@@ -435,6 +489,7 @@ impl Side {
     /// Reserves all members against other faults and cuts their power. Returns their ids.
     pub(super) async fn stop(&self) -> Vec<u64> {
         self.highest_term.set(self.highest_term.get().max(self.term()));
+
         let members = self.members.borrow().clone();
         for &id in &members {
             while !self.machines.host(id).try_reserve() {
@@ -462,8 +517,8 @@ impl Side {
     /// rollback. Writes the history's number to a shared key, so that the other cluster's replica
     /// shows which history it comes from.
     async fn start_history(&self, cause: HistoryCause) -> Check {
-        let (epoch, store) =
-            (self.retry_until_ok(async |node, _| node.epoch().await).await, self.read().await);
+        let epoch = self.retry_until_ok(async |node, _| node.epoch().await).await;
+        let store = self.read().await;
         self.model().start_history(epoch, store, cause)?;
         // Forget the latest request, which belongs to the previous history.
         self.request.take();
@@ -481,10 +536,12 @@ impl Side {
 
 /// Reduces a machine's segment and command sizes, because small segments simulate faster.
 fn with_small_segments(mut machine: Machine) -> Machine {
-    (machine.config.segment_bytes, machine.config.command_bytes_max) = (32 << 10, 8 << 10);
+    machine.config.segment_bytes = 32 << 10;
+    machine.config.command_bytes_max = 8 << 10;
     machine
 }
 
+/// A copy of all disks of a cluster, with the parts of the model that a rollback restores.
 #[derive(Clone)]
 pub(super) struct DiskImage {
     /// Each member's id, with the names and contents of its files.
@@ -497,14 +554,17 @@ impl Side {
     /// Stops all members, copies their disks, and restarts them.
     pub(super) async fn take_image(&self) -> Check {
         let members = self.stop().await;
+
         let files = |id: &u64| {
             let files = copy_files(&self.machines.host(*id).state.disk());
             (*id, files.expect("the disk has no faults"))
         };
-        let (disks, request) = (members.iter().map(files).collect(), self.request.borrow().clone());
+        let disks = members.iter().map(files).collect();
+        let request = self.request.borrow().clone();
         let last_full_revision = self.model().last_full_revision;
         self.image.replace(Some(DiskImage { disks, last_full_revision, request }));
         self.start(members);
+
         // Write the history key right after the image. A rollback to the image also writes this key
         // first, which gives it the same revision with a different value. Conditional requests must
         // tell the two writes apart.
@@ -514,17 +574,20 @@ impl Side {
     /// Stops all members, replaces the contents of their disks by an image, and restarts them.
     pub(super) async fn restore_image(&self, image: &DiskImage) {
         self.stop().await;
+
         for (id, files) in &image.disks {
             let disk = self.machines.stopped(*id).edges.disk;
             for name in disk.list().expect("the disk has no faults") {
                 disk.remove(&name).expect("the disk has no faults");
             }
+
             for (name, bytes) in files {
                 let file = disk.create(name, bytes.len() as u64).expect("the disk has no faults");
                 file.write(0, &[bytes]).and_then(|()| file.sync()).expect("the disk has no faults");
             }
             disk.sync_directory().expect("the disk has no faults");
         }
+
         self.start(image.disks.iter().map(|(id, _)| *id).collect());
     }
 }

@@ -10,11 +10,13 @@ use crate::common::random::Random;
 use crate::node_sim::context::conditions::{uses_databases, uses_store};
 use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::context::wait_until;
+use crate::node_sim::plan::streams;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::ConnectionFailure;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{ReadOptions, Role};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -26,6 +28,12 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const CRASHES_MAX: u64 = 3;
 /// The number of entries that are proposed at a time.
 const BURST: u64 = 4;
+
+/// The most disk operations that a recovery performs before the next crash.
+const RECOVERY_OPERATIONS_MAX: u64 = 16;
+/// The number of bursts that drive a member to its crash point.
+const TRIGGER_BURSTS: u64 = 10;
+const BURST_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The way to make a member reach a crash point.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,65 +50,87 @@ enum Trigger {
     Transaction,
 }
 
-/// The crash points: a part of a file name, and the most changes of such names and further
-/// operations before the crash. `.holm>` is the rename that installs a received snapshot.
-const POINTS: [(Trigger, &str, u64, u64); 15] = [
-    (Trigger::Stall, "", 0, 60),
-    (Trigger::Writes, "segment-", 1, 3),
-    (Trigger::Writes, ".holm.new", 2, 3),
-    (Trigger::Isolation, "", 3, 4),
-    (Trigger::Isolation, "history.new", 1, 3),
-    (Trigger::Installation, "", 8, 4),
-    (Trigger::Installation, "receiving-", 1, 12),
-    (Trigger::Installation, ".holm>", 1, 0),
-    (Trigger::Installation, ".holm>", 1, 1),
-    (Trigger::Installation, ".holm>", 1, 4),
-    (Trigger::Installation, "database-loading", 1, 2),
-    (Trigger::Installation, "database-loading", 2, 2),
-    (Trigger::Backup, "spool-", 1, 0),
-    (Trigger::Backup, "spool-", 1, 1),
-    (Trigger::Transaction, "no file", 1, 12),
+/// A range of disk operations, at one of which a member crashes.
+#[derive(Clone, Copy)]
+struct CrashPoint {
+    trigger: Trigger,
+    /// A part of a file name. `.holm>` is the rename that installs a received snapshot.
+    pattern: &'static str,
+    /// The most changes of such names before the crash.
+    changes_max: u64,
+    /// The most further operations before the crash.
+    operations_max: u64,
+}
+
+impl CrashPoint {
+    const fn new(
+        trigger: Trigger,
+        pattern: &'static str,
+        changes_max: u64,
+        operations_max: u64,
+    ) -> Self {
+        Self { trigger, pattern, changes_max, operations_max }
+    }
+}
+
+const POINTS: [CrashPoint; 15] = [
+    CrashPoint::new(Trigger::Stall, "", 0, 60),
+    CrashPoint::new(Trigger::Writes, "segment-", 1, 3),
+    CrashPoint::new(Trigger::Writes, ".holm.new", 2, 3),
+    CrashPoint::new(Trigger::Isolation, "", 3, 4),
+    CrashPoint::new(Trigger::Isolation, "history.new", 1, 3),
+    CrashPoint::new(Trigger::Installation, "", 8, 4),
+    CrashPoint::new(Trigger::Installation, "receiving-", 1, 12),
+    CrashPoint::new(Trigger::Installation, ".holm>", 1, 0),
+    CrashPoint::new(Trigger::Installation, ".holm>", 1, 1),
+    CrashPoint::new(Trigger::Installation, ".holm>", 1, 4),
+    CrashPoint::new(Trigger::Installation, "database-loading", 1, 2),
+    CrashPoint::new(Trigger::Installation, "database-loading", 2, 2),
+    CrashPoint::new(Trigger::Backup, "spool-", 1, 0),
+    CrashPoint::new(Trigger::Backup, "spool-", 1, 1),
+    CrashPoint::new(Trigger::Transaction, "no file", 1, 12),
 ];
 /// The number of [`POINTS`] that need no database.
 const FILE_POINTS: usize = 10;
+/// The first of the [`POINTS`] that runs with a database use.
+const FIRST_DATABASE_POINT: usize = 5;
 
 impl Nemesis {
     /// Crashes a member at points that derive from the action's time, and so survive shrinking.
     pub(super) async fn crash_between_steps(&self, planned: &Planned) {
-        let random = &mut Random::new(self.plan.settings.seed ^ planned.time, 51);
+        const DOWNTIME_MS: RangeInclusive<u64> = 1..=100;
+
+        let random =
+            &mut Random::new(self.plan.settings.seed ^ planned.time, streams::CRASH_POINTS);
         let Some(member) = self.target(planned) else { return };
         let is_idle = !member.disk_busy.get() && !member.host.is_reserved();
         if !member.is_up() || !is_idle || member.is_in_memory() {
             return;
         }
+
         member.host.try_reserve();
         member.disk_busy.set(true);
         planned.record_begin();
+
         let pattern = self.approach_crash_point(member, random).await;
         let crashes = random.between(1, CRASHES_MAX);
         for crash in 1..=crashes {
-            let has_stopped =
-                || member.disk().stopped_at().is_some() || crash == 1 && !member.is_up();
-            let timeout = if crash == 1 { TIMEOUT } else { TIMEOUT / 10 };
-            if wait_until(timeout, POLL_INTERVAL, has_stopped).await {
-                trace_note(|| {
-                    format!("member {} reaches crash point {crash} of `{pattern}`", member.node)
-                });
-                count_event(if crash == 1 {
-                    "crash points reached"
-                } else {
-                    "crashes during a recovery"
-                });
-            }
+            wait_for_crash_point(member, crash, pattern).await;
+
             member.database().fail_after(None);
             self.record_before_stop(member);
-            random.pick(&[Member::kill, Member::power_cut, Member::power_cut])(member);
-            sleep(Duration::from_millis(random.between(1, 100))).await;
+            let stop = random.pick(&[Member::kill, Member::power_cut, Member::power_cut]);
+            stop(member);
+            sleep(Duration::from_millis(random.in_range(DOWNTIME_MS))).await;
+
             if crash < crashes {
-                member.disk().stop_after_name_changes(0, random.between(1, 16));
+                member
+                    .disk()
+                    .stop_after_name_changes(0, random.between(1, RECOVERY_OPERATIONS_MAX));
             }
             member.host.restart();
         }
+
         member.end_disk_errors();
         member.disk_busy.set(false);
         member.host.release();
@@ -111,6 +141,7 @@ impl Nemesis {
     pub(super) async fn crash_during_fetch(&self, member: &Member) {
         let patterns = [None, None, None, Some("spool-"), Some(".holm.new"), Some("-loading")];
         let Some(pattern) = self.pick(patterns.into_iter()).flatten() else { return };
+
         member.disk_busy.set(true);
         member.expect_disk_errors();
         member.disk().stop_after_changes_of(pattern, self.between(1, 3), self.between(0, 3));
@@ -118,7 +149,9 @@ impl Nemesis {
         if wait_until(3 * TIMEOUT, POLL_INTERVAL, || member.disk().stopped_at().is_some()).await {
             count_event("crashes while fetching a database");
         }
-        self.random.borrow_mut().pick(&[Member::kill, Member::power_cut])(member);
+
+        let stop = self.random.borrow_mut().pick(&[Member::kill, Member::power_cut]);
+        stop(member);
         member.end_disk_errors();
         member.disk_busy.set(false);
     }
@@ -126,28 +159,23 @@ impl Nemesis {
     /// Sets a crash point, and causes the operation that reaches it. Returns its file name.
     async fn approach_crash_point(&self, member: &Member, random: &mut Random) -> &'static str {
         let has_database = uses_databases() && !uses_store();
-        let (trigger, pattern, changes_max, operations_max) =
-            random.pick(if has_database { &POINTS[5..] } else { &POINTS[..FILE_POINTS] });
+        let CrashPoint { trigger, pattern, changes_max, operations_max } =
+            random.pick(if has_database {
+                &POINTS[FIRST_DATABASE_POINT..]
+            } else {
+                &POINTS[..FILE_POINTS]
+            });
+
         if matches!(trigger, Trigger::Isolation | Trigger::Installation) {
-            let links = self.links_of(|node| node == member.node);
-            links.iter().for_each(|(from, to)| self.net.cut(*from, *to));
-            append_entries(member, random.pick(&[1, 10, 30, 30])).await;
-            let is_replaced = || self.leader().is_some_and(|leader| leader.node != member.node);
-            if wait_until(TIMEOUT, POLL_INTERVAL, is_replaced).await
-                && trigger == Trigger::Installation
-            {
-                self.compact_log().await;
-            }
-            for (from, to) in links {
-                self.net.heal(from, to);
-                self.net.fail(from, to, ConnectionFailure::Reset);
-            }
+            self.make_log_outdated(member, trigger, random).await;
         }
+
         member.expect_disk_errors();
         // A truncation changes no name.
         let changes = random.between(u64::from(!pattern.is_empty()), changes_max);
         let operations = random.between(u64::from(changes == 0), operations_max);
         member.disk().stop_after_changes_of(pattern, changes, operations);
+
         match (trigger, member.running()) {
             (Trigger::Stall, _) => {
                 member.disk().stall();
@@ -159,12 +187,36 @@ impl Nemesis {
             }
             _ => {}
         }
+
         if matches!(trigger, Trigger::Writes | Trigger::Stall)
             && let Some(leader) = self.leader()
         {
-            append_entries(leader, 10).await;
+            append_entries(leader, TRIGGER_BURSTS).await;
         }
         pattern
+    }
+
+    /// Isolates a member until another one leads. With [`Trigger::Installation`], the member then
+    /// needs a snapshot.
+    async fn make_log_outdated(&self, member: &Member, trigger: Trigger, random: &mut Random) {
+        const BURSTS: [u64; 4] = [1, 10, 30, 30];
+
+        let links = self.links_of(|node| node == member.node);
+        for (from, to) in &links {
+            self.net.cut(*from, *to);
+        }
+        append_entries(member, random.pick(&BURSTS)).await;
+
+        let is_replaced = || self.leader().is_some_and(|leader| leader.node != member.node);
+        if wait_until(TIMEOUT, POLL_INTERVAL, is_replaced).await && trigger == Trigger::Installation
+        {
+            self.compact_log().await;
+        }
+
+        for (from, to) in links {
+            self.net.heal(from, to);
+            self.net.fail(from, to, ConnectionFailure::Reset);
+        }
     }
 
     /// Makes the leader compact its log, so that a member that is cut off needs a snapshot.
@@ -178,12 +230,27 @@ impl Nemesis {
     }
 }
 
+/// Waits for a limited time until a member reaches its crash point. `crash` counts the crashes in a
+/// row from 1, and all but the first interrupt a recovery.
+async fn wait_for_crash_point(member: &Member, crash: u64, pattern: &str) {
+    let is_first = crash == 1;
+    let has_stopped = || member.disk().stopped_at().is_some() || is_first && !member.is_up();
+    let timeout = if is_first { TIMEOUT } else { TIMEOUT / 10 };
+
+    if wait_until(timeout, POLL_INTERVAL, has_stopped).await {
+        trace_note(|| format!("member {} reaches crash point {crash} of `{pattern}`", member.node));
+        count_event(if is_first { "crash points reached" } else { "crashes during a recovery" });
+    }
+}
+
 /// If the member is the leader, appends bursts of entries without effect.
 pub(super) async fn append_entries(member: &Member, bursts: u64) {
     if member.status().is_some_and(|status| status.role() == Role::Leader) {
         for _ in 0..bursts {
-            (0..BURST).for_each(|_| propose_once(member));
-            sleep(Duration::from_millis(2)).await;
+            for _ in 0..BURST {
+                propose_once(member);
+            }
+            sleep(BURST_INTERVAL).await;
         }
     }
 }

@@ -50,9 +50,11 @@ impl Nemesis {
         {
             return;
         }
+
         member.host.try_reserve();
         member.disk_busy.set(true);
         member.mark_suspect();
+
         match planned.action {
             Action::Wipe { .. } => {
                 planned.record_begin();
@@ -66,6 +68,7 @@ impl Nemesis {
                 planned.sleep_for_duration().await;
                 self.record_before_stop(member);
                 member.power_cut();
+
                 if is_beyond_disks {
                     // The operator is unaware that the disk ignored syncs, so it stays in use.
                     member.disk().set_lie(Lie::None);
@@ -81,6 +84,7 @@ impl Nemesis {
             }
             _ => self.corrupt_and_restart(planned, member).await,
         }
+
         planned.record_end();
         member.clear_suspect();
         member.host.release();
@@ -89,7 +93,8 @@ impl Nemesis {
 
     /// Returns whether the cluster has no witness, or its leader reports redundancy.
     pub(crate) fn is_redundant(&self) -> bool {
-        self.plan.witness().is_none() || self.leader().is_some_and(|it| is_redundant(it.node))
+        self.plan.witness().is_none()
+            || self.leader().is_some_and(|leader| is_redundant(leader.node))
     }
 
     /// Flips a bit or misdirects a write, then restarts the member, which must detect the
@@ -105,13 +110,16 @@ impl Nemesis {
             member.disk().misdirect(1);
         }
         planned.sleep_for_duration().await;
+
         let is_detectable = || sync_count(member.node) >= initial_syncs + SYNCS_UNTIL_PROVEN;
         wait_until(DISK_TIMEOUT, POLL_INTERVAL, || is_detectable() || !member.is_up()).await;
         // Cancel a misdirected write that has not happened yet.
         member.disk().misdirect(0);
+
         if Excuse::CorruptTail.applies_if(!is_detectable()) {
             return self.replace_disk(member, planned).await;
         }
+
         self.record_before_stop(member);
         member.kill();
         self.restart_corrupted(member, planned).await;
@@ -123,18 +131,22 @@ impl Nemesis {
         planned.record_begin();
         self.record_before_stop(member);
         member.kill();
+
+        // The action's time selects the variant of the fault.
         if planned.time.is_multiple_of(5) {
             // A running member would soon replace a corrupt snapshot.
             self.flip_random_bit(member, "snapshot-");
         } else {
             corrupt_newest_segment(&member.disk(), &mut self.random.borrow_mut());
         }
+
         if !planned.time.is_multiple_of(4) {
             // Crash again during the repair.
             member.host.restart();
             wait_until(DISK_TIMEOUT, POLL_INTERVAL / 50, || member.is_up()).await;
             member.kill();
         }
+
         member.host.restart();
         self.wait_for_repair(member).await;
     }
@@ -158,6 +170,7 @@ impl Nemesis {
         {
             return self.replace_disk(member, planned).await;
         }
+
         self.wait_for_repair(member).await;
         count_event("starts on a disk that was damaged");
     }
@@ -179,6 +192,7 @@ impl Nemesis {
         let attached = disk.attach();
         let names = older_files(&*attached).into_iter().filter(|name| name.starts_with(prefix));
         let Some(name) = &self.pick(names) else { return };
+
         let len = attached.open(name).map_or(0, |file| file.len());
         if len > 0 {
             let offset = usize::try_from(self.between(0, len - 1)).expect("the file is small");

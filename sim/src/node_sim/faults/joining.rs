@@ -13,6 +13,7 @@ use crate::node_sim::world::process::Invitation;
 use holm_raft_core::MemberRole;
 use holm_runtime::join::{JoinError, join};
 use holm_runtime::members::{Change, Promotion};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -42,9 +43,11 @@ impl Nemesis {
     /// if the machine is already a member or is affected by a fault.
     pub(super) async fn add(&self, planned: &Planned, node: u64, votes: Promotion) {
         let Some(member) = self.reserve_non_member(node) else { return };
+
         member.wipe();
         member.host.restart();
         wait_until(START_TIMEOUT, POLL_INTERVAL, || member.is_up()).await;
+
         if let Some(new) = member.as_new_member() {
             self.change_members(planned, Change::Add { new, votes }).await;
         }
@@ -57,9 +60,11 @@ impl Nemesis {
         let Some(member) = self.reserve_non_member(node) else { return };
         let configuration = configurations::latest_committed();
         let addresses = member.addresses(|other| configuration.member(other).is_some());
+
         // The choice draws no random number, so that recorded schedules keep their other draws.
         let is_learner = self.plan.settings.seed.wrapping_add(node) % 4 == 2 && !is_witness(node);
         let votes = if is_learner { Promotion::WhenPromoted } else { Promotion::OnceCaughtUp };
+
         if let Some(invitation) = self.invite_as(node, addresses, votes).await {
             planned.record_begin();
             self.join_by_ticket(member, invitation).await;
@@ -76,6 +81,7 @@ impl Nemesis {
         self.invite_as(node, addresses, Promotion::OnceCaughtUp).await
     }
 
+    /// Like [`invite`](Self::invite). `votes` selects when the new member becomes a voter.
     async fn invite_as(
         &self,
         node: u64,
@@ -85,6 +91,7 @@ impl Nemesis {
         if addresses.is_empty() {
             return None;
         }
+
         let issued_at_index = configurations::latest_committed().index;
         let issuer = self.any_node()?;
         let ticket = with_node!(issuer, issuer => match votes {
@@ -92,6 +99,7 @@ impl Nemesis {
             Promotion::OnceCaughtUp => issuer.invite(Some(node), TICKET_TTL).await,
             Promotion::WhenPromoted => issuer.invite_learner(Some(node), TICKET_TTL).await,
         });
+
         match ticket {
             Ok(ticket) => Some(Invitation { ticket, addresses, issued_at_index }),
             Err(error) => {
@@ -104,26 +112,33 @@ impl Nemesis {
     /// Starts a machine with an empty disk and an invitation, sometimes cuts its power during the
     /// join, and waits for it to join. Then checks that the ticket cannot be reused.
     pub(crate) async fn join_by_ticket(&self, member: &Member, mut invitation: Invitation) {
+        const PAUSE_MICROS: RangeInclusive<u64> = 1_000..=400_000;
+
         // Half of the machines that could also dial a data member try the witness first.
         let witness = member.addresses(is_witness);
-        if !witness.is_empty() && self.between(0, 1) == 0 {
+        if !witness.is_empty() && self.one_in(2) {
             invitation.addresses.sort_by_key(|address| !witness.contains(address));
         }
+
         member.wipe();
         member.set_invitation(Some(invitation.clone()));
         member.host.restart();
-        if self.between(0, 2) == 0 {
-            sleep(Duration::from_micros(self.between(1_000, 400_000))).await;
+
+        if self.one_in(3) {
+            let pause = || sleep(Duration::from_micros(self.in_range(PAUSE_MICROS)));
+            pause().await;
             if !has_joined(member) {
                 count_event("joins amid a power cut");
             }
             member.power_cut();
-            sleep(Duration::from_micros(self.between(1_000, 400_000))).await;
+            pause().await;
             member.host.restart();
         }
+
         let factor = if self.plan.is_wide_area() { WIDE_AREA_FACTOR } else { 1 };
         wait_until(JOIN_TIMEOUT * factor, POLL_INTERVAL, || has_joined(member)).await;
         member.set_invitation(None);
+
         if has_joined(member) {
             if invitation.addresses == witness {
                 count_event("joins through the witness");
@@ -139,6 +154,7 @@ impl Nemesis {
         let (mut config, env) = member.impostor();
         let result = join(&mut config, &env, ticket, addresses, REUSE_TIMEOUT).await;
         trace_note(|| format!("another machine tries the ticket of member {}", member.node));
+
         match result {
             Ok(()) => {
                 let node = member.node;

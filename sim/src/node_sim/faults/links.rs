@@ -13,6 +13,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
+/// The most cuts of one `flap` action.
+const FLAPS_MAX: u64 = 100;
+
 impl Nemesis {
     /// Executes a link or connection fault.
     pub(super) async fn inject_link_fault(&self, planned: &Planned) {
@@ -36,32 +39,30 @@ impl Nemesis {
                     self.cut(planned, &links).await;
                 }
             }
-            Action::Flap { a, b, times, .. } => self.flap(planned, (a, b), times).await,
-            Action::Hang { a, b } => {
-                self.fail_connections(planned, (a, b), ConnectionFailure::Hang)
-            }
+            Action::Flap { a, b, times, .. } => self.flap(planned, a, b, times).await,
+            Action::Hang { a, b } => self.fail_connections(planned, a, b, ConnectionFailure::Hang),
             Action::HalfOpen { a, b } => {
-                self.fail_connections(planned, (a, b), ConnectionFailure::HalfOpen)
+                self.fail_connections(planned, a, b, ConnectionFailure::HalfOpen)
             }
             Action::Reset { a, b } => {
-                self.fail_connections(planned, (a, b), ConnectionFailure::Reset)
+                self.fail_connections(planned, a, b, ConnectionFailure::Reset)
             }
             Action::Slow { from, to, micros, .. } => {
                 let slower =
                     |quality: Quality| Quality { latency: micros, jitter: micros / 2, ..quality };
-                self.change_quality(planned, (from, to), slower).await;
+                self.change_quality(planned, from, to, slower).await;
             }
             Action::Narrow { from, to, bytes, .. } => {
                 let narrower = |quality: Quality| Quality { bandwidth: bytes.max(1), ..quality };
-                self.change_quality(planned, (from, to), narrower).await;
+                self.change_quality(planned, from, to, narrower).await;
             }
             Action::Lossy { from, to, millionths, .. } => {
                 let worse = |quality: Quality| Quality { lost: millionths, ..quality };
-                self.change_quality(planned, (from, to), worse).await;
+                self.change_quality(planned, from, to, worse).await;
             }
             Action::Garble { from, to, millionths, .. } => {
                 let worse = |quality: Quality| Quality { garbled: millionths, ..quality };
-                self.change_quality(planned, (from, to), worse).await;
+                self.change_quality(planned, from, to, worse).await;
             }
             // Only record the link here. The recovery phase cuts it after the other faults.
             Action::StayCut { a, b } => self.stay_cut_links.borrow_mut().push((a, b)),
@@ -80,18 +81,25 @@ impl Nemesis {
     /// Cuts the given link directions for the duration of an action.
     async fn cut(&self, planned: &Planned, directions: &[(u64, u64)]) {
         planned.record_begin();
-        directions.iter().for_each(|(from, to)| self.net.cut(*from, *to));
+        for (from, to) in directions {
+            self.net.cut(*from, *to);
+        }
+
         planned.sleep_for_duration().await;
-        directions.iter().for_each(|(from, to)| self.net.heal(*from, *to));
+
+        for (from, to) in directions {
+            self.net.heal(*from, *to);
+        }
         planned.record_end();
     }
 
     /// Cuts and heals a link `times` times within the action's duration, resetting its connections
     /// after each cut.
-    async fn flap(&self, planned: &Planned, (a, b): (u64, u64), times: u64) {
+    async fn flap(&self, planned: &Planned, a: u64, b: u64, times: u64) {
         planned.record_begin();
-        let times = times.clamp(1, 100);
+        let times = times.clamp(1, FLAPS_MAX);
         let half_period = Duration::from_micros(planned.action.duration().unwrap_or(0) / times / 2);
+
         for _ in 0..times {
             self.net.cut_link(a, b);
             sleep(half_period).await;
@@ -103,7 +111,7 @@ impl Nemesis {
     }
 
     /// Makes the connections between two members fail, if there are any.
-    fn fail_connections(&self, planned: &Planned, (a, b): (u64, u64), failure: ConnectionFailure) {
+    fn fail_connections(&self, planned: &Planned, a: u64, b: u64, failure: ConnectionFailure) {
         if self.net.fail(a, b, failure) > 0 {
             planned.record_begin();
         }
@@ -114,13 +122,16 @@ impl Nemesis {
     async fn change_quality(
         &self,
         planned: &Planned,
-        (from, to): (u64, u64),
+        from: u64,
+        to: u64,
         change: impl FnOnce(Quality) -> Quality,
     ) {
         planned.record_begin();
         let original = self.plan.quality(from, to);
         self.net.set_quality(from, to, change(original));
+
         planned.sleep_for_duration().await;
+
         self.net.set_quality(from, to, original);
         planned.record_end();
     }
@@ -164,17 +175,20 @@ impl Nemesis {
     pub(crate) fn cut_remaining_links(&self) -> Vec<(u64, u64)> {
         let mut cut = Vec::new();
         for (a, b) in self.stay_cut_links.borrow().iter().copied() {
-            let (one, other) = (a.min(b), a.max(b));
+            let one = a.min(b);
+            let other = a.max(b);
             if !self.net.is_open(one, other) || !self.plan.linked_pairs().contains(&(one, other)) {
                 continue;
             }
+
             self.net.cut_link(one, other);
-            if !Excuse::NoMajority.applies_if(self.quorum().is_none()) {
+            if Excuse::NoMajority.applies_if(self.quorum().is_none()) {
+                self.net.heal_link(one, other);
+            } else {
                 cut.push((one, other));
-                continue;
             }
-            self.net.heal_link(one, other);
         }
+
         if !cut.is_empty() {
             count_action("stay-cut");
             count_event("links left cut");

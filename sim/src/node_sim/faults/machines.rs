@@ -9,6 +9,7 @@ use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use holm_runtime::cluster::route::Route;
 use holm_wal::{Faults, SimDisk};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -16,6 +17,12 @@ use tokio::time::{sleep, timeout};
 const NEW_TERM_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time within which a member reacts to a disk error.
 const DETECTION_TIME: Duration = Duration::from_secs(1);
+
+/// The most restarts of one `restart-loop` action.
+const RESTARTS_MAX: u64 = 20;
+/// The probability of a fault that affects every operation.
+const ALWAYS_MILLIONTHS: u32 = 1_000_000;
+const NORMAL_RATE_PERMILLE: u64 = 1_000;
 
 impl Nemesis {
     /// Executes a fault that kills, pauses or cuts the power of a member's process. Skips the fault
@@ -28,10 +35,12 @@ impl Nemesis {
         if !is_tolerable || !(member.is_up() || loses_log) || !member.host.try_reserve() {
             return;
         }
+
         if loses_log {
             // A suspect member does not count towards a quorum when other faults are chosen.
             member.mark_suspect();
         }
+
         match planned.action {
             Action::Kill { .. } => self.disrupt(planned, member, ProcessFault::Kill).await,
             Action::PowerCut { .. } => self.disrupt(planned, member, ProcessFault::PowerCut).await,
@@ -65,6 +74,7 @@ impl Nemesis {
                 member.kill();
                 member.disk().stall();
                 member.host.restart();
+
                 planned.sleep_for_duration().await;
                 member.disk().resume();
                 member.disk_busy.set(false);
@@ -72,6 +82,7 @@ impl Nemesis {
             }
             _ => {}
         }
+
         if loses_log {
             member.clear_suspect();
         }
@@ -84,10 +95,11 @@ impl Nemesis {
     async fn restart_repeatedly(&self, member: &Member, times: u64, period_micros: u64) {
         let pause =
             || sleep(Duration::from_micros(self.between(period_micros / 10, period_micros)));
-        for _ in 0..times.min(20) {
+        for _ in 0..times.min(RESTARTS_MAX) {
             if member.is_in_memory() && !self.has_quorum_without(member) {
                 break;
             }
+
             self.record_before_stop(member);
             member.kill();
             pause().await;
@@ -99,10 +111,13 @@ impl Nemesis {
     /// Executes a disk fault that loses no acknowledged writes. Skips the fault if the member is
     /// down, has no disk, or already has a disk fault.
     pub(super) async fn inject_disk_fault(&self, planned: &Planned) {
+        const SLOW_DISK_STALL_MS: RangeInclusive<u64> = 20..=300;
+
         let Some(member) = self.target(planned) else { return };
         if !member.is_up() || member.is_in_memory() || member.disk_busy.replace(true) {
             return;
         }
+
         planned.record_begin();
         match planned.action {
             // A third of the disks that stall in an outage are only slow.
@@ -111,7 +126,7 @@ impl Nemesis {
             {
                 while planned.is_persisting.get() {
                     member.disk().stall();
-                    sleep(Duration::from_millis(self.between(20, 300))).await;
+                    sleep(Duration::from_millis(self.in_range(SLOW_DISK_STALL_MS))).await;
                     member.disk().resume();
                 }
             }
@@ -123,8 +138,9 @@ impl Nemesis {
             Action::Fill { .. } => {
                 member.disk().set_capacity(0);
                 // On a copy-on-write file system, a sync needs space too.
-                let full_syncs = if planned.time.is_multiple_of(2) { 1_000_000 } else { 0 };
+                let full_syncs = if planned.time.is_multiple_of(2) { ALWAYS_MILLIONTHS } else { 0 };
                 member.disk().set_faults(Faults { full_syncs, ..Faults::default() });
+
                 planned.sleep_for_duration().await;
                 member.disk().set_capacity(u64::MAX);
                 member.disk().set_faults(Faults::default());
@@ -141,6 +157,7 @@ impl Nemesis {
             }
             _ => {}
         }
+
         planned.record_end();
         member.disk_busy.set(false);
     }
@@ -154,7 +171,7 @@ impl Nemesis {
             Action::Rate { permille, .. } => {
                 member.host.state.clock.set_rate(permille);
                 planned.sleep_for_duration().await;
-                member.host.state.clock.set_rate(1_000);
+                member.host.state.clock.set_rate(NORMAL_RATE_PERMILLE);
                 planned.record_end();
             }
             _ => {}
@@ -173,6 +190,7 @@ impl Nemesis {
         if fault != ProcessFault::Pause {
             self.record_before_stop(member);
         }
+
         member.inject(fault);
         planned.sleep_for_duration().await;
         member.host.recover(fault);
@@ -189,13 +207,15 @@ impl Nemesis {
         if peers.any(|member| member.route() == via_member) {
             count_event("relays that died");
         }
+
         if status.is_some_and(|status| status.role() == Role::Leader) {
             count_event("leaders that died");
         }
+
         let statuses = self.members.iter().filter_map(Member::status);
-        statuses.filter(|status| status.role() == Role::Leader).for_each(|leader| {
+        for leader in statuses.filter(|status| status.role() == Role::Leader) {
             member.record_durable(&leader);
-        });
+        }
     }
 }
 
@@ -204,6 +224,7 @@ async fn fail_once(planned: &Planned, member: &Member, fail: fn(&SimDisk, u32)) 
     member.expect_disk_errors();
     fail(&member.disk(), 1);
     planned.sleep_for_duration().await;
+
     fail(&member.disk(), 0);
     sleep(DETECTION_TIME).await;
     member.end_disk_errors();

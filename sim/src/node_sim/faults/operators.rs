@@ -31,19 +31,9 @@ impl Nemesis {
         if Excuse::ChangePending.applies_if(is_change && self.is_operating.replace(true)) {
             return;
         }
+
         match planned.action {
-            Action::Transfer { member } => {
-                if let Some(node) = self.any_node() {
-                    planned.record_begin();
-                    let result = node.transfer(Some(member)).await;
-                    trace_note(|| format!("transfer to {member}: {}", describe(&result)));
-                    ensure(
-                        !result.is_ok_and(|leader| leader != member),
-                        "a transfer reaches its target",
-                        || format!("a transfer to member {member} succeeds with another leader"),
-                    );
-                }
-            }
+            Action::Transfer { member } => self.transfer(planned, member).await,
             Action::Add { member } => self.add(planned, member, Promotion::OnceCaughtUp).await,
             Action::Learn { member } => self.add(planned, member, Promotion::WhenPromoted).await,
             Action::Join { member } => self.join(planned, member).await,
@@ -63,9 +53,25 @@ impl Nemesis {
             }
             _ => {}
         }
+
         if is_change {
             self.is_operating.set(false);
         }
+    }
+
+    /// Transfers leadership to `member` through a random node, and checks the reported leader.
+    async fn transfer(&self, planned: &Planned, member: u64) {
+        let Some(node) = self.any_node() else { return };
+
+        planned.record_begin();
+        let result = node.transfer(Some(member)).await;
+        trace_note(|| format!("transfer to {member}: {}", describe(&result)));
+
+        ensure(
+            !result.is_ok_and(|leader| leader != member),
+            "a transfer reaches its target",
+            || format!("a transfer to member {member} succeeds with another leader"),
+        );
     }
 
     /// Requests a membership change through a random member, unless the change would leave too few
@@ -75,6 +81,7 @@ impl Nemesis {
         if Excuse::MajorityLost.applies_if(!self.is_safe_change(&change)) {
             return;
         }
+
         let leaving = match change {
             Change::Remove { node } if self.is_source(node) => return,
             Change::Remove { node } => self.member(node),
@@ -83,9 +90,12 @@ impl Nemesis {
         // `begin_leaving` marks the member as being removed, and returns false if an earlier
         // request has set the mark. In that case a refusal of this request must not clear the mark.
         let leaving = leaving.filter(|member| member.begin_leaving());
+
         planned.record_begin();
-        if self.request_change(&node, change).await == ChangeResult::Refused {
-            leaving.inspect(|member| member.cancel_leaving());
+        if self.request_change(&node, change).await == ChangeResult::Refused
+            && let Some(member) = leaving
+        {
+            member.cancel_leaving();
         }
     }
 
@@ -94,6 +104,7 @@ impl Nemesis {
     async fn request_change(&self, node: &AnyNode, change: Change) -> ChangeResult {
         let result = node.change_members(change.clone(), None).await;
         trace_note(|| format!("{change:?}: {}", describe(&result)));
+
         match result {
             Ok(_) => {
                 count_event("changes of the members");
@@ -110,7 +121,9 @@ impl Nemesis {
     /// Returns the node of a random running member that has joined the cluster.
     pub(crate) fn any_node(&self) -> Option<AnyNode> {
         self.pick(
-            configured(&self.members).filter(|it| it.is_formed()).filter_map(Member::any_node),
+            configured(&self.members)
+                .filter(|member| member.is_formed())
+                .filter_map(Member::any_node),
         )
     }
 
@@ -122,11 +135,15 @@ impl Nemesis {
                 Change::Remove { node } => config.members.retain(|member| member.node != *node),
                 Change::Demote { node } => {
                     let matching = config.members.iter_mut().filter(|member| member.node == *node);
-                    matching.for_each(|member| member.role = MemberRole::Learner);
+                    for member in matching {
+                        member.role = MemberRole::Learner;
+                    }
                 }
                 Change::Promote { node } => {
                     let matching = config.members.iter_mut().filter(|member| member.node == *node);
-                    matching.for_each(|member| member.role = MemberRole::Voter);
+                    for member in matching {
+                        member.role = MemberRole::Voter;
+                    }
                 }
                 Change::Add { new, votes: Promotion::OnceCaughtUp } => {
                     config.members.push(ConfiguredMember {
@@ -140,6 +157,7 @@ impl Nemesis {
             }
             config
         };
+
         let configurations = configurations::in_force();
         configurations
             .into_iter()
@@ -164,11 +182,13 @@ impl Nemesis {
         let remains_healthy = |configured: &ConfiguredMember| {
             configured.node != member.node && self.is_healthy(configured)
         };
+
         let is_member = configurations::latest_committed()
             .member(member.node)
             .is_some_and(|configured| configured.incarnation == member.incarnation());
         // An in-memory member may also restart while it is waiting to be readmitted.
         let is_eligible = is_member || member.is_in_memory();
+
         let keeps_quorum = !self.is_operating.get()
             && configurations.iter().all(|config| config.has_quorum(remains_healthy));
         is_eligible
@@ -195,10 +215,13 @@ impl Nemesis {
                 {
                     continue;
                 }
-                let Some(node) = self.any_node().filter(|_| !self.is_operating.replace(true))
-                else {
+
+                let Some(node) = self.any_node() else { continue };
+                let was_operating = self.is_operating.replace(true);
+                if was_operating {
                     continue;
-                };
+                }
+
                 let readmit = Change::Readmit { node: member.node };
                 if self.request_change(&node, readmit).await == ChangeResult::Done {
                     count_event("members let in again");

@@ -30,6 +30,11 @@ const RECONNECT_MICROS: u64 = 10_000_000;
 /// Longer than any bound, so that only Holm's own retries can replace a lost request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
+/// The time for which an outage waits for a cluster with a witness to become redundant.
+const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of bursts of entries that use up the free space in a log.
+const FILL_BURSTS: u64 = 10;
+
 /// The reason why a cluster has made no progress.
 pub(crate) enum NoProgress {
     Excused(Excuse),
@@ -41,20 +46,28 @@ impl Nemesis {
     pub(super) async fn run_outage(&self, mut faults: Vec<Planned>) {
         wait_until(PROBE_TIMEOUT, POLL_INTERVAL, || self.transient_faults.get() == 0).await;
         let is_redundant = self.plan.witness().is_some()
-            && wait_until(Duration::from_secs(1), POLL_INTERVAL / 10, || self.is_redundant()).await
+            && wait_until(REDUNDANCY_TIMEOUT, POLL_INTERVAL / 10, || self.is_redundant()).await
             && self.transient_faults.get() == 0;
-        if faults.iter().any(|it| it.action.persistence() == Some(Target::Leader)) {
-            let leader = cluster::leader().unwrap_or(1);
-            faults.iter_mut().for_each(|it| it.action = it.action.aimed_at(leader));
-        }
-        let names = describe::list(faults.iter().map(|it| it.action.text()));
-        let affects_links =
-            faults.iter().any(|it| matches!(it.action.class(), Class::Link | Class::Process));
-        let ends: Vec<_> = faults.iter().map(|it| it.is_persisting.clone()).collect();
-        ends.iter().for_each(|it| it.set(true));
-        let tasks: Vec<_> =
-            faults.into_iter().map(|it| spawn_local(self.clone().inject(it))).collect();
 
+        if faults.iter().any(|fault| fault.action.persistence() == Some(Target::Leader)) {
+            let leader = cluster::leader().unwrap_or(1);
+            for fault in &mut faults {
+                fault.action = fault.action.aimed_at(leader);
+            }
+        }
+        let names = describe::list(faults.iter().map(|fault| fault.action.text()));
+        let affects_links =
+            faults.iter().any(|fault| matches!(fault.action.class(), Class::Link | Class::Process));
+
+        let persisting_flags: Vec<_> =
+            faults.iter().map(|fault| fault.is_persisting.clone()).collect();
+        for is_persisting in &persisting_flags {
+            is_persisting.set(true);
+        }
+        let tasks: Vec<_> =
+            faults.into_iter().map(|fault| spawn_local(self.clone().inject(fault))).collect();
+
+        // The pause lets the tasks inject their faults.
         sleep(Duration::from_millis(1)).await;
         if is_redundant {
             count_event("outages while redundant");
@@ -65,92 +78,131 @@ impl Nemesis {
                 );
             }
         }
-        let record_change = || affects_links.then(|| self.disturbed_at.set(now()));
-        record_change();
-        let rounds = async {
-            let last_round_at = now() + DURATION_TIMEOUTS * self.election_timeout();
-            self.wait_for_progress().await?;
-            // Use up the space in a full disk's log, and leave absent members behind a snapshot.
-            if self.between(0, 2) == 0
-                && let Some(leader) = self.leader()
-            {
-                append_entries(leader, 10).await;
-                self.compact_log().await;
-            }
-            sleep(Duration::from_micros(last_round_at.saturating_sub(now()))).await;
-            self.wait_for_progress().await
-        };
-        match rounds.await {
+
+        if affects_links {
+            self.disturbed_at.set(now());
+        }
+        match self.wait_for_lasting_progress().await {
             Ok(()) => count_event("outages with progress"),
             Err(NoProgress::Excused(excuse)) => excuse.count(),
             Err(NoProgress::Violation(message)) => report!("liveness", "during {names}, {message}"),
         }
-        ends.iter().for_each(|it| it.set(false));
+
+        for is_persisting in &persisting_flags {
+            is_persisting.set(false);
+        }
         for task in tasks {
             task.await.expect("no fault panics");
         }
-        record_change();
+        if affects_links {
+            self.disturbed_at.set(now());
+        }
+    }
+
+    /// Waits for progress at the start of an outage, and again after several election timeouts.
+    async fn wait_for_lasting_progress(&self) -> Result<(), NoProgress> {
+        let last_round_at = now() + DURATION_TIMEOUTS * self.election_timeout();
+        self.wait_for_progress().await?;
+
+        // Use up the space in a full disk's log, and leave absent members behind a snapshot.
+        if self.one_in(3)
+            && let Some(leader) = self.leader()
+        {
+            append_entries(leader, FILL_BURSTS).await;
+            self.compact_log().await;
+        }
+
+        sleep(Duration::from_micros(last_round_at.saturating_sub(now()))).await;
+        self.wait_for_progress().await
     }
 
     /// Waits until the leader and the healthy members that are connected to it have each served a
     /// write and a read.
     pub(crate) async fn wait_for_progress(&self) -> Result<(), NoProgress> {
-        let (settings, mut began_at, mut timeout) = (&self.plan.settings, now(), 0);
+        let settings = &self.plan.settings;
+        let mut began_at = now();
+        let mut timeout = 0;
+
         // Retransmissions and snapshot transfers have no bound in election timeouts.
-        let mut has_more_time = settings.relays_lose + settings.relays_alter > 0
-            && self.plan.linked_pairs().len() as u64
-                != settings.members * (settings.members - 1) / 2;
+        let relays_lose_frames = settings.relays_lose + settings.relays_alter > 0;
+        let mut has_more_time = relays_lose_frames && !self.plan.is_full_mesh();
+
         let mut probes: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
         let result = loop {
             let mut waiting = match self.survey() {
                 Ok(members) => members,
                 Err(excuse) => break Err(NoProgress::Excused(excuse)),
             };
+
             let leader = cluster::leader();
             has_more_time |= waiting.iter().any(|member| cluster::needs_snapshot(*member));
-            has_more_time |= configured(&self.members).any(|it| it.source.get().is_some());
+            has_more_time |= configured(&self.members).any(|member| member.source.get().is_some());
+
             waiting.retain(|&node| {
-                !probes
-                    .entry(node)
-                    .or_insert_with(|| spawn_local(self.clone().probe(node)))
-                    .is_finished()
+                let probe =
+                    probes.entry(node).or_insert_with(|| spawn_local(self.clone().probe(node)));
+                !probe.is_finished()
             });
             if leader.is_some() && waiting.is_empty() || has_violation() {
                 break Ok(());
             }
             has_more_time |= leader.is_some_and(|leader| !waiting.contains(&leader));
+
+            // The time for a failover counts only once the transient faults have ended, and the
+            // members have found new routes.
             timeout = timeout.max(self.election_timeout());
             if self.transient_faults.get() > 0 {
                 began_at = now();
             }
-            let reconnected_at = Some(self.disturbed_at.get())
-                .filter(|at| *at > 0)
-                .map_or(0, |at| at + RECONNECT_MICROS);
-            let start = reconnected_at.max(began_at + u64::from(has_more_time) * settings.patience);
+            let reconnected_at = match self.disturbed_at.get() {
+                0 => 0,
+                disturbed_at => disturbed_at + RECONNECT_MICROS,
+            };
+            let extra_time = if has_more_time { settings.patience } else { 0 };
+            let start = reconnected_at.max(began_at + extra_time);
             if now() > start + FAILOVER_TIMEOUTS * timeout {
-                let is_leader_full =
-                    action_count("fill") > 0 && self.leader().is_some_and(|it| it.disk_busy.get());
-                if uses_databases()
-                    && is_leader_full
-                    && !self.has_healthy_successor()
-                    && waiting.iter().any(|member| cluster::needs_snapshot(*member))
-                {
-                    break Err(NoProgress::Excused(Excuse::TransferNeedsSpace));
-                }
-                let stable = self.survey_without(|from, to| self.net.is_garbling(from, to));
-                if !stable.is_ok_and(|it| leader.is_none() || !it.is_disjoint(&waiting)) {
-                    break Err(NoProgress::Excused(Excuse::UnstableConnections));
-                }
-                break Err(NoProgress::Violation(format!(
-                    "a majority is connected, but after {} ms requests wait at {}",
-                    (now() - began_at) / 1_000,
-                    describe::members(waiting)
-                )));
+                break Err(self.explain_timeout(leader, waiting, began_at));
             }
+
             sleep(POLL_INTERVAL.max(Duration::from_micros(timeout / 4))).await;
         };
-        probes.values().for_each(JoinHandle::abort);
+
+        for probe in probes.values() {
+            probe.abort();
+        }
         result
+    }
+
+    /// Decides whether a documented limit explains why the members in `waiting` have served no
+    /// request since `began_at`, in microseconds.
+    fn explain_timeout(
+        &self,
+        leader: Option<u64>,
+        waiting: BTreeSet<u64>,
+        began_at: u64,
+    ) -> NoProgress {
+        // A leader needs disk space to save its database for a follower.
+        let is_leader_full =
+            action_count("fill") > 0 && self.leader().is_some_and(|leader| leader.disk_busy.get());
+        if uses_databases()
+            && is_leader_full
+            && !self.has_healthy_successor()
+            && waiting.iter().any(|member| cluster::needs_snapshot(*member))
+        {
+            return NoProgress::Excused(Excuse::TransferNeedsSpace);
+        }
+
+        // A link that corrupts bytes ends its connections again and again.
+        let stable = self.survey_without(|from, to| self.net.is_garbling(from, to));
+        if !stable.is_ok_and(|stable| leader.is_none() || !stable.is_disjoint(&waiting)) {
+            return NoProgress::Excused(Excuse::UnstableConnections);
+        }
+
+        NoProgress::Violation(format!(
+            "a majority is connected, but after {} ms requests wait at {}",
+            (now() - began_at) / 1_000,
+            describe::members(waiting)
+        ))
     }
 
     /// Returns once a member has served a write and a linearizable read.
@@ -175,25 +227,32 @@ impl Nemesis {
 
     /// Like [`survey`](Self::survey), as if some links were cut.
     fn survey_without(&self, is_cut: impl Fn(u64, u64) -> bool) -> Result<BTreeSet<u64>, Excuse> {
-        let (topology, committed) = (self.plan.layout(), configurations::latest_committed());
-        let is_current = |it: &&Member| {
-            committed.member(it.node).is_some_and(|listed| listed.incarnation == it.incarnation())
+        let topology = self.plan.layout();
+        let committed = configurations::latest_committed();
+        let is_current = |member: &&Member| {
+            committed
+                .member(member.node)
+                .is_some_and(|listed| listed.incarnation == member.incarnation())
         };
-        let running = self.members.iter().filter(is_current).filter(|it| !it.host.is_reserved());
+        let running =
+            self.members.iter().filter(is_current).filter(|member| !member.host.is_reserved());
         let statuses: BTreeMap<_, _> =
-            running.filter_map(|it| Some((it.node, it.status()?))).collect();
+            running.filter_map(|member| Some((member.node, member.status()?))).collect();
+
         // A member that has missed a change can't dial the members that have joined since.
         let dials = |from, to| {
             topology.may_dial(from, to)
                 && !is_cut(from, to)
                 && statuses
                     .get(&from)
-                    .is_some_and(|it| it.members.iter().any(|peer| peer.node == to))
+                    .is_some_and(|status| status.members.iter().any(|peer| peer.node == to))
         };
         let graph = self.reachability_with(dials, |node| statuses.contains_key(&node));
         let are_connected = |a, b| graph.contains(b) && graph.route(a, b) != Route::None;
+
         let survivor = |member: &Member| {
-            let (node, status) = (member.node, statuses.get(&member.node)?);
+            let node = member.node;
+            let status = statuses.get(&member.node)?;
             let is_healthy =
                 status.formed && status.role() != Role::Diverged && !member.disk_busy.get();
             let last = cluster::last_entry(node).filter(|_| is_healthy)?;
@@ -202,24 +261,33 @@ impl Nemesis {
             Some(Survivor { node, is_witness: is_witness(node), is_voter, last, lost })
         };
         let survivors: Vec<_> = self.members.iter().filter_map(survivor).collect();
+
         let is_quorum = |group: &[Survivor]| {
             configurations::in_force().iter().all(|configuration| {
-                configuration.has_quorum(|member| group.iter().any(|it| it.node == member.node))
+                configuration
+                    .has_quorum(|member| group.iter().any(|survivor| survivor.node == member.node))
             })
         };
-        find_excuse(&survivors, are_connected, is_quorum).map_or(Ok(()), Err)?;
+        if let Some(excuse) = find_excuse(&survivors, are_connected, is_quorum) {
+            return Err(excuse);
+        }
+
+        // A member that has lost its database must be able to fetch a recent one.
         for node in statuses.keys() {
             let is_available = |source| {
-                survivors.iter().any(|it| it.node == source) && are_connected(*node, source)
+                survivors.iter().any(|survivor| survivor.node == source)
+                    && are_connected(*node, source)
             };
-            if !self.member(*node).and_then(|it| it.source.get()).is_none_or(is_available) {
+            if !self.member(*node).and_then(|member| member.source.get()).is_none_or(is_available) {
                 return Err(Excuse::NoRecentDatabase);
             }
         }
+
         let leader = cluster::leader();
-        let followers = survivors.iter().filter(|it| !it.is_witness).map(|it| it.node);
+        let followers =
+            survivors.iter().filter(|survivor| !survivor.is_witness).map(|survivor| survivor.node);
         Ok(followers
-            .filter(|it| leader.is_some_and(|to| are_connected(*it, to)))
+            .filter(|node| leader.is_some_and(|to| are_connected(*node, to)))
             .chain(leader)
             .collect())
     }
@@ -228,8 +296,9 @@ impl Nemesis {
     pub(crate) fn election_timeout(&self) -> u64 {
         let voters = configurations::latest_committed().voters();
         let nodes = configured(&self.members)
-            .filter(|it| voters.contains(&it.node))
-            .filter_map(|it| it.host.state.handle());
+            .filter(|member| voters.contains(&member.node))
+            .filter_map(|member| member.host.state.handle());
+
         let millis =
             nodes.map(|node| with_node!(node, node => node.timeouts().election_timeout_ms));
         1_000 * millis.max().unwrap_or(0)

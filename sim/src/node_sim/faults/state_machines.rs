@@ -23,33 +23,63 @@ use tokio::time::sleep;
 const STALL_TIME: Duration = Duration::from_secs(6);
 const SILENT_SAVE_MICROS: u64 = 23_000_000;
 
+/// The number of bursts of entries that a faulty state machine gets to apply.
+const TRIGGER_BURSTS: u64 = 5;
+/// The minimum age of the contents to which a database is reverted.
+const REVERTED_TIME: Duration = Duration::from_millis(500);
+/// The longest wait for a member's other faults to end.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+
 impl Nemesis {
+    /// Injects a fault into a member's state machine. If the fault keeps the member from leading,
+    /// it lasts until the member has been replaced as leader.
     pub(super) async fn inject_state_fault(&self, fault: StateFault, node: u64) {
-        let Some(member) = self.member(node).filter(|it| it.has_state()) else { return };
+        let Some(member) = self.member(node).filter(|member| member.has_state()) else { return };
         if fault == StateFault::LoseDatabase {
             return self.lose_database(member).await;
         }
+
         count_event(fault.keyword());
         trace_note(|| format!("{} begins on member {node}", fault.keyword()));
-        StateFaults::with(|it| (it.active.insert((node, fault)), it.causes.insert((node, fault))));
-        append_entries(member, 5).await;
+        StateFaults::with(|faults| {
+            faults.active.insert((node, fault));
+            faults.causes.insert((node, fault));
+        });
+
+        // Cause the work that the fault affects: applying entries, or saving the state.
+        append_entries(member, TRIGGER_BURSTS).await;
         if fault != StateFault::HangApplier {
             self.compact_log().await;
         }
+
+        self.wait_for_replacement(member, fault).await;
+        StateFaults::with(|faults| faults.active.remove(&(node, fault)));
+    }
+
+    /// Waits until a member with a faulty state machine no longer leads, or need not be replaced.
+    /// Reports a violation if that takes too long.
+    async fn wait_for_replacement(&self, member: &Member, fault: StateFault) {
+        let node = member.node;
+
         // A member can't finish stopping while its applier hangs.
-        let is_stopping = || member.status().is_some_and(|it| it.stopped.is_some());
+        let is_stopping = || member.status().is_some_and(|status| status.stopped.is_some());
         wait_until(STALL_TIME, POLL_INTERVAL, is_stopping).await;
+
         let mut since = now();
         while cluster::leader() == Some(node)
             && !is_stopping()
             && (fault == StateFault::HangApplier
-                || self.survey().is_ok_and(|it| it.into_iter().any(cluster::needs_snapshot)))
+                || self
+                    .survey()
+                    .is_ok_and(|members| members.into_iter().any(cluster::needs_snapshot)))
             && !Excuse::NoHealthyVoter.applies_if(!self.has_healthy_successor())
         {
             // Each of these faults waits for the faults of other kinds.
-            if self.transient_faults.get() > StateFaults::with(|it| it.active.len() as u64) {
+            if self.transient_faults.get() > StateFaults::with(|faults| faults.active.len() as u64)
+            {
                 since = now();
             }
+
             let detection = if fault == StateFault::HangSave { SILENT_SAVE_MICROS } else { 0 };
             let failover =
                 self.plan.settings.patience + FAILOVER_TIMEOUTS * self.election_timeout();
@@ -60,14 +90,14 @@ impl Nemesis {
             }
             sleep(POLL_INTERVAL).await;
         }
-        StateFaults::with(|faults| faults.active.remove(&(node, fault)));
     }
 
     /// Returns whether the leader is connected to a voter that could lead instead.
     pub(super) fn has_healthy_successor(&self) -> bool {
         let voters = configurations::latest_committed().voters();
         self.survey().unwrap_or_default().into_iter().any(|node| {
-            let is_healthy = self.member(node).is_some_and(|it| it.state_problem().is_none());
+            let is_healthy =
+                self.member(node).is_some_and(|member| member.state_problem().is_none());
             let is_follower = voters.contains(&node) && cluster::leader() != Some(node);
             is_follower && is_healthy && !cluster::needs_snapshot(node)
         })
@@ -75,45 +105,60 @@ impl Nemesis {
 
     /// Deletes or reverts a database, provided that another member has a recent one.
     async fn lose_database(&self, member: &Member) {
-        let (older, incarnation) = (member.database().contents(), member.incarnation());
-        sleep(Duration::from_millis(500)).await;
+        let older = member.database().contents();
+        let incarnation = member.incarnation();
+        sleep(REVERTED_TIME).await;
+
         let is_idle =
             || member.has_state() && !member.disk_busy.get() && !member.host.is_reserved();
         if member.is_in_memory()
-            || !wait_until(Duration::from_secs(3), POLL_INTERVAL, is_idle).await
+            || !wait_until(IDLE_TIMEOUT, POLL_INTERVAL, is_idle).await
             || member.incarnation() != incarnation
         {
             return;
         }
+
         member.host.try_reserve();
         self.record_before_stop(member);
         member.kill();
+
+        // The source of the repair must have applied what this member's log has compacted.
         let snapshots = Snapshots::open_checked(member.disk().duplicate().attach());
-        let index = snapshots.map_or(u64::MAX, |it| it.1.map_or(0, |it| it.meta.last.index.0));
-        let source = configured(&self.members).find(|it| {
-            let is_durable = !it.is_suspect() && !it.is_in_memory() && !it.is_leaving();
-            is_durable && it.has_state() && it.status().is_some_and(|it| it.applied >= index)
+        let index = match snapshots {
+            Ok((_, newest, _)) => newest.map_or(0, |snapshot| snapshot.meta.last.index.0),
+            Err(_) => u64::MAX,
+        };
+        let source = configured(&self.members).find(|other| {
+            let is_durable = !other.is_suspect() && !other.is_in_memory() && !other.is_leaving();
+            is_durable
+                && other.has_state()
+                && other.status().is_some_and(|status| status.applied >= index)
         });
+
         if !self.is_source(member.node) && !Excuse::NoRecentDatabase.applies_if(source.is_none()) {
             count_event(StateFault::LoseDatabase.keyword());
             trace_note(|| format!("member {} loses its database", member.node));
-            let is_reverted = self.between(0, 2) == 0;
+            let is_reverted = self.one_in(3);
             member.database().replace(if is_reverted { older } else { Default::default() });
-            member.source.set(source.map(|it| it.node));
-            StateFaults::with(|it| it.causes.insert((member.node, StateFault::LoseDatabase)));
-            let lost = configured(&self.members).filter_map(|it| it.source.get()).count();
+            member.source.set(source.map(|source| source.node));
+            StateFaults::with(|faults| {
+                faults.causes.insert((member.node, StateFault::LoseDatabase))
+            });
+
+            let lost = configured(&self.members).filter_map(|member| member.source.get()).count();
             if 2 * lost > configured(&self.members).count() {
                 count_event("databases lost on a majority");
             }
             self.crash_during_fetch(member).await;
         }
+
         member.host.restart();
         member.host.release();
     }
 
     /// Returns whether the repair of a lost database relies on a member, which must keep its data.
     pub(super) fn is_source(&self, node: u64) -> bool {
-        let is_needed = configured(&self.members).any(|it| it.source.get() == Some(node));
+        let is_needed = configured(&self.members).any(|member| member.source.get() == Some(node));
         Excuse::NoRecentDatabase.applies_if(is_needed)
     }
 
@@ -122,7 +167,9 @@ impl Nemesis {
         loop {
             sleep(2 * POLL_INTERVAL).await;
             for member in self.members.iter() {
-                member.state_problem().inspect(|problem| check_problem(member.node, problem));
+                if let Some(problem) = member.state_problem() {
+                    check_problem(member.node, &problem);
+                }
                 if member.has_state() && member.source.take().is_some() {
                     count_event("databases repaired");
                 }

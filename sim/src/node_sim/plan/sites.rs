@@ -1,36 +1,47 @@
 //! Gives a generated plan a witness. Most such plans get two sites that accept no connections from
 //! the witness, and often none from each other.
 
-use super::Plan;
 use super::topologies::Shape;
+use super::{Plan, streams};
 use crate::common::random::Random;
 use crate::common::schedule::Site;
 use crate::node_sim::action::Action;
+use std::ops::RangeInclusive;
 
 impl Plan {
     /// Makes the last founder the witness or, in some plans, the next member.
     pub(crate) fn add_witness(&mut self) {
-        let random = &mut Random::new(self.settings.seed, 43);
+        let random = &mut Random::new(self.settings.seed, streams::SITES);
+
         // An in-memory voter could lose the only copy of a write (`Excuse::SingleCopy`).
-        (self.settings.sealed, self.settings.in_memory) = (1, 0);
-        let (members, mut founders) = (self.settings.members, self.founders());
+        self.settings.sealed = 1;
+        self.settings.in_memory = 0;
+
+        let members = self.settings.members;
+        let mut founders = self.founders();
         if random.one_in(3) {
             return self.move_to_witness_island(founders);
         }
+
         // Prefer sites of equal size.
         if founders.is_multiple_of(2) && !random.one_in(4) {
             founders -= 1;
         }
         let joins_later = founders < members && random.one_in(3);
         let witness = founders + u64::from(joins_later);
+
         self.settings.voters = founders;
         self.settings.set_topology_shape(Shape::TwoSites);
         for (member, place) in (1..).zip(&mut self.places) {
             place.island = Site::alternating(member, witness).island();
-            (place.listens, place.relays) = (1, 1);
+            place.listens = 1;
+            place.relays = 1;
         }
-        let [first, second, third] =
-            [Site::Data(1), Site::Data(2), Site::Witness].map(Site::island);
+
+        // The witness dials neither site, and the second site does not dial the first.
+        let first = Site::Data(1).island();
+        let second = Site::Data(2).island();
+        let third = Site::Witness.island();
         self.closed = vec![(third, first), (third, second), (second, first)];
         if !joins_later && !random.one_in(3) {
             self.closed.push((first, second));
@@ -41,6 +52,7 @@ impl Plan {
     fn move_to_witness_island(&mut self, member: u64) {
         let place = &mut self.places[usize::try_from(member - 1).expect("small value")];
         let former = std::mem::replace(&mut place.island, Site::Witness.island());
+
         let rename = |island: u64| if island == former { Site::Witness.island() } else { island };
         let pairs = self.closed.iter().filter(|(from, to)| [*from, *to].contains(&former));
         let copies: Vec<_> = pairs.map(|(from, to)| (rename(*from), rename(*to))).collect();
@@ -50,7 +62,12 @@ impl Plan {
     /// Schedules the addition of a witness that is no founder, and power cuts of whole islands. A
     /// witness can't join with a ticket or as a learner.
     pub(crate) fn add_site_failures(&mut self, witness: u64) {
-        let random = &mut Random::new(self.settings.seed, 44);
+        const ADDITION_MICROS_MAX: u64 = 1_000_000;
+        const DOWNTIME_MICROS: RangeInclusive<u64> = 200_000..=1_500_000;
+        const GAP_MICROS_MAX: u64 = 1_000_000;
+
+        let random = &mut Random::new(self.settings.seed, streams::SITE_FAILURES);
+
         for (_, action) in &mut self.happenings {
             if let Action::Join { member } | Action::Learn { member } = *action
                 && member == witness
@@ -58,20 +75,23 @@ impl Plan {
                 *action = Action::Add { member };
             }
         }
+
         if witness > self.founders() {
             let by_ticket = self.settings.seed % 2 == 1;
             let member = witness;
             let action = if by_ticket { Action::Join { member } } else { Action::Add { member } };
-            self.happenings.push((random.below(1_000_000), action));
+            self.happenings.push((random.below(ADDITION_MICROS_MAX), action));
         }
+
+        // In half of the plans, the first time lies beyond the end, so that no island fails.
         let mut time = random.below(2 * self.settings.faults_end);
         while time < self.settings.faults_end {
             let island = random.pick(&self.places).island;
-            let lasting = random.between(200_000, 1_500_000);
+            let lasting = random.in_range(DOWNTIME_MICROS);
             let members = (1..).zip(&self.places).filter(|(_, place)| place.island == island);
             let power_cut = |(member, _)| (time, Action::PowerCut { member, lasting });
             self.happenings.extend(members.map(power_cut));
-            time += lasting + random.below(1_000_000);
+            time += lasting + random.below(GAP_MICROS_MAX);
         }
     }
 }

@@ -32,7 +32,12 @@ impl StateFault {
         [Self::HangApplier, Self::HangSave, Self::FailSave, Self::LoseDatabase];
 
     pub(crate) const fn keyword(self) -> &'static str {
-        ["hang-applier", "hang-save", "fail-save", "lose-database"][self as usize]
+        match self {
+            Self::HangApplier => "hang-applier",
+            Self::HangSave => "hang-save",
+            Self::FailSave => "fail-save",
+            Self::LoseDatabase => "lose-database",
+        }
     }
 }
 
@@ -122,7 +127,8 @@ pub(crate) const REPETITIONS_MAX: u64 = 1_000;
 
 impl CallKind {
     pub(crate) const fn keyword(self) -> &'static str {
-        KINDS[self as usize].1
+        let (_, keyword) = KINDS[self as usize];
+        keyword
     }
 
     /// Returns whether the request needs members that replicate the built-in store.
@@ -142,7 +148,8 @@ impl Call {
             3 | 4 => BatchApi::Leadership,
             _ => BatchApi::Node,
         };
-        (api, self.key % 3 == 1)
+        let has_key = self.key % 3 == 1;
+        (api, has_key)
     }
 }
 
@@ -180,13 +187,14 @@ impl Step {
 
     /// Formats the step as it appears in a schedule, after the time.
     pub(crate) fn text(&self) -> String {
-        if let Self::StateFault { member, .. } = self {
-            return format!("{} member={member}", self.keyword());
+        let keyword = self.keyword();
+        match self {
+            Self::StateFault { member, .. } => format!("{keyword} member={member}"),
+            Self::Call(Call { client, key, value, at, .. }) => {
+                format!("{keyword} client={client} key={key} value={value} at={at}")
+            }
+            _ => self.encode().text(),
         }
-        let Self::Call(Call { client, key, value, at, .. }) = self else {
-            return self.encode().text();
-        };
-        format!("{} client={client} key={key} value={value} at={at}", self.keyword())
     }
 
     /// Parses a step from its keyword and its `KEY=NUMBER` words.
@@ -195,19 +203,28 @@ impl Step {
             ..=Call::KEY_MAX => Ok(()),
             _ => Err(format!("`key` is {key}; write at most {}", Call::KEY_MAX)),
         };
+
         if let Some(&(kind, _)) = KINDS.iter().find(|(_, known)| *known == keyword) {
             let [client, key, value, at] = parse_values(words, ["client", "key", "value", "at"])?;
             return check_key(key).map(|()| Self::Call(Call { kind, client, key, value, at }));
         }
-        if let Some(fault) = StateFault::ALL.into_iter().find(|it| it.keyword() == keyword) {
+
+        if let Some(fault) = StateFault::ALL.into_iter().find(|fault| fault.keyword() == keyword) {
             return parse_values(words, ["member"])
                 .map(|[member]| Self::StateFault { fault, member });
         }
+
+        // The error for an unknown keyword lists the actions. Append the other steps to that list.
         let is_known = Action::KEYWORDS.iter().any(|(known, ..)| *known == keyword);
         let action = Action::parse(keyword, words).map_err(|error| {
-            let others =
-                KINDS.iter().map(|it| it.1).chain(StateFault::ALL.map(StateFault::keyword));
-            others.filter(|_| !is_known).fold(error, |error, keyword| format!("{error}, {keyword}"))
+            if is_known {
+                return error;
+            }
+            let others = KINDS
+                .iter()
+                .map(|(_, keyword)| *keyword)
+                .chain(StateFault::ALL.map(StateFault::keyword));
+            others.fold(error, |error, keyword| format!("{error}, {keyword}"))
         })?;
         check_key(action.field("key").unwrap_or(0)).map(|()| Self::decode(&action))
     }
@@ -229,6 +246,7 @@ impl Plan {
         use CallKind::{
             Pipeline, ProposeAndDrop, ProposeBatch, ProposeMany, ProposeOverloaded, Rpc, Watch,
         };
+
         let uses_store = self.uses_store();
         for (time, step) in self.steps() {
             let needs_registers = match step {
@@ -236,6 +254,7 @@ impl Plan {
                 Step::Action(Action::BackUp { .. }) => false,
                 _ => step.client().is_some(),
             };
+
             let problem = match step {
                 _ if uses_store && needs_registers => "can't run on the store; remove it",
                 Step::Call(Call { kind: CallKind::RevokeKey, .. })

@@ -6,6 +6,9 @@ use super::{Place, Plan, Settings};
 use crate::common::random::Random;
 use std::collections::BTreeSet;
 
+/// The number of islands in a random graph, some of which may stay empty.
+const RANDOM_ISLANDS: usize = 4;
+
 /// Pairs of islands for which members of the first cannot dial members of the second.
 type Closed = Vec<(u64, u64)>;
 
@@ -64,6 +67,7 @@ impl Shape {
     pub(crate) fn generate(self, members: usize, random: &mut Random) -> (Vec<Place>, Closed) {
         loop {
             let (places, closed) = self.layout(members, random).places();
+
             // A temporary plan converts the layout to a topology, without public keys, for
             // validation.
             let plan = Plan {
@@ -77,6 +81,7 @@ impl Shape {
             if validity.is_ok() {
                 return (plan.places, plan.closed);
             }
+
             // Only a random graph can be invalid; generate another one.
             assert_eq!(self, Self::Any, "{validity:?}");
         }
@@ -88,6 +93,7 @@ impl Shape {
         let indexes: Vec<usize> = (0..members).collect();
         let pairs =
             || indexes.iter().flat_map(|one| indexes.iter().map(move |other| (*one, *other)));
+
         // Puts each member on its own island. `closed` selects the pairs that cannot dial.
         let separate_islands = |closed: &dyn Fn(usize, usize) -> bool| {
             let closed = pairs().filter(|(from, to)| from != to && closed(*from, *to));
@@ -97,6 +103,7 @@ impl Shape {
             let steps = from.abs_diff(to);
             steps == 1 || steps == members - 1
         };
+
         match self {
             Self::OneIsland => Layout { islands: vec![0; members], ..Layout::default() },
             Self::Hub => {
@@ -120,9 +127,14 @@ impl Shape {
             }
             Self::Ring => separate_islands(&|from, to| !are_ring_neighbours(from, to)),
             Self::Any => {
-                let islands = indexes.iter().map(|_| random_index(4, random)).collect();
-                let all = || (0..4).flat_map(|from| (0..4).map(move |to| (from, to)));
+                let islands =
+                    indexes.iter().map(|_| random_index(RANDOM_ISLANDS, random)).collect();
+                let all = || {
+                    (0..RANDOM_ISLANDS)
+                        .flat_map(|from| (0..RANDOM_ISLANDS).map(move |to| (from, to)))
+                };
                 let closed = all().filter(|(from, to)| from != to && !random.one_in(3)).collect();
+
                 let random_subset = |random: &mut Random| {
                     indexes.iter().copied().filter(|_| random.one_in(5)).collect()
                 };
@@ -145,9 +157,10 @@ impl Layout {
             island: number(*island),
             listens: u64::from(!self.only_dial.contains(&index)),
             relays: u64::from(!self.non_relaying.contains(&index)),
-            rate: 1_000_000,
+            rate: Place::EXACT_RATE,
             ahead: 0,
         };
+
         let used: BTreeSet<usize> = self.islands.iter().copied().collect();
         let closed = self.closed.iter().filter(|(a, b)| used.contains(a) && used.contains(b));
         let closed = closed.map(|(from, to)| (number(*from), number(*to))).collect();

@@ -36,23 +36,27 @@ impl Subscriber for Capture {
             let current = || Id::from_u64(current_member() + 1);
             return attributes.parent().cloned().unwrap_or_else(current);
         }
+
         let mut name = String::new();
         attributes.record(&mut |field: &Field, value: &dyn Debug| {
             if field.name() == "name" {
                 name = format!("{value:?}");
             }
         });
+
         let member = name.trim_matches('"').strip_prefix("member ");
         Id::from_u64(member.and_then(|id| id.parse().ok()).unwrap_or(0) + 1)
     }
 
     fn event(&self, event: &Event<'_>) {
         trace_event(|| {
-            let (mut message, mut fields) = (String::new(), String::new());
+            let mut message = String::new();
+            let mut fields = String::new();
             event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
                 "message" => message += &format!("{value:?}"),
                 name => fields += &format!(" {name}={value:?}"),
             });
+
             let says = format!("{}: {message}{fields}", event.metadata().target());
             TraceEvent::Said { node: current_member(), says }
         });

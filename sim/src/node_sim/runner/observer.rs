@@ -15,6 +15,7 @@ pub(super) fn observe(probe: Probe<'_>) {
     if current_member() == 0 {
         return;
     }
+
     match probe {
         Probe::Applying { .. } | Probe::EpochStarted { .. } if !uses_store() => {}
         Probe::Sent(message) => {
@@ -23,8 +24,8 @@ pub(super) fn observe(probe: Probe<'_>) {
             cluster::record_sent(message);
         }
         Probe::Received(message) => cluster::record_received(message),
-        Probe::Iteration { member, status, applied, newest } => {
-            configurations::record_latest(member.node.0, newest);
+        Probe::Iteration { member, status, applied, newest: (index, configuration) } => {
+            configurations::record_latest(member.node.0, index, configuration);
             configurations::record_commit(member.node.0, status.committed.0);
             log_time::record_iteration(member.node.0, status, applied);
             cluster::record_iteration(member, status, applied);
@@ -70,7 +71,7 @@ pub(super) fn observe(probe: Probe<'_>) {
             relay_sessions::check_encrypted(current_member(), peer.0, boot);
         }
         Probe::FrameAccepted { source, boot, exchange, number } => {
-            relay_sessions::check_accepted(current_member(), (source.0, boot), (exchange, number));
+            relay_sessions::check_accepted(current_member(), source.0, boot, exchange, number);
         }
     }
 }

@@ -23,6 +23,8 @@ const CLIENT: u64 = 53;
 /// The time that the members get to apply a change, and to dial the new address.
 const SETTLING_TIME: Duration = Duration::from_millis(300);
 
+const PROPOSAL_INTERVAL: Duration = Duration::from_millis(2);
+
 /// Moves a follower that reaches its leader directly or through the witness. Gives no verdict if an
 /// election intervenes, which can lose a proposal too.
 pub(crate) async fn check(plan: &Plan, members: &[Member]) {
@@ -34,11 +36,14 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     }) else {
         return;
     };
+
     let Ok(membership) = node.members().await else { return };
     let Some(entry) = membership.members.iter().find(|entry| entry.node == member.id) else {
         return;
     };
-    let (term, is_done) = (node.status_now().term, Cell::new(false));
+
+    let term = node.status_now().term;
+    let is_done = Cell::new(false);
     let operator = async {
         let moved = member.address.as_ref().map(|address| address.replace(":7600", ":7601"));
         for address in [moved, member.address.clone()] {
@@ -53,8 +58,9 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
         is_done.set(true);
     };
     let ((), lost) = tokio::join!(biased; operator, first_lost_proposal(&node, &is_done));
-    if let Some(number) =
-        lost.filter(|_| !Excuse::UnknownOutcome.applies_if(node.status_now().term != term))
+
+    if let Some(number) = lost
+        && !Excuse::UnknownOutcome.applies_if(node.status_now().term != term)
     {
         let id = member.id;
         report!(NAME, "proposal {number} at member {id} timed out during its move");
@@ -73,12 +79,12 @@ fn has_link_to_leader(node: &Node<Register>) -> bool {
 /// Proposes commands in sequence, and returns the number of the first with an unknown outcome.
 async fn first_lost_proposal(node: &Node<Register>, is_done: &Cell<bool>) -> Option<u64> {
     for number in (0..).take_while(|_| !is_done.get()) {
-        match node.propose(Command::new((CLIENT, number), 0, Change::Put(0))).await {
+        match node.propose(Command::new(CLIENT, number, 0, Change::Put(0))).await {
             Ok(_) => (),
             Err(Error::Unknown { .. }) => return Some(number),
             Err(_) => {}
         }
-        sleep(Duration::from_millis(2)).await;
+        sleep(PROPOSAL_INTERVAL).await;
     }
     None
 }

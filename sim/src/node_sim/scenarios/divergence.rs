@@ -19,13 +19,13 @@ use crate::node_sim::context::{RunState, configurations, wait_until};
 use crate::node_sim::disk_image::{copy_files, restore_files};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::faults::outages::NoProgress;
+use crate::node_sim::plan::streams;
 use crate::node_sim::world::database::Contents;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::process::ROLLBACK_STOPS;
 use crate::node_sim::world::register::{Change, Command, Register};
 use bytes::Bytes;
 use holm_runtime::{MemberStatus, Role};
-
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -38,16 +38,30 @@ const CLIENT: u64 = 51;
 /// The numbers of the commands that the older copies lack.
 const LOST: Range<u64> = 0..5;
 
+/// The number of the first command in the new history.
+const FIRST_NEW: u64 = 10;
+/// The number of the command that the diverged member must refuse.
+const REFUSED: u64 = 99;
+/// The numbers of the commands that follow the detection of the divergence.
+const AFTER_DETECTION: Range<u64> = 100..110;
+const STARTUP_TIME: Duration = Duration::from_millis(100);
+
 /// The result of a scenario: the event to count, or a violation. `None` if the members that the
 /// scenario leaves running are not connected or no quorum.
 type Verdict = Option<Result<&'static str, String>>;
 
 /// The files and the database of a member.
-type Image = (Vec<(String, Bytes)>, Contents);
+struct Image {
+    files: Vec<(String, Bytes)>,
+    database: Contents,
+}
 
 /// Runs one of the scenarios.
 pub(crate) async fn check(nemesis: &Nemesis) {
-    let (members, seed) = (&nemesis.members, nemesis.plan.settings.seed);
+    const TIE_BREAKERS: u64 = 1_000;
+
+    let members = &nemesis.members;
+    let seed = nemesis.plan.settings.seed;
     let configuration = configurations::latest_committed();
     let mut members: Vec<_> = configured(members).collect();
     if Excuse::NoMajority.applies_if(members.len() < 3)
@@ -55,11 +69,13 @@ pub(crate) async fn check(nemesis: &Nemesis) {
     {
         return;
     }
-    let random = &mut Random::new(seed, 56);
+
+    let random = &mut Random::new(seed, streams::DIVERGENCE);
     // The first members are stopped while the others continue, so they should not be the relays.
     let links = nemesis.plan.linked_pairs();
     let degree = |node| links.iter().filter(|(a, b)| [*a, *b].contains(&node)).count();
-    members.sort_by_cached_key(|member| (degree(member.node), random.below(1_000)));
+    members.sort_by_cached_key(|member| (degree(member.node), random.below(TIE_BREAKERS)));
+
     Findings::with(|findings| findings.is_suspended = true);
     let (name, verdict) = if random.one_in(2) {
         // The member that keeps its disk must have data.
@@ -69,6 +85,7 @@ pub(crate) async fn check(nemesis: &Nemesis) {
         (ROLLBACK, roll_back(nemesis, &members, &configuration.voters(), random).await)
     };
     Findings::with(|findings| findings.is_suspended = false);
+
     match verdict {
         Some(Ok(event)) => count_event(event),
         Some(Err(message)) => report_violation(name, message),
@@ -76,7 +93,9 @@ pub(crate) async fn check(nemesis: &Nemesis) {
     }
 }
 
-/// The rollback scenario. Any of its members may be the witness.
+/// Reverts one voter's disk, lets it form a quorum with voters that lag, and checks that no write
+/// is lost. The *detector*, a member outside that quorum, remembers what the reverted voter had
+/// acknowledged. Any of these members may be the witness.
 async fn roll_back(
     nemesis: &Nemesis,
     members: &[&Member],
@@ -86,18 +105,27 @@ async fn roll_back(
     let (mut quorum, mut others): (Vec<&Member>, Vec<_>) =
         members.iter().partition(|member| voters.contains(&member.node));
     others.extend(quorum.drain(voters.len() / 2 + 1..));
-    let detector = members.iter().rfind(|it| others.iter().any(|other| other.node == it.node))?;
+    let detector =
+        members.iter().rfind(|member| others.iter().any(|other| other.node == member.node))?;
     quorum.rotate_right(1);
     // The only voter elects itself before any member can connect.
     let (reverted, lagging) = quorum.split_first().filter(|_| voters.len() > 1)?;
+
+    // Commit writes that the image and the lagging voters lack.
     wait_for(nemesis, || members.iter().all(|member| member.is_up())).await?;
     let image = copy(reverted);
     // Of an even number of voters, one more is needed for the writes.
-    lagging.iter().take((voters.len() - 1) / 2).for_each(|member| member.kill());
+    for member in lagging.iter().take((voters.len() - 1) / 2) {
+        member.kill();
+    }
     let last = write(nemesis, members, LOST).await?;
     wait_for(nemesis, || sees(detector, reverted, |status| status.matched >= Some(last))).await?;
+
+    // Only the detector keeps running while the disk is reverted.
     let is_stopped = |member: &&&Member| member.node != detector.node && member.is_up();
-    members.iter().filter(is_stopped).for_each(|member| member.kill());
+    for member in members.iter().filter(is_stopped) {
+        member.kill();
+    }
     revert(reverted, &image);
     let is_corrupt = random.one_in(3);
     if is_corrupt {
@@ -105,11 +133,13 @@ async fn roll_back(
     }
     let is_connected = |peer: &&Member| reaches(detector, peer);
     wait_for(nemesis, || !quorum.iter().any(is_connected)).await?;
+
+    // Either the reverted voter or the lagging ones meet the detector before the rest returns.
     let (mut first, mut second) = quorum.split_at(1);
     if random.one_in(3) {
-        (first, second) = (second, first);
+        std::mem::swap(&mut first, &mut second);
     }
-    first.iter().for_each(|member| member.host.restart());
+    restart_all(first);
     // On a long link, one end completes the handshake well before the other.
     let is_mutual = |member: &&Member| is_connected(member) && reaches(member, detector);
     wait_for(nemesis, || first.iter().all(is_mutual) || event_count(ROLLBACK_STOPS) > 0).await?;
@@ -118,31 +148,61 @@ async fn roll_back(
         sleep(timeout(nemesis) / 4).await;
         detector.kill();
     }
-    second.iter().for_each(|member| member.host.restart());
+
+    restart_all(second);
     sleep(timeout(nemesis) / 4).await;
     for node in quorum.iter().filter_map(|member| member.running()) {
-        if node.read_within(timeout(nemesis) / 25, has_lost_commands).await.ok() == Some(false) {
-            let (node, reverted, detector) = (node.id(), reverted.node, detector.node);
+        if node.read_within(read_timeout(nemesis), has_lost_commands).await.ok() == Some(false) {
+            let node = node.id();
+            let reverted = reverted.node;
+            let detector = detector.node;
             return Some(Err(format!(
                 "member {node} lacks writes that member {reverted} acknowledged before its \
                  rollback, although member {detector} remembered them"
             )));
         }
     }
+
     // A member that repairs a corrupt log may recover the lost entries instead.
-    if !is_corrupt && first[0].node == reverted.node {
-        if wait_for(nemesis, || event_count(ROLLBACK_STOPS) > 0).await.is_none() {
-            return Some(Err(format!("member {} does not stop", reverted.node)));
-        }
-        members.iter().for_each(|member| member.kill());
-        reverted.host.restart();
-        if wait_for(nemesis, || reverted.is_up()).await.is_some()
-            && wait_for(nemesis, || !reverted.is_up()).await.is_none()
-        {
-            return Some(Err(format!("member {} forgets its rollback", reverted.node)));
-        }
+    if !is_corrupt
+        && first[0].node == reverted.node
+        && let Err(message) = check_stays_stopped(nemesis, members, reverted).await
+    {
+        return Some(Err(message));
     }
     Some(Ok("rollbacks that lost no write"))
+}
+
+/// Checks that a reverted member stops, and stops again after a restart without any peer.
+async fn check_stays_stopped(
+    nemesis: &Nemesis,
+    members: &[&Member],
+    reverted: &Member,
+) -> Result<(), String> {
+    if wait_for(nemesis, || event_count(ROLLBACK_STOPS) > 0).await.is_none() {
+        return Err(format!("member {} does not stop", reverted.node));
+    }
+
+    kill_all(members);
+    reverted.host.restart();
+    if wait_for(nemesis, || reverted.is_up()).await.is_some()
+        && wait_for(nemesis, || !reverted.is_up()).await.is_none()
+    {
+        return Err(format!("member {} forgets its rollback", reverted.node));
+    }
+    Ok(())
+}
+
+fn kill_all(members: &[&Member]) {
+    for member in members {
+        member.kill();
+    }
+}
+
+fn restart_all(members: &[&Member]) {
+    for member in members {
+        member.host.restart();
+    }
 }
 
 /// Returns whether a running member's status of `peer` passes a test.
@@ -155,30 +215,40 @@ fn reaches(member: &Member, peer: &Member) -> bool {
     sees(member, peer, |status| status.route().is_connected())
 }
 
-/// The divergence scenario, in which the first member keeps its disk.
+/// Reverts all members but the first, the *survivor*, and lets them continue without it. Checks
+/// that the survivor then reports the divergence, refuses requests, and keeps its data.
 async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) -> Verdict {
+    const SETTLING_TIME: Duration = Duration::from_secs(1);
+
     let (survivor, reverted) = members.split_first()?;
     wait_for(nemesis, || members.iter().all(|member| member.is_up())).await?;
     let copies: Vec<_> = reverted.iter().map(|member| copy(member)).collect();
+
     if !random.one_in(3) {
         // Both histories then begin with an election, usually in the same term.
-        members.iter().for_each(|member| member.kill());
-        members.iter().for_each(|member| member.host.restart());
+        kill_all(members);
+        restart_all(members);
     }
+
     write(nemesis, &[survivor], LOST).await?;
     // Give the survivor time to save its commit index.
-    sleep(Duration::from_secs(1)).await;
+    sleep(SETTLING_TIME).await;
     let term = survivor.status()?.term;
+
     survivor.kill();
     protocol::allow_second_history();
-    reverted.iter().zip(&copies).for_each(|(member, image)| revert(member, image));
-    reverted.iter().for_each(|member| member.host.restart());
+    for (member, image) in reverted.iter().zip(&copies) {
+        revert(member, image);
+    }
+    restart_all(reverted);
+
     // The new history is shorter, longer, or compacted beyond the end of the old one.
-    write(nemesis, reverted, 10..10 + random.pick(&[1, 10])).await?;
+    write(nemesis, reverted, FIRST_NEW..FIRST_NEW + random.pick(&[1, 10])).await?;
     if random.one_in(3) {
         compact(reverted).await;
     }
     let has_equal_terms = reverted[0].status()?.term == term;
+
     survivor.host.restart();
     let failure = |what| Some(Err(format!("member {} {what}", survivor.node)));
     let has_diverged = || survivor.status().is_some_and(|status| status.role() == Role::Diverged);
@@ -187,20 +257,23 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
         if Instant::now() > deadline {
             return failure("does not report that it has diverged");
         }
-        sleep(timeout(nemesis) / 500).await;
+        sleep(poll_interval(nemesis)).await;
         let Some(node) = survivor.running() else { continue };
-        if node.read_within(timeout(nemesis) / 25, has_lost_commands).await.ok() == Some(true) {
+        if node.read_within(read_timeout(nemesis), has_lost_commands).await.ok() == Some(true) {
             return failure("serves a read from the lost history");
         }
     }
-    let command = Command::new((CLIENT, 99), 0, Change::Put(0));
+
+    let command = Command::new(CLIENT, REFUSED, 0, Change::Put(0));
     if survivor.running()?.propose(command).await.is_ok() {
         return failure("has diverged, but accepts a write");
     }
-    write(nemesis, reverted, 100..110).await?;
+
+    // The survivor's alarm and its data must outlast the leader's snapshots and a restart.
+    write(nemesis, reverted, AFTER_DETECTION).await?;
     compact(reverted).await;
-    sleep(Duration::from_secs(1)).await;
-    members.iter().for_each(|member| member.kill());
+    sleep(SETTLING_TIME).await;
+    kill_all(members);
     survivor.host.restart();
     if wait_for(nemesis, has_diverged).await.is_none() {
         return failure("no longer reports that it has diverged");
@@ -208,6 +281,7 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
     if !survivor.running()?.read_local(has_lost_commands).await.is_ok_and(|read| read.value) {
         return failure("has diverged, and has lost its data");
     }
+
     Some(Ok(if has_equal_terms { "divergences within a term" } else { "members that diverged" }))
 }
 
@@ -215,9 +289,11 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
 async fn write(nemesis: &Nemesis, members: &[&Member], numbers: Range<u64>) -> Option<u64> {
     let running = || members.iter().find_map(|member| member.running());
     wait_for(nemesis, || running().is_some()).await?;
-    let (node, mut last) = (running()?.with_request_timeout(timeout(nemesis)), None);
+    let node = running()?.with_request_timeout(timeout(nemesis));
+    let mut last = None;
+
     // Let the members that have just restarted open their logs.
-    sleep(Duration::from_millis(100)).await;
+    sleep(STARTUP_TIME).await;
     nemesis.disturbed_at.set(now());
     if let Err(reason) = nemesis.wait_for_progress().await {
         if let NoProgress::Violation(message) = reason {
@@ -226,8 +302,9 @@ async fn write(nemesis: &Nemesis, members: &[&Member], numbers: Range<u64>) -> O
         }
         return None;
     }
+
     for number in numbers {
-        let command = Command::new((CLIENT, number), 0, Change::Put(0));
+        let command = Command::new(CLIENT, number, 0, Change::Put(0));
         last = Some(node.propose(command).await.ok()?.index.0);
     }
     last
@@ -244,22 +321,31 @@ fn timeout(nemesis: &Nemesis) -> Duration {
     nemesis.recovery_timeout() / if nemesis.plan.is_wide_area() { 4 } else { 2 }
 }
 
+fn read_timeout(nemesis: &Nemesis) -> Duration {
+    timeout(nemesis) / 25
+}
+
+fn poll_interval(nemesis: &Nemesis) -> Duration {
+    timeout(nemesis) / 500
+}
+
+/// Returns whether a state includes the commands in [`LOST`].
 fn has_lost_commands(state: &Register) -> bool {
     state.has_applied(CLIENT, LOST.end - 1)
 }
 
 /// Returns `None` unless the condition holds within the timeout.
 async fn wait_for(nemesis: &Nemesis, condition: impl Fn() -> bool) -> Option<()> {
-    wait_until(timeout(nemesis), timeout(nemesis) / 500, condition).await.then_some(())
+    wait_until(timeout(nemesis), poll_interval(nemesis), condition).await.then_some(())
 }
 
 fn copy(member: &Member) -> Image {
     let files = copy_files(&member.disk().duplicate()).expect("the duplicate has no faults");
-    (files, member.database().contents())
+    Image { files, database: member.database().contents() }
 }
 
 /// Switches a member off, and replaces its disk with a copy.
-fn revert(member: &Member, (files, database): &Image) {
+fn revert(member: &Member, Image { files, database }: &Image) {
     count_event("disks reverted");
     member.wipe();
     protocol::expect_rollback(member.node);

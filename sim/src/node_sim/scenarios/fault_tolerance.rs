@@ -25,7 +25,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl Nemesis {
     /// Causes one loss after another, for as long as a random member reports that one is tolerated.
     pub(crate) async fn fail_while_tolerated(&self) {
-        let (mut down, mut numbers, mut written) = (Vec::new(), 0.., Vec::new());
+        let mut down = Vec::new();
+        let mut numbers = 0..;
+        let mut written = Vec::new();
+
         loop {
             let deadline = Instant::now() + self.recovery_timeout();
             for number in numbers.by_ref() {
@@ -37,15 +40,19 @@ impl Nemesis {
                 }
                 sleep(POLL_INTERVAL).await;
             }
+
             let written = written.clone();
-            let has_all = move |it: &Register| written.iter().all(|n| it.has_applied(CLIENT, *n));
+            let has_all = move |state: &Register| {
+                written.iter().all(|number| state.has_applied(CLIENT, *number))
+            };
             if let Some(node) = self.leader().and_then(Member::running) {
                 ensure(node.read(has_all).await != Ok(false), NAME, || {
                     format!("a write is lost with {}", describe::members(&down))
                 });
             }
+
             let Some(loss) = self.pick_tolerated_loss(&down).await else { break };
-            for member in self.members.iter().filter(|it| loss.members.contains(&it.node)) {
+            for member in self.members.iter().filter(|member| loss.members.contains(&member.node)) {
                 if !down.contains(&member.node) {
                     member.power_cut();
                     down.push(member.node);
@@ -53,7 +60,10 @@ impl Nemesis {
             }
             count_event("tolerated losses");
         }
-        down.iter().filter_map(|node| self.member(*node)).for_each(|it| it.host.restart());
+
+        for member in down.iter().filter_map(|node| self.member(*node)) {
+            member.host.restart();
+        }
         self.wait_for_members().await;
         self.check_liveness().await;
     }
@@ -61,41 +71,52 @@ impl Nemesis {
     /// Waits until a member has noticed who is `down`, and picks a further loss that it tolerates.
     async fn pick_tolerated_loss(&self, down: &[u64]) -> Option<Loss> {
         let settled_losses = || {
-            let reporter = self.pick(configured(&self.members).filter(|it| it.is_up()))?;
-            let (status, losses) = (reporter.status()?, losses_seen_by(reporter)?);
-            let mut lost = status.members.iter().filter(|it| down.contains(&it.node));
+            let reporter = self.pick(configured(&self.members).filter(|member| member.is_up()))?;
+            let status = reporter.status()?;
+            let losses = losses_seen_by(reporter)?;
+            let mut lost = status.members.iter().filter(|peer| down.contains(&peer.node));
             let is_complete = |loss: &Loss| {
                 loss.keeps_quorum || !self.has_quorum_after(&[down, &loss.members].concat())
             };
-            (lost.all(|it| !it.route().is_connected()) && losses.iter().all(is_complete))
+            (lost.all(|peer| !peer.route().is_connected()) && losses.iter().all(is_complete))
                 .then_some(losses)
         };
+
         let mut losses = None;
-        let is_settled = || settled_losses().map(|it| losses = Some(it)).is_some();
+        let is_settled = || {
+            let Some(settled) = settled_losses() else { return false };
+            losses = Some(settled);
+            true
+        };
         wait_until(self.recovery_timeout(), POLL_INTERVAL, is_settled).await;
         if losses.is_none() {
             report!(NAME, "no member reports all tolerated losses, with {} down", down.len());
         }
+
         let is_new = |loss: &Loss| loss.members.iter().any(|node| !down.contains(node));
         self.pick(losses?.into_iter().filter(|loss| loss.keeps_quorum && is_new(loss)))
     }
 
-    /// Checks the copies on which the leader relies, until the task is aborted.
+    /// Checks that whenever the leader reports that a loss would keep the writes, a member outside
+    /// that loss has them on its disk. Runs until the task is aborted.
     pub(crate) async fn monitor_copies(self) {
         loop {
             sleep(POLL_INTERVAL).await;
             let Some(leader) = self.leader() else { continue };
-            let Some(status) = leader.status().filter(|it| it.role() == Role::Leader) else {
+            let Some(status) = leader.status().filter(|status| status.role() == Role::Leader)
+            else {
                 continue;
             };
-            let holders = self.members.iter().filter(|it| {
-                !is_witness(it.node)
-                    && !it.is_in_memory()
-                    && cluster::was_durable(it.node, status.commit)
+
+            let holders = self.members.iter().filter(|member| {
+                !is_witness(member.node)
+                    && !member.is_in_memory()
+                    && cluster::was_durable(member.node, status.commit)
             });
-            let holders: Vec<u64> = holders.map(|it| it.node).collect();
-            for loss in losses_seen_by(leader).iter().flatten().filter(|it| it.keeps_writes) {
-                ensure(holders.iter().any(|it| !loss.members.contains(it)), NAME, || {
+            let holders: Vec<u64> = holders.map(|member| member.node).collect();
+
+            for loss in losses_seen_by(leader).iter().flatten().filter(|loss| loss.keeps_writes) {
+                ensure(holders.iter().any(|node| !loss.members.contains(node)), NAME, || {
                     format!("entry {} is on no disk after the loss of {loss}", status.commit)
                 });
             }

@@ -17,19 +17,26 @@ const NAME: &str = "confirmations are remembered";
 /// The time within which a connected member confirms its capabilities, or its loss is noticed.
 const SETTLE_MS: u64 = 3_000;
 
+/// Kills a follower that has confirmed its capabilities, and checks that the leader does not refuse
+/// a batch for lack of that confirmation.
 pub(crate) async fn check(nemesis: &Nemesis) {
     let members = &nemesis.members;
     sleep(Duration::from_millis(SETTLE_MS)).await;
     let Some((_, node)) = wait_for_leader(members).await else { return };
+
     let Ok(peers) = node.members_local().await else { return };
     let status = node.status_now();
     let is_eligible = |member: &&Member| {
-        let peer = peers.members.iter().find(|it| it.node == member.node);
-        peer.is_some_and(|it| it.reached_for_ms >= SETTLE_MS)
-            && status.members.iter().any(|it| it.node == member.node && it.route().is_direct())
+        let peer = peers.members.iter().find(|peer| peer.node == member.node);
+        peer.is_some_and(|peer| peer.reached_for_ms >= SETTLE_MS)
+            && status
+                .members
+                .iter()
+                .any(|peer| peer.node == member.node && peer.route().is_direct())
             && !Excuse::LogInMemory.applies_if(member.is_in_memory())
     };
     let Some(follower) = members.iter().find(is_eligible) else { return };
+
     follower.kill();
     sleep(Duration::from_millis(SETTLE_MS)).await;
     match node.propose_batch([]).await {
@@ -44,5 +51,6 @@ pub(crate) async fn check(nemesis: &Nemesis) {
             Ok(_) => check_error(0, node.id(), &error),
         },
     }
+
     follower.host.restart();
 }

@@ -6,7 +6,7 @@ use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::node_sim::context::findings::{count_event, ensure, event_count, report};
-use crate::node_sim::plan::Plan;
+use crate::node_sim::plan::{Plan, streams};
 use crate::node_sim::workloads::backups::{WallClock, restore_env, single_member_config};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::host::{ProcessFault, SkewedClock};
@@ -27,15 +27,19 @@ const WALL_MICROS: [u64; 2] = [(1 << 32) - 100, 1_800_000_000_000_000];
 
 /// In a third of the runs, restores the founders before they first start.
 pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
-    let random = &mut Random::new(plan.settings.seed, 53);
+    let random = &mut Random::new(plan.settings.seed, streams::OLD_CLUSTER);
     if !random.one_in(3)
         || plan.settings.mode() != Mode::Within
         || Excuse::LogInMemory.applies_if(plan.settings.in_memory != 0)
     {
         return;
     }
+
     let founders = &members[..usize::try_from(plan.founders()).expect("small value")];
-    founders.iter().for_each(|founder| founder.host.inject(ProcessFault::Kill));
+    for founder in founders {
+        founder.host.inject(ProcessFault::Kill);
+    }
+
     let wall_clock = FixedWallClock(Duration::from_micros(random.pick(&WALL_MICROS)));
     let log_millis = random.pick(&LOG_TIMES);
     let storage = |founder: &Member| {
@@ -43,6 +47,7 @@ pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
         (founder.founding_config(), env)
     };
     let storages: Vec<_> = founders.iter().map(storage).collect();
+
     let result = if plan.uses_store() {
         restore(plan, &storages, log_millis, Store::default()).await
     } else if random.one_in(3) {
@@ -58,9 +63,13 @@ pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
             report!("backup matches its index", "no old cluster: {error}")
         }
     }
-    founders.iter().for_each(|founder| founder.host.restart());
+
+    for founder in founders {
+        founder.host.restart();
+    }
 }
 
+/// Checks that a member's state has the imported data exactly if the run began with an import.
 pub(crate) fn check_import(member: u64, state: &Register) {
     let expected = event_count("states imported") * IMPORTED;
     ensure(state.value(EXISTING_REGISTER) == expected, "an import keeps its data", || {
@@ -68,6 +77,8 @@ pub(crate) fn check_import(member: u64, state: &Register) {
     });
 }
 
+/// Restores `storages` from the backup of a temporary cluster whose log time is at least
+/// `log_millis`.
 async fn restore(
     plan: &Plan,
     storages: &[(Config, Environment)],
@@ -79,10 +90,12 @@ async fn restore(
     let env = Environment { clock: Arc::<SkewedClock>::clone(&clock), ..env };
     let config = Config { start: Start::Bootstrap, ..single_member_config() };
     let node = Node::open_with(config, env, state).await?;
+
     node.propose_no_op().await?;
     clock.jump(log_millis * 1_000);
     node.propose_no_op().await?;
     assert!(node.system().now().0 >= log_millis, "log time follows the clock");
+
     let backup = node.backup(ReadOptions::default()).await?;
     node.shutdown().await;
     holm_runtime::restore(&backup, backup.cluster(), storages).await?;

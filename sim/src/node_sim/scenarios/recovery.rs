@@ -33,6 +33,7 @@ impl Nemesis {
         self.heal_links();
         self.wait_for_members().await;
         self.wait_for_redundancy().await;
+
         let cut_links = self.cut_remaining_links();
         if !cut_links.is_empty() {
             if !Excuse::NoRecentDatabase.applies_if(self.survey() == Err(Excuse::NoRecentDatabase))
@@ -44,6 +45,7 @@ impl Nemesis {
                 self.net.heal_link(one, other);
             }
         }
+
         self.check_liveness().await;
         self.check_routes().await;
         self.check_refusals();
@@ -85,6 +87,7 @@ impl Nemesis {
     pub(super) async fn check_reads(&self, quorum: &BTreeSet<u64>) {
         let timeout = self.recovery_timeout();
         let deadline = Instant::now() + timeout;
+
         for member in self.members.iter().filter(|member| quorum.contains(&member.node)) {
             let mut served = is_witness(member.node);
             while !has_violation() && !served {
@@ -110,19 +113,24 @@ impl Nemesis {
     pub(super) async fn check_liveness(&self) {
         let quorum = self.quorum().expect("the remaining links connect a quorum");
         let timeout = self.recovery_timeout();
-        let (start_micros, deadline) = (now(), Instant::now() + timeout);
+        let start_micros = now();
+        let deadline = Instant::now() + timeout;
         self.check_reads(&quorum).await;
+
         // A distant member trails the leader for as long as clients write, so the target stops
         // moving shortly before the deadline.
         let mut target = None;
         while !has_violation() {
-            target.take_if(|_| Instant::now() + timeout / 10 < deadline);
+            if Instant::now() + timeout / 10 < deadline {
+                target = None;
+            }
             let Some(laggard) = self.find_laggard(&quorum, &mut target) else { break };
             if Instant::now() > deadline {
                 return report!(LIVENESS, "{laggard} {timeout:?} after the faults");
             }
             sleep(POLL_INTERVAL).await;
         }
+
         trace_note(|| format!("all of {quorum:?} work after {} us", now() - start_micros));
     }
 
@@ -131,8 +139,10 @@ impl Nemesis {
     fn find_laggard(&self, quorum: &BTreeSet<u64>, target: &mut Option<u64>) -> Option<String> {
         let connected = configured(&self.members).filter(|member| quorum.contains(&member.node));
         let statuses: Vec<_> = connected.map(|member| (member.node, member.status())).collect();
-        let max_commit = statuses.iter().flat_map(|(_, status)| status).map(|s| s.commit).max()?;
+        let max_commit =
+            statuses.iter().flat_map(|(_, status)| status).map(|status| status.commit).max()?;
         let max_commit = *target.get_or_insert(max_commit);
+
         statuses.iter().find_map(|(node, status)| match status {
             None => Some(format!("member {node} is not running")),
             Some(status) if status.applied < max_commit => Some(format!(
@@ -152,6 +162,7 @@ impl Nemesis {
                 self.members.iter().filter(|member| reachability.contains(member.node));
             members.find_map(|member| self.find_wrong_route(member, &reachability))
         };
+
         let start_micros = now();
         wait_until(timeout, POLL_INTERVAL, || mismatch().is_none()).await;
         if let Some(mismatch) = mismatch() {
@@ -165,7 +176,8 @@ impl Nemesis {
     /// Builds the graph of the open links that one end must dial, or has dialled. A member can't
     /// dial those that joined after it lost contact with the leader.
     fn known_reachability(&self) -> Reachability {
-        let (topology, configuration) = (self.plan.layout(), configurations::latest_committed());
+        let topology = self.plan.layout();
+        let configuration = configurations::latest_committed();
         let dials = |from, to| {
             self.net.has_dialled(from, to)
                 || (topology.may_dial(from, to) && configurations::is_in_log(from, to))
@@ -180,6 +192,7 @@ impl Nemesis {
         let Some(status) = member.status() else {
             return Some(format!("member {member_id} is down"));
         };
+
         let others = self.members.iter().map(|other| other.node);
         let others = others.filter(|other| *other != member_id && reachability.contains(*other));
         others.into_iter().find_map(|other| {
@@ -200,16 +213,19 @@ impl Nemesis {
                 }
                 Route::None => reported == "not connected",
             };
-            (!is_correct).then(|| {
-                let route = match route {
-                    Route::Direct => "a direct link".to_owned(),
-                    Route::Via(hops) => format!("a route via {}", describe::alternatives(hops)),
-                    Route::None => "no route".to_owned(),
-                };
-                format!(
-                    "member {member_id} reports `{reported}` for member {other}, instead of {route}"
-                )
-            })
+
+            if is_correct {
+                return None;
+            }
+
+            let route = match route {
+                Route::Direct => "a direct link".to_owned(),
+                Route::Via(hops) => format!("a route via {}", describe::alternatives(hops)),
+                Route::None => "no route".to_owned(),
+            };
+            Some(format!(
+                "member {member_id} reports `{reported}` for member {other}, instead of {route}"
+            ))
         })
     }
 }

@@ -41,7 +41,9 @@ impl Nemesis {
     /// reports that the previous island has caught up. Skips the islands that a connected quorum
     /// needs.
     pub(crate) async fn fail_sites_in_turn(&self) {
-        let (completed, is_done) = (RefCell::new(Vec::new()), Cell::new(false));
+        let completed = RefCell::new(Vec::new());
+        let is_done = Cell::new(false);
+
         let client = async {
             for number in (0..).take_while(|_| !is_done.get() && !has_violation()) {
                 if self.write(CLIENT, number, MARKERS[0]).await {
@@ -50,23 +52,28 @@ impl Nemesis {
                 sleep(5 * POLL_INTERVAL).await;
             }
         };
+
         let failures = async {
-            let islands: BTreeSet<u64> = self.plan.places.iter().map(|it| it.island).collect();
+            let islands: BTreeSet<u64> =
+                self.plan.places.iter().map(|place| place.island).collect();
             for island in islands {
                 self.wait_for_redundancy().await;
                 self.fail_site(island, &completed).await;
             }
             is_done.set(true);
         };
+
         tokio::join!(client, failures);
     }
 
     /// Makes one attempt to write through the leader. Returns whether the write has completed.
     pub(super) async fn write(&self, client: u64, number: u64, padding: &[u8]) -> bool {
         let Some(node) = self.leader().and_then(Member::running) else { return false };
-        let (change, padding) = (Change::Put(number), padding.to_vec());
+        let change = Change::Put(number);
+        let padding = padding.to_vec();
         let command = Command { client, number, register: 0, change, padding };
         let options = ProposeOptions { key: None, timeout: None };
+
         // The leader may lose power, and then never responds.
         let timeout = self.members[0].request_timeout();
         let result = tokio::time::timeout(timeout, node.propose_with(command, options)).await;
@@ -90,14 +97,19 @@ impl Nemesis {
         if has_violation() || Excuse::NoMajority.applies_if(!self.has_quorum_after(&site)) {
             return;
         }
+
         let is_lost = |member: &&Member| site.contains(&member.node) && member.status().is_some();
         let lost: Vec<&Member> = self.members.iter().filter(is_lost).collect();
-        lost.iter().for_each(|member| member.power_cut());
+        for member in &lost {
+            member.power_cut();
+        }
+
         let required = completed.borrow().len() + WRITES_PER_FAILURE;
         let has_resumed = || completed.borrow().len() >= required;
         if !wait_until(self.recovery_timeout(), POLL_INTERVAL, has_resumed).await {
             report!(REDUNDANCY, "writes stop while {} are down", describe::members(&site));
         }
+
         let numbers = completed.borrow().clone();
         let find_lost = move |state: &Register| {
             numbers.iter().copied().find(|number| !state.has_applied(CLIENT, *number))
@@ -105,14 +117,18 @@ impl Nemesis {
         if let Some(node) = self.leader().and_then(Member::running)
             && let Ok(Some(number)) = node.read(find_lost).await
         {
-            let (leader, site) = (node.id(), describe::members(&site));
+            let leader = node.id();
+            let site = describe::members(&site);
             report!(
                 REDUNDANCY,
                 "member {leader} lacks the acknowledged write {number} after the loss of {site}"
             );
         }
+
         count_event("sites lost while redundant");
-        lost.iter().for_each(|member| member.host.restart());
+        for member in &lost {
+            member.host.restart();
+        }
     }
 }
 
@@ -122,21 +138,26 @@ pub(crate) fn excuse_documented_limit(plan: &Plan, members: &[Member]) {
     let Some(witness) = plan.witness() else { return };
     let voters = configurations::latest_committed().voters();
     let is_intact = |member: &&Member| {
-        member.status().is_some_and(|it| it.formed && it.role() != Role::Repairing)
+        member.status().is_some_and(|status| status.formed && status.role() != Role::Repairing)
     };
     let intact = members.iter().filter(is_intact).map(|member| member.node);
     let intact: Vec<u64> =
         intact.filter(|node| voters.contains(node) && *node != witness).collect();
+
     let may_be_committed = voters.len() - intact.len() > voters.len() / 2;
     let is_ahead = may_be_committed
         && !intact.is_empty()
         && intact.iter().all(|node| cluster::last_entry(*node) < cluster::last_entry(witness));
     let has_lost_data = event_count("disks that were lost") + action_count("rot") > 0;
-    let is_excused = is_ahead
-        && has_lost_data
-        && Findings::with(|findings| findings.violation.take_if(|it| it.checker == "liveness"))
-            .is_some();
-    if Excuse::OnlyWitnessUpToDate.applies_if(is_excused) {
+
+    if !is_ahead || !has_lost_data {
+        return;
+    }
+
+    let withdrawn = Findings::with(|findings| {
+        findings.violation.take_if(|violation| violation.checker == "liveness")
+    });
+    if Excuse::OnlyWitnessUpToDate.applies_if(withdrawn.is_some()) {
         trace_note(|| "no violation, because only the witness is up to date".to_owned());
     }
 }

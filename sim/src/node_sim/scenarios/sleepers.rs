@@ -16,9 +16,15 @@ use crate::node_sim::world::member::Member;
 use holm_runtime::members::Change;
 use holm_runtime::topology::Topology;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The numbers of machines with which the scenario runs.
+const MACHINES: RangeInclusive<u64> = 4..=8;
+const REPLACEMENTS_MAX: u64 = 4;
+const VOTERS_MIN: usize = 3;
 
 type Nodes = BTreeSet<u64>;
 
@@ -33,7 +39,7 @@ impl Sleeper {
     /// the current incarnation of `node`.
     fn knows(&self, node: u64) -> bool {
         let incarnation =
-            |members: &Configuration| members.member(node).map(|item| item.incarnation);
+            |members: &Configuration| members.member(node).map(|member| member.incarnation);
         incarnation(&self.last_configuration) == incarnation(&configurations::latest_committed())
     }
 
@@ -50,28 +56,34 @@ impl Nemesis {
     pub(crate) async fn run_sleeper_scenario(&self) {
         let settings = &self.plan.settings;
         if settings.mode() != Mode::Within
-            || !(4..=8).contains(&settings.members)
+            || !MACHINES.contains(&settings.members)
             || has_violation()
             || Excuse::LogInMemory.applies_if(settings.in_memory > 0)
         {
             return;
         }
+
         let mut sleepers = Vec::new();
         let mut added = Vec::new();
-        for _ in 0..self.between(2, 6).min(4) {
-            if sleepers.is_empty() || self.between(0, 1) == 0 {
-                sleepers.extend(self.put_to_sleep(&sleepers));
+        for _ in 0..self.between(2, 6).min(REPLACEMENTS_MAX) {
+            let adds_sleeper = sleepers.is_empty() || self.one_in(2);
+            if adds_sleeper && let Some(sleeper) = self.put_to_sleep(&sleepers) {
+                sleepers.push(sleeper);
             }
             if Excuse::NoMajority.applies_if(sleepers.is_empty()) {
                 return;
             }
+
             // A replacement needs a machine that is not a member.
             if members().len() == self.members.len() {
                 self.remove_member(&sleepers, &added).await;
             }
-            added.extend(self.add_machine(&sleepers).await);
+            if let Some(node) = self.add_machine(&sleepers).await {
+                added.push(node);
+            }
             self.remove_member(&sleepers, &added).await;
         }
+
         if !added.is_empty() && is_stable() && !has_violation() {
             self.fail_all_but_a_majority(&sleepers, added.len()).await;
         }
@@ -82,20 +94,23 @@ impl Nemesis {
     pub(crate) async fn rebuild_through_witness(&self) {
         let voters = configurations::latest_committed().voters();
         let addresses =
-            |node| self.machine(node).addresses(|it| is_witness(it) && voters.contains(&it));
+            |node| self.machine(node).addresses(|peer| is_witness(peer) && voters.contains(&peer));
         let is_eligible = |node: &&u64| {
             !addresses(**node).is_empty() && self.is_quorum(&without(&members(), **node), &voters)
         };
         let Some(&node) = self.pick(voters.iter().filter(is_eligible)) else { return };
+
         let Some(invitation) = self.invite(node, addresses(node)).await else { return };
         self.wait_for_redundancy().await;
         let machine = self.machine(node);
         if has_violation() || !is_stable() || !self.has_quorum_without(machine) {
             return;
         }
+
         machine.power_cut();
         machine.replace_key();
         self.join_by_ticket(machine, invitation).await;
+
         let is_rebuilt = || machine.is_formed() && is_stable() && self.is_membership_healthy();
         if !wait_until(self.recovery_timeout(), POLL_INTERVAL, is_rebuilt).await {
             report!("liveness", "member {node} can't be rebuilt through the witness");
@@ -110,10 +125,13 @@ impl Nemesis {
     /// topology is invalid.
     fn put_to_sleep(&self, sleepers: &[Sleeper]) -> Option<Sleeper> {
         let last_configuration = configurations::latest_committed();
-        let (voters, awake) = (last_configuration.voters(), awake(sleepers));
+        let voters = last_configuration.voters();
+        let awake = awake(sleepers);
         let is_spare = |node: &&u64| self.is_quorum(&without(&awake, **node), &voters);
-        let node = self.pick(voters.iter().filter(|item| awake.contains(item)).filter(is_spare))?;
+        let node =
+            self.pick(voters.iter().filter(|voter| awake.contains(voter)).filter(is_spare))?;
         let topology = self.current_topology().filter(|_| is_stable())?;
+
         trace_note(|| format!("member {node} sleeps through the next changes"));
         self.machine(*node).power_cut();
         self.machine(*node).write_topology(topology);
@@ -125,6 +143,7 @@ impl Nemesis {
     async fn add_machine(&self, sleepers: &[Sleeper]) -> Option<u64> {
         let awake = awake(sleepers);
         let addresses = |machine: &Member| machine.addresses(|other| awake.contains(&other));
+
         // The machine must be a non-member that can dial a running member, and the running members
         // must still form a connected quorum once the machine votes.
         let is_eligible = |machine: &&Member| {
@@ -135,9 +154,11 @@ impl Nemesis {
             is_outside && !addresses(machine).is_empty() && self.is_quorum(&awake, &voters)
         };
         let machine = self.pick(self.members.iter().filter(is_eligible)).filter(|_| is_stable())?;
+
         let invitation = self.invite(machine.node, addresses(machine)).await?;
         machine.replace_key();
         self.join_by_ticket(machine, invitation).await;
+
         let node = *members().get(&machine.node)?;
         let is_voter =
             || is_stable() && configurations::latest_committed().voters().contains(&node);
@@ -151,19 +172,24 @@ impl Nemesis {
     /// that were `added` earliest or not at all, so that the sleepers know few members.
     async fn remove_member(&self, sleepers: &[Sleeper], added: &[u64]) {
         let awake = awake(sleepers);
+
         // At least three voters must remain, with a connected quorum both without and with the
         // sleepers.
         let is_spare = |node: &u64| {
             let mut voters = configurations::latest_committed().voters();
             voters.retain(|voter| voter != node);
             let is_quorum = |nodes: &Nodes| self.is_quorum(&without(nodes, *node), &voters);
-            voters.len() >= 3 && is_quorum(&awake) && is_quorum(&members())
+            voters.len() >= VOTERS_MIN && is_quorum(&awake) && is_quorum(&members())
         };
+
         let spare = || awake.iter().copied().filter(is_spare);
-        let turn = |node| added.iter().rposition(|it| *it == node);
+        let turn = |node| added.iter().rposition(|other| *other == node);
         let oldest = spare().filter(|node| spare().all(|other| turn(*node) <= turn(other)));
         let node = self.pick(oldest).filter(|_| is_stable());
-        let (Some(node), Some(contact)) = (node, self.any_node()) else { return };
+        let contact = self.any_node();
+        let Some(node) = node else { return };
+        let Some(contact) = contact else { return };
+
         self.machine(node).begin_leaving();
         let result = contact.change_members(Change::Remove { node }, None).await;
         trace_note(|| format!("removing member {node}: {result:?}"));
@@ -182,44 +208,27 @@ impl Nemesis {
         let Some(survivors) = self.least_known_majority(sleepers) else { return };
         let Some(topology) = self.current_topology() else { return };
         self.wait_for_candidate(&survivors).await;
-        let voters = configurations::latest_committed().voters();
-        // Without an updated topology file, a sleeper can dial only the addresses that it knows.
-        let can_dial = |from: u64, to: u64| {
-            let lacks_address =
-                |item: &Sleeper| item.node == from && item.last_configuration.member(to).is_none();
-            topology.may_dial(from, to) && !sleepers.iter().any(lacks_address)
-        };
+
         let open = self.cut_links(sleepers[0].node, &survivors);
-        let links = open.iter().copied();
-        let links = links.filter(|(one, other)| can_dial(*one, *other) || can_dial(*other, *one));
-        let is_new_witness = |node: u64, peer: u64| {
-            is_witness(node) && sleepers.iter().any(|it| it.node == peer && !it.knows(node))
-        };
-        let links: Vec<_> = links.collect();
-        let mut known_links = links.clone();
-        known_links
-            .retain(|&(one, other)| !is_new_witness(one, other) && !is_new_witness(other, one));
-        let is_split = |links: Vec<_>| {
-            let reachability =
-                Reachability::new(&topology, links.into_iter(), |node| survivors.contains(&node));
-            reachability.quorum(&voters).as_ref() != Some(&survivors)
-        };
+
         // Sometimes delete the endorsements, which not every cluster has.
-        let loses_endorsements = self.between(0, 2) == 0;
-        let updates_files = loses_endorsements
-            || Excuse::UnknownAddresses.applies_if(is_split(links))
-            || Excuse::UnknownWitness.applies_if(is_split(known_links));
+        let loses_endorsements = self.one_in(3);
+        let updates_files =
+            loses_endorsements || needs_updated_topology(sleepers, &survivors, &topology, &open);
         trace_note(|| {
             format!("only {survivors:?} are left; updated topology files: {updates_files}")
         });
+
         for machine in self.members.iter() {
             let is_sleeper = sleepers.iter().any(|sleeper| sleeper.node == machine.node);
             let survives = survivors.contains(&machine.node);
+
             // A quarter of the surviving members that are running keep running. The other
             // survivors restart, and all remaining machines are switched off.
-            if survives && !is_sleeper && !loses_endorsements && self.between(0, 3) == 0 {
+            if survives && !is_sleeper && !loses_endorsements && self.one_in(4) {
                 continue;
             }
+
             machine.power_cut();
             if loses_endorsements {
                 let _ = machine.disk().attach().remove("endorsements");
@@ -232,7 +241,9 @@ impl Nemesis {
                 machine.host.restart();
             }
         }
+
         self.check_reads(&survivors).await;
+
         // Count coverage if the first sleeper knows no survivor that could vouch.
         if survivors.iter().all(|node| !sleepers[0].trusts(*node)) {
             count_event("sleepers among new members");
@@ -242,12 +253,14 @@ impl Nemesis {
                 ("sleepers behind relays", is_relayed),
                 (
                     "sleepers behind the witness",
-                    is_relayed && survivors.iter().any(|it| is_witness(*it)),
+                    is_relayed && survivors.iter().any(|node| is_witness(*node)),
                 ),
                 ("sleepers through several replacements", replaced > 1),
                 ("sleepers with an updated topology file", updates_files),
             ] {
-                occurred.then(|| count_event(event));
+                if occurred {
+                    count_event(event);
+                }
             }
         }
     }
@@ -257,17 +270,23 @@ impl Nemesis {
         let mut voters = configurations::latest_committed().voters();
         voters.retain(|node| survivors.contains(node));
         let rank = |node: &&u64| (cluster::last_entry(**node), !is_witness(**node));
-        let has_candidate = || voters.iter().max_by_key(rank).is_some_and(|it| !is_witness(*it));
+        let has_candidate =
+            || voters.iter().max_by_key(rank).is_some_and(|node| !is_witness(*node));
         wait_until(self.recovery_timeout(), POLL_INTERVAL, has_candidate).await;
     }
 
     /// In half of the runs, cuts as many links of `sleeper` as possible without disconnecting the
     /// `survivors`, so that the sleeper depends on relays. Returns the links that stay open.
     fn cut_links(&self, sleeper: u64, survivors: &Nodes) -> Vec<(u64, u64)> {
-        let (topology, voters) = (self.plan.layout(), configurations::latest_committed().voters());
+        let topology = self.plan.layout();
+        let voters = configurations::latest_committed().voters();
         let mut open = self.plan.linked_pairs();
-        let should_cut = self.between(0, 1) == 0;
-        for other in without(survivors, sleeper).into_iter().filter(|_| should_cut) {
+        let should_cut = self.one_in(2);
+        if !should_cut {
+            return open;
+        }
+
+        for other in without(survivors, sleeper) {
             let remaining_links =
                 || open.iter().copied().filter(|link| *link != ordered(sleeper, other));
             let reachability =
@@ -285,8 +304,11 @@ impl Nemesis {
     /// Returns a connected majority that includes the first sleeper and as few members that it
     /// trusts as possible. The witness can't lead, so a data voter must have been awake.
     fn least_known_majority(&self, sleepers: &[Sleeper]) -> Option<Nodes> {
-        let (sleeper, awake) = (&sleepers[0], awake(sleepers));
-        let (members, voters) = (members(), configurations::latest_committed().voters());
+        let sleeper = &sleepers[0];
+        let awake = awake(sleepers);
+        let members = members();
+        let voters = configurations::latest_committed().voters();
+
         // Enumerate all subsets as bit masks, in which bit `n - 1` stands for member `n`.
         let subset = |bits: u64| -> Nodes {
             members.iter().copied().filter(|node| bits >> (node - 1) & 1 == 1).collect()
@@ -297,6 +319,7 @@ impl Nemesis {
         let can_lead =
             |node: &u64| awake.contains(node) && voters.contains(node) && !is_witness(*node);
         let majorities = majorities.filter(|nodes| nodes.iter().any(can_lead));
+
         let known_count =
             |nodes: &Nodes| nodes.iter().filter(|node| sleeper.trusts(**node)).count();
         let majorities: Vec<Nodes> = majorities.collect();
@@ -306,7 +329,8 @@ impl Nemesis {
 
     /// Returns whether `nodes` are connected among themselves and contain a majority of `voters`.
     fn is_quorum(&self, nodes: &Nodes, voters: &[u64]) -> bool {
-        let (topology, links) = (self.plan.layout(), self.plan.linked_pairs().into_iter());
+        let topology = self.plan.layout();
+        let links = self.plan.linked_pairs().into_iter();
         let reachability = Reachability::new(&topology, links, |node| nodes.contains(&node));
         reachability.quorum(voters).as_ref() == Some(nodes)
     }
@@ -317,18 +341,57 @@ impl Nemesis {
         let mut topology = self.plan.topology(|node| self.machine(node).key());
         let members = members();
         topology.members.retain(|member| members.contains(&member.id));
+
         let used_islands: BTreeSet<_> =
-            topology.members.iter().map(|item| item.island.clone()).collect();
+            topology.members.iter().map(|member| member.island.clone()).collect();
         topology.islands.retain(|island| used_islands.contains(&island.name));
         topology
             .links
             .retain(|link| used_islands.contains(&link.from) && used_islands.contains(&link.to));
+
         topology.check().is_ok().then_some(topology)
     }
 
     fn machine(&self, node: u64) -> &Member {
         self.member(node).expect("the member is in the plan")
     }
+}
+
+/// Returns whether the `survivors` can form a quorum over the `open` links only if the `sleepers`,
+/// which have missed membership changes, get an updated topology file.
+fn needs_updated_topology(
+    sleepers: &[Sleeper],
+    survivors: &Nodes,
+    topology: &Topology,
+    open: &[(u64, u64)],
+) -> bool {
+    // Without an updated topology file, a sleeper can dial only the addresses that it knows.
+    let can_dial = |from: u64, to: u64| {
+        let lacks_address = |sleeper: &Sleeper| {
+            sleeper.node == from && sleeper.last_configuration.member(to).is_none()
+        };
+        topology.may_dial(from, to) && !sleepers.iter().any(lacks_address)
+    };
+    let links = open.iter().copied();
+    let links = links.filter(|(one, other)| can_dial(*one, *other) || can_dial(*other, *one));
+    let links: Vec<_> = links.collect();
+
+    // Nor does a link count that leads to a witness that the sleeper does not know.
+    let is_new_witness = |node: u64, peer: u64| {
+        is_witness(node)
+            && sleepers.iter().any(|sleeper| sleeper.node == peer && !sleeper.knows(node))
+    };
+    let mut known_links = links.clone();
+    known_links.retain(|&(one, other)| !is_new_witness(one, other) && !is_new_witness(other, one));
+
+    let voters = configurations::latest_committed().voters();
+    let is_split = |links: Vec<_>| {
+        let reachability =
+            Reachability::new(topology, links.into_iter(), |node| survivors.contains(&node));
+        reachability.quorum(&voters).as_ref() != Some(survivors)
+    };
+    Excuse::UnknownAddresses.applies_if(is_split(links))
+        || Excuse::UnknownWitness.applies_if(is_split(known_links))
 }
 
 /// Returns the members of the latest committed configuration.

@@ -36,6 +36,9 @@ const ROUND_TRIPS_MAX: u32 = 12;
 /// The heartbeats and control messages to one follower, which take precedence over entries.
 const IDLE_BYTES_PER_SECOND: u64 = 1_000;
 
+/// The time that is allowed for each second of a transfer at the full bandwidth.
+const TRANSFER_ALLOWANCE_MICROS: u64 = 1_500_000;
+
 /// Commits a large command, and checks the time that this takes and the term afterwards.
 pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     wait_for_preferred_leader(plan, members).await;
@@ -44,16 +47,23 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     let Some(leader) = running.find(|node| node.status_now().role() == Role::Leader) else {
         return report_violation(NAME, "the idle cluster has no leader".to_owned());
     };
-    let (term, started_at) = (leader.status_now().term, Instant::now());
-    let (change, padding) = (Change::Put(0), vec![0; LARGE_COMMAND_BYTES]);
+
+    let term = leader.status_now().term;
+    let started_at = Instant::now();
+    let change = Change::Put(0);
+    let padding = vec![0; LARGE_COMMAND_BYTES];
     let command = Command { client: CLIENT, number: 0, register: 0, change, padding };
-    let (result, id) = (leader.propose(command).await, leader.id());
-    let (duration, limit) = (started_at.elapsed(), commit_time_max(plan));
+    let result = leader.propose(command).await;
+    let id = leader.id();
+
+    let duration = started_at.elapsed();
+    let limit = commit_time_max(plan);
     if let Err(error) = result {
         report!(NAME, "a large command failed at member {id}: {error}");
     } else if duration > limit {
         report!(NAME, "a large command took {duration:?} at member {id}, more than {limit:?}");
     }
+
     sleep(IDLE_TIME).await;
     let last_term = leader.status_now().term;
     if last_term != term && !has_violation() {
@@ -64,14 +74,17 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
 
 /// Waits until a voter with the highest priority leads.
 async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
+    const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
     let voters = || members.iter().filter(|member| is_data_voter(member.node));
     let highest = voters().map(|voter| plan.priority(voter.node)).max();
     let is_preferred_leader = |voter: &Member| {
         Some(plan.priority(voter.node)) == highest
             && voter.status().is_some_and(|status| status.role() == Role::Leader)
     };
+
     let is_done = || voters().any(is_preferred_leader);
-    let leads = wait_until(PREFERENCE_TIMEOUT, Duration::from_secs(1), is_done).await;
+    let leads = wait_until(PREFERENCE_TIMEOUT, POLL_INTERVAL, is_done).await;
     ensure(leads, "the preferred voter leads", || {
         format!("no voter with the highest priority leads after {PREFERENCE_TIMEOUT:?}")
     });
@@ -89,8 +102,10 @@ fn commit_time_max(plan: &Plan) -> Duration {
     let qualities = || plan.qualities.iter().map(|link| link.quality);
     let bandwidth = qualities().map(|quality| quality.bandwidth).min().unwrap_or(1);
     let latency = qualities().map(|quality| quality.latency).max().unwrap_or(0);
+
     let followers = u32::try_from(plan.settings.members - 1).expect("small value");
     let bandwidth = bandwidth.saturating_sub(IDLE_BYTES_PER_SECOND * u64::from(followers)).max(1);
-    let transfer = Duration::from_micros(LARGE_COMMAND_BYTES as u64 * 1_500_000 / bandwidth);
+    let transfer =
+        Duration::from_micros(LARGE_COMMAND_BYTES as u64 * TRANSFER_ALLOWANCE_MICROS / bandwidth);
     (transfer + Duration::from_micros(2 * latency) * ROUND_TRIPS_MAX) * followers
 }

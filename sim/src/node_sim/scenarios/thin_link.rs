@@ -25,19 +25,59 @@ const FAST_BYTES_PER_SECOND: u64 = 12_500_000;
 const STALL_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The padding of each command of the load.
+const LOAD_COMMAND_BYTES: usize = 4_000;
+
 impl Nemesis {
     /// Runs the scenario on a site that the leader's quorum does not need, if there is one.
     pub(crate) async fn stall_thin_link(&self) {
+        let Some(site) = self.remote_site() else { return };
+        let uplinks = self.narrow_uplinks(&site);
+
+        let timeout = self.recovery_timeout();
+        let is_loaded = Rc::new(Cell::new(true));
+        let clients = CLIENTS.map(|id| spawn_local(self.clone().load(id, Rc::clone(&is_loaded))));
+        let clients: Vec<_> = clients.collect();
+
+        for (from, to) in &uplinks {
+            self.net.cut(*from, *to);
+        }
+        let activation_time = Duration::from_micros(3 * self.election_timeout());
+        let is_exposed = wait_until(activation_time, POLL_INTERVAL, || !self.is_redundant()).await;
+        sleep(STALL_TIME).await;
+
+        for (from, to) in &uplinks {
+            self.net.heal(*from, *to);
+        }
+        ensure(wait_until(timeout, POLL_INTERVAL, || self.is_redundant()).await, NAME, || {
+            format!("the cluster is not redundant {timeout:?} after a stall")
+        });
+
+        is_loaded.set(false);
+        wait_until(timeout, POLL_INTERVAL, || clients.iter().all(JoinHandle::is_finished)).await;
+        if is_exposed {
+            count_event("stalls of a thin link");
+            self.check_long_transfer().await;
+        }
+    }
+
+    /// Returns the members of a site that does not lead, and without which a quorum remains.
+    fn remote_site(&self) -> Option<Vec<u64>> {
         let members_at = |island| -> Vec<u64> {
-            (1..).zip(&self.plan.places).filter(|it| it.1.island == island).map(|it| it.0).collect()
+            let places = (1..).zip(&self.plan.places);
+            places.filter(|(_, place)| place.island == island).map(|(node, _)| node).collect()
         };
         let is_remote = |site: &Vec<u64>| {
-            self.leader().is_some_and(|it| !site.contains(&it.node)) && self.has_quorum_after(site)
+            self.leader().is_some_and(|leader| !site.contains(&leader.node))
+                && self.has_quorum_after(site)
         };
+
         let sites = [Site::Data(1), Site::Data(2)].map(|site| members_at(site.island()));
-        let Some(site) = sites.into_iter().filter(|it| !it.is_empty()).find(is_remote) else {
-            return;
-        };
+        sites.into_iter().filter(|site| !site.is_empty()).find(is_remote)
+    }
+
+    /// Makes the links to and from a site thin, and all others fast. Returns the thin directions.
+    fn narrow_uplinks(&self, site: &[u64]) -> Vec<(u64, u64)> {
         let mut uplinks = Vec::new();
         for link in &self.plan.qualities {
             let is_uplink = site.contains(&link.from) != site.contains(&link.to);
@@ -47,34 +87,22 @@ impl Nemesis {
                 link.to,
                 Quality { bandwidth, lost: 0, ..link.quality },
             );
-            uplinks.extend(is_uplink.then_some((link.from, link.to)));
+            if is_uplink {
+                uplinks.push((link.from, link.to));
+            }
         }
-        let (timeout, is_loaded) = (self.recovery_timeout(), Rc::new(Cell::new(true)));
-        let clients = CLIENTS.map(|id| spawn_local(self.clone().load(id, Rc::clone(&is_loaded))));
-        let clients: Vec<_> = clients.collect();
-        uplinks.iter().for_each(|(from, to)| self.net.cut(*from, *to));
-        let activation_time = Duration::from_micros(3 * self.election_timeout());
-        let is_exposed = wait_until(activation_time, POLL_INTERVAL, || !self.is_redundant()).await;
-        sleep(STALL_TIME).await;
-        uplinks.iter().for_each(|(from, to)| self.net.heal(*from, *to));
-        ensure(wait_until(timeout, POLL_INTERVAL, || self.is_redundant()).await, NAME, || {
-            format!("the cluster is not redundant {timeout:?} after a stall")
-        });
-        is_loaded.set(false);
-        wait_until(timeout, POLL_INTERVAL, || clients.iter().all(JoinHandle::is_finished)).await;
-        if is_exposed {
-            count_event("stalls of a thin link");
-            self.check_long_transfer().await;
-        }
+        uplinks
     }
 
+    /// Writes for as long as `is_loaded` is set. Only a change of leader may make a write fail.
     async fn load(self, client: u64, is_loaded: Rc<Cell<bool>>) {
         for number in (1..).take_while(|_| is_loaded.get()) {
-            let leader = self.leader().map(|it| it.node);
-            let is_written = self.write(client, number, &[0; 4_000]).await;
-            ensure(is_written || leader != self.leader().map(|it| it.node), NAME, || {
+            let leader = self.leader().map(|leader| leader.node);
+            let is_written = self.write(client, number, &[0; LOAD_COMMAND_BYTES]).await;
+            ensure(is_written || leader != self.leader().map(|leader| leader.node), NAME, || {
                 "a write times out while a site catches up".to_owned()
             });
+
             // Without pacing, the clients still write five times what the link carries.
             sleep(4 * POLL_INTERVAL).await;
         }
@@ -83,11 +111,14 @@ impl Nemesis {
     /// Proposes commands whose append needs 15 s on the thin link.
     async fn check_long_transfer(&self) {
         self.wait_for_redundancy().await;
+
         let write = |client| {
-            let (nemesis, padding) = (self.clone(), vec![0; LARGE_COMMAND_BYTES]);
+            let nemesis = self.clone();
+            let padding = vec![0; LARGE_COMMAND_BYTES];
             spawn_local(async move { nemesis.write(client, 0, &padding).await })
         };
         let writes: Vec<_> = CLIENTS.map(write).collect();
+
         let is_over = || !self.is_redundant() || writes.iter().all(JoinHandle::is_finished);
         wait_until(self.recovery_timeout(), POLL_INTERVAL, is_over).await;
         ensure(self.is_redundant(), NAME, || "a transfer activates the witness".to_owned());

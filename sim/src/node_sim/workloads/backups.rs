@@ -21,6 +21,7 @@ use crate::node_sim::context::cluster::highest_term;
 use crate::node_sim::context::conditions::{uses_databases, uses_store};
 use crate::node_sim::context::findings::{count_event, ensure, now, report};
 use crate::node_sim::context::{RunState, limits};
+use crate::node_sim::plan::streams;
 use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::host::CLUSTER_NAME;
@@ -53,6 +54,10 @@ const WALL_YEARS: [u64; 3] = [0, 57, 8_000];
 /// The node id of the restored member.
 const RESTORED_NODE_ID: u64 = 1_000;
 
+/// A double, as in JavaScript, holds the integers below this one exactly.
+const EXACT_DOUBLE_LIMIT: u64 = 1 << 53;
+const SECONDS_PER_YEAR: u64 = 365 * 86_400;
+
 /// A command that got a response, with its idempotency key if it had one.
 #[derive(Clone)]
 pub(crate) struct CompletedCommand {
@@ -78,7 +83,10 @@ impl NodeClient {
     /// Copies a member's storage, and takes a backup there.
     pub(crate) async fn back_up(&self, member_id: u64) {
         let member = self.member(member_id);
-        Copies::with(|copies| copies.survivors.extend(Survivor::copy(member)));
+        if let Some(survivor) = Survivor::copy(member) {
+            Copies::with(|copies| copies.survivors.push(survivor));
+        }
+
         let Some(node) = member.any_node() else { return };
         let operation = self.trace_request("back-up", 0, 0, member_id);
         let (consistency, required) = if self.next_random().is_multiple_of(2) {
@@ -86,6 +94,7 @@ impl NodeClient {
         } else {
             (Consistency::Linearizable, log_time::last_index())
         };
+
         let options = ReadOptions { consistency, timeout: None };
         match with_node!(node, node => take_backup(node, options, operation).await) {
             Ok(backup) => {
@@ -95,6 +104,7 @@ impl NodeClient {
                 ensure(index >= required, "a backup is current", || {
                     format!("the backup of member {member_id} ends at {index}, before {required}")
                 });
+
                 let command = self.observations().pick_completed(index, self.next_random());
                 Copies::with(|copies| copies.backups.push((backup, command)));
             }
@@ -113,6 +123,7 @@ async fn take_backup<S: StateMachine>(
     if choice.is_multiple_of(2) {
         return node.backup(options).await;
     }
+
     let (index, file) = node.backup_to(options, Vec::new()).await?;
     let problem = match Backup::read(file.into()) {
         Ok(backup) if backup.index() == index => return Ok(backup),
@@ -133,6 +144,7 @@ impl Observations {
         };
         let candidates: Vec<&CompletedCommand> =
             completed_commands.iter().filter(is_candidate).collect();
+
         let position = random_value.checked_rem(candidates.len() as u64)?;
         Some(candidates[usize::try_from(position).expect("small value")].clone())
     }
@@ -140,17 +152,21 @@ impl Observations {
 
 /// Restores all backups, and recovers all copied storages.
 pub(super) async fn check_at_end(seed: u64) {
-    let (Copies { backups, survivors }, mut tasks) = (Copies::take(), Vec::new());
-    for (stream, (backup, command)) in (3_000_000..).zip(backups) {
+    let Copies { backups, survivors } = Copies::take();
+    let mut tasks = Vec::new();
+
+    for (stream, (backup, command)) in (streams::RESTORE_BASE..).zip(backups) {
         tasks.push(spawn_local(async move {
             if let Err(error) = restore_twice(&backup, command, Random::new(seed, stream)).await {
                 report!(BACKUP_STATE, "after restoring index {}: {error}", backup.index());
             }
         }));
     }
-    for (stream, survivor) in (4_000_000..).zip(survivors) {
+
+    for (stream, survivor) in (streams::RECOVERY_BASE..).zip(survivors) {
         tasks.push(spawn_local(recoveries::check(survivor, Random::new(seed, stream))));
     }
+
     for task in tasks {
         task.await.expect("the task runs outside the members");
     }
@@ -162,34 +178,42 @@ async fn restore_twice(
     command: Option<CompletedCommand>,
     mut random: Random,
 ) -> Result<(), Failure> {
-    let (clock, mut highest) = (WallClock::from_random(random.next()), 0);
+    let clock = WallClock::from_random(random.next());
+    let mut highest = 0;
     for _ in 0..2 {
         let disk = SimDisk::new(random.next(), SimDisk::inline_runner());
         let mut env = || Environment { disk: disk.attach(), ..restore_env(random.next(), clock) };
         holm_runtime::restore(backup, CLUSTER_NAME, &[(single_member_config(), env())]).await?;
         disk.power_cut();
-        let storage = (single_member_config(), env(), Files::default());
-        let node = open_epoch(storage, backup.index().0, highest).await?;
-        if let (AnyNode::Registers(node), Some(command)) = (&node, &command) {
+
+        let config = single_member_config();
+        let node = open_epoch(config, env(), Files::default(), backup.index().0, highest).await?;
+        if let AnyNode::Registers(node) = &node
+            && let Some(command) = &command
+        {
             check_retry(node, command).await;
         }
+
         with_node!(node, node => node.shutdown().await);
         highest = node.status().borrow().last;
     }
     Ok(())
 }
 
+/// Retries a command on a restored cluster, which must return the original reply unless the
+/// idempotency key has expired.
 async fn check_retry(node: &Node<Register>, first: &CompletedCommand) {
     let CompletedCommand { command, key, applied } = first;
     let age = node.system().now().0.saturating_sub(log_time::time_at(applied.index.0));
     if Excuse::RetentionOver.applies_if(Duration::from_millis(age) >= limits::retention()) {
         return;
     }
+
     let options = ProposeOptions { key: key.clone().map(Into::into), timeout: None };
     let retry = node.propose_with(command.clone(), options).await;
     count_event("commands asked for again of a backup");
     ensure(retry.as_ref() == Ok(applied), BACKUP_IDEMPOTENCY, || {
-        let retry = retry.as_ref().map_or_else(|it| format!("`{it}`"), outcomes::describe);
+        let retry = retry.as_ref().map_or_else(|error| format!("`{error}`"), outcomes::describe);
         format!(
             "after a restore, a retry returns {retry} instead of {}",
             outcomes::describe(applied)
@@ -200,11 +224,14 @@ async fn check_retry(node: &Node<Register>, first: &CompletedCommand) {
 /// Opens a restored or recovered member, and compares it with the models at the entry `index`. Its
 /// numbers must exceed those of the run's cluster, and `highest`.
 pub(super) async fn open_epoch(
-    (config, env, database): (Config, Environment, Files),
+    config: Config,
+    env: Environment,
+    database: Files,
     index: u64,
     highest: u64,
 ) -> Result<AnyNode, Failure> {
     let highest = highest.max(log_time::last_index()).max(highest_term());
+
     let (node, revision) = if uses_store() {
         let node = Node::open_with(config, env, Store::default()).await?;
         let store = node.read(Store::clone).await?;
@@ -222,6 +249,7 @@ pub(super) async fn open_epoch(
         check_credentials(&node, index, highest).await?;
         (AnyNode::Registers(node), state.latest().revision())
     };
+
     let term = with_node!(node, node => node.lead().await?.term());
     let applied = with_node!(node, node => node.read_local(|_| ()).await?.index.0);
     for (checker, label, number) in [
@@ -229,13 +257,13 @@ pub(super) async fn open_epoch(
         (UNIQUE_INDEXES, "revision", revision),
         (RISING_TERMS, "term", term),
     ] {
-        // A double, as in JavaScript, holds numbers below 2⁵³ exactly.
-        ensure(highest < number && number < 1 << 53, checker, || {
+        ensure(highest < number && number < EXACT_DOUBLE_LIMIT, checker, || {
             format!("a new epoch begins with {label} {number}, after {highest}")
         });
     }
-    let (time, expected) =
-        (with_node!(node, node => node.system().now().0), log_time::time_at(index));
+
+    let time = with_node!(node, node => node.system().now().0);
+    let expected = log_time::time_at(index);
     if time != expected {
         return Err(format!("log time continues at {time} ms instead of {expected} ms").into());
     }
@@ -245,16 +273,20 @@ pub(super) async fn open_epoch(
 /// Checks the claims, tickets and sessions of an epoch that continues from the entry `index`.
 async fn check_credentials(node: &Node<Register>, index: u64, highest: u64) -> Result<(), Failure> {
     SystemModel::with(|model| {
-        for (token, grant) in model.grants.iter().filter(|it| it.1.remaining_at(index).is_some()) {
+        for (token, grant) in
+            model.grants.iter().filter(|(_, grant)| grant.remaining_at(index).is_some())
+        {
             ensure(
-                node.holder(&grant.key).is_some_and(|it| it.token > highest),
+                node.holder(&grant.key).is_some_and(|holder| holder.token > highest),
                 CREDENTIALS,
                 || format!("claim {token} does not block its key under a new token"),
             );
         }
     });
+
     let valid = node.tickets("visit").count_valid().await?;
     ensure(valid == 0, CREDENTIALS, || format!("{valid} tickets of the old epoch are still valid"));
+
     if let Some(token) = tokens::first_token() {
         let opener = node.sessions(tokens::options()).await?.opener();
         ensure(opener.open::<u64>(&token).await.is_err(), CREDENTIALS, || {
@@ -273,6 +305,7 @@ pub(crate) fn single_member_config() -> Config {
         members: vec![Member::new(RESTORED_NODE_ID, name, None)],
         links: Vec::new(),
     };
+
     let config = Config::new("restored", RESTORED_NODE_ID, topology, Security::Insecure);
     let secret = Secret::generate(&mut |bytes| bytes.fill(1));
     Config {
@@ -303,7 +336,7 @@ impl WallClock {
     pub(crate) fn from_random(random_value: u64) -> Self {
         let years = WALL_YEARS
             [usize::try_from(random_value % WALL_YEARS.len() as u64).expect("small value")];
-        Self(Duration::from_secs(years * 365 * 86_400))
+        Self(Duration::from_secs(years * SECONDS_PER_YEAR))
     }
 }
 

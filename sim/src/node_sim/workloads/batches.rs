@@ -26,12 +26,16 @@ impl NodeClient {
     /// Proposes one batch.
     pub(crate) async fn propose_batch(&self, number: u64, call: Call) {
         let Some(node) = self.member(call.at).running() else { return };
-        let id = |position| (self.id(), number * REPETITIONS_MAX + position);
-        let command = |position| Command::new(id(position), REGISTER, Change::Add(position + 1));
+
+        let first_number = number * REPETITIONS_MAX;
+        let command = |position| {
+            Command::new(self.id(), first_number + position, REGISTER, Change::Add(position + 1))
+        };
         let commands: Vec<Command> = (0..call.value).map(command).collect();
         let (api, has_key) = call.batch_api();
         let key = has_key.then(|| format!("batch {} {number}", self.id()).into());
         let options = ProposeOptions { key, timeout: None };
+
         let operation = self.trace_call(call);
         let proposal = propose(&node, commands.clone(), api, options.clone());
         let ids: Vec<_> = commands.iter().map(Command::id).collect();
@@ -61,15 +65,18 @@ impl NodeClient {
         let retry = node.propose_batch_with(commands.clone(), options).await;
         let Some(retry) = tolerate(node.id(), retry) else { return };
         count_event("batches retried");
+
         let age = time_at(retry.index.0).saturating_sub(time_at(first.index.0));
         let is_late = Duration::from_millis(age) >= limits::retention();
         ensure(retry == *first || Excuse::RetentionOver.applies_if(is_late), REPLY_MATCHES, || {
-            let (member, index) = (node.id(), first.index);
+            let member = node.id();
+            let index = first.index;
             format!("member {member} answered a retry of the batch at index {index} differently")
         });
     }
 }
 
+/// Proposes a batch through `api`, or through the node if it does not get a leadership in time.
 async fn propose(
     node: &Node<Register>,
     commands: Vec<Command>,
@@ -80,6 +87,7 @@ async fn propose(
         BatchApi::Leadership => timeout(LEAD_TIMEOUT, node.lead()).await.ok().and_then(Result::ok),
         _ => None,
     };
+
     let session = node.client();
     match (leadership, options.key.is_some()) {
         (Some(leadership), true) => leadership.propose_batch_with(commands, options).await,

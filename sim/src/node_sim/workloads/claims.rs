@@ -21,12 +21,14 @@ use crate::node_sim::context::findings::{
     action_count, count_event, ensure, has_violation, now, report,
 };
 use crate::node_sim::context::{RunState, limits};
+use crate::node_sim::plan::streams;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::rendezvous::{CLAIM_TIME_MIN, Claim, ClaimError, Fence};
 use holm_runtime::{Node, ProposeOptions};
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -39,6 +41,16 @@ const MARGIN: &str = "a holder allows for clock drift";
 const FIRST_FENCED_REGISTER: u64 = 1_000;
 /// The number of command numbers that are reserved for the fenced commands of one action.
 const COMMANDS_MAX: u64 = 1_000;
+
+/// The longest delay of a write after its claim has expired, in thousandths of the TTL.
+const LATE_WRITE_PERMILLE_MAX: u64 = 400;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The TTL of the claims in the final check.
+const FINAL_TTL_MS: u64 = 100;
+/// The time that a holder deducts from its claim in addition to the clock drift.
+const MARGIN_MS: u64 = 2;
+/// The time between two actions of a key's owner.
+const WORK_INTERVAL_MICROS: RangeInclusive<u64> = 500..=25_000;
 
 #[derive(Default)]
 struct Claims {
@@ -69,7 +81,8 @@ impl NodeClient {
     pub(crate) async fn claim(
         &self,
         number: u64,
-        (key, ttl_millis): (u64, u64),
+        key: u64,
+        ttl_millis: u64,
         member_id: u64,
         duration: u64,
     ) {
@@ -77,6 +90,7 @@ impl NodeClient {
         let Some(node) = member.running() else { return };
         Claims::with(|claims| claims.keys.insert(key));
         let operation = self.trace_request("claim", key, ttl_millis, member_id);
+
         let holder = Holder {
             client: self.id(),
             member: member.node,
@@ -87,8 +101,9 @@ impl NodeClient {
             deadline: now() + duration,
             // Each request gets its own range of sequence numbers for its commands.
             number: number * COMMANDS_MAX,
-            random: Random::new(self.next_random(), 1),
+            random: Random::new(self.next_random(), streams::CLAIM_HOLDER),
         };
+
         // Joining the task fails if the machine was stopped in the meantime.
         let has_finished = member.host.spawn(holder.run()).await.is_ok();
         self.trace_response(operation, u64::from(has_finished));
@@ -118,41 +133,61 @@ impl Holder {
         let Some(claim) = self.acquire().await else { return };
         count_event("claims granted");
         self.check_granted(&claim);
+
         // Register the claim, so that other holders can detect overlapping ownership.
         Claims::with(|claims| {
             claims.held.retain(|(_, claim)| claim.is_held());
             claims.held.push((self.jumps, claim.clone()));
         });
+
         if self.random.one_in(3) {
             self.work_while_kept(&claim).await;
         }
-        while self.should_continue() {
-            self.sleep_between(500, 25_000).await;
-            if !self.serve_as_owner(&claim) {
-                count_event("owners that found their claim over");
-                break;
-            }
-            // At random, write under the claim's fencing token, renew the claim, or do neither.
-            match self.random.below(5) {
-                0 => drop(self.run_fenced(claim.fence(), Some(&claim)).await),
-                1 | 2 => self.renew(&claim).await,
-                _ => {}
-            }
-        }
+        self.work_with_own_renewals(&claim).await;
+
         if self.random.one_in(2) {
             self.release(claim.clone()).await;
         } else {
-            let expiry = now() + self.ttl_millis * 1_000;
-            while claim.is_held() && now() < expiry && !has_violation() {
-                self.sleep_between(1_000, 5_000).await;
-            }
-            // The claim has expired locally, but its expiry may not be committed yet.
-            self.sleep_between(0, self.ttl_millis * 400).await;
-            self.run_fenced(claim.fence(), None).await;
+            self.write_after_expiry(&claim).await;
         }
+
         if let Some(successor) = self.wait_for_successor(&claim).await {
             self.use_superseded(claim, successor).await;
         }
+    }
+
+    /// Acts as the key's owner, and renews the claim at random, until the deadline or its loss.
+    async fn work_with_own_renewals(&mut self, claim: &Claim<Register>) {
+        while self.should_continue() {
+            self.sleep_in_range(WORK_INTERVAL_MICROS).await;
+            if !self.serve_as_owner(claim) {
+                count_event("owners that found their claim over");
+                break;
+            }
+
+            // At random, write under the claim's fencing token, renew the claim, or do neither.
+            match self.random.below(5) {
+                0 => {
+                    self.run_fenced(claim.fence(), Some(claim)).await;
+                }
+                1 | 2 => self.renew(claim).await,
+                _ => {}
+            }
+        }
+    }
+
+    /// Waits until the claim expires, and then proposes a write under its fencing token.
+    async fn write_after_expiry(&mut self, claim: &Claim<Register>) {
+        const POLL_MICROS: RangeInclusive<u64> = 1_000..=5_000;
+
+        let expiry = now() + self.ttl_millis * 1_000;
+        while claim.is_held() && now() < expiry && !has_violation() {
+            self.sleep_in_range(POLL_MICROS).await;
+        }
+
+        // The claim has expired locally, but its expiry may not be committed yet.
+        self.sleep_in_range(0..=self.ttl_millis * LATE_WRITE_PERMILLE_MAX).await;
+        self.run_fenced(claim.fence(), None).await;
     }
 
     /// Returns the token of a later claim on the key, if the member applies one within a TTL.
@@ -166,7 +201,7 @@ impl Holder {
             if Instant::now() >= deadline {
                 return None;
             }
-            sleep(Duration::from_millis(10)).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -175,7 +210,9 @@ impl Holder {
     async fn use_superseded(&self, claim: Claim<Register>, successor: u64) {
         match claim.renew().await {
             Ok(()) => {
-                let (member, key, token) = (self.member, self.key, claim.token());
+                let member = self.member;
+                let key = self.key;
+                let token = claim.token();
                 report!(
                     FENCING,
                     "member {member} renewed claim {token} on key {key}, although claim \
@@ -185,6 +222,7 @@ impl Holder {
             Err(ClaimError::Lost) => count_event("late renewals refused"),
             Err(error) => self.check_error(error),
         }
+
         if let Err(error) = claim.release().await {
             self.check_error(error);
         }
@@ -192,7 +230,9 @@ impl Holder {
 
     /// Checks what a new claim says about itself, and what its member says about the key.
     fn check_granted(&self, claim: &Claim<Register>) {
-        let (member, token, ttl) = (self.member, claim.token(), claim.duration());
+        let member = self.member;
+        let token = claim.token();
+        let ttl = claim.duration();
         let remaining = claim.remaining();
         let is_correct = claim.key()[..] == key_bytes(self.key)
             && (claim.member(), ttl) == (member, Duration::from_millis(self.ttl_millis))
@@ -207,12 +247,14 @@ impl Holder {
                 claim.member()
             )
         });
+
         // The claim may have expired already, but an earlier one can't return.
         if let Some(holder) = self.node.holder(claim.key()) {
             let is_current =
                 holder.token > token || (holder.token, holder.member) == (token, member);
             ensure(is_current, ONE_OWNER, || {
-                let (other, other_token) = (holder.member, holder.token);
+                let other = holder.member;
+                let other_token = holder.token;
                 format!("member {member} has claim {token}, but names {other} with {other_token}")
             });
         }
@@ -223,6 +265,7 @@ impl Holder {
     async fn work_while_kept(&mut self, claim: &Claim<Register>) {
         /// `keep_alive` notices a jump of the clock only at its next check.
         const CHECK_DELAY_MAX: Duration = Duration::from_millis(252);
+
         let mut expired_at = None;
         let work = async {
             while self.should_continue() {
@@ -233,9 +276,10 @@ impl Holder {
                         format!("member {} keeps the expired claim {}", self.member, claim.token())
                     });
                 }
-                self.sleep_between(500, 25_000).await;
+                self.sleep_in_range(WORK_INTERVAL_MICROS).await;
             }
         };
+
         tokio::select! {
             biased;
             () = claim.keep_alive() => count_event("claims kept until they ended"),
@@ -247,12 +291,14 @@ impl Holder {
         now() < self.deadline && !has_violation()
     }
 
-    async fn sleep_between(&mut self, min_micros: u64, max_micros: u64) {
-        sleep(Duration::from_micros(self.random.between(min_micros, max_micros))).await;
+    async fn sleep_in_range(&mut self, micros: RangeInclusive<u64>) {
+        sleep(Duration::from_micros(self.random.in_range(micros))).await;
     }
 
     /// Tries to claim the key until it succeeds. Returns `None` if the deadline passes first.
     async fn acquire(&mut self) -> Option<Claim<Register>> {
+        const BACKOFF_MICROS: RangeInclusive<u64> = 1_000..=30_000;
+
         while self.should_continue() {
             self.jumps = action_count("jump");
             match claim_checked(&self.node, self.key, self.ttl_millis).await {
@@ -260,7 +306,7 @@ impl Holder {
                 Err(ClaimError::Taken { .. }) => count_event("claims refused"),
                 Err(error) => self.check_error(error),
             }
-            self.sleep_between(1_000, 30_000).await;
+            self.sleep_in_range(BACKOFF_MICROS).await;
         }
         None
     }
@@ -283,6 +329,7 @@ impl Holder {
         if claim.guard().is_err() {
             return false;
         }
+
         count_event("answers in a claim's name");
         self.check_sole_owner(claim);
         true
@@ -290,7 +337,8 @@ impl Holder {
 
     /// Reports a violation if another valid claim exists for the same key.
     fn check_sole_owner(&self, claim: &Claim<Register>) {
-        let (key, token) = (self.key, claim.token());
+        let key = self.key;
+        let token = claim.token();
         let other = Claims::with(|claims| {
             let others = claims.held.iter().filter(|(_, other)| other.key() == claim.key());
             let mut others = others.filter(|(_, other)| other.token() != token && other.is_held());
@@ -298,6 +346,7 @@ impl Holder {
                 .next()
                 .map(|(jumps, other)| (other.member(), other.token(), self.jumps.min(*jumps)))
         });
+
         if let Some((member, other_token, jumps)) = other
             && !Excuse::ClockDrift.applies_if(action_count("jump") > jumps)
         {
@@ -317,13 +366,19 @@ impl Holder {
         let is_short = claim.token().is_multiple_of(4);
         let duration = if is_short { CLAIM_TIME_MIN } else { claim.duration() };
         let duration = u64::try_from(duration.as_millis()).expect("claims are short");
-        let (index, start) = (last_index(), (self.node.clock().now(), claim.remaining()));
+
+        let start = RequestStart {
+            index: last_index(),
+            clock_ms: self.node.clock().now(),
+            remaining: claim.remaining(),
+        };
         let result =
             if is_short { claim.renew_for(CLAIM_TIME_MIN).await } else { claim.renew().await };
+
         match result {
             Ok(()) => {
                 count_event("claims renewed");
-                check_extension(&self.node, claim, (index, start), duration);
+                check_extension(&self.node, claim, &start, duration);
             }
             Err(ClaimError::Lost) => check_validity(claim.token(), None),
             Err(error) => self.check_error(error),
@@ -353,12 +408,16 @@ impl Holder {
         self.number += 1;
         // Each claimed key has its own register. The write stores the token there, so that the
         // state machine can detect a write with an older token.
-        let (client, number, register) =
-            (self.client, self.number, FIRST_FENCED_REGISTER + self.key);
-        let command = Command::new((client, number), register, Change::Fenced(fence.token));
+        let client = self.client;
+        let number = self.number;
+        let register = FIRST_FENCED_REGISTER + self.key;
+        let command = Command::new(client, number, register, Change::Fenced(fence.token));
+        let id = command.id();
+
         // Half of the writes also carry an idempotency key.
         let key = self.random.one_in(2).then(|| format!("claim {client} {number}").into());
         let options = ProposeOptions { key, timeout: None };
+
         let is_refused_locally = claim.is_some_and(|claim| !claim.is_held());
         let proposal = async {
             match claim.filter(|_| options.key.is_none()) {
@@ -366,7 +425,8 @@ impl Holder {
                 None => self.node.propose_fenced(fence.clone(), command, options).await,
             }
         };
-        match track(self.member, (client, number), proposal).await {
+
+        match track(self.member, id, proposal).await {
             Ok(applied) => {
                 count_event("effects in a claim's name");
                 check_validity(fence.token, Some(applied.index.0));
@@ -389,10 +449,15 @@ async fn claim_checked(
     key: u64,
     ttl_ms: u64,
 ) -> Result<Claim<Register>, ClaimError> {
-    let before = (last_index(), (node.clock().now(), Duration::ZERO));
+    let start = RequestStart {
+        index: last_index(),
+        clock_ms: node.clock().now(),
+        remaining: Duration::ZERO,
+    };
     let result = node.claim(key_bytes(key), Duration::from_millis(ttl_ms)).await;
+
     match result {
-        Ok(ref claim) => check_extension(node, claim, before, ttl_ms),
+        Ok(ref claim) => check_extension(node, claim, &start, ttl_ms),
         Err(ClaimError::Taken { member, token, left }) => {
             let refusal = (member, token, u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
             ensure(SystemModel::with(|model| model.refusals.contains(&refusal)), MODEL, || {
@@ -404,22 +469,37 @@ async fn claim_checked(
     result
 }
 
-/// Checks a grant or a renewal for `ttl_ms`. It was requested after the entry `index`, at the clock
-/// reading `start_ms`, when the claim had `previous` remaining.
+/// The moment at which a claim or its renewal was requested.
+struct RequestStart {
+    /// The latest committed entry.
+    index: u64,
+    /// The reading of the member's clock.
+    clock_ms: u64,
+    /// The time that remained of the claim.
+    remaining: Duration,
+}
+
+/// Checks a grant or a renewal for `ttl_ms` against the log, and the time on which its holder
+/// relies.
 fn check_extension(
     node: &Node<Register>,
     claim: &Claim<Register>,
-    (index, (start_ms, previous)): (u64, (u64, Duration)),
+    start: &RequestStart,
     ttl_ms: u64,
 ) {
-    let (member, token) = (node.id(), claim.token());
+    let member = node.id();
+    let token = claim.token();
+
     let is_granted = SystemModel::with(|model| {
-        let mut expiries = model.grants.get(&token).into_iter().flat_map(|it| &it.expiries);
-        expiries.any(|(at, expiry)| *at > index && *expiry >= time_at(*at) + ttl_ms)
+        let mut expiries = model.grants.get(&token).into_iter().flat_map(|grant| &grant.expiries);
+        expiries.any(|(at, expiry)| *at > start.index && *expiry >= time_at(*at) + ttl_ms)
     });
     ensure(is_granted, MODEL, || format!("the log does not grant claim {token} for {ttl_ms} ms"));
-    let usable = Duration::from_millis(ttl_ms * 9 / 11 - 2).max(previous);
-    let expected = usable.saturating_sub(Duration::from_millis(node.clock().now() - start_ms));
+
+    // The holder's clock may run 10% slow while the leader's runs 10% fast.
+    let usable = Duration::from_millis(ttl_ms * 9 / 11 - MARGIN_MS).max(start.remaining);
+    let expected =
+        usable.saturating_sub(Duration::from_millis(node.clock().now() - start.clock_ms));
     let actual = claim.remaining();
     ensure(actual == expected, MARGIN, || {
         format!("member {member} relies on claim {token} for {actual:?} instead of {expected:?}")
@@ -439,7 +519,7 @@ pub(super) fn check_validity(token: u64, used: Option<u64>) {
 pub(crate) async fn check_at_end(members: &[Member]) {
     let Some(node) = configured(members).find_map(Member::running) else { return };
     for key in Claims::with(|claims| claims.keys.clone()) {
-        if let Err(ClaimError::Node(error)) = claim_checked(&node, key, 100).await {
+        if let Err(ClaimError::Node(error)) = claim_checked(&node, key, FINAL_TTL_MS).await {
             check_error(0, node.id(), &error);
         }
     }

@@ -13,13 +13,14 @@ use crate::compat::targets::CLIENTS;
 use crate::node_sim::action::Action;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes;
+use crate::node_sim::checkers::witness::PADDING_BYTE;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{
     action_count, count_event, ensure, event_count, has_violation, now, report, trace_event,
 };
 use crate::node_sim::context::{cluster, configurations, limits, state_faults};
-use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::step::{Call, Step};
+use crate::node_sim::plan::{Plan, streams};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use crate::trace::TraceEvent as Line;
@@ -27,6 +28,7 @@ use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Applied, Error, Index, Node, ProposeOptions};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -68,8 +70,10 @@ pub(crate) struct NodeClient {
 /// An operation in progress.
 struct PendingOperation {
     op: u64,
-    /// The operation's handles in `Observations::history` and `Observations::history_with_leases`.
-    handles: [Option<Handle>; 2],
+    /// The operation's handle in `Observations::history`.
+    handle: Option<Handle>,
+    /// The operation's handle in `Observations::history_with_leases`.
+    lease_handle: Option<Handle>,
 }
 
 /// A scheduled request, and the member that receives the first attempt.
@@ -83,9 +87,13 @@ pub(super) struct Request {
 
 impl From<&Action> for Request {
     fn from(action: &Action) -> Self {
-        let [key, value, member_id] =
-            ["key", "value", "at"].map(|name| action.field(name).unwrap_or(0));
-        Self { keyword: action.keyword(), key, value, member_id }
+        let field = |name| action.field(name).unwrap_or(0);
+        Self {
+            keyword: action.keyword(),
+            key: field("key"),
+            value: field("value"),
+            member_id: field("at"),
+        }
     }
 }
 
@@ -122,17 +130,14 @@ impl NodeClient {
         started: Instant,
     ) -> Vec<Self> {
         let plan = Rc::new(plan.clone());
-        let client = |id: u64| {
-            Self {
-                id,
-                plan: Rc::clone(&plan),
-                started,
-                requests: plan.steps().filter(|(_, step)| step.client() == Some(id)).collect(),
-                members: Rc::clone(members),
-                observations: Rc::clone(observations),
-                // The offset keeps the clients' random streams apart from the run's other streams.
-                random: RefCell::new(Random::new(plan.settings.seed, 1_000_000 + id)),
-            }
+        let client = |id: u64| Self {
+            id,
+            plan: Rc::clone(&plan),
+            started,
+            requests: plan.steps().filter(|(_, step)| step.client() == Some(id)).collect(),
+            members: Rc::clone(members),
+            observations: Rc::clone(observations),
+            random: RefCell::new(Random::new(plan.settings.seed, streams::CLIENT_BASE + id)),
         };
         plan.clients().into_iter().map(client).collect()
     }
@@ -145,6 +150,7 @@ impl NodeClient {
             if self.observations.stop.get() || has_violation() {
                 return;
             }
+
             match *step {
                 Step::Action(ref action) => self.perform(number, action, &mut session).await,
                 Step::Call(call) => self.perform_call(number, call).await,
@@ -168,8 +174,11 @@ impl NodeClient {
     /// Backs off for 1 to 100 ms, and returns the id of a random data member of the committed
     /// configuration for the next attempt.
     pub(crate) async fn back_off_and_pick_member(&self) -> u64 {
-        let pause = self.random.borrow_mut().between(1_000, 100_000);
+        const BACKOFF_MICROS: RangeInclusive<u64> = 1_000..=100_000;
+
+        let pause = self.random.borrow_mut().in_range(BACKOFF_MICROS);
         sleep(Duration::from_micros(pause)).await;
+
         let members = configurations::latest_committed().members.into_iter();
         let serving: Vec<u64> =
             members.map(|member| member.node).filter(|node| !is_witness(*node)).collect();
@@ -215,7 +224,8 @@ impl NodeClient {
     /// (arbitrary bytes) makes the log grow faster.
     fn command(&self, number: u64, register: u64, change: Change) -> Command {
         let padding = self.random.borrow_mut().below(self.plan.settings.padding + 1);
-        let padding_bytes = vec![7; usize::try_from(padding).expect("bounded by the settings")];
+        let padding_bytes =
+            vec![PADDING_BYTE; usize::try_from(padding).expect("bounded by the settings")];
         Command { client: self.id, number, register, change, padding: padding_bytes }
     }
 
@@ -225,6 +235,7 @@ impl NodeClient {
         let command = self.command(number, request.key, change);
         let key = format!("client {} command {number}", self.id);
         let operation = self.begin_operation(&request, change.operation(), None);
+
         let mut member_id = request.member_id;
         let mut attempt = 0;
         while !has_violation() {
@@ -242,6 +253,7 @@ impl NodeClient {
                     Err(error) => self.check_error(member.node, &error),
                 }
             }
+
             member_id = self.back_off_and_pick_member().await;
             attempt += 1;
             self.record_request(operation.op, &Request { member_id, ..request }, attempt);
@@ -254,6 +266,7 @@ impl NodeClient {
         let command = self.command(number, key, Change::Put(value));
         let request = Request { keyword: kind.keyword(), key, value, member_id: at };
         let operation = self.begin_operation(&request, command.change.operation(), None);
+
         match outcomes::track(at, command.id(), timed(&node, node.propose(command))).await {
             Ok(applied) => {
                 count_event("plain proposals");
@@ -282,6 +295,7 @@ impl NodeClient {
                 (member.node, member.running()?.client())
             }
         };
+
         let operation = self.begin_operation(
             &Request { member_id: member, ..request },
             change.operation(),
@@ -289,6 +303,7 @@ impl NodeClient {
         );
         let result = client.propose(command.clone()).await;
         outcomes::check_result(member, command.id(), &result);
+
         match result {
             Ok(applied) => {
                 count_event("commands in sessions");
@@ -312,10 +327,13 @@ impl NodeClient {
     pub(super) async fn read_from_last_index(&self, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };
+
         let min_index = log_time::last_index();
         match timed(&node, node.read_from(Index(min_index), Register::applied)).await {
             Ok(result) if result.index.0 < min_index => {
-                let (client, member, index) = (self.id, member.node, result.index);
+                let client = self.id;
+                let member = member.node;
+                let index = result.index;
                 report!(
                     "reads from an index",
                     "client {client} reads from index {min_index}, but member {member} serves the \
@@ -324,7 +342,8 @@ impl NodeClient {
             }
             Ok(result) => {
                 count_event("reads from an index");
-                let (index, actual) = (result.index.0, result.value);
+                let index = result.index.0;
+                let actual = result.value;
                 let expected = outcomes::count_up_to(index);
                 ensure(actual == expected, "reads from an index", || {
                     format!("member {member_id} has {actual} of {expected} commands at {index}")
@@ -340,13 +359,15 @@ impl NodeClient {
         let Some(node) = member.running() else { return };
         let is_lease_read = method == ReadMethod::Lease;
         let operation = self.begin_operation(&request, OperationKind::Read, Some(method));
+
         let register_id = request.key;
         let query = move |register: &Register| (register.value(register_id), register.applied());
         let read = async {
             if is_lease_read { node.read_lease(query).await } else { node.read(query).await }
         };
+
         // The history can reveal a stale read only if a missing write concerns the same register.
-        let required = operation.handles[0].as_ref().map_or(0, |_| outcomes::count_up_to(u64::MAX));
+        let required = if operation.handle.is_some() { outcomes::count_up_to(u64::MAX) } else { 0 };
         match timed(&node, read).await {
             Ok((value, applied)) => {
                 ensure(applied >= required, "linearizability", || {
@@ -369,31 +390,39 @@ impl NodeClient {
         method: Option<ReadMethod>,
     ) -> PendingOperation {
         let op = self.trace_request(request.keyword, request.key, request.value, request.member_id);
+
+        // A lease read may be stale if clocks drift beyond the bound.
         let is_beyond_drift = self.plan.settings.mode() == Mode::BeyondDrift;
         let is_excluded = is_beyond_drift && method == Some(ReadMethod::Lease);
-        let (client, keyword, member) = (self.id, request.keyword, request.member_id);
+
+        let client = self.id;
+        let keyword = request.keyword;
+        let member = request.member_id;
         let details = linearizable::Request { number: op, client, keyword, member, micros: now() };
         let begin = |history: &RefCell<History>| {
             history.borrow_mut().begin_request(request.key, kind, details)
         };
+
         let handle = (!is_excluded).then(|| begin(&self.observations.history));
         let lease_handle = is_beyond_drift.then(|| begin(&self.observations.history_with_leases));
-        PendingOperation { op, handles: [handle, lease_handle] }
+        PendingOperation { op, handle, lease_handle }
     }
 
     /// Records an attempt of the operation numbered `op` in the trace. `attempt` is 0 for the first
     /// attempt, and counts the retries.
     fn record_request(&self, op: u64, request: &Request, attempt: u64) {
-        let (client, Request { keyword: what, key, value, member_id: at }) = (self.id, *request);
+        let client = self.id;
+        let Request { keyword: what, key, value, member_id: at } = *request;
         trace_event(|| Line::Asks { op, client, what, key, value, at, again: attempt });
     }
 
     /// Records the response to an operation in the trace and in the histories.
     fn end_operation(&self, operation: PendingOperation, member: u64, value: u64) {
-        let PendingOperation { op, handles } = operation;
+        let PendingOperation { op, handle, lease_handle } = operation;
         trace_event(|| Line::Answered { op, client: self.id, value });
+
         let histories = [&self.observations.history, &self.observations.history_with_leases];
-        for (history, handle) in histories.into_iter().zip(handles) {
+        for (history, handle) in histories.into_iter().zip([handle, lease_handle]) {
             if let Some(handle) = handle {
                 history.borrow_mut().end_request(handle, value, member, now());
             }
@@ -418,12 +447,13 @@ impl NodeClient {
 
 /// Checks the reply to a write, and that a local read on its member includes the write.
 async fn check_acknowledged(node: &Node<Register>, command: &Command, applied: &Applied<u64>) {
-    let id @ (client, number) = command.id();
+    let id = command.id();
     if !command.was_retried_late() {
         outcomes::check_result(node.id(), id, &Ok::<_, Error>(applied.clone()));
     }
-    let read = node.read_local(move |state| state.has_applied(client, number)).await;
-    ensure(tolerate(node.id(), read).is_none_or(|it| it.value), "read your writes", || {
+
+    let read = node.read_local(move |state| state.has_applied(id.client, id.number)).await;
+    ensure(tolerate(node.id(), read).is_none_or(|read| read.value), "read your writes", || {
         format!("member {} lacks entry {}, which it has acknowledged", node.id(), applied.index)
     });
 }
@@ -435,8 +465,13 @@ pub(super) async fn timed<T>(
     request: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
     const TIMER_RESOLUTION: Duration = Duration::from_millis(3);
-    let (start, reading, timeout) = (Instant::now(), node.clock().now(), node.request_timeout());
-    let (result, elapsed) = (request.await, start.elapsed());
+
+    let start = Instant::now();
+    let reading = node.clock().now();
+    let timeout = node.request_timeout();
+    let result = request.await;
+    let elapsed = start.elapsed();
+
     // The member may also measure the timeout with its own clock.
     let longest = elapsed.max(Duration::from_millis(node.clock().now() - reading));
     let is_early =
@@ -480,6 +515,7 @@ pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
         }
         _ => false,
     };
+
     tracing::debug!(target: CLIENTS, client, member, %error, "not answered");
     ensure(is_expected, "expected errors", || {
         format!("member {member} responded to client {client} with: {error}")

@@ -32,6 +32,7 @@ impl NodeClient {
     pub(crate) async fn lead(&self, number: u64, member_id: u64, duration: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };
+
         let client = self.id() + CLIENT_OFFSET;
         let job =
             run_job(node, client, number * COMMANDS_MAX, duration, Random::new(now(), client));
@@ -40,11 +41,17 @@ impl NodeClient {
     }
 }
 
+/// Waits until the member leads, and proposes its term until `duration` microseconds have passed or
+/// the member is deposed. `first` is the sequence number of the first command.
 async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, mut random: Random) {
+    const PAUSES_MS: [u64; 3] = [5, 50, 200];
+
     let end = now() + duration;
     let Ok(Ok(leadership)) = timeout(Duration::from_micros(duration), node.lead()).await else {
         return;
     };
+
+    // A leadership begins only after all entries of earlier terms have been applied.
     let term = leadership.term();
     let term_start = first_index_of(node.id(), term);
     let Ok(ReadResult { index: applied, .. }) = node.read_local(|_| ()).await else { return };
@@ -52,9 +59,12 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
         let message = format!("member {} leads term {term} at index {applied}", node.id());
         return report!(NAME, "{message}, before the term's first entry");
     }
+
     for number in (first..first + COMMANDS_MAX).take_while(|_| now() < end) {
-        sleep(Duration::from_millis(random.pick(&[5, 50, 200]))).await;
-        let command = Command::new((client, number), REGISTER, Change::Fenced(term));
+        sleep(Duration::from_millis(random.pick(&PAUSES_MS))).await;
+
+        let command = Command::new(client, number, REGISTER, Change::Fenced(term));
+        let id = command.id();
         let key = random.one_in(2).then(|| format!("job {client} {number}").into());
         let proposal = async {
             match key {
@@ -64,7 +74,8 @@ async fn run_job(node: Node<Register>, client: u64, first: u64, duration: u64, m
                 }
             }
         };
-        match track(node.id(), (client, number), proposal).await {
+
+        match track(node.id(), id, proposal).await {
             Ok(Applied { index, .. }) if log_time::term_at(index.0) != Some(term) => {
                 report!(NAME, "entry {index} is not of term {term}, whose leadership proposed it");
             }

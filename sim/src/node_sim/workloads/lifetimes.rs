@@ -7,6 +7,7 @@ use super::backups::{Failure, WallClock, restore_env, single_member_config};
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{ensure, report};
 use crate::node_sim::context::limits;
+use crate::node_sim::plan::streams;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::session::{KeyState, SessionOptions};
 use holm_runtime::store::{Command, Store};
@@ -22,6 +23,55 @@ const EVICTION: &str = "only large replies are evicted";
 const TICKET_RETRY_MS: u64 = 600_000;
 const TICK: Duration = Duration::from_millis(2);
 
+/// Each lifetime is a multiple of one of these.
+const LIFETIME_UNITS_MS: [u64; 2] = [3_000, 600_000];
+
+// The numbers of commands in the batches whose replies the retry cache keeps or evicts.
+const SMALL_BATCH: usize = 1;
+const LARGE_BATCH: usize = 9;
+const FILLER_BATCH: usize = 30;
+
+/// The lifetimes that a run checks, in milliseconds.
+struct Lifetimes {
+    /// The retention of idempotency keys.
+    retention: u64,
+    claim: u64,
+    ticket: u64,
+    session: u64,
+    /// The time by which a retiring session key outlasts a session.
+    extra_grace: u64,
+    /// The time for which a session key is active.
+    rotation: u64,
+}
+
+impl Lifetimes {
+    fn generate(random: &mut Random) -> Self {
+        let mut draw = || random.between(1, 100) * random.pick(&LIFETIME_UNITS_MS);
+        Self {
+            retention: draw(),
+            claim: draw(),
+            ticket: draw(),
+            session: draw(),
+            extra_grace: draw(),
+            rotation: draw(),
+        }
+    }
+
+    /// Returns the time for which a replaced session key is still accepted.
+    const fn grace(&self) -> u64 {
+        self.session + self.extra_grace
+    }
+
+    fn session_options(&self) -> SessionOptions {
+        SessionOptions {
+            life: Duration::from_millis(self.session),
+            rotation: Duration::from_millis(self.rotation),
+            grace: Duration::from_millis(self.grace()),
+            ..SessionOptions::new("visit")
+        }
+    }
+}
+
 struct ManualClock(AtomicU64);
 
 impl Clock for ManualClock {
@@ -33,10 +83,11 @@ impl Clock for ManualClock {
 /// Checks lifetimes in a quarter of the seeds, and evictions if their limits are lowered.
 pub(super) async fn check(seed: u64) {
     if seed.is_multiple_of(4)
-        && let Err(error) = run(&mut Random::new(seed, 70)).await
+        && let Err(error) = run(&mut Random::new(seed, streams::LIFETIMES)).await
     {
         report!(NAME, "a request to a single member without faults failed: {error}");
     }
+
     if ["idempotency_bytes_max", "retained_reply_bytes_max"].into_iter().all(limits::is_lowered)
         && let Err(error) = check_eviction(seed).await
     {
@@ -49,38 +100,49 @@ async fn check_eviction(seed: u64) -> Result<(), Failure> {
     let config = Config { start: Start::Bootstrap, ..single_member_config() };
     let env = restore_env(seed, WallClock::from_random(0));
     let node = Node::open_with(config, env, Store::default()).await?;
+
     let add = |key: u64, count| {
         let options = ProposeOptions { key: Some(format!("{key:128}").into()), timeout: None };
         node.propose_batch_with(vec![Command::Add { name: "sum".into(), by: 1 }; count], options)
     };
-    let (small, _large, mut key) = (add(0, 1).await?, add(1, 9).await?, 2);
-    while add(key, 30).await.is_ok() {
+    let small = add(0, SMALL_BATCH).await?;
+    add(1, LARGE_BATCH).await?;
+
+    let mut key = 2;
+    while add(key, FILLER_BATCH).await.is_ok() {
         key += 1;
     }
-    if add(0, 1).await? != small || add(1, 9).await != Err(Error::ReplyLost) {
+
+    if add(0, SMALL_BATCH).await? != small || add(1, LARGE_BATCH).await != Err(Error::ReplyLost) {
         return Err("the small reply changes, or the large one is not reported as lost".into());
     }
+
     node.shutdown().await;
     Ok(())
 }
 
+/// Starts a single member with a manual clock, and checks random lifetimes on it.
 async fn run(random: &mut Random) -> Result<(), Failure> {
-    let lifetimes = [(); 6].map(|()| random.between(1, 100) * random.pick(&[3_000, 600_000]));
+    let lifetimes = Lifetimes::generate(random);
     let clock = Arc::new(ManualClock(AtomicU64::new(1)));
     let env = restore_env(random.next(), WallClock::from_random(0));
     let env = Environment { clock: Arc::<ManualClock>::clone(&clock), ..env };
-    let (start, idempotency_retention) = (Start::Bootstrap, Duration::from_millis(lifetimes[0]));
+    let start = Start::Bootstrap;
+    let idempotency_retention = Duration::from_millis(lifetimes.retention);
     let config = Config { start, idempotency_retention, tick: TICK, ..single_member_config() };
     let node = Node::open_with(config, env, Store::default()).await?;
-    let claim = node.claim("key", Duration::from_millis(lifetimes[1])).await?;
+
+    // `keep_alive` must renew the claim after exactly a third of its duration.
+    let claim = node.claim("key", Duration::from_millis(lifetimes.claim)).await?;
     let full = claim.remaining();
-    for (step, is_due) in [(lifetimes[1] / 3 - 1, false), (1, true)] {
+    for (step, is_due) in [(lifetimes.claim / 3 - 1, false), (1, true)] {
         clock.0.fetch_add(step, Relaxed);
         let is_kept = timeout(20 * TICK, claim.keep_alive()).await.is_err();
         ensure(is_kept && (claim.remaining() == full) == is_due, NAME, || {
             "`keep_alive` does not renew its claim after a third of the duration".to_owned()
         });
     }
+
     check_items(&node, &clock, lifetimes).await?;
     node.shutdown().await;
     Ok(())
@@ -90,26 +152,34 @@ async fn run(random: &mut Random) -> Result<(), Failure> {
 async fn check_items(
     node: &Node<Store>,
     clock: &ManualClock,
-    [retention, claim, ticket, life, extra, rotation]: [u64; 6],
+    lifetimes: Lifetimes,
 ) -> Result<(), Failure> {
-    let (start, ms, grace) = (clock.now(), Duration::from_millis, life + extra);
-    let mut options = SessionOptions::new("visit");
-    (options.life, options.rotation, options.grace) = (ms(life), ms(rotation), ms(grace));
+    let Lifetimes { retention, claim, ticket, session, rotation, .. } = lifetimes;
+    let grace = lifetimes.grace();
+    let start = clock.now();
+
+    let options = lifetimes.session_options();
     let sessions = node.sessions(options.clone()).await?;
     let other = node.sessions(SessionOptions { purpose: "other".into(), ..options }).await?;
-    let (sealer, tickets) = (sessions.sealer(), node.tickets("visit"));
+    let sealer = sessions.sealer();
     let open = |token: &str| sessions.opener().open_local::<u8>(token);
-    let (token, revoked) = (sealer.seal_for(b"ada", &0_u8)?, sealer.seal_for(b"bob", &0_u8)?);
-    let (mut resealed, foreign) = (token.clone(), other.sealer().seal(&0_u8)?);
+    let token = sealer.seal_for(b"ada", &0_u8)?;
+    let revoked = sealer.seal_for(b"bob", &0_u8)?;
+    let mut resealed = token.clone();
+    let foreign = other.sealer().seal(&0_u8)?;
     node.revoke_sessions(b"bob").await?;
     let active = node.session_keys().rotate().await?;
-    let unused = tickets.issue(ms(ticket), b"").await?.reveal();
-    let used = tickets.issue(ms(1_000), b"").await?.reveal();
+
+    let tickets = node.tickets("visit");
+    let unused = tickets.issue(Duration::from_millis(ticket), b"").await?.reveal();
+    let used = tickets.issue(Duration::from_millis(1_000), b"").await?.reveal();
     tickets.consume(&used, b"ada").await?;
+
     let keyed = ProposeOptions { key: Some("key".into()), timeout: None };
     let add = |by| node.propose_with(Command::Add { name: "sum".into(), by }, keyed.clone());
     let first = add(1).await?;
-    let mut expiries = vec![retention, claim, ticket, life, grace, rotation, TICKET_RETRY_MS];
+
+    let mut expiries = vec![retention, claim, ticket, session, grace, rotation, TICKET_RETRY_MS];
     expiries.sort_unstable();
     expiries.dedup();
     for age in expiries.into_iter().flat_map(|expiry| [expiry - 1, expiry]) {
@@ -117,17 +187,19 @@ async fn check_items(
         // The leader proposes a new key or a clock entry at most every 20 ticks.
         sleep(if age == rotation || age + 1 == rotation { 40 * TICK } else { TICK }).await;
         node.propose_no_op().await?;
+
         let keys = node.session_keys().list().await?;
-        let has_key = |key, state| keys.iter().any(|it| (it.key, it.state) == (key, state));
+        let has_key = |key, state| keys.iter().any(|info| (info.key, info.state) == (key, state));
         if let Ok(opened) = open(&resealed) {
             resealed = sealer.reseal(&opened)?;
         }
         let is_late_use = age >= ticket && tickets.consume(&unused, b"").await.is_ok();
         let is_other_use = node.tickets("other").consume(&unused, b"").await.is_ok();
+
         for (item, lifetime, is_valid) in [
             ("a claim", claim, node.holder(b"key").is_some()),
-            ("a session", life, open(&token).is_ok()),
-            ("a resealed session", life, open(&resealed).is_ok()),
+            ("a session", session, open(&token).is_ok()),
+            ("a resealed session", session, open(&resealed).is_ok()),
             ("a revoked session", 0, open(&revoked).is_ok()),
             ("a credential for another purpose", 0, open(&foreign).is_ok() || is_other_use),
             ("an active session key", rotation, has_key(active, KeyState::Active)),

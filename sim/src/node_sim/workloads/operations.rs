@@ -15,6 +15,7 @@ use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{action_count, count_event, ensure, event_count, report};
 use crate::node_sim::plan::step::Call;
+use crate::node_sim::plan::streams;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::process::SHUTDOWNS;
@@ -46,19 +47,44 @@ impl NodeClient {
     pub(crate) async fn inspect(&self, call: Call) {
         let member = self.member(call.at);
         let Some(node) = member.running() else { return };
-        let (id, operation) = (member.node, self.trace_call(call));
+        let id = member.node;
+        let operation = self.trace_call(call);
+
+        self.check_own_description(member, &node);
+
+        let mut result = inspect_cluster(&node).await;
+        if result.is_ok() {
+            check_stale_change(&node).await;
+            check_remote_calls(&node, self.member_after(call.at, 1).node).await;
+            result = check_record(&node, operation).await;
+        }
+
+        self.trace_response(operation, u64::from(result.is_ok()));
+        match result {
+            Ok(()) => count_event("members inspected"),
+            Err(error) => self.check_error(id, &error),
+        }
+    }
+
+    /// Checks what a member reports without a request to the cluster.
+    fn check_own_description(&self, member: &Member, node: &Node<Register>) {
+        let id = member.node;
         check_equal(id, "its id", node.id(), id);
         check_equal(id, "being a witness", node.is_witness(), false);
-        let (actual, expected) = (node.request_timeout(), member.request_timeout());
+        let actual = node.request_timeout();
+        let expected = member.request_timeout();
         check_equal(id, "its timeout in ms", actual.as_millis(), expected.as_millis());
         ensure(node.random() != node.random(), NAME, || {
             format!("member {id} draws the same random number twice")
         });
+
         let timeouts = node.timeouts();
-        let (effective, base) = (timeouts.election_timeout_ms, timeouts.base_election_timeout_ms);
+        let effective = timeouts.election_timeout_ms;
+        let base = timeouts.base_election_timeout_ms;
         ensure(effective >= base, NAME, || {
             format!("member {id} has an election timeout of {effective} ms, below its own {base}")
         });
+
         if let Some(witness) = node.witness() {
             check_equal(id, "the witness", witness.node, self.plan().witness().unwrap_or(0));
         }
@@ -67,17 +93,6 @@ impl NodeClient {
                 check_equal(id, &format!("the number of corrupt {file} files"), count, 0);
             }
         }
-        let mut result = inspect_cluster(&node).await;
-        if result.is_ok() {
-            check_stale_change(&node).await;
-            check_remote_calls(&node, self.member_after(call.at, 1).node).await;
-            result = check_record(&node, operation).await;
-        }
-        self.trace_response(operation, u64::from(result.is_ok()));
-        match result {
-            Ok(()) => count_event("members inspected"),
-            Err(error) => self.check_error(id, &error),
-        }
     }
 
     /// Gives a member a second cluster secret, as the first step of a rotation does.
@@ -85,7 +100,8 @@ impl NodeClient {
         let member = self.member(call.at);
         let Some(node) = member.running() else { return };
         let operation = self.trace_call(call);
-        let mut random = Random::new(call.value, 61);
+
+        let mut random = Random::new(call.value, streams::ADDED_SECRET);
         let added = Secret::generate(&mut |bytes| random.fill(bytes));
         let config = member.founding_config();
         let is_encrypted = matches!(config.security, Security::Sealed { .. });
@@ -94,6 +110,7 @@ impl NodeClient {
         let ring: KeyRing =
             format!("{current}\n{}", *added.reveal()).parse().expect("valid secrets");
         let expected = join(ring.ids().filter(|_| is_encrypted));
+
         let result = node.change_secrets(ring).await;
         self.trace_response(operation, u64::from(result.is_ok()));
         match result {
@@ -114,6 +131,7 @@ impl NodeClient {
         if member.is_in_memory() || !is_formed || !member.host.try_reserve() {
             return;
         }
+
         count_event(SHUTDOWNS);
         let operation = self.trace_call(call);
         with_node!(any_node, node => check_shutdown(node).await);
@@ -127,6 +145,7 @@ pub(super) async fn check_at_end(members: &[Member]) {
     if let Some(node) = configured(members).find_map(Member::running) {
         tolerate(node.id(), inspect_cluster(&node).await);
     }
+
     let witness = members.iter().find(|member| is_witness(member.node));
     if let Some(node) = witness.and_then(|member| member.host.state.handle()) {
         let error = with_node!(node, node => node.read_local(|_| ()).await.err());
@@ -138,7 +157,8 @@ pub(super) async fn check_at_end(members: &[Member]) {
 
 /// Checks the member list, the placement, the epoch and the version.
 async fn inspect_cluster(node: &Node<Register>) -> Result<(), Error> {
-    let (id, min_index) = (node.id(), configurations::latest_committed().index);
+    let id = node.id();
+    let min_index = configurations::latest_committed().index;
     let check_members = |method: &str, Members { index, members, .. }: Members| {
         ensure(index >= min_index, NAME, || {
             format!("`{method}` on member {id} has configuration {index}; {min_index} is committed")
@@ -146,46 +166,67 @@ async fn inspect_cluster(node: &Node<Register>) -> Result<(), Error> {
         let committed = configurations::latest_committed();
         if index == committed.index {
             let expected = join(committed.members.iter().map(|member| member.node));
-            check_equal(id, "the members", join(members.iter().map(|it| it.node)), expected);
+            check_equal(
+                id,
+                "the members",
+                join(members.iter().map(|member| member.node)),
+                expected,
+            );
         }
     };
+
     let lease = ReadOptions { consistency: Consistency::Lease, timeout: None };
     match node.random() % 2 {
         0 => check_members("members", node.members().await?),
         _ => check_members("members_with", node.members_with(lease).await?),
     }
     check_members("members_local", node.members_local().await?);
-    let (placement, committed) = (node.placement(), configurations::latest_committed());
-    if placement.index().0 == committed.index {
-        let key = node.random().to_le_bytes();
-        let owner = placement.owner(&key).unwrap_or(0);
-        let owners = placement.order(&key, Affinity::None);
-        check_equal(id, "a key's first member", owners.owner().unwrap_or(0), owner);
-        check_equal(id, "the number of owners", owners.order.len(), placement.members().len());
-        ensure(committed.member(owner).is_some(), NAME, || {
-            format!(
-                "member {id} places a key on {owner}, outside configuration {}",
-                committed.index
-            )
-        });
-    }
+
+    check_placement(node);
+
     let is_restored = event_count("clusters with an old log") > 0;
     check_equal(id, "having a new epoch", node.epoch().await? != 0, is_restored);
+
+    // The version may rise at any time, so two reads of the state give its bounds.
     let before = node.read(Register::version).await?;
-    let (version, after) = (node.version().await?, node.read(Register::version).await?);
+    let version = node.version().await?;
+    let after = node.read(Register::version).await?;
     ensure((before..=after).contains(&version), NAME, || {
         format!("member {id} reports version {version} while its state has {before} to {after}")
     });
     Ok(())
 }
 
+/// Checks a random key's placement, if the member has the latest committed configuration.
+fn check_placement(node: &Node<Register>) {
+    let id = node.id();
+    let placement = node.placement();
+    let committed = configurations::latest_committed();
+    if placement.index().0 != committed.index {
+        return;
+    }
+
+    let key = node.random().to_le_bytes();
+    let owner = placement.owner(&key).unwrap_or(0);
+    let owners = placement.order(&key, Affinity::None);
+
+    check_equal(id, "a key's first member", owners.owner().unwrap_or(0), owner);
+    check_equal(id, "the number of owners", owners.order.len(), placement.members().len());
+    ensure(committed.member(owner).is_some(), NAME, || {
+        format!("member {id} places a key on {owner}, outside configuration {}", committed.index)
+    });
+}
+
 /// Asks a voter to demote itself under an outdated configuration index, which must be refused.
 async fn check_stale_change(node: &Node<Register>) {
-    let (id, committed) = (node.id(), configurations::latest_committed());
+    let id = node.id();
+    let committed = configurations::latest_committed();
     let is_voter = committed.member(id).is_some_and(|member| member.role == MemberRole::Voter);
     let Some(stale) = committed.index.checked_sub(1).filter(|_| is_voter) else { return };
+
     let options = ChangeOptions { expect: Some(Index(stale)), ..ChangeOptions::default() };
     let result = node.change_members_with(Change::Demote { node: id }, options).await;
+
     let holds = result.is_err() || Excuse::SameChange.applies_if(action_count("demote") > 0);
     ensure(holds, "a stale change is refused", || {
         let current = committed.index;
@@ -193,16 +234,20 @@ async fn check_stale_change(node: &Node<Register>) {
     });
 }
 
+/// Shuts a node down, and checks that it reports its stop and refuses a read.
 async fn check_shutdown<S: StateMachine>(node: &Node<S>) {
-    let (id, stop) = (node.id(), node.shutdown().await);
+    let id = node.id();
+    let stop = node.shutdown().await;
     ensure(node.status_now().stopped.is_some(), SHUTDOWN, || {
         format!("member {id} is still running after its shutdown")
     });
+
     // A removal or a disk fault may stop the member first, and `process` checks the reason.
     let reported: Stop = node.stopped().await;
     ensure(reported.to_string() == stop.to_string(), SHUTDOWN, || {
         format!("member {id} stopped with \"{stop}\", but then reports \"{reported}\"")
     });
+
     match node.read_local(|_| ()).await {
         Err(Error::Stopped { .. }) => {}
         Err(error) => report!(SHUTDOWN, "member {id} responds with \"{error}\""),

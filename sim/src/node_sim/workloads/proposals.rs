@@ -51,6 +51,7 @@ impl NodeClient {
         let operation = self.trace_call(call);
         let session = self.member(call.at).running().map(|node| Arc::new(node.client()));
         let duration = Duration::from_millis(call.key);
+
         let mut tasks = Vec::new();
         for position in 0..call.value {
             let offset = if position % 2 == 0 { 0 } else { position.div_ceil(2) };
@@ -68,13 +69,16 @@ impl NodeClient {
                 (CallKind::ProposeOverloaded, _) => Limit::Overload,
                 _ => Limit::Default,
             };
+
             let key = (self.next_random() % (2 * KEY_RANGE)).wrapping_sub(KEY_RANGE);
-            let id = (self.id(), number * REPETITIONS_MAX + position);
-            let command = Command::new(id, REGISTER, Change::Mark(key));
-            let proposal = proposer.map(|proposer| proposer.propose(command, limit));
-            tasks.extend(proposal.map(madsim::task::spawn_local));
+            let command_number = number * REPETITIONS_MAX + position;
+            let command = Command::new(self.id(), command_number, REGISTER, Change::Mark(key));
+            if let Some(proposer) = proposer {
+                tasks.push(madsim::task::spawn_local(proposer.propose(command, limit)));
+            }
             sleep(INTERVAL).await;
         }
+
         let mut acknowledged = 0;
         for task in tasks {
             acknowledged += u64::from(task.await.expect("the task runs outside the members"));
@@ -90,7 +94,8 @@ impl Proposer {
             Self::Node(node) => (node.id(), "plain proposals"),
             Self::Session(session) => (session.node().id(), "overlapping commands in sessions"),
         };
-        let id @ (client, _) = command.id();
+
+        let id = command.id();
         let proposal = track(member, id, async {
             match (&self, limit) {
                 (Self::Node(node), Limit::Timeout(duration)) => {
@@ -109,9 +114,10 @@ impl Proposer {
             Limit::DropAfter(duration) => timeout(duration, proposal).await.ok(),
             Limit::Default | Limit::Timeout(_) | Limit::Overload => Some(proposal.await),
         };
+
         match &result {
             Some(Ok(_)) => count_event(event),
-            Some(Err(error)) => check_error(client, member, error),
+            Some(Err(error)) => check_error(id.client, member, error),
             None => count_event("proposals whose future was dropped"),
         }
         matches!(result, Some(Ok(_)))
@@ -124,14 +130,18 @@ async fn propose_overloaded(
     node: &Node<Register>,
     command: Command,
 ) -> Result<Applied<u64>, Error> {
-    let id @ (client, number) = command.id();
-    let key = Some(format!("overloaded {client} {number}").into());
+    let id = command.id();
+    let key = Some(format!("overloaded {} {}", id.client, id.number).into());
     let mut proposal = pin!(node.propose_with(command, ProposeOptions { key, timeout: None }));
+
     let mut polls = 0;
     poll_fn(|cx| {
         // The first poll starts the first attempt, and the second poll receives its result.
         polls += 1;
-        while polls > 2 && is_applied(id) && pin!(node.members_local()).poll(cx).is_pending() {}
+        if polls > 2 {
+            // Each pending request leaves an item in the inbox. A full inbox refuses at once.
+            while is_applied(id) && pin!(node.members_local()).poll(cx).is_pending() {}
+        }
         proposal.as_mut().poll(cx)
     })
     .await
@@ -161,9 +171,13 @@ pub(super) async fn check_disconnection(net: &Net, members: &[Member]) {
         leader.route().is_direct().then_some((node, leader.node))
     });
     let Some((node, leader)) = follower else { return };
-    let (member, command) = (node.id(), Command::new((0, u64::MAX), REGISTER, Change::Put(0)));
+
+    let member = node.id();
+    let command = Command::new(0, u64::MAX, REGISTER, Change::Put(0));
     let timeout = Some(node.request_timeout() * 5);
     let options = ProposeOptions { key: Some("disconnection".into()), timeout };
+
+    // The cut keeps the proposal in flight until the reset discards it.
     net.cut(member, leader);
     let reset = async {
         sleep(5 * INTERVAL).await;
@@ -172,7 +186,9 @@ pub(super) async fn check_disconnection(net: &Net, members: &[Member]) {
     };
     let start = tokio::time::Instant::now();
     let proposal = track(member, command.id(), node.propose_with(command, options));
-    tolerate(member, tokio::join!(biased; proposal, reset).0);
+    let (result, ()) = tokio::join!(biased; proposal, reset);
+    tolerate(member, result);
+
     // A fast clock ends the wait up to 10% early.
     ensure(Some(start.elapsed() * 11 / 10) < timeout, "a lost proposal is retried", || {
         format!("a proposal at member {member} timed out after a reset of its link to {leader}")

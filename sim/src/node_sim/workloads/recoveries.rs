@@ -15,7 +15,7 @@ use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::disk_image::{copy_files, restore_files};
-use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::member::Member;
 use bytes::Bytes;
@@ -26,6 +26,9 @@ use std::time::Duration;
 
 const NAME: &str = "a recovery keeps the survivor's log";
 const MEMBERS: &str = "a recovery leaves one voter";
+
+/// The bound on the disk operations of a recovery before the power fails.
+const OPERATIONS_BEFORE_CUT_MAX: u64 = 60;
 
 /// A copy of a member's storage.
 pub(super) struct Survivor {
@@ -43,15 +46,17 @@ impl Survivor {
     pub(super) fn copy(member: &Member) -> Option<Self> {
         let files = copy_files(&member.disk())
             .ok()
-            .filter(|it| !it.is_empty() && !is_witness(member.node))?;
+            .filter(|files| !files.is_empty() && !is_witness(member.node))?;
+
         let (config, database) = member.copy_settings();
         if Excuse::NoRecentDatabase.applies_if(
             member.source.get().is_some()
-                || database.contents().0.is_unexplained()
+                || database.contents().register.is_unexplained()
                 || member.state_problem() == Some(StateProblem::DatabaseLost),
         ) {
             return None;
         }
+
         Some(Self {
             config,
             files,
@@ -72,7 +77,8 @@ impl Survivor {
         let disk = self.to_disk(0)?;
         let (wal, _) =
             Wal::open(disk.attach(), Options { segment_bytes: Options::SEGMENT_BYTES_MIN })?;
-        let snapshot = Snapshots::open_checked(disk.attach())?.1.map(|snapshot| snapshot.meta.last);
+        let (_, newest, _) = Snapshots::open_checked(disk.attach())?;
+        let snapshot = newest.map(|snapshot| snapshot.meta.last);
         Ok(snapshot.filter(|id| wal.term(id.index) != Some(id.term)).unwrap_or(wal.last()))
     }
 }
@@ -84,15 +90,19 @@ pub(super) async fn check(survivor: Survivor, mut random: Random) {
     }
 }
 
+/// Recovers a cluster from a copy of a member's storage, and compares it with the models.
 async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Failure> {
-    let (disk, clock) = (survivor.to_disk(random.next())?, WallClock::from_random(random.next()));
+    let disk = survivor.to_disk(random.next())?;
+    let clock = WallClock::from_random(random.next());
     let mut may_be_irreparable = survivor.is_corrupt;
     if random.one_in(4) {
         corrupt_newest_segment(&disk, random);
         survivor.is_corrupt = true;
         may_be_irreparable |= !survivor.has_synced;
     }
-    let (config, entropy) = (&survivor.config, random.next());
+
+    let config = &survivor.config;
+    let entropy = random.next();
     let env = || Environment { disk: disk.attach(), ..restore_env(entropy, clock) };
     let plan = async |kept: &[u64]| Recovery::plan(config(), env(), kept, Duration::ZERO).await;
     let mut kept = vec![config().node];
@@ -106,15 +116,19 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
         }
         Err(error) => return Err(error.into()),
     };
+
     if !survivor.is_corrupt
         && let expected = survivor.last_entry()?
         && expected.index != last
     {
         return Err(format!("the log is kept up to index {last}, but ends at {expected}").into());
     }
+
     kept.extend(drops.into_iter().filter(|_| random.one_in(2)));
     let recovery = plan(&kept).await?;
-    disk.stop_after(disk.operations() + random.below(60));
+
+    // The power fails during or after the recovery. An interrupted one must be repeatable.
+    disk.stop_after(disk.operations() + random.below(OPERATIONS_BEFORE_CUT_MAX));
     let result = recovery.execute().await;
     disk.power_cut();
     if result.is_err() {
@@ -123,27 +137,39 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
             // The first attempt has taken effect.
             Err(RecoverError::Quorum { .. }) => {}
             Err(error) => return Err(format!("after an interruption, {error}").into()),
-            Ok(repeated) => drop(repeated.execute().await?),
+            Ok(repeated) => {
+                repeated.execute().await?;
+            }
         }
         disk.power_cut();
     }
+
     // The models have no state for entries that the cluster has replaced.
     if Excuse::UncommittedRecovered.applies_if(log_time::term_at(last.0) != Some(term)) {
         return Ok(());
     }
-    let node = open_epoch((config(), env(), survivor.database), last.0, 0).await?;
+
+    let node = open_epoch(config(), env(), survivor.database, last.0, 0).await?;
     count_event("disaster recoveries compared");
-    let (old, new) = (
-        configurations::latest_committed(),
-        with_node!(node, node => node.members().await?).members,
-    );
-    let is_new = |id, incarnation| old.member(id).is_none_or(|it| it.incarnation != incarnation);
-    let are_fenced = new.iter().all(|it| it.node == member || is_new(it.node, it.incarnation.0));
+    check_members(&node, member, kept).await?;
+    with_node!(node, node => node.shutdown().await);
+    Ok(())
+}
+
+/// Checks that the cluster that was recovered from `member` lists exactly the members in `kept`,
+/// and all others as new incarnations.
+async fn check_members(node: &AnyNode, member: u64, mut kept: Vec<u64>) -> Result<(), Failure> {
+    let old = configurations::latest_committed();
+    let new = with_node!(node, node => node.members().await?).members;
+    let is_new =
+        |id, incarnation| old.member(id).is_none_or(|listed| listed.incarnation != incarnation);
+    let are_fenced =
+        new.iter().all(|listed| listed.node == member || is_new(listed.node, listed.incarnation.0));
+
     kept.sort_unstable();
     // The member has served a linearizable read without a network, so no other member votes.
-    ensure(are_fenced && new.iter().map(|it| it.node).eq(kept), MEMBERS, || {
+    ensure(are_fenced && new.iter().map(|listed| listed.node).eq(kept), MEMBERS, || {
         format!("a recovery from member {member} keeps the wrong members, or their old storage")
     });
-    with_node!(node, node => node.shutdown().await);
     Ok(())
 }

@@ -49,15 +49,17 @@ impl NodeClient {
     /// Starts a new server on one member, and sends it overlapping calls from another member.
     pub(crate) async fn call_member(&self, number: u64, call: Call) {
         let recipient = self.member_after(call.at, call.key);
-        let (Some(node), Some(server)) = (self.member(call.at).running(), recipient.running())
-        else {
-            return;
-        };
+        let Some(node) = self.member(call.at).running() else { return };
+        let Some(server) = recipient.running() else { return };
+
         let operation = self.trace_call(call);
         let settings = &self.plan().settings;
         Calls::with(|calls| calls.may_repeat = settings.sealed == 0 && settings.relays_repeat > 0);
+
+        // The pause lets the server start before the first call.
         recipient.host.spawn(serve(server));
         sleep(Duration::from_millis(1)).await;
+
         let spawn_call = |position| {
             let request = format!("call {number}.{position} of client {}", self.id());
             madsim::task::spawn_local(send(node.clone(), recipient.node, request))
@@ -69,6 +71,7 @@ impl NodeClient {
     }
 }
 
+/// Sends one call, and checks its response.
 async fn send(node: Node<Register>, to: u64, request: String) {
     match node.call(to, Bytes::from(request.clone()), TIMEOUT).await {
         Ok(actual) => {

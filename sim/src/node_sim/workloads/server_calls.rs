@@ -16,16 +16,19 @@ use std::time::Duration;
 const REMOTE: &str = "remote calls reach their member";
 const RECORDS: &str = "records are written once";
 
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Requests the status and a snapshot of the member `other`. Any fault may make the request fail.
 pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     let id = node.id();
-    let Ok((status, _)) = node.remote_status(other, Duration::from_secs(1)).await else {
+    let Ok((status, _)) = node.remote_status(other, STATUS_TIMEOUT).await else {
         return Excuse::Timeout.count();
     };
     ensure(status.node == other, REMOTE, || {
         format!("member {id} asked member {other}, but got the status of member {}", status.node)
     });
     count_event("remote statuses");
+
     // The checkers of restarts and transfers cover the snapshot's content.
     if node.snapshot_on(other).await.is_ok() {
         count_event("remote snapshots");
@@ -34,16 +37,20 @@ pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
 
 /// Writes two values to the record of this operation.
 pub(super) async fn check_record(node: &Node<Register>, operation: u64) -> Result<(), Error> {
-    let (id, name) = (node.id(), operation.to_le_bytes());
+    let id = node.id();
+    let name = operation.to_le_bytes();
+
     let first = node.encrypt_record(&name, b"first");
     let plaintexts = [&name[..], b"another key"].map(|key| node.decrypt_record(key, &first));
     ensure(plaintexts == [Some(b"first".to_vec()), None], RECORDS, || {
         format!("member {id} does not decrypt record {operation} with exactly its own key")
     });
+
     let start = time_at(last_index());
     for value in [&first[..], b"second"] {
         let stored = node.put_record_if_absent(&[&name], value).await?;
-        let is_first = stored == first && node.record(&[&name]).is_none_or(|it| it == first);
+        let is_first =
+            stored == first && node.record(&[&name]).is_none_or(|record| record == first);
         let age = Duration::from_millis(time_at(last_index()) - start);
         ensure(
             is_first || Excuse::RetentionOver.applies_if(age >= limits::retention()),

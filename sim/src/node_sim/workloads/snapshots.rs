@@ -20,7 +20,9 @@ impl NodeClient {
     pub(crate) async fn request_snapshot(&self, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.any_node() else { return };
-        let (applied, completed) = (node.status().borrow().applied, log_time::last_index());
+        let applied = node.status().borrow().applied;
+        let completed = log_time::last_index();
+
         match with_node!(node, node => tokio::time::timeout(TIMEOUT, node.snapshot()).await) {
             Ok(Ok(report)) => {
                 count_event("snapshots on request");

@@ -26,7 +26,7 @@ use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes::{NO_EFFECT, ProposalError, REPLY_MATCHES};
 use crate::node_sim::context::conditions::store_bytes_max;
 use crate::node_sim::context::findings::{
-    Findings, count_event, ensure, has_violation, report, report_violation,
+    Findings, OperationCounts, count_event, ensure, has_violation, report, report_violation,
 };
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::plan::step::{Call, CallKind};
@@ -36,6 +36,7 @@ use holm_runtime::store::{Command, Put, Store, Transaction};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
 use model::{Model, Point};
 use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use write::{Quoted, Response, Write};
@@ -49,14 +50,18 @@ const ATTEMPTS_MAX: u32 = 4;
 /// The TTL of the key in the final check.
 const PROBE_TTL: Duration = Duration::from_secs(1);
 
+/// A wait that outlasts the run.
+const UNLIMITED_MS: u64 = 3_600_000;
+/// The TTL of the claim of a fenced write.
+const CLAIM_TTL: Duration = Duration::from_millis(300);
+
 /// The checker's state in a run that uses the store.
 #[derive(Default)]
 struct Checker {
     model: Model,
     /// The history of each distinct write, by its encoding.
     writes: BTreeMap<Vec<u8>, WriteCounts>,
-    /// The number of requests, and the number of requests that got a response.
-    requests: (u64, u64),
+    requests: OperationCounts,
 }
 
 /// The history of equal writes, which several clients may have sent.
@@ -64,9 +69,14 @@ struct Checker {
 struct WriteCounts {
     /// The number of requests that may take effect.
     allowed: usize,
-    /// The log index and the log time of each effect.
-    effects: Vec<(u64, u64)>,
+    effects: Vec<Effect>,
     has_idempotency_key: bool,
+}
+
+/// The log entry at which a write took effect.
+struct Effect {
+    index: u64,
+    time_ms: u64,
 }
 
 impl RunState for Checker {}
@@ -85,7 +95,7 @@ pub(crate) fn record_entry(index: u64, time_ms: u64, command: &[u8]) {
     Checker::with(|checker| match Write::decode(command) {
         Ok(write) if index > checker.model.last_index() => {
             if let Some(write) = &write {
-                checker.update(write, |counts| counts.effects.push((index, time_ms)));
+                checker.update(write, |counts| counts.effects.push(Effect { index, time_ms }));
             }
             checker.model.apply(index, time_ms, write);
         }
@@ -100,32 +110,37 @@ impl Checker {
         let encoded = postcard::to_stdvec(write).expect("commands are serializable");
         let counts = self.writes.entry(encoded).or_default();
         change(counts);
-        let (Some(first), Some(last)) = (counts.effects.first(), counts.effects.last()) else {
-            return;
-        };
-        let is_late = Duration::from_millis(last.1 - first.1) >= limits::retention();
+
+        let Some(first) = counts.effects.first() else { return };
+        let last = counts.effects.last().unwrap_or(first);
+        let is_late = Duration::from_millis(last.time_ms - first.time_ms) >= limits::retention();
         let may_repeat = counts.has_idempotency_key && is_late;
-        let (effects, allowed) = (counts.effects.len(), counts.allowed);
+
+        let effects = counts.effects.len();
+        let allowed = counts.allowed;
         let checker = if allowed == 0 { NO_EFFECT } else { "exactly once" };
         ensure(effects <= allowed || Excuse::RetentionOver.applies_if(may_repeat), checker, || {
             format!(
                 "{write} has {effects} effects, the last at index {}, but only {allowed} such \
                  requests may take effect",
-                last.0
+                last.index
             )
         });
     }
 
+    /// Checks that a member applies the entry `index` as the first member did.
     fn check_repeated_entry(&self, index: u64, time_ms: u64, write: Option<&Write>) {
         let first = self.model.entries.get(&index);
         let first =
             first.map(|entry| (entry.time_ms, entry.write.as_ref().map(|(write, _)| write)));
+
         let describe = |(time_ms, write): (u64, Option<&Write>)| {
             let write = write.map_or("no command".to_owned(), Write::to_string);
             format!("{write} at log time {time_ms} ms")
         };
         ensure(first == Some((time_ms, write)), SAME_ENTRIES, || {
-            let (this, first) = (describe((time_ms, write)), first.map(describe));
+            let this = describe((time_ms, write));
+            let first = first.map(describe);
             let first = first.unwrap_or_else(|| "skipped it".to_owned());
             format!("a member applies entry {index} as {this}; the first member: {first}")
         });
@@ -135,13 +150,15 @@ impl Checker {
 /// Checks a reply against the model. `min_index` is the latest commit before the request.
 fn check_reply(member: u64, write: &Write, applied: &Applied<Response>, min_index: u64) {
     let Applied { reply, index } = applied;
-    let problem =
-        with_model(|model| match model.entries.get(&index.0).and_then(|it| it.write.as_ref()) {
+    let problem = with_model(|model| {
+        match model.entries.get(&index.0).and_then(|entry| entry.write.as_ref()) {
             _ if index.0 <= min_index => Some(format!("entry {min_index} preceded the request")),
             None => Some("that entry is no command".to_owned()),
             Some((other, _)) if other != write => Some(format!("that entry is {other}")),
             Some((_, expected)) => (expected != reply).then(|| format!("expected \"{expected}\"")),
-        });
+        }
+    });
+
     if let Some(problem) = problem {
         let message = format!("member {member} answered {write} with \"{reply}\" at index {index}");
         report!(REPLY_MATCHES, "{message}, but {problem}");
@@ -169,6 +186,7 @@ async fn propose(
     fn count(Applied { reply, index }: Applied<impl Into<u64>>) -> Applied<Response> {
         Applied { reply: Response::CountersDeleted(reply.into()), index }
     }
+
     let Method { options, fence, is_alternative } = method;
     match write {
         Write::Command(command) if is_alternative && options.key.is_none() => {
@@ -199,29 +217,38 @@ impl NodeClient {
         if self.member(call.at).running_store().is_none() {
             return;
         }
-        let (operation, mut random) = (self.trace_call(call), generate::random_of(call));
-        Checker::with(|checker| checker.requests.0 += 1);
+
+        let operation = self.trace_call(call);
+        let mut random = generate::random_of(call);
+        Checker::with(|checker| checker.requests.started += 1);
+
         // The trace shows the log index of a write or a read, and the revision of a listing.
         let response = match call.kind {
             CallKind::StoreRead => self.read_store(call, &mut random).await,
             CallKind::StoreList | CallKind::StoreWatch => self.read_pages(call, &mut random).await,
             CallKind::StoreFenced => self.write_under_claim(call, &mut random).await,
-            _ => {
-                let write = with_model(|model| generate::write(call, model, &mut random));
-                let key =
-                    random.one_in(2).then(|| format!("client {} command {number}", self.id()));
-                let options = ProposeOptions { key: key.map(Into::into), timeout: None };
-                let method = Method { options, fence: None, is_alternative: random.one_in(3) };
-                // The future of one write in ten is dropped after a few milliseconds.
-                let limit = if random.one_in(10) { random.between(1, 10) } else { 3_600_000 };
-                let proposal = self.write_to_store(call.at, &write, method);
-                timeout(Duration::from_millis(limit), proposal).await.ok().flatten()
-            }
+            _ => self.write_at_random(number, call, &mut random).await,
         };
+
         if let Some(response) = response {
-            Checker::with(|checker| checker.requests.1 += 1);
+            Checker::with(|checker| checker.requests.completed += 1);
             self.trace_response(operation, response);
         }
+    }
+
+    /// Proposes a call's write through a random API. Returns its log index if it is acknowledged.
+    async fn write_at_random(&self, number: u64, call: Call, random: &mut Random) -> Option<u64> {
+        const DROP_AFTER_MS: RangeInclusive<u64> = 1..=10;
+
+        let write = with_model(|model| generate::write(call, model, random));
+        let key = random.one_in(2).then(|| format!("client {} command {number}", self.id()));
+        let options = ProposeOptions { key: key.map(Into::into), timeout: None };
+        let method = Method { options, fence: None, is_alternative: random.one_in(3) };
+
+        // The future of one write in ten is dropped after a few milliseconds.
+        let limit = if random.one_in(10) { random.in_range(DROP_AFTER_MS) } else { UNLIMITED_MS };
+        let proposal = self.write_to_store(call.at, &write, method);
+        timeout(Duration::from_millis(limit), proposal).await.ok().flatten()
     }
 
     /// Proposes a write, retries it if it has an idempotency key, and checks the result. Returns
@@ -240,12 +267,15 @@ impl NodeClient {
             });
             checker.model.last_index()
         });
+
         let mut is_uncertain = false;
-        for attempt in 0..if has_key { ATTEMPTS_MAX } else { 1 } {
+        let attempts = if has_key { ATTEMPTS_MAX } else { 1 };
+        for attempt in 0..attempts {
             if attempt > 0 {
                 member_id = self.back_off_and_pick_member().await;
             }
             let Some(node) = self.member(member_id).running_store() else { continue };
+
             let applied_before = self.applied_if_limited(&node).await;
             match propose(&node, write, method.clone()).await {
                 Ok(applied) => {
@@ -267,8 +297,14 @@ impl NodeClient {
                 }
             }
         }
+
+        // If every attempt has definitely failed, the write must never take effect.
         Checker::with(|checker| {
-            checker.update(write, |it| it.allowed -= usize::from(!is_uncertain))
+            checker.update(write, |counts| {
+                if !is_uncertain {
+                    counts.allowed -= 1;
+                }
+            })
         });
         None
     }
@@ -322,9 +358,10 @@ impl NodeClient {
 
     /// Checks that an acknowledged write of a new key fitted into the store at one of the
     /// `indexes`, which include the state in which the member admitted the write.
-    fn check_admission(&self, member: u64, write: &Write, indexes: std::ops::Range<u64>) {
+    fn check_admission(&self, member: u64, write: &Write, indexes: Range<u64>) {
         let Write::Command(Command::Put { key, value, expect: None }) = write else { return };
         let Some(limit) = store_bytes_max(self.plan().settings.seed, member) else { return };
+
         let smallest = with_model(|model| {
             let mut earlier_keys = model.keys_at(Point::Index(indexes.end - 1));
             let is_new = earlier_keys.all(|(other, _)| other != key);
@@ -333,6 +370,7 @@ impl NodeClient {
             let indexes = entries.chain([indexes.start]);
             indexes.filter(|_| is_new).map(|index| model.bytes_at(index)).min()
         });
+
         let Some(size) = smallest.map(|bytes| bytes + model::key_bytes(key, value)) else { return };
         ensure(size <= limit, SIZE_LIMIT, || {
             format!("member {member} admitted {write}, for {size} bytes with a limit of {limit}")
@@ -343,16 +381,19 @@ impl NodeClient {
     async fn write_under_claim(&self, call: Call, random: &mut Random) -> Option<u64> {
         let node = self.member(call.at).running_store()?;
         let name = format!("client {}", self.id());
-        let claim = node.claim(name, Duration::from_millis(300)).await.ok()?;
+        let claim = node.claim(name, CLAIM_TTL).await.ok()?;
         let fence = Some(claim.fence().clone());
+
         let mut draw = || {
             let kind = random.pick(&[CallKind::StoreTransact, CallKind::StoreRenew]);
             let write = with_model(|model| generate::write(Call { kind, ..call }, model, random));
             let options = ProposeOptions::default();
             (write, Method { options, fence: fence.clone(), is_alternative: random.one_in(2) })
         };
+
         let (write, method) = draw();
         let index = self.write_to_store(call.at, &write, method).await;
+
         claim.release().await.ok()?;
         let (write, method) = draw();
         if let Some(index) = self.write_to_store(call.at, &write, method).await {
@@ -367,10 +408,14 @@ impl NodeClient {
 /// has the model's state.
 pub(super) async fn check_at_end(members: &[Member]) {
     Findings::with(|findings| findings.operations = Checker::with(|checker| checker.requests));
+
     let nodes: Vec<Node<Store>> = configured(members).filter_map(Member::running_store).collect();
-    if let (Some(writer), Some(watcher)) = (nodes.first(), nodes.last()) {
+    if let Some(writer) = nodes.first()
+        && let Some(watcher) = nodes.last()
+    {
         check_idle_expiry(writer, watcher).await;
     }
+
     for node in nodes.iter().take_while(|_| !has_violation()) {
         reads::check_final_state(node).await;
     }
@@ -381,13 +426,16 @@ async fn check_idle_expiry(writer: &Node<Store>, node: &Node<Store>) {
     let mut transaction = Transaction::default();
     let put = Put { ttl_ms: u64::try_from(PROBE_TTL.as_millis()).ok(), ..Put::default() };
     transaction.change.put.insert(generate::PROBE_KEY.to_owned(), put);
-    let (write, started_at) = (Write::Transaction(transaction), Instant::now());
+    let write = Write::Transaction(transaction);
+    let started_at = Instant::now();
+
     Checker::with(|checker| checker.update(&write, |counts| counts.allowed += 1));
     let applied = match propose(writer, &write, Method::default()).await {
         Ok(applied) => applied,
         Err(Error::StoreFull { .. }) => return Excuse::LimitReached.count(),
         Err(error) => return check_error(0, writer.id(), &error),
     };
+
     log_time::expect_expiry(applied.index, PROBE_TTL);
     let Response::Applied { revision, .. } = applied.reply else { return };
     let is_gone = move |store: &Store| {
@@ -395,7 +443,9 @@ async fn check_idle_expiry(writer: &Node<Store>, node: &Node<Store>) {
     };
     let Some(mut watch) = tolerate(node.id(), node.watch(is_gone)) else { return };
     let result = timeout(node.request_timeout() * 5, watch.next()).await;
-    let (key, age) = (Quoted(generate::PROBE_KEY), started_at.elapsed());
+
+    let key = Quoted(generate::PROBE_KEY);
+    let age = started_at.elapsed();
     count_event("store keys that expired while idle");
     // The model and `log_time` check the exact time.
     ensure(result.is_ok(), EXPIRY, || {

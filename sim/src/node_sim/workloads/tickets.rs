@@ -23,9 +23,17 @@ use std::time::Duration;
 const NAME: &str = "tickets are consumed once";
 const EXPIRY: &str = "tickets expire on time";
 
-/// The text and the TTL in milliseconds of each issued ticket, by its number.
+/// A TTL that outlasts the run.
+const LONG_TTL: Duration = Duration::from_secs(3_600);
+
+/// The issued tickets, by their numbers.
 #[derive(Default)]
-struct Ledger(BTreeMap<u64, (Rc<str>, u64)>);
+struct Ledger(BTreeMap<u64, IssuedTicket>);
+
+struct IssuedTicket {
+    text: Rc<str>,
+    ttl_millis: u64,
+}
 
 impl RunState for Ledger {}
 
@@ -49,15 +57,19 @@ impl NodeClient {
         while self.should_continue() {
             let member = self.member(member_id);
             if let Some(node) = member.running() {
-                let (ttl, payload) = (Duration::from_millis(ttl_millis), ticket.to_le_bytes());
+                let ttl = Duration::from_millis(ttl_millis);
+                let payload = ticket.to_le_bytes();
                 match tickets_of(&node).issue(ttl, &payload).await {
                     Ok(issued) => {
                         count_event("tickets made");
                         // In the trace, 1 means success.
                         self.trace_response(operation, 1);
+
                         let text = issued.reveal().as_str().into();
-                        let record = (text, ttl_millis);
-                        Ledger::with(|Ledger(ledger)| _ = ledger.entry(ticket).or_insert(record));
+                        let record = IssuedTicket { text, ttl_millis };
+                        Ledger::with(|Ledger(ledger)| {
+                            ledger.entry(ticket).or_insert(record);
+                        });
                         return;
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
@@ -71,6 +83,7 @@ impl NodeClient {
                     ),
                 }
             }
+
             member_id = self.back_off_and_pick_member().await;
         }
     }
@@ -79,8 +92,9 @@ impl NodeClient {
     /// tries again at a random member. `present_with_retries` checks each response; this function
     /// only counts repeated responses for coverage.
     pub(crate) async fn present(&self, ticket: u64, member_id: u64) {
-        let text = Ledger::with(|Ledger(ledger)| Some(Rc::clone(&ledger.get(&ticket)?.0)));
+        let text = Ledger::with(|Ledger(ledger)| Some(Rc::clone(&ledger.get(&ticket)?.text)));
         let Some(text) = text else { return };
+
         let first = self.present_with_retries(ticket, &text, member_id).await;
         let member_id = self.back_off_and_pick_member().await;
         let second = self.present_with_retries(ticket, &text, member_id).await;
@@ -99,6 +113,7 @@ impl NodeClient {
     ) -> Option<TicketResponse> {
         // In the trace, the response is 1 if the ticket was consumed, and 0 if it was refused.
         let operation = self.trace_request("present", ticket, self.id(), member_id);
+
         while !has_violation() {
             let member = self.member(member_id);
             if let Some(node) = member.running() {
@@ -122,6 +137,7 @@ impl NodeClient {
                     ),
                 }
             }
+
             member_id = self.back_off_and_pick_member().await;
         }
         None
@@ -131,23 +147,28 @@ impl NodeClient {
 impl NodeClient {
     /// Issues a ticket for a purpose of its own, and withdraws it while another member consumes it.
     pub(crate) async fn withdraw(&self, number: u64, call: Call) {
-        let other = self.member_after(call.at, call.key).running();
-        let (Some(node), Some(other)) = (self.member(call.at).running(), other) else { return };
-        let (operation, purpose) = (self.trace_call(call), format!("{} {number}", self.id()));
+        let Some(other) = self.member_after(call.at, call.key).running() else { return };
+        let Some(node) = self.member(call.at).running() else { return };
+
+        let operation = self.trace_call(call);
+        let purpose = format!("{} {number}", self.id());
         let result = race_withdrawal(&node.tickets(&purpose), &other.tickets(&purpose)).await;
         self.trace_response(operation, u64::from(result.is_ok()));
+
         match result {
             Ok(None) => {}
             Err(TicketError::Full { .. }) if limits::is_lowered("tickets_max") => {
                 Excuse::LimitReached.count()
             }
             Ok(Some(problem)) => {
-                let (issuer, other) = (node.id(), other.id());
+                let issuer = node.id();
+                let other = other.id();
                 let ticket =
                     format!("a ticket that member {issuer} issued and member {other} checks");
                 report!(NAME, "{ticket} {problem}");
             }
             Err(TicketError::Node(error)) => {
+                // The error does not say which of the two members has returned it.
                 let is_other = match &error {
                     Error::StateUnavailable { problem, .. } => has_cause(other.id(), problem),
                     _ => matches!(other.read_local(|_| ()).await, Err(Error::Stopped { .. })),
@@ -165,8 +186,9 @@ async fn race_withdrawal(
     tickets: &Tickets<Register>,
     other_tickets: &Tickets<Register>,
 ) -> Result<Option<String>, TicketError> {
-    let ticket = tickets.issue(Duration::from_secs(3_600), b"").await?.reveal();
+    let ticket = tickets.issue(LONG_TTL, b"").await?.reveal();
     let before = other_tickets.count_valid().await?;
+
     let (withdrawn, consumed) =
         tokio::join!(tickets.withdraw(&ticket), other_tickets.consume(&ticket, b"racer"));
     let succeeded = |result| match result {
@@ -180,29 +202,35 @@ async fn race_withdrawal(
         (true, false) => count_event("tickets withdrawn"),
         (false, true) => {}
     }
+
     let after = other_tickets.count_valid().await?;
-    Ok(((before, after) != (1, 0))
-        .then(|| format!("counts {before} times before its use, and {after} times afterwards")))
+    if before == 1 && after == 0 {
+        return Ok(None);
+    }
+    Ok(Some(format!("counts {before} times before its use, and {after} times afterwards")))
 }
 
 /// Compares the payload that a consumer got, or its refusal, with the model.
 fn check_response(ticket: u64, consumer: u64, payload: Option<&[u8]>) {
     count_event(if payload.is_some() { "tickets consumed" } else { "tickets refused" });
-    let (own_payload, ttl) = (ticket.to_le_bytes(), Ledger::with(|Ledger(all)| all[&ticket].1));
+
+    let own_payload = ticket.to_le_bytes();
+    let ttl = Ledger::with(|Ledger(all)| all[&ticket].ttl_millis);
     let age_if_first = SystemModel::with(|model| {
-        model.tickets.values().filter(|it| it.payload == own_payload).find_map(|it| {
-            let (time, first) = it.first_use.as_ref()?;
-            (*first == consumer.to_le_bytes()).then(|| time - it.issued_at)
+        model.tickets.values().filter(|issued| issued.payload == own_payload).find_map(|issued| {
+            let (time, first) = issued.first_use.as_ref()?;
+            (*first == consumer.to_le_bytes()).then(|| time - issued.issued_at)
         })
     });
     let has_expired = age_if_first.is_some_and(|age| age >= ttl);
     if has_expired {
         count_event("tickets that expired");
     }
+
     let expected = age_if_first.filter(|_| !has_expired).map(|_| &own_payload[..]);
     ensure(payload == expected, if has_expired { EXPIRY } else { NAME }, || {
-        let actual =
-            payload.map_or("is refused".into(), |it| format!("gets {}", describe::bytes(it)));
+        let actual = payload
+            .map_or("is refused".into(), |payload| format!("gets {}", describe::bytes(payload)));
         let first = age_if_first.map(|age| format!("it came first, after {age} of {ttl} ms"));
         let first = describe::or_else(first, "another client came first");
         format!("client {consumer} {actual} for ticket {ticket}, although {first}")

@@ -30,6 +30,9 @@ const REVOKED_REFUSED: &str = "revoked tokens are rejected";
 /// The number of revoked tokens per client that are kept and presented again.
 const REVOKED_MAX: usize = 3;
 
+/// An arbitrary value, by which a resealed token is recognized.
+const RESEALED_VALUE: u64 = 7;
+
 /// A client's current and revoked session tokens.
 #[derive(Default)]
 struct ClientTokens {
@@ -85,11 +88,13 @@ impl NodeClient {
     pub(crate) async fn update_session(&self, member_id: u64) {
         let operation = self.trace_request("browse", 0, 0, member_id);
         let mut tokens = self.take_tokens();
+
         if let Some(member_sessions) = self.sessions_at(member_id).await {
             member_sessions.check_revoked(&mut tokens.revoked).await;
             tokens.session =
                 member_sessions.update(&self.subject(&tokens), tokens.session.take()).await;
         }
+
         self.trace_response(operation, tokens.session.as_ref().map_or(0, |session| session.value));
         Tokens::with(|Tokens(all_tokens)| all_tokens.insert(self.id(), tokens));
     }
@@ -98,8 +103,11 @@ impl NodeClient {
     /// tokens are rejected.
     pub(crate) async fn log_out(&self, member_id: u64) {
         let mut tokens = self.take_tokens();
-        if let (Some(node), Some(session)) =
-            (self.member(member_id).running(), tokens.session.take())
+        let node = self.member(member_id).running();
+        let session = tokens.session.take();
+
+        if let Some(node) = node
+            && let Some(session) = session
         {
             let operation = self.trace_request("log-out", 0, session.value, member_id);
             let result = node.revoke_sessions(&self.subject(&tokens)).await;
@@ -110,12 +118,14 @@ impl NodeClient {
                 // switch to a new subject.
                 tokens.generation += 1;
             }
+
             let refused = BTreeSet::new();
             tokens.revoked.push(RevokedSession { session, is_acknowledged: revoked, refused });
             // Keep only the newest revoked tokens.
             let excess = tokens.revoked.len().saturating_sub(REVOKED_MAX);
             tokens.revoked.drain(..excess);
             self.trace_response(operation, u64::from(revoked));
+
             if revoked {
                 count_event("sessions revoked");
                 let other = self.back_off_and_pick_member().await;
@@ -126,6 +136,7 @@ impl NodeClient {
                 }
             }
         }
+
         Tokens::with(|Tokens(all_tokens)| all_tokens.insert(self.id(), tokens));
     }
 
@@ -152,13 +163,16 @@ impl NodeClient {
         let result = result.inspect_err(|error| check_session_error(call.at, error));
         let Ok(Some(token)) = result else { return };
         count_event("session keys revoked");
+
         let other = self.member_after(call.at, call.key).node;
         let Some(MemberSessions { sessions, .. }) = self.sessions_at(other).await else { return };
         let is_opened = sessions.opener().open_linearizable::<u64>(&token).await.is_ok();
         ensure(!is_opened, REVOKED_REFUSED, || {
             format!("member {other} opens a token whose key member {} has revoked", call.at)
         });
-        let (name, refused) = (sessions.cookie_name(), sessions.refused());
+
+        let name = sessions.cookie_name();
+        let refused = sessions.refused();
         ensure(name.ends_with("visit") && refused == 1, REVOKED_REFUSED, || {
             format!("member {other} refused one cookie `visit`, but counts {refused} of `{name}`")
         });
@@ -220,6 +234,7 @@ impl MemberSessions<'_> {
             let read = self.node.read(|_| ()).await;
             return tolerate(self.member.node, read).and_then(|()| self.seal(subject, 1));
         };
+
         match self.present(&session.token, LeaderCheck::IfUnknown).await {
             OpenResult::Opened(value) if value == session.value => {
                 count_event("sessions opened");
@@ -246,31 +261,39 @@ impl MemberSessions<'_> {
     /// the resealed token stays valid. Returns the first token, unless the keys rotated on their
     /// own meanwhile or the member could not open a token in time.
     async fn revoke_active_key(&self) -> Result<Option<String>, SessionError> {
-        let (keys, member) = (self.node.session_keys(), self.member.node);
-        let (sealer, opener) = (self.sessions.sealer(), self.sessions.opener());
+        let keys = self.node.session_keys();
+        let member = self.member.node;
+        let sealer = self.sessions.sealer();
+        let opener = self.sessions.opener();
         let key_in_state = async |state| {
             let list = keys.list().await?;
             Ok::<_, SessionError>(
                 list.iter().rfind(|info| info.state == state).map(|info| info.key),
             )
         };
+
+        // If the same key is active before and after the sealing, the token has that key.
         let Some(key) = key_in_state(KeyState::Active).await? else { return Ok(None) };
-        let Ok(token) = sealer.seal(&7_u64) else { return Ok(None) };
+        let Ok(token) = sealer.seal(&RESEALED_VALUE) else { return Ok(None) };
         if key_in_state(KeyState::Active).await? != Some(key) {
             return Ok(None);
         }
+
         keys.rotate().await?;
         let Ok(opened) = opener.open::<u64>(&token).await else { return Ok(None) };
         ensure(opened.needs_reseal(), VALID_ACCEPTED, || {
             format!("member {member} has replaced key {key}, but does not ask to reseal its token")
         });
         let Ok(resealed) = sealer.reseal(&opened) else { return Ok(None) };
+
         keys.revoke(key).await?;
         ensure(key_in_state(KeyState::Revoked).await? == Some(key), REVOKED_REFUSED, || {
             format!("member {member} has revoked key {key}, but does not list it as revoked")
         });
+
         let result = self.present(&resealed, LeaderCheck::IfUnknown).await;
-        let is_valid = matches!(result, OpenResult::Opened(7) | OpenResult::Inconclusive);
+        let is_valid =
+            matches!(result, OpenResult::Opened(RESEALED_VALUE) | OpenResult::Inconclusive);
         ensure(is_valid, VALID_ACCEPTED, || {
             format!("member {member} refuses a token that it resealed before revoking key {key}")
         });
@@ -281,7 +304,9 @@ impl MemberSessions<'_> {
     fn seal(&self, subject: &[u8], value: u64) -> Option<Session> {
         let token = self.sessions.sealer().seal_for(subject, &value).ok()?;
         count_event("sessions sealed");
-        FirstToken::with(|FirstToken(first)| _ = first.get_or_insert_with(|| token.clone()));
+        FirstToken::with(|FirstToken(first)| {
+            first.get_or_insert_with(|| token.clone());
+        });
         Some(Session { token, value })
     }
 
@@ -289,11 +314,13 @@ impl MemberSessions<'_> {
     /// stopped node.
     async fn present(&self, token: &str, leader_check: LeaderCheck) -> OpenResult {
         let opener: Opener<Register> = self.sessions.opener();
-        let (start, overloads) = (Instant::now(), limits::overload_count());
+        let start = Instant::now();
+        let overloads = limits::overload_count();
         let opened = match leader_check {
             LeaderCheck::IfUnknown => opener.open::<u64>(token).await,
             LeaderCheck::Always => opener.open_linearizable::<u64>(token).await,
         };
+
         match opened {
             Ok(opened) => OpenResult::Opened(opened.state),
             // A member that gets no response from a leader rejects the token after the request
@@ -330,22 +357,25 @@ impl MemberSessions<'_> {
         let opener = self.sessions.opener();
         // Rejections are tracked per incarnation, because a member that loses its log starts over.
         let member_id = (self.member.node, self.node.status().borrow().incarnation.0);
+
         for RevokedSession { session, is_acknowledged, refused } in revoked {
             let opens_locally = opener.open_local::<u64>(&session.token).is_ok();
             let result = self.present(&session.token, LeaderCheck::IfUnknown).await;
             let opens = opens_locally || matches!(result, OpenResult::Opened(_));
             if opens && refused.contains(&member_id) {
-                report!(MONOTONIC, "member {} opens a token that it has refused", member_id.0);
+                report!(MONOTONIC, "member {} opens a token that it has refused", self.member.node);
             }
+
             // A member catches up with a leader before it rejects a token, so the rejection must be
             // final.
             if result == OpenResult::Refused {
                 count_event("revoked sessions refused");
                 refused.insert(member_id);
             }
+
             let result = self.present(&session.token, LeaderCheck::Always).await;
             if *is_acknowledged && matches!(result, OpenResult::Opened(_)) {
-                report!(REVOKED_REFUSED, "member {} opens a revoked token", member_id.0);
+                report!(REVOKED_REFUSED, "member {} opens a revoked token", self.member.node);
             }
             if has_violation() {
                 return;
@@ -364,29 +394,35 @@ enum LeaderCheck {
 /// Checks at the end of a run that every member accepts a token that is encrypted with a new
 /// session key, and each client's current token.
 pub(crate) async fn check_at_end(members: &[Member]) {
-    let all_tokens = Tokens::take().0;
+    let Tokens(all_tokens) = Tokens::take();
     if all_tokens.is_empty() {
         return;
     }
+
     let current_members: Vec<&Member> = configured(members).collect();
     let leader_member = current_members.iter().find(|member| Some(member.node) == leader());
     let Some(node) = leader_member.and_then(|member| member.running()) else { return };
+
     // Rotate the session keys at the leader, then seal a token with the arbitrary value 0.
-    let (sessions, rotated) = (node.sessions(options()).await, node.session_keys().rotate().await);
+    let sessions = node.sessions(options()).await;
+    let rotated = node.session_keys().rotate().await;
     let Some(sessions) = tolerate_in_session(node.id(), rotated.and(sessions)) else { return };
     let Ok(token) = sessions.sealer().seal(&0_u64) else {
         return report!(VALID_ACCEPTED, "member {} can't seal with its new key", node.id());
     };
+
     let current_sessions = all_tokens.into_values().filter_map(|tokens| tokens.session);
     let tokens: Vec<(String, u64)> = [(token, 0)]
         .into_iter()
         .chain(current_sessions.map(|session| (session.token, session.value)))
         .collect();
+
     for member in current_members {
         let Some(node) = member.running() else { continue };
         let sessions = tolerate_in_session(member.node, node.sessions(options()).await);
         let Some(sessions) = sessions else { continue };
         let member_sessions = MemberSessions { member, node, sessions };
+
         for (token, value) in &tokens {
             match member_sessions.present(token, LeaderCheck::IfUnknown).await {
                 OpenResult::Opened(actual) if actual == *value => {

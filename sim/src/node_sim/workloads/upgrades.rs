@@ -35,16 +35,21 @@ impl NodeClient {
 
     /// Compares the members' states.
     pub(crate) async fn verify(&self, member_id: u64) {
-        let (member, client) = (self.member(member_id), self.id());
+        let member = self.member(member_id);
+        let client = self.id();
         let Some(node) = member.any_node() else { return };
+
         let verify = async move {
             match with_node!(node, node => timeout(VERIFY_TIMEOUT, node.verify()).await) {
                 Ok(Ok(verification)) if verification.all_match() => count_event("states verified"),
                 Ok(Ok(verification)) => {
-                    let is_alarm = |it| matches!(it, Verdict::Differs | Verdict::NotComparable);
-                    if let Some(other) = verification.members.iter().find(|it| is_alarm(it.verdict))
+                    let is_alarm =
+                        |verdict| matches!(verdict, Verdict::Differs | Verdict::NotComparable);
+                    if let Some(other) =
+                        verification.members.iter().find(|member| is_alarm(member.verdict))
                     {
-                        let (other, index) = (other.node, verification.index);
+                        let other = other.node;
+                        let index = verification.index;
                         let message = format!("member {other} does not match at index {index}");
                         report_violation("verified states are equal", message);
                     }
@@ -57,9 +62,11 @@ impl NodeClient {
     }
 }
 
+/// Proposes a command that needs a version of the state. If that version has not been reached,
+/// raises it and checks the result.
 async fn use_version(node: Node<Register>, client: u64, number: u64) {
     let version = u32::try_from(number).unwrap_or(0) % Register::STATE_VERSION + 1;
-    let command = Command::new((client, number), REGISTER, Change::Versioned(version));
+    let command = Command::new(client, number, REGISTER, Change::Versioned(version));
     let result = match track(node.id(), command.id(), node.propose(command)).await {
         Ok(_) => return count_event("commands of later versions"),
         Err(Error::NotUpgraded { .. }) => {
@@ -68,11 +75,12 @@ async fn use_version(node: Node<Register>, client: u64, number: u64) {
         }
         Err(error) => Err(error),
     };
+
     match result {
         Ok(()) => {
             let reached = tolerate(node.id(), node.read(Register::version).await);
             ensure(
-                reached.is_none_or(|it| it >= version),
+                reached.is_none_or(|reached| reached >= version),
                 "versions rise once and in order",
                 || {
                     format!(
@@ -95,6 +103,8 @@ pub(super) async fn check_at_end(members: &[Member]) {
         Err(error @ Error::NotUpgraded { .. }) => {
             report!("versions rise once and in order", "after all faults have ended, {error}");
         }
-        result => _ = tolerate(node.id(), result),
+        result => {
+            tolerate(node.id(), result);
+        }
     }
 }

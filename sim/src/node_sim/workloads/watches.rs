@@ -16,6 +16,7 @@ use crate::node_sim::world::register::{Latest, Register};
 use holm_raft_core::bug;
 use holm_runtime::{Node, ReadOptions, ReadResult};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -30,6 +31,9 @@ const WATCH_WAKES: &str = "watch wakes on change";
 const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for an update that must already be available.
 const READY_TIMEOUT: Duration = Duration::from_millis(1);
+
+/// The times after which a call of `Watch::next` is cancelled.
+const CALL_TIMEOUTS_MS: [u64; 4] = [0, 1, 50, 50];
 
 /// A reader's copy of [`Register::latest`].
 #[derive(Default)]
@@ -57,6 +61,7 @@ impl Update {
         let changes = table.changes(revision);
         let changes = changes
             .map(|changes| changes.map(|change| (*change.key, change.value.copied())).collect());
+
         (table.revision() > revision).then(|| Self {
             changes,
             revision: table.revision(),
@@ -71,6 +76,8 @@ pub(crate) async fn follow(
     observations: Rc<Observations>,
     mut random: Random,
 ) {
+    const PAUSE_MICROS: RangeInclusive<u64> = 1_000..=100_000;
+
     let mut mirror = Mirror::default();
     while !observations.stop.get() && !has_violation() && !uses_store() {
         let index = random.between(0, members.len() as u64 - 1);
@@ -80,7 +87,7 @@ pub(crate) async fn follow(
             let acknowledged = observations.completed_count();
             mirror.poll(&node, member.node, acknowledged).await;
         }
-        sleep(Duration::from_micros(random.between(1_000, 100_000))).await;
+        sleep(Duration::from_micros(random.in_range(PAUSE_MICROS))).await;
     }
 }
 
@@ -90,15 +97,25 @@ impl NodeClient {
     pub(crate) async fn watch_with_cancellation(&self, call: Call) {
         let member = self.member(call.at);
         let Some(node) = member.running() else { return };
-        let ((sender, produced), mut last) = (mpsc::channel(), None);
+
+        // The closure sends each of its results through the channel too, for comparison.
+        let (sender, produced) = mpsc::channel();
+        let mut last = None;
         let select = move |register: &Register| {
             let count = register.applied();
-            (last.replace(count) != Some(count) && sender.send(count).is_ok()).then_some(count)
+            if last.replace(count) == Some(count) {
+                return None;
+            }
+            sender.send(count).ok()?;
+            Some(count)
         };
         let Some(mut watch) = tolerate(node.id(), node.watch(select)) else { return };
-        let (operation, mut previous) = (self.trace_call(call), None);
+
+        let operation = self.trace_call(call);
+        let mut previous = None;
         for _ in 0..call.value {
-            let limit = Duration::from_millis([0, 1, 50, 50][(self.next_random() % 4) as usize]);
+            let choice = usize::try_from(self.next_random() % CALL_TIMEOUTS_MS.len() as u64);
+            let limit = Duration::from_millis(CALL_TIMEOUTS_MS[choice.expect("small value")]);
             let count = match timeout(limit, watch.next()).await {
                 Ok(Some(count)) => count,
                 Ok(None) => break,
@@ -107,6 +124,7 @@ impl NodeClient {
                     continue;
                 }
             };
+
             let expected = produced.try_recv().unwrap_or(0);
             ensure(count == expected && previous < Some(count), IN_ORDER, || {
                 format!(
@@ -130,6 +148,7 @@ impl Mirror {
         let revision = self.revision;
         let watch = node.watch(move |register: &Register| Update::since(register, revision));
         let Some(mut watch) = tolerate(member_id, watch) else { return };
+
         match timeout(WATCH_TIMEOUT, watch.next()).await {
             Ok(Some(update)) => self.apply(update, member_id),
             // The member has stopped.
@@ -160,12 +179,14 @@ impl Mirror {
         else {
             return;
         };
+
         count_event("silences confirmed");
         if applied < acknowledged {
             let message =
                 format!("member {member_id} has {applied} of {acknowledged} acknowledged commands");
             report_violation(NO_HIDDEN_WRITES, message);
         }
+
         if let Some(update) = update {
             self.apply(update, member_id);
         }
@@ -179,7 +200,9 @@ impl Mirror {
             count_event("changes followed");
             for (client, latest) in changes {
                 match latest {
-                    Some(latest) => drop(self.commands.insert(client, latest)),
+                    Some(latest) => {
+                        self.commands.insert(client, latest);
+                    }
                     None => {
                         count_event("removals followed");
                         self.commands.remove(&client);
@@ -197,6 +220,7 @@ impl Mirror {
             );
             self.commands.clone_from(&commands);
         }
+
         if self.commands != commands {
             let old_revision = self.revision;
             report!(

@@ -11,6 +11,7 @@ use crate::node_sim::context::conditions::uses_databases;
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::state_faults;
 use crate::node_sim::plan::step::StateFault;
+use crate::node_sim::plan::streams;
 use holm_runtime::{DurableStateMachine, Position, StateHasher, StateMachine, StateResult};
 use holm_wal::SimDisk;
 use std::collections::BTreeMap;
@@ -23,7 +24,14 @@ pub(crate) const CRASH: &str = "a simulated crash";
 const EXISTING_DATA: &str = "existing data is neither used nor lost";
 
 type Receipts = BTreeMap<u32, Vec<u8>>;
-pub(crate) type Contents = Arc<(Register, Receipts)>;
+pub(crate) type Contents = Arc<Tables>;
+
+/// The data in a database: the state, and the receipts that Holm commits with it.
+#[derive(Clone, Default)]
+pub(crate) struct Tables {
+    pub(crate) register: Register,
+    pub(crate) receipts: Receipts,
+}
 
 /// The files of a database, which outlive a process.
 #[derive(Clone, Default)]
@@ -55,13 +63,13 @@ impl Files {
     /// Creates an empty database whose faults are drawn from `seed`.
     pub(crate) fn with_faults(seed: u64) -> Self {
         let files = Self::default();
-        files.lock().faults = Some(Random::new(seed, 41));
+        files.lock().faults = Some(Random::new(seed, streams::DATABASE_FAULTS));
         files
     }
 
     /// Returns the initial state of a process: the stored one, if the run uses databases.
     pub(crate) fn open(&self) -> Register {
-        let (register, receipts) = Arc::unwrap_or_clone(self.contents());
+        let Tables { register, receipts } = Arc::unwrap_or_clone(self.contents());
         register.connected(uses_databases().then(|| Connection {
             files: self.clone(),
             receipts,
@@ -75,7 +83,8 @@ impl Files {
 
     pub(crate) fn replace(&self, contents: Contents) {
         let mut stored = self.lock();
-        (stored.written, stored.synced) = (Arc::clone(&contents), contents);
+        stored.written = Arc::clone(&contents);
+        stored.synced = contents;
     }
 
     /// Returns an independent copy without faults.
@@ -87,7 +96,8 @@ impl Files {
 
     /// Replaces the contents with data that no log explains.
     pub(super) fn populate(&self, storage: SimDisk) {
-        self.replace(Arc::new((Register::default().populated(UNEXPLAINED), Receipts::new())));
+        let register = Register::default().populated(UNEXPLAINED);
+        self.replace(Arc::new(Tables { register, receipts: Receipts::new() }));
         self.lock().storage = Some(storage);
     }
 
@@ -95,6 +105,7 @@ impl Files {
         self.replace(Contents::default());
     }
 
+    /// Loses the unsynced commits in half of the cases. What remains is durable.
     pub(crate) fn power_cut(&self) {
         let contents =
             if self.happens(2) { Arc::clone(&self.lock().synced) } else { self.contents() };
@@ -106,12 +117,14 @@ impl Files {
         self.lock().calls_until_failure = calls;
     }
 
+    /// Counts down to the failure that [`fail_after`](Self::fail_after) has scheduled.
     fn count_call(&self) -> StateResult<()> {
         let calls = self.lock().calls_until_failure;
         self.fail_after(calls.and_then(|calls| calls.checked_sub(1)));
         if calls == Some(0) { Err(CRASH.into()) } else { Ok(()) }
     }
 
+    /// Returns true with a probability of `1 / one_in`, and never in a database without faults.
     fn happens(&self, one_in: u64) -> bool {
         self.lock().faults.as_mut().is_some_and(|random| random.one_in(one_in))
     }
@@ -122,7 +135,7 @@ impl Files {
 }
 
 pub(super) fn has_file(disk: &SimDisk, prefix: &str) -> bool {
-    disk.duplicate().attach().list().unwrap_or_default().iter().any(|it| it.starts_with(prefix))
+    disk.duplicate().attach().list().unwrap_or_default().iter().any(|name| name.starts_with(prefix))
 }
 
 impl Register {
@@ -141,9 +154,11 @@ impl Register {
         });
     }
 
+    /// Writes the state to the files, where it survives a kill, but not always a power cut.
     fn write_back(&mut self) {
         let connection = self.connection.take().expect("the run uses databases");
-        connection.files.lock().written = Arc::new((self.clone(), connection.receipts.clone()));
+        let tables = Tables { register: self.clone(), receipts: connection.receipts.clone() };
+        connection.files.lock().written = Arc::new(tables);
         self.connection = Some(connection);
     }
 }
@@ -156,6 +171,8 @@ impl DurableStateMachine for Register {
     fn receipts(&mut self) -> StateResult<Vec<Vec<u8>>> {
         let Connection { files, receipts, .. } = self.database();
         files.count_call()?;
+
+        // A database may return its receipts in any order.
         let mut receipts: Vec<_> = receipts.values().cloned().collect();
         receipts.sort_by_cached_key(|receipt| crc32fast::hash(receipt));
         Ok(receipts)
@@ -174,16 +191,19 @@ impl DurableStateMachine for Register {
 
     fn commit(&mut self, key: u32, receipt: &[u8]) -> StateResult<()> {
         self.check_batches();
+
         self.database().receipts.insert(key, receipt.to_vec());
         if self.database().files.happens(3) {
             self.write_back();
         }
+
         self.database().files.count_call()
     }
 
     fn sync(&mut self) -> StateResult<()> {
         let files = self.database().files.clone();
         files.count_call()?;
+
         count_event("databases synced");
         self.write_back();
         files.replace(files.contents());
@@ -199,10 +219,12 @@ impl DurableStateMachine for Register {
         if state_faults::is_active(StateFault::FailSave.keyword()) {
             return Err(CRASH.into());
         }
+
         let mut receipts = std::mem::take(&mut view.database().receipts);
         if view.database().files.happens(2) {
             receipts.clear();
         }
+
         Ok(to.write_all(&postcard::to_stdvec(&(view, receipts))?)?)
     }
 
@@ -210,26 +232,32 @@ impl DurableStateMachine for Register {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
         let (register, mut receipts): (Self, Receipts) = postcard::from_bytes(&bytes)?;
+
         let files = self.database().files.clone();
         self.check_version(register.version());
         if let Some(storage) = files.lock().storage.as_ref().filter(|_| self.is_unexplained()) {
             let has_copy = has_file(storage, "database-found-");
             ensure(has_copy, EXISTING_DATA, || "an image replaces it without a copy".to_owned());
         }
+
+        // A load may keep the previous receipts.
         if files.happens(2) {
             receipts.append(&mut self.database().receipts);
         }
+
+        // A load is not atomic, so a crash may leave receipts that don't match the state.
         if files.happens(6) {
             count_event("crashes while loading a database");
-            let (old_register, old_receipts) = Arc::unwrap_or_clone(files.contents());
+            let old = Arc::unwrap_or_clone(files.contents());
             let mixture = if files.happens(2) {
-                (old_register, receipts)
+                Tables { register: old.register, receipts }
             } else {
-                (Self::default(), old_receipts)
+                Tables { register: Self::default(), receipts: old.receipts }
             };
             files.replace(Arc::new(mixture));
             return Err(CRASH.into());
         }
+
         count_event("databases loaded");
         *self = Self::restore(register)
             .connected(Some(Connection { receipts, ..self.database().clone() }));

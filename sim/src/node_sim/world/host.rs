@@ -7,6 +7,7 @@ use super::network::{Net, Power};
 use crate::common::random::Random;
 use crate::node_sim::context::findings::now;
 use crate::node_sim::plan::Place;
+use crate::node_sim::plan::streams;
 use holm_runtime::topology::Topology;
 use holm_runtime::{Clock, Config, Entropy, Environment, KeyRing, Listen, Secret, Security, Start};
 use holm_wal::{Runner, SimDisk};
@@ -16,6 +17,9 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;
+
+/// The factor by which a slow disk job takes longer.
+const SLOW_JOB_FACTOR: u64 = 20;
 
 /// Controls a simulated machine from the outside. `H` is the handle that its process publishes for
 /// clients.
@@ -32,11 +36,17 @@ pub(crate) struct HostState<H> {
     pub(crate) clock: Arc<SkewedClock>,
     net: Net,
     disk: Mutex<SimDisk>,
-    /// The minimum and maximum duration of a disk job, in microseconds.
-    disk_job_micros: (u64, u64),
+    disk_latency: DiskLatency,
     random: Arc<Mutex<Random>>,
     /// The handle that the running process has published, if any.
     handle: Mutex<Option<H>>,
+}
+
+/// The range of the usual duration of a disk job.
+#[derive(Clone, Copy)]
+pub(crate) struct DiskLatency {
+    pub(crate) min_micros: u64,
+    pub(crate) max_micros: u64,
 }
 
 /// A fault of a machine's process.
@@ -88,6 +98,7 @@ impl<H: Clone> Host<H> {
             ProcessFault::PowerCut => (Power::Off, SimDisk::power_cut),
             ProcessFault::Kill => (Power::On, SimDisk::kill),
         };
+
         Handle::current().kill(self.machine.id());
         self.state.set_handle(None);
         self.state.net.end_process(self.state.id, power);
@@ -123,17 +134,20 @@ impl<H: Clone> HostState<H> {
         id: u64,
         net: &Net,
         place: &Place,
-        disk_job_micros: (u64, u64),
+        disk_latency: DiskLatency,
     ) -> Arc<Self> {
-        let stream = |stream_id: u64| Random::new(seed, 1_000 * id + stream_id);
-        let disk = SimDisk::new(stream(1).next(), disk_job_runner(disk_job_micros, stream(2)));
+        let stream = |stream_id: u64| Random::new(seed, streams::PER_MACHINE * id + stream_id);
+        let disk_seed = stream(streams::DISK).next();
+        let runner = disk_job_runner(disk_latency, stream(streams::DISK_JOBS));
+        let disk = SimDisk::new(disk_seed, runner);
+
         Arc::new(Self {
             id,
             clock: Arc::new(SkewedClock::new(place)),
             net: net.clone(),
             disk: Mutex::new(disk),
-            disk_job_micros,
-            random: Arc::new(Mutex::new(stream(3))),
+            disk_latency,
+            random: Arc::new(Mutex::new(stream(streams::ENTROPY))),
             handle: Mutex::new(None),
         })
     }
@@ -160,8 +174,8 @@ impl<H: Clone> HostState<H> {
     /// Replaces the disk by an empty one. Pending jobs of the old disk still finish.
     pub(crate) fn replace_disk(&self) {
         let disk_seed = self.random().next();
-        let jobs_random = Random::new(self.random().next(), 2);
-        let disk = SimDisk::new(disk_seed, disk_job_runner(self.disk_job_micros, jobs_random));
+        let jobs_random = Random::new(self.random().next(), streams::DISK_JOBS);
+        let disk = SimDisk::new(disk_seed, disk_job_runner(self.disk_latency, jobs_random));
         *self.disk.lock().expect("lock is not poisoned") = disk;
     }
 
@@ -197,7 +211,10 @@ async fn supervise<F: Future<Output = Exit>>(process: impl Fn() -> F) {
 /// Ends a run's processes. Otherwise the runtime would leak their waiting tasks, which costs
 /// megabytes for each seed of a sweep.
 pub(crate) async fn switch_off<'a, H: Clone + 'a>(hosts: impl IntoIterator<Item = &'a Host<H>>) {
-    hosts.into_iter().for_each(|host| host.inject(ProcessFault::Kill));
+    for host in hosts {
+        host.inject(ProcessFault::Kill);
+    }
+
     // madsim drops the tasks of killed machines only when it next polls them.
     sleep(Duration::from_millis(1)).await;
 }
@@ -216,12 +233,17 @@ pub(super) fn base_config(id: u64, topology: &Topology, secret: &Secret, start: 
 
 /// Returns a runner that executes each disk job after a random delay in microseconds. Jobs run on
 /// the machine that submitted them, so a machine that is switched off completes none.
-fn disk_job_runner((low, high): (u64, u64), random: Random) -> Runner {
+fn disk_job_runner(latency: DiskLatency, random: Random) -> Runner {
     let random = Mutex::new(random);
     Arc::new(move |job| {
         let mut random = random.lock().expect("lock is not poisoned");
+
         // A rare slow job lets many later ones overtake it.
-        let micros = random.between(low, high) * if random.one_in(100) { 20 } else { 1 };
+        let mut micros = random.between(latency.min_micros, latency.max_micros);
+        if random.one_in(100) {
+            micros *= SLOW_JOB_FACTOR;
+        }
+
         tokio::task::spawn(async move {
             sleep(Duration::from_micros(micros)).await;
             job();
@@ -256,7 +278,8 @@ impl SkewedClock {
     /// Creates a member's clock from its plan entry, in which `ahead` is the initial reading in
     /// milliseconds and `rate` is in clock microseconds per simulated second.
     pub(crate) fn new(place: &Place) -> Self {
-        let (base_reading, rate) = (place.ahead * 1_000, place.rate);
+        let base_reading = place.ahead * 1_000;
+        let rate = place.rate;
         Self(Mutex::new(ClockState { base_reading, base_time: 0, rate, normal_rate: rate }))
     }
 

@@ -1,27 +1,31 @@
 //! The simulated machines of `check_node` and of the courier simulation. A service sees one
 //! [`Machine`]; clients and the [`FaultInjector`] see all [`Machines`].
 
-use super::host::{Exit, Host, HostState, ProcessFault, base_config};
+use super::host::{DiskLatency, Exit, Host, HostState, ProcessFault, base_config};
 use super::network::{LinkSecurity, Net, RelayFaults};
 use crate::checkers::describe::list;
 use crate::common::random::Random;
 use crate::common::schedule::Class;
 use crate::node_sim::context::findings::{has_violation, now, report, trace_note};
-use crate::node_sim::plan::{Place, Quality};
+use crate::node_sim::plan::{Place, Quality, streams};
 use holm_runtime::topology::Topology;
 use holm_runtime::{Config, Environment, Node, OpenError, Secret, Start, StateMachine, Stop};
 use std::cell::RefCell;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const RESTART_DELAY: Duration = Duration::from_millis(100);
+const CLOCK_JUMPS_MS: [u64; 3] = [5, 50, 500];
+
 /// The error that a service returns when it cannot start.
 pub type ServiceError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The minimum and maximum duration of a disk job, in microseconds.
-const DISK_JOB_MICROS: (u64, u64) = (50, 3_000);
+const DISK_LATENCY: DiskLatency = DiskLatency { min_micros: 50, max_micros: 3_000 };
 
 /// The simulated machine on which a service starts.
 pub struct Machine {
@@ -56,7 +60,9 @@ impl Machine {
         match &result {
             Ok(node) => {
                 self.state.is_formed.store(true, Ordering::Relaxed);
-                let (id, node) = (self.id, node.clone());
+
+                let id = self.id;
+                let node = node.clone();
                 tokio::spawn(async move {
                     let stop = node.stopped().await;
                     if !matches!(stop, Stop::Shutdown) {
@@ -126,7 +132,7 @@ impl<H: Clone + Send + 'static> Machines<H> {
             if let Some(handle) = self.handle(usize::try_from(id).expect("small value")) {
                 return handle;
             }
-            sleep(Duration::from_millis(10)).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -141,30 +147,41 @@ impl<H: Clone + Send + 'static> Machines<H> {
     where
         S: Future<Output = Result<H, ServiceError>> + Send + 'static,
     {
+        const CLOCK_OFFSET_STEP_MS: u64 = 100;
+
         let faults = RelayFaults::default();
         let quality = |_, _| Quality::PLAIN;
-        let net = Net::new(topology, quality, (LinkSecurity::Insecure, faults), seed);
-        let mut random = Random::new(seed, 6);
+        let net = Net::new(topology, quality, LinkSecurity::Insecure, faults, seed);
+
+        let mut random = Random::new(seed, streams::SECRETS);
         let secret = Secret::generate(&mut |bytes| random.fill(bytes));
         let launcher = |id: u64| {
-            let place =
-                Place { island: 1, listens: 1, relays: 1, rate: 1_000_000, ahead: id * 100 };
+            let place = Place {
+                island: 1,
+                listens: 1,
+                relays: 1,
+                rate: Place::EXACT_RATE,
+                ahead: id * CLOCK_OFFSET_STEP_MS,
+            };
             Arc::new(Launcher {
-                host: HostState::new(seed, id, &net, &place, DISK_JOB_MICROS),
+                host: HostState::new(seed, id, &net, &place, DISK_LATENCY),
                 topology: topology.clone(),
                 secret: secret.clone(),
                 formed: Arc::default(),
             })
         };
+        let launchers: Vec<_> = topology.members.iter().map(|member| launcher(member.id)).collect();
+
         let start_host = |launcher: &Arc<Launcher<H>>| {
-            let (name, state) =
-                (format!("machine {}{name_suffix}", launcher.host.id), launcher.host.clone());
-            let (launcher, service) = (Arc::clone(launcher), service.clone());
+            let name = format!("machine {}{name_suffix}", launcher.host.id);
+            let state = launcher.host.clone();
+            let launcher = Arc::clone(launcher);
+            let service = service.clone();
             Host::start(name, state, move || serve(Arc::clone(&launcher), service.clone()))
         };
-        let launchers: Vec<_> = topology.members.iter().map(|member| launcher(member.id)).collect();
         let hosts = launchers.iter().map(start_host).collect();
-        let random = RefCell::new(Random::new(seed, 7));
+
+        let random = RefCell::new(Random::new(seed, streams::MACHINE_CHOICE));
         Self(Rc::new(Inner { hosts, launchers, net, random, name_suffix }))
     }
 
@@ -195,7 +212,7 @@ where
         Err(_) if launcher.formed.needs_restart.swap(false, Ordering::Relaxed) => {}
         Err(error) => report!("service", "the service failed to start on machine {id}: {error}"),
     }
-    Exit::RestartAfter(Duration::from_millis(100))
+    Exit::RestartAfter(RESTART_DELAY)
 }
 
 impl<H: Clone> Launcher<H> {
@@ -233,13 +250,17 @@ impl<H: Clone + Send + 'static> FaultInjector<H> {
     /// Injects one random fault after another, at random intervals, until the fault phase ends or
     /// an invariant is violated.
     pub(crate) async fn run(self, mut random: Random) {
+        const GAP_MS: RangeInclusive<u64> = 100..=1_500;
+        const FAULT_MS: RangeInclusive<u64> = 20..=2_500;
+
         while !self.classes.is_empty() {
-            sleep(Duration::from_millis(random.between(100, 1_500))).await;
+            sleep(Duration::from_millis(random.in_range(GAP_MS))).await;
             if now() >= self.end_micros || has_violation() {
                 return;
             }
+
             let machine = random.between(1, self.machines.count() as u64);
-            let duration = Duration::from_millis(random.between(20, 2_500));
+            let duration = Duration::from_millis(random.in_range(FAULT_MS));
             match random.pick(&self.classes) {
                 Class::Link => {
                     let mut others = self.machines.others(machine);
@@ -248,7 +269,7 @@ impl<H: Clone + Send + 'static> FaultInjector<H> {
                     }
                     self.machines.cut_off(machine, &others, duration).await;
                 }
-                Class::Clock => self.machines.jump_clock(machine, random.pick(&[5, 50, 500])),
+                Class::Clock => self.machines.jump_clock(machine, random.pick(&CLOCK_JUMPS_MS)),
                 // A process fault needs a machine that no other injector is disrupting.
                 _ if self.machines.host(machine).try_reserve() => {
                     let faults = [ProcessFault::Pause, ProcessFault::PowerCut, ProcessFault::Kill];
@@ -280,9 +301,14 @@ impl<H: Clone + Send + 'static> Machines<H> {
         trace_note(|| {
             format!("{} is cut off from {} for {duration:?}", self.name(machine), list(others))
         });
-        others.iter().for_each(|other| self.0.net.cut_link(machine, *other));
+        for other in others {
+            self.0.net.cut_link(machine, *other);
+        }
+
         sleep(duration).await;
-        others.iter().for_each(|other| self.0.net.heal_link(machine, *other));
+        for other in others {
+            self.0.net.heal_link(machine, *other);
+        }
     }
 
     /// Disrupts the process of a machine that the caller has reserved. After `duration`, brings the
@@ -299,8 +325,10 @@ impl<H: Clone + Send + 'static> Machines<H> {
             ProcessFault::Kill => "has its process killed",
         };
         trace_note(|| format!("{} {description} for {duration:?}", self.name(machine)));
+
         self.host(machine).inject(fault);
         sleep(duration).await;
+
         self.host(machine).recover(fault);
         self.host(machine).release();
     }

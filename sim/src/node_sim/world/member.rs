@@ -3,7 +3,7 @@
 
 use super::any_node::{AnyNode, with_node};
 use super::database::Files;
-use super::host::{Host, HostState, ProcessFault, base_config};
+use super::host::{DiskLatency, Host, HostState, ProcessFault, base_config};
 use super::network::{Net, proxy};
 use super::process::{Invitation, serve};
 use super::register::Register;
@@ -14,7 +14,7 @@ use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, store_bytes_max, uses_store};
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::{configurations, limits};
-use crate::node_sim::plan::{Plan, Settings};
+use crate::node_sim::plan::{Plan, Settings, streams};
 use holm_runtime::members::{NewMember, StorageKind};
 use holm_runtime::store::Store;
 use holm_runtime::topology::Topology;
@@ -28,6 +28,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+/// Leaves room for the large commands that end a wide-area run.
+const WIDE_AREA_COMMAND_BYTES_MAX: usize = 1 << 16;
+const COMMAND_BYTES_MAX: usize = 1 << 9;
 
 /// The simulated machine of a member, as seen by clients and the nemesis.
 pub(crate) struct Member {
@@ -84,17 +88,20 @@ impl Member {
     /// Creates the machines of all members, with a seeded cluster secret and a key pair each.
     /// Starts a node on each founding member.
     pub(crate) fn create_all(plan: &Arc<Plan>, net: &Net) -> Vec<Self> {
-        let mut random = Random::new(plan.settings.seed, 6);
+        let mut random = Random::new(plan.settings.seed, streams::SECRETS);
         let mut fill = |bytes: &mut [u8]| random.fill_words(bytes);
         let ids = 1..=plan.settings.members;
         let secret = Secret::generate(&mut fill);
         let key_pairs: BTreeMap<u64, KeyPair> =
             ids.clone().map(|id| (id, KeyPair::generate(&mut fill))).collect();
+
         let is_encrypted = plan.settings.sealed == 1;
         let topology = plan.topology(|id| is_encrypted.then(|| key_pairs[&id].public()));
         let mut founding_topology = topology.clone();
         founding_topology.members.retain(|member| member.id <= plan.founders());
-        let (plan, net) = (Arc::clone(plan), net.clone());
+
+        let plan = Arc::clone(plan);
+        let net = net.clone();
         let shared = Arc::new(Shared { plan, net, topology, founding_topology, key_pairs, secret });
         ids.map(|node| Self::new(node, &shared)).collect()
     }
@@ -103,12 +110,13 @@ impl Member {
     /// they are added.
     fn new(node: u64, shared: &Arc<Shared>) -> Self {
         let settings = &shared.plan.settings;
-        let durations = (settings.disk_low, settings.disk_high);
+        let latency = DiskLatency { min_micros: settings.disk_low, max_micros: settings.disk_high };
         let place = &shared.plan.places[usize::try_from(node - 1).expect("small value")];
+
         let state = Arc::new(MemberState {
             node,
             shared: Arc::clone(shared),
-            host: HostState::new(settings.seed, node, &shared.net, place, durations),
+            host: HostState::new(settings.seed, node, &shared.net, place, latency),
             storage: if shared.plan.is_in_memory(node) {
                 StorageKind::Memory
             } else {
@@ -130,6 +138,7 @@ impl Member {
             has_disk_errors: AtomicBool::new(false),
             durable_index: AtomicU64::new(0),
         });
+
         let task_state = Arc::clone(&state);
         let main = move || serve(Arc::clone(&task_state));
         let host = Host::start(format!("member {node}"), Arc::clone(&state.host), main);
@@ -168,7 +177,7 @@ impl Member {
     /// Returns whether the member is running, and its state includes a part of the log.
     pub(crate) fn has_state(&self) -> bool {
         !is_witness(self.node)
-            && self.status().is_some_and(|it| it.applied > 0 && it.stopped.is_none())
+            && self.status().is_some_and(|status| status.applied > 0 && status.stopped.is_none())
     }
 
     pub(crate) fn is_leaving(&self) -> bool {
@@ -179,10 +188,13 @@ impl Member {
     /// of the leader's commit index and the leader's match index for this member.
     pub(crate) fn record_durable(&self, leader: &Status) {
         let progress = leader.members.iter().find(|member| member.node == self.node);
+
         // The leader's match index may be that of a previous incarnation.
         let committed = configurations::latest_committed();
-        let is_current =
-            committed.member(self.node).is_some_and(|it| it.incarnation == self.incarnation());
+        let is_current = committed
+            .member(self.node)
+            .is_some_and(|listed| listed.incarnation == self.incarnation());
+
         if let Some(matched) = progress.and_then(|progress| progress.matched)
             && is_current
             && leader.commit >= committed.index
@@ -202,6 +214,7 @@ impl Member {
             }
             ProcessFault::Kill => record_down(self.node, "process killed"),
         }
+
         if self.is_in_memory() {
             count_event("members in memory that restarted");
             self.reset_identity();
@@ -307,12 +320,14 @@ impl Member {
             // The topology in a join configuration lists only this member.
             config.topology.members[0].key = Some(pair.public());
         }
+
         (config, Environment { disk: Arc::new(MemoryDisk::new()), ..self.state.env() })
     }
 
     /// Returns the settings and a copy of the database with which a copy of the disk is opened.
     pub(crate) fn copy_settings(&self) -> (Box<dyn Fn() -> Config>, Files) {
-        let (shared, node) = (Arc::clone(&self.state.shared), self.node);
+        let shared = Arc::clone(&self.state.shared);
+        let node = self.node;
         (Box::new(move || shared.config(node, Start::Join)), self.state.database.copy())
     }
 
@@ -376,6 +391,7 @@ impl Shared {
         if self.plan.settings.sealed == 0 {
             return Security::Insecure;
         }
+
         let ring = KeyRing::from_secret(self.secret.clone());
         Security::Sealed { pair: self.key_pairs[&node].clone(), ring }
     }
@@ -384,11 +400,13 @@ impl Shared {
     fn config(&self, node: u64, start: Start) -> Config {
         let settings = &self.plan.settings;
         let place = &self.plan.places[usize::try_from(node - 1).expect("small value")];
+
         // Founders know only each other. New and returning members know the whole topology.
         let topology = match start {
             Start::Bootstrap => &self.founding_topology,
             Start::Join => &self.topology,
         };
+
         let ticks = |value: u64| u32::try_from(value).expect("bounded by the settings");
         limits::lower_config(Config {
             // The plan gives the tick on the member's own skewed clock, but timers run in simulated
@@ -397,7 +415,11 @@ impl Shared {
             election_ticks: ticks(settings.election_ticks),
             heartbeat_ticks: ticks(settings.heartbeat_ticks),
             segment_bytes: settings.segment_bytes,
-            command_bytes_max: if self.plan.is_wide_area() { 1 << 16 } else { 1 << 9 },
+            command_bytes_max: if self.plan.is_wide_area() {
+                WIDE_AREA_COMMAND_BYTES_MAX
+            } else {
+                COMMAND_BYTES_MAX
+            },
             snapshot_entries: settings.snapshot_entries,
             snapshot_chunk_bytes: settings.snapshot_chunk_bytes,
             request_timeout: Duration::from_micros(settings.request_timeout),
@@ -414,9 +436,10 @@ impl MemberState {
 
     /// Creates the environment for a new process. An in-memory member gets a fresh, empty disk.
     pub(crate) fn env(&self) -> Environment {
-        if Random::new(self.shared.plan.settings.seed, 57).one_in(2) {
+        if Random::new(self.shared.plan.settings.seed, streams::ADVERSARIAL_DISKS).one_in(2) {
             self.host.disk().make_adversarial();
         }
+
         let env = match self.storage {
             StorageKind::Disk => self.host.env(),
             StorageKind::Memory => self.host.env_with_disk(Arc::new(MemoryDisk::new())),
@@ -431,6 +454,7 @@ impl MemberState {
         config.topology.members.retain(|member| member.id == self.node);
         config.topology.links.clear();
         self.use_new_key(&mut config);
+
         let own_island = config.topology.members[0].island.clone();
         config.topology.islands.retain(|island| island.name == own_island);
         config
@@ -442,9 +466,13 @@ impl MemberState {
             let open = |builder: NodeBuilder<Register>| builder.open(self.database.open());
             return self.open_with(env, open).await.map(AnyNode::Registers);
         }
+
         let bytes_max = store_bytes_max(self.shared.plan.settings.seed, self.node);
-        let open = |builder| {
-            bytes_max.into_iter().fold(builder, NodeBuilder::store_bytes_max).open(Store::default())
+        let open = |mut builder: NodeBuilder<Store>| {
+            if let Some(bytes_max) = bytes_max {
+                builder = builder.store_bytes_max(bytes_max);
+            }
+            builder.open(Store::default())
         };
         self.open_with(env, open).await.map(AnyNode::Store)
     }
@@ -467,20 +495,25 @@ impl MemberState {
                 config.topology.clone_from(topology);
             }
             vary_settings(&mut config, &shared.plan.settings, || env.entropy.draw());
+
             log_time::record_start(*node, Arc::clone(&env.clock), config.tick);
             if self.storage == StorageKind::Memory {
                 self.database.wipe();
             }
-            let is_automatic = Random::new(shared.plan.settings.seed, 42).one_in(3);
+
+            let is_automatic =
+                Random::new(shared.plan.settings.seed, streams::AUTOMATIC_UPGRADES).one_in(3);
             let builder = Node::builder(config).upgrade_automatically(is_automatic);
             let builder = builder.priority(shared.plan.priority(*node));
+
             // Like `--bootstrap-if-empty`: a wiped founder must not start a second history.
             let if_empty = *node <= shared.plan.founders()
-                && Random::new(shared.plan.settings.seed, 961).one_in(3);
+                && Random::new(shared.plan.settings.seed, streams::BOOTSTRAP_IF_EMPTY).one_in(3);
             let builder = builder.form_if_new(if_empty && start == Start::Join);
             let builder = builder.join_if_formed(if_empty);
             finish(builder.environment(env.clone()))
         };
+
         if !self.is_founder.load(Ordering::Relaxed) {
             return open(Start::Join).await;
         }
@@ -494,12 +527,15 @@ impl MemberState {
     /// Puts the machine's replacement key pair, if it has one, into a configuration.
     fn use_new_key(&self, config: &mut Config) {
         let new_pair = self.new_key_pair.lock().expect("lock is not poisoned").clone();
-        if let (Some(new_pair), Security::Sealed { pair, .. }) = (new_pair, &mut config.security) {
-            let own_entry =
-                config.topology.members.iter_mut().filter(|own_entry| own_entry.id == self.node);
-            own_entry.for_each(|own_entry| own_entry.key = Some(new_pair.public()));
-            *pair = new_pair;
+        let Some(new_pair) = new_pair else { return };
+        let Security::Sealed { pair, .. } = &mut config.security else { return };
+
+        for member in &mut config.topology.members {
+            if member.id == self.node {
+                member.key = Some(new_pair.public());
+            }
         }
+        *pair = new_pair;
     }
 }
 
@@ -508,21 +544,28 @@ impl MemberState {
 /// The election timeout only grows, because the plan's value is the shortest that suits the
 /// network.
 pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl FnOnce() -> u64) {
-    if settings.mode() != Mode::Within || !Random::new(settings.seed, 11).one_in(3) {
+    const EXTRA_SEGMENT_BYTES: [u64; 3] = [512, 1_024, 4_096];
+
+    if settings.mode() != Mode::Within
+        || !Random::new(settings.seed, streams::VARIES_SETTINGS).one_in(3)
+    {
         return;
     }
+
     count_event("starts with own settings");
-    let mut random = Random::new(seed(), 12);
+    let mut random = Random::new(seed(), streams::MEMBER_SETTINGS);
+
     // These are factors for the tick length and for the number of ticks per election timeout.
     let (tick, election_ticks) = random.pick(&[(1, 1), (1, 1), (2, 1), (1, 5)]);
     config.tick *= tick;
     config.election_ticks *= election_ticks;
     config.heartbeat_ticks =
         random.pick(&[config.heartbeat_ticks, config.heartbeat_ticks.div_ceil(2)]);
+
     config.idempotency_retention *= random.pick(&[1, 3]);
     config.command_bytes_max *= random.pick(&[1, 2]);
     config.waiting_bytes_max = config.waiting_bytes_max.max(config.command_bytes_max);
-    config.segment_bytes += random.pick(&[512, 1_024, 4_096]);
+    config.segment_bytes += random.pick(&EXTRA_SEGMENT_BYTES);
     config.snapshot_entries *= random.pick(&[1, 3]);
     config.snapshot_chunk_bytes *= random.pick(&[1, 3]);
 }

@@ -12,7 +12,7 @@ mod relays;
 
 use crate::common::random::Random;
 use crate::node_sim::context::findings::count_event;
-use crate::node_sim::plan::Quality;
+use crate::node_sim::plan::{Quality, streams};
 use holm_runtime::topology::Topology;
 use holm_runtime::{Accept, BoxFuture, Listener, Network, RelayedFrame, Stream};
 pub(crate) use pipe::ConnectionFailure;
@@ -30,6 +30,11 @@ use tokio::time::{Instant, sleep};
 
 /// The interval at which a connection attempt without a response is repeated, like a TCP SYN.
 const SYN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The buffer of the streams that need a flush.
+const WRITE_BUFFER_BYTES: usize = 256;
+/// The factor by which the latency of a slow write is higher.
+const SLOW_WRITE_FACTOR: u64 = 10;
 
 /// The network between all members.
 #[derive(Clone)]
@@ -74,14 +79,15 @@ impl Net {
     pub(crate) fn new(
         topology: &Topology,
         quality: impl Fn(u64, u64) -> Quality,
-        (links, faults): (LinkSecurity, RelayFaults),
+        security: LinkSecurity,
+        faults: RelayFaults,
         seed: u64,
     ) -> Self {
         let ids = || topology.members.iter().map(|member| member.id);
         let pairs = ids().flat_map(|from| ids().map(move |to| (from, to)));
         let qualities = pairs.map(|(from, to)| ((from, to), Link::new(quality(from, to))));
         let state = NetworkState {
-            random: Random::new(seed, 1),
+            random: Random::new(seed, streams::NETWORK),
             hosts: topology.members.iter().map(|member| (member.id, Host::new())).collect(),
             links: qualities.collect(),
             connections: BTreeMap::new(),
@@ -89,8 +95,10 @@ impl Net {
             lookup_time: Duration::ZERO,
             is_adversarial: false,
         };
-        let relays = Relays::new(links, faults, Random::new(seed, 2));
-        let (topology, state) = (topology.clone(), Mutex::new(state));
+
+        let relays = Relays::new(security, faults, Random::new(seed, streams::RELAY_FAULTS));
+        let topology = topology.clone();
+        let state = Mutex::new(state);
         Self(Arc::new(Inner { topology, state, relays }))
     }
 
@@ -130,6 +138,7 @@ impl Net {
             count_event("slow name lookups");
             sleep(lookup_time).await;
         }
+
         let Some(to) = self.host_at(address) else {
             return Err(Error::new(ErrorKind::NotFound, format!("no host at {address}")));
         };
@@ -137,6 +146,7 @@ impl Net {
             // Like a firewall that drops packets, never respond to the dialler.
             pending::<()>().await;
         }
+
         loop {
             sleep(self.latency(from, to)).await;
             if self.state().can_respond(from, to) {
@@ -148,6 +158,7 @@ impl Net {
             count_event("connection attempts that nobody answered");
             sleep(SYN_RETRY_INTERVAL).await;
         }
+
         let result = self.connect(from, to);
         sleep(self.latency(to, from)).await;
         result
@@ -161,11 +172,15 @@ impl Net {
         let Some(boot) = state.hosts[&to].listening() else {
             return Err(ErrorKind::ConnectionRefused.into());
         };
+
         let connection_id = state.next_connection_id;
         state.next_connection_id += 1;
         let boots = [state.hosts[&from].boot, boot];
         state.connections.insert(connection_id, Connection::new([from, to], boots, Instant::now()));
-        let buffer_bytes = if state.deviates(4) { 256 } else { 0 };
+
+        // A buffered stream delivers small writes only when the node flushes them.
+        let buffer_bytes = if state.deviates(4) { WRITE_BUFFER_BYTES } else { 0 };
+
         // End 0 of a connection is the dialler, and end 1 the listener.
         let make_stream = |side, peer: u64| {
             let (reader, writer) = split_end(self.clone(), connection_id, side);
@@ -213,7 +228,9 @@ impl Network for Port {
             Some(self.host),
             "a member listens on its own address"
         );
-        let (net, host) = (self.net.clone(), self.host);
+
+        let net = self.net.clone();
+        let host = self.host;
         let result = net.state().hosts.get_mut(&host).expect("the host is a member").listen();
         Box::pin(async move {
             let boot = result?;
@@ -231,6 +248,8 @@ impl Network for Port {
 impl Accept for MemberListener {
     /// Waits for the next connection in the host's backlog.
     fn accept(&mut self) -> BoxFuture<'_, Stream> {
+        const ACCEPTS_PER_FAILURE: u64 = 200;
+
         let accept = poll_fn(|context| {
             let mut state = self.net.state();
             match state.hosts.get_mut(&self.host).expect("the host is a member").accept(context) {
@@ -238,7 +257,8 @@ impl Accept for MemberListener {
                 None => Poll::Pending,
             }
         });
-        if self.net.state().deviates(200) {
+
+        if self.net.state().deviates(ACCEPTS_PER_FAILURE) {
             return Box::pin(async { Err(ErrorKind::ConnectionAborted.into()) });
         }
         Box::pin(accept)
@@ -305,7 +325,9 @@ impl Host {
     fn enqueue(&mut self, stream: Stream) {
         if let Some(backlog) = &mut self.listening {
             backlog.waiting.push_back(stream);
-            backlog.waker.take().into_iter().for_each(Waker::wake);
+            if let Some(waker) = backlog.waker.take() {
+                waker.wake();
+            }
         }
     }
 
@@ -339,9 +361,9 @@ impl Host {
 }
 
 impl NetworkState {
-    /// Returns true once in `count` calls on an adversarial network.
-    const fn deviates(&mut self, count: u64) -> bool {
-        self.is_adversarial && self.random.one_in(count)
+    /// Returns true once in `one_in` calls on an adversarial network.
+    const fn deviates(&mut self, one_in: u64) -> bool {
+        self.is_adversarial && self.random.one_in(one_in)
     }
 
     /// Returns whether a connection attempt gets any response: the target is on, and neither
@@ -360,10 +382,12 @@ impl Net {
             Power::On => state.close_all(host, Instant::now()),
             Power::Off => state.abandon_all(host),
         }
+
         let waiting = state.hosts.get_mut(&host).expect("the host is a member").end_process(power);
         // Dropping the unaccepted streams takes the lock, so release the lock first.
         drop(state);
         drop(waiting);
+
         self.0.relays.forget(host);
     }
 
@@ -376,6 +400,8 @@ impl Net {
 /// The initial retransmission timeout for a lost packet. As in TCP, it doubles with each further
 /// loss.
 const RETRANSMIT: Duration = Duration::from_millis(200);
+/// A packet whose retransmissions have taken this long is not lost again.
+const LOSS_DELAY_LIMIT: Duration = RETRANSMIT.saturating_mul(8);
 /// The maximum delay between the end of a cut and TCP's next retransmission.
 const MAX_RETRANSMIT_DELAY_MS: u64 = 2_000;
 
@@ -402,14 +428,17 @@ impl Link {
         let Quality { latency, jitter, slow, lost, .. } = self.quality;
         let mut micros = latency + random.below(jitter + 1);
         if random.happens(slow) {
-            micros *= 10;
+            micros *= SLOW_WRITE_FACTOR;
         }
-        let (mut backoff, mut delay) = (RETRANSMIT, Duration::ZERO);
-        while random.happens(lost) && delay < 8 * RETRANSMIT {
+
+        let mut backoff = RETRANSMIT;
+        let mut delay = Duration::ZERO;
+        while random.happens(lost) && delay < LOSS_DELAY_LIMIT {
             count_event("packets lost and sent again");
             delay += backoff;
             backoff *= 2;
         }
+
         Duration::from_micros(micros) + delay
     }
 
@@ -448,8 +477,10 @@ impl Net {
             return;
         }
         let Some(since) = link.cut_since.take() else { return };
+
         // Like TCP's backoff, the delay grows with the length of the cut, up to a limit.
-        let (now, max_delay) = (Instant::now(), Duration::from_millis(MAX_RETRANSMIT_DELAY_MS));
+        let now = Instant::now();
+        let max_delay = Duration::from_millis(MAX_RETRANSMIT_DELAY_MS);
         let max_delay_micros = u64::try_from((now - since).min(max_delay).as_micros()).unwrap_or(0);
         let time = now + Duration::from_micros(state.random.below(max_delay_micros + 1));
         state.delay(from, to, time);
@@ -474,7 +505,9 @@ impl Net {
 
     /// Returns whether a link corrupts bytes, which ends its connections again and again.
     pub(crate) fn is_garbling(&self, one: u64, other: u64) -> bool {
-        [(one, other), (other, one)].iter().any(|it| self.state().links[it].quality.garbled > 0)
+        [(one, other), (other, one)]
+            .iter()
+            .any(|direction| self.state().links[direction].quality.garbled > 0)
     }
 
     /// Sets the quality of one direction, and returns the previous quality.
@@ -528,9 +561,10 @@ mod tests {
     /// Runs a test on a network of three members that may all dial each other.
     fn with_network<F: Future<Output = ()>>(test: impl FnOnce(Net) -> F) {
         let topology = topology(Shape::OneIsland);
-        let faults = (LinkSecurity::Insecure, RelayFaults::default());
-        Runtime::with_seed_and_config(1, madsim::Config::default())
-            .block_on(async { test(Net::new(&topology, |_, _| GOOD, faults, 1)).await });
+        let faults = RelayFaults::default();
+        Runtime::with_seed_and_config(1, madsim::Config::default()).block_on(async {
+            test(Net::new(&topology, |_, _| GOOD, LinkSecurity::Insecure, faults, 1)).await
+        });
     }
 
     /// Connects member 1, which dials, to member 2. Returns both ends, and the listener of member
@@ -682,8 +716,8 @@ mod tests {
         let topology = topology(Shape::Chain);
         assert!(!topology.may_dial(1, 3));
         Runtime::with_seed_and_config(1, madsim::Config::default()).block_on(async {
-            let faults = (LinkSecurity::Insecure, RelayFaults::default());
-            let net = Net::new(&topology, |_, _| GOOD, faults, 1);
+            let faults = RelayFaults::default();
+            let net = Net::new(&topology, |_, _| GOOD, LinkSecurity::Insecure, faults, 1);
             let _listener = net.port(3).listen(&address(3)).await.expect("the address is free");
             let port = net.port(1);
             let dial = tokio::time::timeout(Duration::from_secs(60), port.dial(&address(3))).await;

@@ -22,6 +22,7 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, configurations};
 use crate::node_sim::plan::step::StateFault;
+use crate::node_sim::plan::streams;
 use holm_raft_core::EntryId;
 use holm_runtime::cluster::error::{LOST_DATA, TICKET_REFUSALS};
 use holm_runtime::join::{JoinError, JoinTicket, join};
@@ -30,9 +31,15 @@ use holm_runtime::store::{Command, Store};
 use holm_runtime::{Environment, OpenError, Role, Status, Stop};
 use holm_state::durable::receipts::{Ledger, Owner};
 use holm_wal::{CommitHint, Options, Snapshots, Wal};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+
+/// The number of times that a run may start the wrong state machine.
+const OTHER_PROGRAM_STARTS_MAX: u64 = 4;
+/// The time for which the wrong state machine tries to write.
+const OTHER_PROGRAM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Joins the cluster if necessary, and runs the member's node until it stops.
 pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
@@ -40,12 +47,14 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
     if !state.is_founder.load(Ordering::Relaxed) && now() == 0 {
         return Exit::StayOff;
     }
+
     if state.incarnation.load(Ordering::Relaxed) != 0
         && state.storage == StorageKind::Disk
         && state.count_restart_states().is_err()
     {
         count_event("restart: corrupt log");
     }
+
     let env = state.env();
     if !try_join(&state, &env).await {
         return state.restart_later();
@@ -53,17 +62,21 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
     if let Some(exit) = state.start_by_mistake(&env).await {
         return exit;
     }
+
     // A new database that can't be compared is fetched, and so is one whose image is corrupt.
-    if uses_databases() && (now() > 0 && state.database.contents().1.is_empty() || may_be_corrupt())
+    if uses_databases()
+        && (now() > 0 && state.database.contents().receipts.is_empty() || may_be_corrupt())
     {
-        StateFaults::with(|it| it.causes.insert((state.node, StateFault::LoseDatabase)));
+        StateFaults::with(|faults| faults.causes.insert((state.node, StateFault::LoseDatabase)));
     }
+
     let Ok(node) = state.open(env).await.inspect_err(|error| state.check_open_error(error)) else {
         return state.restart_later();
     };
     let status = node.status().borrow().clone();
     state.check_start(&status);
     state.incarnation.store(status.incarnation.0, Ordering::Relaxed);
+
     let stop = with_node!(node, inner => state.host.publish(node.clone(), inner.stopped()).await);
     record_down(state.node, &format!("stopped: {stop}"));
     // The process has ended, so its pending disk jobs end too.
@@ -87,41 +100,60 @@ pub(crate) const DURABLE: &str = "durability of acknowledgements";
 
 impl MemberState {
     fn restart_later(&self) -> Exit {
-        Exit::RestartAfter(Duration::from_millis(self.host.random().between(50, 500)))
+        const DELAY_MS: RangeInclusive<u64> = 50..=500;
+
+        Exit::RestartAfter(Duration::from_millis(self.host.random().in_range(DELAY_MS)))
     }
 
     /// Makes an operator's mistakes at some starts of one member: puts data into a new database, or
     /// runs the built-in store instead of the registers. Returns the exit of that program.
     async fn start_by_mistake(&self, env: &Environment) -> Option<Exit> {
         let settings = &self.plan().settings;
-        let random = &mut Random::new(settings.seed, 81);
+        let random = &mut Random::new(settings.seed, streams::OPERATOR_MISTAKES);
         let is_chosen = random.between(1, settings.members) == self.node && !is_witness(self.node);
         let is_possible =
             settings.mode() == Mode::Within && self.storage == StorageKind::Disk && !uses_store();
         if !is_chosen || !is_possible || self.host.random().one_in(2) {
             return None;
         }
-        if !random.one_in(4) {
-            if uses_databases()
-                // Each refusal costs a restart, and the recovery after the faults has a deadline.
-                && event_count("databases refused") < if self.plan().is_wide_area() { 1 } else { 2 }
-                && self.database.contents().1.is_empty()
-                && !database::has_file(&self.host.disk(), "database-loading")
-            {
-                self.database.populate(self.host.disk());
-            }
-            return None;
+
+        if random.one_in(4) {
+            return self.run_another_program(env).await;
         }
+        self.populate_new_database();
+        None
+    }
+
+    /// Puts data that no log explains into the database, if it is new. The node must refuse it.
+    fn populate_new_database(&self) {
+        // Each refusal costs a restart, and the recovery after the faults has a deadline.
+        let refusals_max = if self.plan().is_wide_area() { 1 } else { 2 };
+
+        if uses_databases()
+            && event_count("databases refused") < refusals_max
+            && self.database.contents().receipts.is_empty()
+            && !database::has_file(&self.host.disk(), "database-loading")
+        {
+            self.database.populate(self.host.disk());
+        }
+    }
+
+    /// Runs the built-in store on the storage of the registers, and checks that it can't write.
+    /// Returns `None` if the store did not start.
+    async fn run_another_program(&self, env: &Environment) -> Option<Exit> {
         // Each start takes seconds, and formation and recovery have deadlines.
-        if event_count("starts of another program") >= 4 {
+        if event_count("starts of another program") >= OTHER_PROGRAM_STARTS_MAX {
             return None;
         }
         count_event("starts of another program");
-        let node = self.open_with(env.clone(), |it| it.open(Store::default())).await.ok()?;
+
+        let node =
+            self.open_with(env.clone(), |builder| builder.open(Store::default())).await.ok()?;
         let proposal = node.propose(Command::Add { name: "sum".into(), by: 1 });
-        if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(2), proposal).await {
+        if let Ok(Ok(_)) = tokio::time::timeout(OTHER_PROGRAM_TIMEOUT, proposal).await {
             report!("another program can't write", "member {} writes to the store", self.node);
         }
+
         record_down(self.node, &format!("stopped: {}", node.shutdown().await));
         self.host.disk().kill();
         Some(self.restart_later())
@@ -129,8 +161,8 @@ impl MemberState {
 
     /// Moves the database aside if `reason` rightly refuses its data. Returns whether it did.
     fn discard_refused_database(&self, reason: &str) -> bool {
-        let is_refused =
-            reason.contains("log does not explain") && self.database.contents().0.is_unexplained();
+        let is_refused = reason.contains("log does not explain")
+            && self.database.contents().register.is_unexplained();
         if is_refused {
             count_event("databases refused");
             self.database.wipe();
@@ -140,31 +172,37 @@ impl MemberState {
 
     /// Counts the states of the files before a start. Fails if the log is corrupt.
     fn count_restart_states(&self) -> Result<(), holm_wal::Error> {
+        // Opening a log may write to it, so read a copy.
         let disk = self.host.disk().duplicate().attach();
         let names = &disk.list().unwrap_or_default();
         let options = Options { segment_bytes: Options::SEGMENT_BYTES_MIN };
         let (wal, log) = &Wal::open(Arc::clone(&disk), options)?;
         let hint = &CommitHint::for_wal(wal)?;
         let (snapshots, newest, partial) = &Snapshots::open_checked(disk)?;
-        let (snapshot, partial) =
-            (newest.as_ref().map_or(EntryId::ZERO, |it| it.meta.last), partial.as_ref());
+        let snapshot = newest.as_ref().map_or(EntryId::ZERO, |snapshot| snapshot.meta.last);
+        let partial = partial.as_ref();
+
         let mut ledger = Ledger::new(Owner::new(CLUSTER_NAME, log.identity.member));
         let has_database = uses_databases()
             && !uses_store()
             && !is_witness(self.node)
-            && ledger.resume(self.database.contents().1.values().cloned().collect()).is_ok();
+            && ledger.resume(self.database.contents().receipts.values().cloned().collect()).is_ok();
         let database = has_database.then_some(ledger.stored.index.0);
-        Found { names, wal, log, hint, snapshots, snapshot, partial, database }
-            .states()
-            .for_each(count_event);
+
+        let found = Found { names, wal, log, hint, snapshots, snapshot, partial, database };
+        for state in found.states() {
+            count_event(state);
+        }
         Ok(())
     }
 
     /// Checks that a start has recovered everything that the member had acknowledged (Raft paper,
     /// figure 2), unless the member is repairing a corrupt log.
     fn check_start(&self, status: &Status) {
-        let (node, last, durable) =
-            (self.node, status.last, self.durable_index.load(Ordering::Relaxed));
+        let node = self.node;
+        let last = status.last;
+        let durable = self.durable_index.load(Ordering::Relaxed);
+
         if status.role() == Role::Repairing {
             count_event("starts with a log to repair");
             ensure(may_be_corrupt(), DURABLE, || {
@@ -173,6 +211,7 @@ impl MemberState {
         } else if last < durable {
             report!(DURABLE, "member {node} acknowledged {durable}, but its log ends at {last}");
         }
+
         match self.storage {
             StorageKind::Disk => committed_log::check_disk(status, &self.host.disk()),
             StorageKind::Memory => configurations::record_start(node, status.incarnation.0),
@@ -221,6 +260,7 @@ impl MemberState {
             || is_set(&self.has_disk_errors)
             || is_set(&self.is_suspect)
             || Excuse::StartNeedsSpace.applies_if(is_disk_full && action_count("fill") > 0);
+
         if !is_expected && !error.to_string().contains(database::CRASH) {
             report!(NAME, "member {} can't be started: {error}", self.node);
         }
@@ -245,12 +285,14 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) async fn try_join(state: &MemberState, env: &Environment) -> bool {
     let invitation = state.invitation.lock().expect("lock is not poisoned").clone();
     let Some(Invitation { ticket, addresses, issued_at_index }) = invitation else { return true };
+
     let mut config = state.join_config();
     let result = join(&mut config, env, &ticket, &addresses, JOIN_TIMEOUT).await;
     trace_note(|| match &result {
         Ok(()) => format!("member {} was admitted", state.node),
         Err(reason) => format!("member {} was not admitted: {reason}", state.node),
     });
+
     let [_, _, used] = TICKET_REFUSALS;
     match result {
         Ok(()) => {

@@ -15,6 +15,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
+/// One in this many entries is declared as blocking, whatever it does.
+const BLOCKING_PERIOD_ENTRIES: u64 = 5;
+
 /// A map of integer registers that checks state machine safety, exactly-once execution, fencing and
 /// expiry as it applies commands.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -99,12 +103,12 @@ impl RunState for Hashes {}
 
 impl Command {
     /// Returns a command without padding.
-    pub(crate) const fn new((client, number): CommandId, register: u64, change: Change) -> Self {
+    pub(crate) const fn new(client: u64, number: u64, register: u64, change: Change) -> Self {
         Self { client, number, register, change, padding: Vec::new() }
     }
 
     pub(crate) const fn id(&self) -> CommandId {
-        (self.client, self.number)
+        CommandId { client: self.client, number: self.number }
     }
 
     pub(crate) fn was_retried_late(&self) -> bool {
@@ -131,8 +135,9 @@ impl Register {
         self.commands.contains_key(&(client, number))
     }
 
+    /// Checks that the state has all commands of each batch, or none.
     pub(super) fn check_batches(&self) {
-        outcomes::check_batches(|id| self.commands.contains_key(&id));
+        outcomes::check_batches(|id| self.has_applied(id.client, id.number));
     }
 
     /// Returns the table of each client's latest command, without the expired entries.
@@ -144,12 +149,42 @@ impl Register {
         self.version
     }
 
+    /// Changes the command's register. Returns the reply, and the operand that enters the hash.
+    fn write(&mut self, command: &Command) -> (u64, u64) {
+        let value = self.values.entry(command.register).or_default();
+        match command.change {
+            Change::Put(new) | Change::Mark(new) => (std::mem::replace(value, new), new),
+            // A fenced write stores its fencing token, so the register holds the highest token so
+            // far.
+            Change::Fenced(token) if token < *value => {
+                report!(
+                    "stale fencing tokens are rejected",
+                    "client {} writes with token {token} after token {value}",
+                    command.client
+                );
+                (0, token)
+            }
+            Change::Fenced(token) => (std::mem::replace(value, token), token),
+            Change::Versioned(needed) => {
+                if needed > self.version {
+                    report!(VERSIONS, "version {} applies a command of {needed}", self.version);
+                }
+                (std::mem::replace(value, needed.into()), needed.into())
+            }
+            Change::Add(increment) => {
+                *value = value.wrapping_add(increment);
+                (*value, increment)
+            }
+        }
+    }
+
     /// Puts a command into the table `latest`, and returns the table's new revision.
     fn record_latest(&mut self, command: &Command) -> u64 {
         let (first, count) = match command.change {
             Change::Mark(first) => (first, MARKED_KEYS),
             _ => (command.client, 1),
         };
+
         for key in (0..count).map(|offset| first.wrapping_add(offset)) {
             self.latest.insert(key, (command.number, self.now));
             self.latest.expire_at(&key, self.now + LATEST_TTL);
@@ -159,7 +194,7 @@ impl Register {
 
     /// Mixes a value into the hash, using a variant of FNV-1a on 64-bit words.
     const fn mix(&mut self, part: u64) {
-        self.hash = (self.hash ^ part).wrapping_mul(0x0100_0000_01b3).rotate_left(17);
+        self.hash = (self.hash ^ part).wrapping_mul(FNV_PRIME).rotate_left(17);
     }
 
     /// The number of applied commands.
@@ -193,42 +228,23 @@ impl StateMachine for Register {
     /// applied or if its fencing token is outdated.
     fn apply(&mut self, command: Command) -> u64 {
         if let Some((applied_at, reply)) = self.commands.get(&(command.client, command.number)) {
+            // Holm recognizes a retry only for as long as it retains the idempotency key.
             if Excuse::RetentionOver.applies_if(self.now >= *applied_at + limits::retention()) {
                 outcomes::record_late_retry(command.id());
                 let applied = Applied { reply: *reply, index: self.index };
                 outcomes::record_applied(command.id(), applied);
                 return *reply;
             }
+
             let Command { client, number, .. } = command;
             report!("exactly once", "command {number} of client {client} is applied again");
         }
-        let value = self.values.entry(command.register).or_default();
-        let (reply, operand) = match command.change {
-            Change::Put(new) | Change::Mark(new) => (std::mem::replace(value, new), new),
-            // A fenced write stores its fencing token, so the register holds the highest token so
-            // far.
-            Change::Fenced(token) if token < *value => {
-                report!(
-                    "stale fencing tokens are rejected",
-                    "client {} writes with token {token} after token {value}",
-                    command.client
-                );
-                (0, token)
-            }
-            Change::Fenced(token) => (std::mem::replace(value, token), token),
-            Change::Versioned(needed) => {
-                if needed > self.version {
-                    report!(VERSIONS, "version {} applies a command of {needed}", self.version);
-                }
-                (std::mem::replace(value, needed.into()), needed.into())
-            }
-            Change::Add(increment) => {
-                *value = value.wrapping_add(increment);
-                (*value, increment)
-            }
-        };
+
+        let (reply, operand) = self.write(&command);
+
         // Record the client's latest command with a TTL, which exercises expiry and watches.
         let revision = self.record_latest(&command);
+
         // Hashing the revision detects replicas that expire keys at different log entries.
         for part in [command.client, command.number, command.register, operand, revision] {
             self.mix(part);
@@ -236,6 +252,7 @@ impl StateMachine for Register {
         self.mix(self.version.into());
         self.applied += 1;
         self.check_hash();
+
         self.commands.insert((command.client, command.number), (self.now, reply));
         outcomes::record_applied(command.id(), Applied { reply, index: self.index });
         reply
@@ -245,7 +262,7 @@ impl StateMachine for Register {
     /// that inline and blocking apply alternate.
     fn may_block(&self, position: Position) -> bool {
         self.connection.is_some()
-            || position.index.0.is_multiple_of(5)
+            || position.index.0.is_multiple_of(BLOCKING_PERIOD_ENTRIES)
             || self.due().is_some_and(|due| due <= position.time)
     }
 
@@ -277,12 +294,16 @@ impl StateMachine for Register {
     /// within their TTL remain.
     fn advance(&mut self, position: Position) {
         self.check_batches();
+
         let is_live = |row: &holm_runtime::TableEntry<'_, u64, Latest>| {
             row.value.is_some_and(|(_, applied_at)| position.time < *applied_at + LATEST_TTL)
         };
         let live_count = self.latest.iter().filter(is_live).count();
-        (self.now, self.index) = (position.time, position.index);
+
+        self.now = position.time;
+        self.index = position.index;
         self.latest.expire(position.time);
+
         if self.latest.len() != live_count {
             report!(
                 "nothing expires early or late",

@@ -4,14 +4,25 @@
 use super::Actions;
 use crate::common::random::Random;
 use crate::node_sim::action::{Action, Class};
-use crate::node_sim::plan::Plan;
 use crate::node_sim::plan::step::{Call, CallKind, Step};
 use crate::node_sim::plan::wide_area::REGISTER_CLIENTS;
+use crate::node_sim::plan::{Plan, streams};
+use std::ops::RangeInclusive;
 
 /// One in this many plans runs the store.
 const STORE_SHARE: u64 = 4;
 /// The first client number that no other workload or scenario uses.
 const FIRST_CLIENT: u64 = 100;
+
+/// The number of ways to propose a batch, among which a call's `key` selects.
+const BATCH_APIS: u64 = 5;
+const BATCH_SIZES: [u64; 5] = [0, 1, 2, 3, 9];
+/// The longest time by which a call precedes the fault that it accompanies.
+const HEAD_START_MICROS_MAX: u64 = 5_000;
+/// The time between the start of a session and its revocation.
+const SESSION_AGE_MICROS: u64 = 100_000;
+/// The times after a restart at which a revoked token is presented.
+const AFTER_RESTART_MICROS: [u64; 3] = [2_000, 10_000, 30_000];
 
 struct Generator {
     random: Random,
@@ -25,12 +36,13 @@ impl Plan {
     /// Adds calls, and turns some or all of the register requests into calls.
     pub(super) fn add_calls(&mut self) {
         let mut generator = Generator {
-            random: Random::new(self.settings.seed, 60),
+            random: Random::new(self.settings.seed, streams::CALLS),
             members: self.settings.members,
             faults_end: self.settings.faults_end,
             last_client: FIRST_CLIENT,
             added: Actions::new(),
         };
+
         // The closing scenario of a wide-area plan needs registers.
         let uses_store = generator.random.one_in(STORE_SHARE) && !self.is_wide_area();
         if uses_store {
@@ -40,11 +52,13 @@ impl Plan {
             generator.use_other_calls(self);
             generator.revoke_before_power_cuts(self);
         }
+
         if generator.random.one_in(3) {
             generator.repeat(CallKind::ShutDown, 3, |_| (0, 0));
         }
         if !uses_store && generator.random.one_in(3) {
-            let arguments = |random: &mut Random| (random.below(5), random.pick(&[0, 1, 2, 3, 9]));
+            let arguments =
+                |random: &mut Random| (random.below(BATCH_APIS), random.pick(&BATCH_SIZES));
             generator.repeat(CallKind::ProposeBatch, 8, arguments);
             generator.accompany_faults(self, |random| {
                 let (variant, count) = arguments(random);
@@ -54,6 +68,7 @@ impl Plan {
         if !uses_store && generator.random.one_in(2) {
             generator.accompany_faults(self, |_| (CallKind::ProposeOverloaded, 0, 4));
         }
+
         self.happenings.extend(generator.added);
     }
 }
@@ -89,18 +104,21 @@ impl Generator {
     ) {
         let is_disruptive =
             |action: &Action| !matches!(action.class(), Class::Client | Class::Clock);
+
         for (time, fault) in plan.happenings.iter().filter(|(_, action)| is_disruptive(action)) {
             // Requests are retried every 20 ms while there is no leader, which on long links is for
             // many seconds. An outage has several faults at once.
             if (plan.is_wide_area() || fault.persistence().is_some()) && !self.random.one_in(5) {
                 continue;
             }
+
             let time = match fault.duration().filter(|_| self.random.one_in(3)) {
                 Some(duration) => time + self.random.below(duration),
-                None => time.saturating_sub(self.random.below(5_000)),
+                None => time.saturating_sub(self.random.below(HEAD_START_MICROS_MAX)),
             };
             let affected = ["member", "to", "a"].into_iter().find_map(|key| fault.field(key));
             let at = affected.unwrap_or_else(|| self.random.between(1, self.members));
+
             let (kind, key, value) = request(&mut self.random);
             let call = Call { kind, client: self.new_client(), key, value, at };
             self.added.push((time, Step::Call(call).encode()));
@@ -113,6 +131,7 @@ impl Generator {
         if self.random.one_in(3) {
             return;
         }
+
         for (_, action) in &mut plan.happenings {
             if let Action::Put { client, key, value, at } = *action
                 && self.random.one_in(2)
@@ -121,8 +140,10 @@ impl Generator {
                     Step::Call(Call { kind: CallKind::Propose, client, key, value, at }).encode();
             }
         }
+
         self.accompany_faults(plan, |random| {
-            let (count, millis) = (random.between(2, 6), random.pick(&[1, 3, 10, 100]));
+            let count = random.between(2, 6);
+            let millis = random.pick(&[1, 3, 10, 100]);
             match random.below(6) {
                 0 => (CallKind::ProposeAndDrop, millis, count),
                 1 => (CallKind::Pipeline, millis, count),
@@ -144,6 +165,7 @@ impl Generator {
             (Withdraw, 4),
             (RevokeKey, 3),
         ];
+
         for (kind, count_max) in kinds {
             if self.random.one_in(3) && !(kind == RevokeKey && plan.uses_session_tokens()) {
                 self.repeat(kind, count_max, |random| {
@@ -157,13 +179,23 @@ impl Generator {
     /// In plans with session tokens, revokes a session just before each power cut, and presents the
     /// token to the restarted member, which may not know yet that the revocation was committed.
     fn revoke_before_power_cuts(&mut self, plan: &Plan) {
-        for (time, action) in plan.happenings.iter().filter(|_| plan.uses_session_tokens()) {
+        const BEFORE_POWER_CUT_MICROS: RangeInclusive<u64> = 20_000..=150_000;
+
+        if !plan.uses_session_tokens() {
+            return;
+        }
+
+        for (time, action) in &plan.happenings {
             let Action::PowerCut { member: at, lasting } = *action else { continue };
             let client = self.new_client();
-            let revocation = time.saturating_sub(self.random.between(20_000, 150_000));
-            self.added.push((revocation.saturating_sub(100_000), Action::Browse { client, at }));
+            let revocation = time.saturating_sub(self.random.in_range(BEFORE_POWER_CUT_MICROS));
+            self.added.push((
+                revocation.saturating_sub(SESSION_AGE_MICROS),
+                Action::Browse { client, at },
+            ));
             self.added.push((revocation, Action::LogOut { client, at }));
-            for delay in [2_000, 10_000, 30_000] {
+
+            for delay in AFTER_RESTART_MICROS {
                 self.added.push((time + lasting + delay, Action::Browse { client, at }));
             }
         }
@@ -172,6 +204,8 @@ impl Generator {
     /// Turns the register requests into requests to the store, removes the other requests except
     /// backups, and adds readers that list and watch keys.
     fn use_store(&mut self, plan: &mut Plan) {
+        const REQUEST_SEEDS: u64 = 1_000_000;
+
         use CallKind::{
             StoreAdd, StoreDelete, StoreDeletePrefix, StoreFenced, StoreFill, StorePut,
             StorePutTtl, StoreRead, StoreRenew, StoreTransact,
@@ -188,17 +222,21 @@ impl Generator {
             (StoreFenced, 1),
             (StoreRead, 4),
         ];
+
         // Swarm testing: a plan omits some kinds, and favours others.
         let mut kinds = vec![StorePut, StoreRead];
         for (kind, weight) in weights {
             kinds.extend(std::iter::repeat_n(kind, weight * self.random.pick(&[0, 1, 1, 1, 2])));
         }
+
         let key_count = self.random.pick(&[8, 24, 60, 200]);
-        let arguments = |random: &mut Random| (random.below(key_count), random.below(1_000_000));
+        let arguments =
+            |random: &mut Random| (random.below(key_count), random.below(REQUEST_SEEDS));
         let request = |random: &mut Random| {
             let (key, value) = arguments(random);
             (random.pick(&kinds), key, value)
         };
+
         plan.happenings.retain_mut(|(_, action)| {
             match (action.field("client"), action.field("at")) {
                 (Some(client @ ..=REGISTER_CLIENTS), Some(at)) => {
@@ -210,6 +248,7 @@ impl Generator {
                 (None, _) => true,
             }
         });
+
         self.accompany_faults(plan, request);
         self.repeat(CallKind::StoreList, 12, arguments);
         for _ in 0..2 {

@@ -6,6 +6,7 @@
 use super::model::Model;
 use super::write::Write;
 use crate::common::random::Random;
+use crate::node_sim::checkers::witness::PADDING_BYTE;
 use crate::node_sim::plan::step::{Call, CallKind};
 use bytes::Bytes;
 use holm_runtime::store::page::KeyFilter;
@@ -46,12 +47,18 @@ const PREFIXES: [&str; 12] =
 /// The number of keys that `store-fill` writes.
 const FILL_KEYS: u64 = 32;
 
+/// `store-fill` skips the keys of this length or more.
+const FILL_KEY_BYTES_LIMIT: usize = 100;
+/// The lengths of values. A repeated length is drawn more often.
+const VALUE_BYTES: [usize; 8] = [0, 3, 3, 3, 3, 20, 20, 130];
+
 /// Returns the key with this number.
 pub(super) fn key(number: u64) -> String {
     let number = usize::try_from(number).expect("a call's key has 32 bits");
     let Some(number) = number.checked_sub(EDGE_KEYS.len()) else {
         return EDGE_KEYS[number].to_owned();
     };
+
     match LONG_KEY_BYTES.get(number) {
         Some(length) => format!("k/{}", "x".repeat(length - 2)),
         None => format!("{}{:x}", GROUPS[number % GROUPS.len()], number / GROUPS.len()),
@@ -81,10 +88,12 @@ pub(super) fn write(call: Call, model: &Model, random: &mut Random) -> Write {
     let condition = |key: &str, random: &mut Random| {
         random.one_in(2).then(|| expected_revision(model, key, random))
     };
+
     let mut transaction = Transaction::default();
     match call.kind {
         CallKind::StorePut => {
-            let (value, expect) = (value(call, random), condition(&own_key, random));
+            let value = value(call, random);
+            let expect = condition(&own_key, random);
             return Write::Command(Command::Put { key: own_key, value, expect });
         }
         CallKind::StoreDelete => {
@@ -115,7 +124,9 @@ pub(super) fn write(call: Call, model: &Model, random: &mut Random) -> Write {
         CallKind::StoreFill => {
             // Keys with one TTL expire at the same entry.
             let ttl_ms = random.one_in(3).then(|| ttl(random));
-            let names = (call.key..call.key + FILL_KEYS).map(key).filter(|key| key.len() < 100);
+            let names = (call.key..call.key + FILL_KEYS)
+                .map(key)
+                .filter(|key| key.len() < FILL_KEY_BYTES_LIMIT);
             let put = Put { value: Bytes::copy_from_slice(&call.value.to_le_bytes()[..1]), ttl_ms };
             transaction.change.put.extend(names.map(|key| (key, put.clone())));
         }
@@ -129,6 +140,7 @@ fn mixed_transaction(call: Call, model: &Model, random: &mut Random) -> Transact
     let mut transaction = Transaction::default();
     let expiring = expiring_key(model, random).unwrap_or_else(|| key(call.key + 1));
     let keys = [key(call.key), expiring, key(random.below(call.key + 4))];
+
     for key in keys {
         if random.one_in(4) {
             transaction.change.expect.insert(key.clone(), expected_revision(model, &key, random));
@@ -144,6 +156,7 @@ fn mixed_transaction(call: Call, model: &Model, random: &mut Random) -> Transact
             transaction.change.put.insert(key, Put { value: value(call, random), ttl_ms });
         }
     }
+
     for _ in 0..random.pick(&[0, 0, 0, 1, 2]) {
         transaction.delete_prefixes.insert(random.pick(&PREFIXES[1..]).to_owned());
     }
@@ -154,7 +167,7 @@ fn mixed_transaction(call: Call, model: &Model, random: &mut Random) -> Transact
 /// the witness's checker searches for.
 fn value(call: Call, random: &mut Random) -> Bytes {
     let mut value = call.value.to_le_bytes().to_vec();
-    value.resize(random.pick(&[0, 3, 3, 3, 3, 20, 20, 130]), 7);
+    value.resize(random.pick(&VALUE_BYTES), PADDING_BYTE);
     value.into()
 }
 
@@ -163,6 +176,7 @@ fn ttl(random: &mut Random) -> u64 {
     random.pick(&[0, 1, 20, 100, 100, 300, 300, 1_000, 1_000, 3_600_000, u64::MAX])
 }
 
+/// Draws the revision that a conditional write expects, which is mostly the key's current one.
 fn expected_revision(model: &Model, key: &str, random: &mut Random) -> u64 {
     let current = model.revision_of(key);
     random.pick(&[current, current, current, current, 0, current + 1, current.saturating_sub(1)])

@@ -9,6 +9,11 @@ use bytes::Bytes;
 use holm_runtime::store::{Command, Put, Renewal, Transaction};
 use std::collections::BTreeMap;
 
+/// The fixed share of each counter in the store's size.
+const COUNTER_OVERHEAD_BYTES: u64 = 80;
+/// The fixed share of each key in the store's size.
+const KEY_OVERHEAD_BYTES: usize = 48;
+
 /// The store's whole history.
 #[derive(Default)]
 pub(super) struct Model {
@@ -76,7 +81,8 @@ impl Model {
     /// Iterates in name order over the counters at a log index.
     pub(super) fn counters_at(&self, index: u64) -> impl Iterator<Item = (&str, i64)> {
         self.counters.iter().filter_map(move |(name, values)| {
-            Some((name.as_str(), values.iter().rfind(|(at, _)| *at <= index)?.1?))
+            let (_, value) = values.iter().rfind(|(at, _)| *at <= index)?;
+            Some((name.as_str(), (*value)?))
         })
     }
 
@@ -84,7 +90,10 @@ impl Model {
     pub(super) fn bytes_at(&self, index: u64) -> u64 {
         let keys = self.keys_at(Point::Index(index));
         let keys = keys.filter_map(|(key, version)| Some(key_bytes(key, version.value.as_ref()?)));
-        keys.chain(self.counters_at(index).map(|(name, _)| name.len() as u64 + 80)).sum()
+        keys.chain(
+            self.counters_at(index).map(|(name, _)| name.len() as u64 + COUNTER_OVERHEAD_BYTES),
+        )
+        .sum()
     }
 
     /// Returns the revision of a key, or 0 if the key does not exist.
@@ -106,7 +115,9 @@ impl Model {
     /// Applies the next entry: removes the expired keys in the order of their expiry, each under
     /// its own revision, and then executes the command.
     pub(super) fn apply(&mut self, index: u64, time_ms: u64, write: Option<Write>) {
-        (self.index, self.now_ms) = (index, time_ms);
+        self.index = index;
+        self.now_ms = time_ms;
+
         let expired = self.expiring_keys().filter(|(expiry_ms, _)| *expiry_ms <= time_ms);
         let mut expired: Vec<_> =
             expired.map(|(expiry_ms, key)| (expiry_ms, key.clone())).collect();
@@ -115,13 +126,16 @@ impl Model {
             count_event("store keys that expired");
             self.set(&key, self.revision + 1, None, None);
         }
+
         let write = write.map(|write| {
             let response = match &write {
                 Write::Command(command) => self.execute(command),
                 Write::Transaction(transaction) => self.transact(transaction),
                 Write::Renewal(renewal) => self.renew(renewal),
-                Write::DeleteCounter(name) => self.delete_counters(|it| it == name),
-                Write::DeleteCounters(prefix) => self.delete_counters(|it| it.starts_with(prefix)),
+                Write::DeleteCounter(name) => self.delete_counters(|counter| counter == name),
+                Write::DeleteCounters(prefix) => {
+                    self.delete_counters(|counter| counter.starts_with(prefix))
+                }
             };
             (write, response)
         });
@@ -136,6 +150,7 @@ impl Model {
         Response::CountersDeleted(count as u64)
     }
 
+    /// Returns a key's latest version, unless the key does not exist.
     fn live(&self, key: &str) -> Option<&Version> {
         self.keys.get(key)?.last().filter(|version| version.value.is_some())
     }
@@ -149,12 +164,17 @@ impl Model {
     /// Returns the key's revision if it is not the expected one.
     fn conflict(&self, key: &str, expect: Option<u64>) -> Option<u64> {
         let revision = self.revision_of(key);
-        let conflict = expect.filter(|expect| *expect != revision).map(|_| revision);
-        conflict.inspect(|_| count_event("store conflicts"))
+        if expect? == revision {
+            return None;
+        }
+
+        count_event("store conflicts");
+        Some(revision)
     }
 
     fn execute(&mut self, command: &Command) -> Response {
         let revision = self.revision + 1;
+
         match command {
             Command::Add { name, by } => {
                 let values = self.counters.entry(name.clone()).or_default();
@@ -180,6 +200,7 @@ impl Model {
         }
     }
 
+    /// Applies all deletions and writes under one revision, or none if a condition fails.
     fn transact(&mut self, transaction: &Transaction) -> Response {
         let Transaction { change, delete_prefixes, keep_ttl, .. } = transaction;
         let conflicts = change.expect.iter().filter_map(|(key, expect)| {
@@ -190,26 +211,37 @@ impl Model {
             return Response::Conflicts(conflicts);
         }
         count_event("store transactions");
-        let (revision, mut deleted) = (self.revision + 1, 0);
+
+        // A write overrides a deletion of its key. The reply counts only deletions by prefix.
+        let revision = self.revision + 1;
+        let mut deleted = 0;
         let has_prefix = |key: &str| delete_prefixes.iter().any(|prefix| key.starts_with(prefix));
         let is_removed = |key: &&String| change.delete.contains(*key) || has_prefix(key);
         let removed: Vec<String> = self.keys.keys().filter(is_removed).cloned().collect();
         for key in removed {
             if self.live(&key).is_some() && !change.put.contains_key(&key) {
-                deleted += u64::from(!change.delete.contains(&key));
+                if !change.delete.contains(&key) {
+                    deleted += 1;
+                }
                 self.set(&key, revision, None, None);
             }
         }
         if deleted > 0 {
             count_event("store prefixes deleted");
         }
+
         for (key, Put { value, ttl_ms }) in &change.put {
-            let kept =
-                self.live(key).filter(|_| keep_ttl.contains(key)).and_then(|it| it.expiry_ms);
-            kept.inspect(|_| count_event("store TTLs kept"));
+            let kept = self
+                .live(key)
+                .filter(|_| keep_ttl.contains(key))
+                .and_then(|version| version.expiry_ms);
+            if kept.is_some() {
+                count_event("store TTLs kept");
+            }
             let expiry_ms = kept.or(ttl_ms.map(|ttl_ms| self.now_ms.saturating_add(ttl_ms)));
             self.set(key, revision, Some(value.clone()), expiry_ms);
         }
+
         Response::Applied { revision: self.revision, deleted }
     }
 
@@ -217,6 +249,7 @@ impl Model {
         if let Some(current) = self.conflict(key, *expect) {
             return Response::Conflict(current);
         }
+
         match self.live(key).cloned() {
             None => Response::Missing,
             Some(Version { expiry_ms: None, .. }) => Response::Permanent,
@@ -231,5 +264,5 @@ impl Model {
 
 /// Returns a key's share in the store's size.
 pub(super) fn key_bytes(key: &str, value: &[u8]) -> u64 {
-    (value.len() + 2 * key.len() + 48) as u64
+    (value.len() + 2 * key.len() + KEY_OVERHEAD_BYTES) as u64
 }

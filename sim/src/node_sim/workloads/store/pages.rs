@@ -44,24 +44,30 @@ impl NodeClient {
     pub(super) async fn read_pages(&self, call: Call, random: &mut Random) -> Option<u64> {
         let filters = generate::filters(call, random);
         let mut reader = Reader { filters, cursor: None, revision: 0, copy: BTreeMap::new() };
-        let (deadline, mut member_id, mut completed) = (Instant::now() + DURATION, call.at, None);
+        let deadline = Instant::now() + DURATION;
+        let mut member_id = call.at;
+        let mut completed = None;
+
         while self.should_continue() && Instant::now() < deadline {
             if let Some(node) = self.member(member_id).running_store()
                 && let Some(store) = reader.fetch(&node).await
             {
                 let position = reader.position();
                 if let Err(problem) = with_model(|model| reader.advance(&store, model)) {
-                    let (member, revision) = (node.id(), store.revision());
+                    let member = node.id();
+                    let revision = store.revision();
                     let page = format!("the page of member {member} at revision {revision}");
                     report!(NAME, "in {page} for {position}, {problem}");
                 }
             }
+
             if reader.is_complete() {
                 completed = Some(reader.revision);
                 if call.kind == CallKind::StoreList {
                     break;
                 }
             }
+
             // Most pages of a listing follow at once, so that a listing with small pages ends.
             member_id = if reader.is_complete() || random.one_in(3) {
                 self.back_off_and_pick_member().await
@@ -91,6 +97,7 @@ impl Reader {
             KeyFilter::Key(key) => format!("key {}", Quoted(key)),
             KeyFilter::Prefix(prefix) => format!("prefix {}", Quoted(prefix)),
         });
+
         let cursor = match &self.cursor {
             None => "from the start".to_owned(),
             Some(Cursor::Listed { revision, key }) => {
@@ -109,6 +116,7 @@ impl Reader {
         if !self.is_complete() {
             return node.read_local(Store::clone).await.ok().map(|read| read.value);
         }
+
         let seen = self.revision;
         let changed = move |store: &Store| (store.revision() > seen).then(|| store.clone());
         let mut watch = node.watch(changed).ok()?;
@@ -132,10 +140,12 @@ impl Reader {
                 ));
             }
         };
+
         if self.is_complete() {
             count_event("store changes followed");
             check_changed_keys(store, model, self.revision)?;
         }
+
         if page.reset {
             let is_known = |cursor: &Cursor| match cursor {
                 Cursor::Seen { revision, key: Some(_) } => *revision > table.evicted_up_to(),
@@ -146,9 +156,12 @@ impl Reader {
             }
             self.copy.clear();
         }
+
         self.apply(page, model)
     }
 
+    /// Compares a page with the model, and applies it to the copy. After the last page, compares
+    /// the whole copy too.
     fn apply(&mut self, page: Page, model: &Model) -> Result<(), String> {
         let Page { keys, more, next, revision, .. } = page;
         let to_row =
@@ -156,8 +169,10 @@ impl Reader {
         let rows: Vec<Row> = keys.into_iter().map(to_row).collect();
         let selected =
             model.keys_at(Point::Revision(revision)).filter(|(key, _)| self.selects(key));
-        let selected: Vec<Row> =
-            selected.map(|key| Row { expiry_ms: None, ..Row::of_model(key) }).collect();
+        let selected: Vec<Row> = selected
+            .map(|(key, version)| Row { expiry_ms: None, ..Row::of_model(key, version) })
+            .collect();
+
         if rows.len() > limit::value("page_keys_max", PAGE_KEYS_MAX) {
             return Err(format!("there are {} keys, which exceeds the limit", rows.len()));
         }
@@ -167,17 +182,21 @@ impl Reader {
         if more == next.is_complete() || (more && self.cursor.as_ref() == Some(&next)) {
             return Err("the next cursor makes no progress, or contradicts `more`".to_owned());
         }
+
         for row in rows {
             match row.value {
                 Some(_) => self.copy.insert(row.key.clone(), row),
                 None => self.copy.remove(&row.key),
             };
         }
-        (self.cursor, self.revision) = (Some(next), revision);
+        self.cursor = Some(next);
+        self.revision = revision;
+
         if more {
             count_event("pages with a successor");
             return Ok(());
         }
+
         count_event("complete listings");
         let live = selected.iter().filter(|row| row.value.is_some());
         compare("the reader's copy", self.copy.values(), live)
@@ -192,11 +211,13 @@ impl Reader {
             Some(Cursor::Listed { revision, key }) => (Some(Some(key)), *revision, None),
             Some(Cursor::Seen { revision, key }) => (None, *revision, key.as_ref()),
         };
+
         let is_unlisted = |row: &&Row| listing.is_some_and(|after| Some(&row.key) > after);
         let is_later = |row: &&Row| {
             row.revision > since
-                || row.revision == since && after_key.is_some_and(|it| row.key > *it)
+                || row.revision == since && after_key.is_some_and(|after| row.key > *after)
         };
+
         let mut changes: Vec<&Row> = selected.iter().filter(is_later).collect();
         changes.sort_by_key(|row| row.revision);
         let listed = selected.iter().filter(|row| row.value.is_some()).filter(is_unlisted);
@@ -209,6 +230,7 @@ fn check_changed_keys(store: &Store, model: &Model, mut seen: u64) -> Result<(),
     let keys = model.keys_at(Point::Revision(store.revision()));
     let mut expected: Vec<_> = keys.filter(|(_, version)| version.revision > seen).collect();
     expected.sort_by_key(|(_, version)| version.revision);
+
     let ChangedKeys::UpTo(revision, names) = store.changed(&mut seen) else { return Ok(()) };
     compare("the revision of the changed keys", [revision, seen], [store.revision(); 2])?;
     let actual = names.iter().map(|name| Quoted(name));

@@ -26,6 +26,9 @@ use std::time::Duration;
 
 const NAME: &str = "the store matches its model";
 
+/// The number of bytes of a value that a violation shows.
+const SHOWN_VALUE_BYTES: usize = 3;
+
 /// A key's latest change, as a reader sees it.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Row {
@@ -37,7 +40,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn of_model((key, version): (&str, &Version)) -> Self {
+    pub(super) fn of_model(key: &str, version: &Version) -> Self {
         let Version { revision, ref value, expiry_ms, .. } = *version;
         Self { key: key.to_owned(), revision, value: value.clone(), expiry_ms }
     }
@@ -53,9 +56,13 @@ impl Display for Row {
         let Some(value) = value else {
             return write!(f, "the removal of {} at revision {revision}", Quoted(key));
         };
-        let start = value[..value.len().min(3)].escape_ascii();
+
+        let start = value[..value.len().min(SHOWN_VALUE_BYTES)].escape_ascii();
         write!(f, "{} at revision {revision} ({} bytes: {start}…)", Quoted(key), value.len())?;
-        expiry_ms.map_or(Ok(()), |expiry_ms| write!(f, " until log time {expiry_ms} ms"))
+        if let Some(expiry_ms) = expiry_ms {
+            write!(f, " until log time {expiry_ms} ms")?;
+        }
+        Ok(())
     }
 }
 
@@ -69,14 +76,17 @@ pub(super) fn compare<T: PartialEq + Display>(
     actual: impl IntoIterator<Item = T>,
     expected: impl IntoIterator<Item = T>,
 ) -> Result<(), String> {
-    let (mut actual, mut expected) = (actual.into_iter(), expected.into_iter());
+    let mut actual = actual.into_iter();
+    let mut expected = expected.into_iter();
     let describe = |item: Option<T>| item.map_or("nothing".to_owned(), |item| item.to_string());
+
     loop {
         match (actual.next(), expected.next()) {
             (None, None) => return Ok(()),
             (actual, expected) if actual == expected => {}
             (actual, expected) => {
-                let (actual, expected) = (describe(actual), describe(expected));
+                let actual = describe(actual);
+                let expected = describe(expected);
                 return Err(format!("{subject} has {actual}, but the model has {expected}"));
             }
         }
@@ -85,13 +95,15 @@ pub(super) fn compare<T: PartialEq + Display>(
 
 fn live_rows(store: &Store) -> Vec<Row> {
     let rows = store.keys_of(None).expect("the store's own keys").rows(Unbounded);
-    rows.map(|(key, revision, it)| Row::of_store(store, key, revision, Some(it.value.clone())))
+    rows.map(|(key, revision, item)| Row::of_store(store, key, revision, Some(item.value.clone())))
         .collect()
 }
 
 /// Compares the counters with a prefix, which are listed page by page.
 fn compare_counters(store: &Store, model: &Model, index: u64, prefix: &str) -> Result<(), String> {
-    let expected: Vec<_> = model.counters_at(index).filter(|it| it.0.starts_with(prefix)).collect();
+    let expected: Vec<_> =
+        model.counters_at(index).filter(|(name, _)| name.starts_with(prefix)).collect();
+
     let (mut actual, mut has_more) = store.counters(prefix, None);
     // The bound ends a listing that makes no progress.
     for _ in 0..expected.len() {
@@ -100,6 +112,7 @@ fn compare_counters(store: &Store, model: &Model, index: u64, prefix: &str) -> R
         actual.extend(page);
         has_more = more;
     }
+
     let describe = |name: &str, value| format!("{} = {value}", Quoted(name));
     let values = expected.iter().map(|(name, _)| store.counter(name));
     compare("a counter", values, expected.iter().map(|(_, value)| *value))?;
@@ -113,20 +126,27 @@ fn compare_counters(store: &Store, model: &Model, index: u64, prefix: &str) -> R
 /// Compares everything that a store reveals with the model at `index`. `key` is looked up, and is
 /// the prefix of a listing of counters.
 fn compare_state(store: &Store, model: &Model, index: u64, key: &str) -> Result<(), String> {
-    let mut rows: Vec<Row> = model.keys_at(Point::Index(index)).map(Row::of_model).collect();
+    let mut rows: Vec<Row> = model
+        .keys_at(Point::Index(index))
+        .map(|(key, version)| Row::of_model(key, version))
+        .collect();
     let live = || rows.iter().filter(|row| row.value.is_some());
     compare("the list of keys", live_rows(store), live().cloned())?;
     compare("the revision", [store.revision()], [model.revision_at(index)])?;
     compare("the size", [store.bytes()], [model.bytes_at(index)])?;
+
     let next_expiry = holm_runtime::StateMachine::due(store).map(millis);
     let expiries = live().filter_map(|row| row.expiry_ms).filter(|expiry| *expiry < u64::MAX);
     compare("the next expiry", next_expiry, expiries.min())?;
+
     for found in [store.get(key), store.key(key).cloned()] {
-        let found = found.map(|it| Row::of_store(store, key, it.revision, Some(it.value)));
+        let found = found.map(|item| Row::of_store(store, key, item.revision, Some(item.value)));
         compare("a lookup", found, live().find(|row| row.key == key).cloned())?;
     }
+
     compare_counters(store, model, index, "")?;
     compare_counters(store, model, index, key)?;
+
     // The store may have forgotten the oldest removals, and says so.
     let table = store.keys_of(None).expect("the store's own keys");
     let since = table.evicted_up_to();
@@ -134,10 +154,11 @@ fn compare_state(store: &Store, model: &Model, index: u64, key: &str) -> Result<
     if since > model.epoch_start && !Excuse::TombstonesEvicted.applies_if(may_forget) {
         return Err(format!("the changes up to revision {since} are forgotten without need"));
     }
+
     rows.retain(|row| row.revision > since);
     rows.sort_by_key(|row| row.revision);
     let changes = table.changes_after(since + 1, None).map(|(revision, key)| {
-        Row::of_store(store, key, revision, store.get(key).map(|it| it.value))
+        Row::of_store(store, key, revision, store.get(key).map(|item| item.value))
     });
     compare("the list of changes", changes, rows)
 }
@@ -149,6 +170,7 @@ fn check_read(member: u64, read: &ReadResult<Store>, min_index: u64, key: &str) 
     ensure(index.0 >= min_index, "linearizability", || {
         format!("member {member} served a read at index {index}, which lacks entry {min_index}")
     });
+
     if let Err(difference) = with_model(|model| compare_state(store, model, index.0, key)) {
         report!(NAME, "on member {member} at index {index}, {difference}");
     }
@@ -165,8 +187,10 @@ impl NodeClient {
             (Consistency::From(Index(committed)), committed),
             (Consistency::Local, 0),
         ]);
+
         let read = node.read_with(ReadOptions { consistency, timeout: None }, Store::clone).await;
         let read = read.inspect_err(|error| self.check_error(node.id(), error)).ok()?;
+
         check_read(node.id(), &read, min_index, &generate::key(call.key));
         check_remaining_ttls(&node, &read);
         Some(read.index.0)
@@ -175,14 +199,18 @@ impl NodeClient {
 
 /// Checks that a remaining TTL is positive, and no longer than at the latest entry before `read`.
 fn check_remaining_ttls(node: &Node<Store>, read: &ReadResult<Store>) {
-    let entry_time =
-        |model: &Model| Some(model.entries.range(..=read.index.0).next_back()?.1.time_ms);
+    let entry_time = |model: &Model| {
+        let (_, entry) = model.entries.range(..=read.index.0).next_back()?;
+        Some(entry.time_ms)
+    };
     let Some((expiry, time_ms)) =
         holm_runtime::StateMachine::due(&read.value).zip(with_model(entry_time))
     else {
         return;
     };
-    let (actual, max) = (millis(node.time_until(expiry)), millis(expiry).saturating_sub(time_ms));
+
+    let actual = millis(node.time_until(expiry));
+    let max = millis(expiry).saturating_sub(time_ms);
     ensure((1..=max.max(1)).contains(&actual), NAME, || {
         format!("member {} reports a remaining TTL of {actual} ms, not 1 to {max}", node.id())
     });
@@ -190,7 +218,8 @@ fn check_remaining_ttls(node: &Node<Store>, read: &ReadResult<Store>) {
 
 /// Checks a member's store and its reported usage, once all faults and requests have ended.
 pub(super) async fn check_final_state(node: &Node<Store>) {
-    let (member, committed) = (node.id(), with_model(Model::last_index));
+    let member = node.id();
+    let committed = with_model(Model::last_index);
     let read = match node.read_with(ReadOptions::default(), Store::clone).await {
         Ok(read) => read,
         Err(error) => {
@@ -198,6 +227,7 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
         }
     };
     check_read(member, &read, committed, "");
+
     let usage = node.store_usage();
     // A key may have expired since the read.
     if with_model(Model::last_index) <= read.index.0 {
@@ -213,13 +243,16 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
 pub(crate) fn check_restored(store: &Store, index: u64) -> Result<(), String> {
     count_event("stores restored from a backup");
     with_model(|model| {
-        let rows = model.keys_at(Point::Index(index)).map(Row::of_model);
+        let rows =
+            model.keys_at(Point::Index(index)).map(|(key, version)| Row::of_model(key, version));
         let is_due = |expiry| expiry <= log_time::time_at(index);
         let has_expired =
             |row: &Row| row.expiry_ms.is_some_and(is_due) && store.get(&row.key).is_none();
         let expected = rows.filter(|row| row.value.is_some() && !has_expired(row));
         compare("the list of keys", live_rows(store), expected)?;
         compare_counters(store, model, index, "")?;
+
+        // A reader from before the restore may have seen changes that the backup lacks.
         let old_revision = model.revision_at(u64::MAX);
         let cursor = Cursor::Seen { revision: old_revision, key: None };
         match store.page(&KeyFilter::Prefix(String::new()), Some(&cursor)) {

@@ -7,6 +7,22 @@ use holm_runtime::store::{
 use serde::Serialize;
 use std::fmt;
 
+// The first byte of an encoded command that is no `Command`.
+const CHANGE: u8 = 3;
+const UPGRADE: u8 = 5;
+const EDIT: u8 = 6;
+
+// The second byte of an edit.
+const TRANSACTION: u8 = 0;
+const RENEWAL: u8 = 1;
+const DELETE_COUNTER: u8 = 2;
+const DELETE_COUNTERS: u8 = 3;
+
+/// The longest key that a violation shows in full.
+const SHOWN_KEY_BYTES_MAX: usize = 40;
+/// The number of bytes that are shown at each end of a longer key.
+const SHOWN_END_BYTES: usize = 8;
+
 /// A command of the store. A `Change` counts as a transaction.
 #[derive(Clone, PartialEq, Eq, Serialize)]
 pub(super) enum Write {
@@ -39,18 +55,17 @@ pub(super) enum Response {
 }
 
 impl Write {
-    /// Decodes a command in the log. Returns `None` if the entry writes nothing. The first byte of
-    /// a command that is no `Command` is a tag: 3 for a change, 5 for an upgrade, 6 for an edit.
+    /// Decodes a command in the log. Returns `None` if the entry writes nothing.
     pub(super) fn decode(encoded: &[u8]) -> postcard::Result<Option<Self>> {
         use postcard::from_bytes;
         Ok(Some(match encoded {
             [] => return Ok(None),
-            [5, _, command @ ..] => return Self::decode(command),
-            [3, change @ ..] => Self::Transaction(from_bytes::<Change>(change)?.into()),
-            [6, 0, transaction @ ..] => Self::Transaction(from_bytes(transaction)?),
-            [6, 1, renewal @ ..] => Self::Renewal(from_bytes(renewal)?),
-            [6, 2, name @ ..] => Self::DeleteCounter(from_bytes(name)?),
-            [6, 3, prefix @ ..] => Self::DeleteCounters(from_bytes(prefix)?),
+            [UPGRADE, _, command @ ..] => return Self::decode(command),
+            [CHANGE, change @ ..] => Self::Transaction(from_bytes::<Change>(change)?.into()),
+            [EDIT, TRANSACTION, transaction @ ..] => Self::Transaction(from_bytes(transaction)?),
+            [EDIT, RENEWAL, renewal @ ..] => Self::Renewal(from_bytes(renewal)?),
+            [EDIT, DELETE_COUNTER, name @ ..] => Self::DeleteCounter(from_bytes(name)?),
+            [EDIT, DELETE_COUNTERS, prefix @ ..] => Self::DeleteCounters(from_bytes(prefix)?),
             command => Self::Command(from_bytes(command)?),
         }))
     }
@@ -103,8 +118,9 @@ pub(super) struct Quoted<'a>(pub(super) &'a str);
 impl fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = self.0;
-        if key.len() > 40 && key.is_ascii() {
-            let (start, end) = (key[..8].escape_default(), key[key.len() - 8..].escape_default());
+        if key.len() > SHOWN_KEY_BYTES_MAX && key.is_ascii() {
+            let start = key[..SHOWN_END_BYTES].escape_default();
+            let end = key[key.len() - SHOWN_END_BYTES..].escape_default();
             return write!(f, "`{start}…{end}` ({} bytes)", key.len());
         }
         write!(f, "`{}`", key.escape_default())
@@ -130,8 +146,11 @@ impl fmt::Display for Write {
             Self::DeleteCounters(prefix) => (format!("delete counters {}…", Quoted(prefix)), None),
             Self::Transaction(transaction) => (describe_transaction(transaction), None),
         };
+
         write!(f, "\"{action}")?;
-        expect.map_or(Ok(()), |revision| write!(f, " if at revision {revision}"))?;
+        if let Some(revision) = expect {
+            write!(f, " if at revision {revision}")?;
+        }
         write!(f, "\"")
     }
 }
@@ -147,6 +166,7 @@ fn describe_transaction(transaction: &Transaction) -> String {
     });
     let deletions = change.delete.iter().map(|key| format!("delete {}", Quoted(key)));
     let prefixes = delete_prefixes.iter().map(|prefix| format!("delete prefix {}", Quoted(prefix)));
+
     let steps: Vec<String> = conditions.chain(puts).chain(deletions).chain(prefixes).collect();
     format!("transaction: {}", steps.join(", "))
 }
@@ -165,7 +185,10 @@ impl fmt::Display for Response {
             Self::Conflict(revision) => write!(f, "conflict with revision {revision}"),
             Self::Conflicts(revisions) => {
                 write!(f, "conflict")?;
-                revisions.iter().try_for_each(|(key, at)| write!(f, ", {} is at {at}", Quoted(key)))
+                for (key, revision) in revisions {
+                    write!(f, ", {} is at {revision}", Quoted(key))?;
+                }
+                Ok(())
             }
             Self::CountersDeleted(count) => write!(f, "{count} counters deleted"),
             Self::Missing => write!(f, "the key is missing"),

@@ -45,7 +45,7 @@ pub(crate) enum ConnectionFailure {
 
 /// One direction of a connection.
 struct Pipe {
-    segments: VecDeque<(Instant, Vec<u8>)>,
+    segments: VecDeque<Segment>,
     unread: usize,
     /// The time at which all earlier writes will have been transmitted.
     idle_at: Instant,
@@ -56,6 +56,12 @@ struct Pipe {
     delivery: Delivery,
     reader: Option<Waker>,
     writer: Option<Waker>,
+}
+
+/// The unread bytes of one write.
+struct Segment {
+    arrival: Instant,
+    bytes: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,7 +86,9 @@ impl Pipe {
 
     fn wake(&mut self) {
         let both = [self.reader.take(), self.writer.take()];
-        both.into_iter().flatten().for_each(Waker::wake);
+        for waker in both.into_iter().flatten() {
+            waker.wake();
+        }
     }
 }
 
@@ -96,8 +104,11 @@ impl Connection {
             if (self.ends[side], self.ends[1 - side]) != (from, to) {
                 continue;
             }
+
             let pipe = &mut self.pipes[side];
-            pipe.segments.iter_mut().for_each(|(arrives, _)| *arrives = (*arrives).max(time));
+            for segment in &mut pipe.segments {
+                segment.arrival = segment.arrival.max(time);
+            }
             pipe.last_arrival = pipe.last_arrival.max(time);
             pipe.eof_at = pipe.eof_at.map(|eof_at| eof_at.max(time));
             pipe.wake();
@@ -119,12 +130,20 @@ impl Connection {
         if self.states[side] == EndState::Open {
             self.states[side] = EndState::Reset;
         }
-        self.pipes.iter_mut().for_each(Pipe::wake);
+        self.wake();
+    }
+
+    fn wake(&mut self) {
+        for pipe in &mut self.pipes {
+            pipe.wake();
+        }
     }
 
     /// Makes both directions drop all data, without notifying either end.
     fn silence(&mut self) {
-        self.pipes.iter_mut().for_each(|pipe| pipe.delivery = Delivery::Dropped);
+        for pipe in &mut self.pipes {
+            pipe.delivery = Delivery::Dropped;
+        }
     }
 
     /// Closes one end. The other end sees the end of the stream at `time`, or after the data in
@@ -133,7 +152,7 @@ impl Connection {
         if self.states[side] != EndState::Closed {
             self.states[side] = EndState::Closed;
             self.pipes[side].eof_at = Some(time.max(self.pipes[side].last_arrival));
-            self.pipes.iter_mut().for_each(Pipe::wake);
+            self.wake();
         }
     }
 }
@@ -147,9 +166,13 @@ impl NetworkState {
             if !connection.connects(one, other) || !connection.is_working() {
                 continue;
             }
+
             failed += 1;
             match failure {
-                ConnectionFailure::Reset => (0..2).for_each(|side| connection.reset(side)),
+                ConnectionFailure::Reset => {
+                    connection.reset(0);
+                    connection.reset(1);
+                }
                 ConnectionFailure::Hang => connection.silence(),
                 ConnectionFailure::HalfOpen => {
                     connection.silence();
@@ -166,12 +189,14 @@ impl NetworkState {
         let Self { connections, links, random, .. } = self;
         for connection in connections.values_mut() {
             for side in [0, 1] {
-                let (from, to) = (connection.ends[side], connection.ends[1 - side]);
+                let from = connection.ends[side];
+                let to = connection.ends[1 - side];
                 if from == host {
                     connection.close(side, now + links[&(from, to)].latency(random));
                 }
             }
         }
+
         self.remove_closed();
     }
 
@@ -184,6 +209,7 @@ impl NetworkState {
                 }
             }
         }
+
         self.remove_closed();
     }
 
@@ -194,7 +220,8 @@ impl NetworkState {
     /// Reads the bytes that have arrived at one end of a connection, or reports when to try again.
     fn read(
         &mut self,
-        (connection_id, side): (u64, usize),
+        connection_id: u64,
+        side: usize,
         context: &Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> ReadResult {
@@ -204,23 +231,27 @@ impl NetworkState {
         if connection.states[side] != EndState::Open {
             return ReadResult::Reset;
         }
+
         // Each end (`side` 0 or 1) reads from the pipe that the other end writes to.
-        let (from, to) = (connection.ends[1 - side], connection.ends[side]);
+        let from = connection.ends[1 - side];
+        let to = connection.ends[side];
         let is_cut = self.links[&(from, to)].is_cut();
         let pipe = &mut connection.pipes[1 - side];
         pipe.reader = Some(context.waker().clone());
         if pipe.delivery == Delivery::Dropped || is_cut {
             return ReadResult::Nothing;
         }
-        let now = Instant::now();
+
         // One read may return the bytes of several writes.
+        let now = Instant::now();
         while self.is_adversarial
-            && pipe.segments.get(1).is_some_and(|(time, _)| *time <= now)
-            && let Some((_, next)) = pipe.segments.remove(1)
+            && pipe.segments.get(1).is_some_and(|next| next.arrival <= now)
+            && let Some(next) = pipe.segments.remove(1)
         {
-            pipe.segments[0].1.extend(next);
+            pipe.segments[0].bytes.extend(next.bytes);
         }
-        let Some((time, segment)) = pipe.segments.front_mut() else {
+
+        let Some(Segment { arrival, bytes }) = pipe.segments.front_mut() else {
             return match pipe.eof_at {
                 None => ReadResult::Nothing,
                 Some(time) if time > now => ReadResult::Later(time),
@@ -228,17 +259,22 @@ impl NetworkState {
                 Some(_) => ReadResult::Done,
             };
         };
-        if *time > now {
-            return ReadResult::Later(*time);
+        if *arrival > now {
+            return ReadResult::Later(*arrival);
         }
-        let count = partial_len(segment.len().min(buffer.remaining()), &mut self.random);
-        buffer.put_slice(&segment[..count]);
-        segment.drain(..count);
-        if segment.is_empty() {
+
+        let count = partial_len(bytes.len().min(buffer.remaining()), &mut self.random);
+        buffer.put_slice(&bytes[..count]);
+        bytes.drain(..count);
+        if bytes.is_empty() {
             pipe.segments.pop_front();
         }
+
+        // The read has freed a part of the window, for which the writer may be waiting.
         pipe.unread -= count;
-        pipe.writer.take().into_iter().for_each(Waker::wake);
+        if let Some(writer) = pipe.writer.take() {
+            writer.wake();
+        }
         ReadResult::Done
     }
 
@@ -246,7 +282,8 @@ impl NetworkState {
     /// and latency. May accept only part of the bytes, and blocks while the window is full.
     fn write(
         &mut self,
-        (connection_id, side): (u64, usize),
+        connection_id: u64,
+        side: usize,
         context: &Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
@@ -257,7 +294,9 @@ impl NetworkState {
         if connection.states[side] != EndState::Open {
             return connection_reset();
         }
-        let (from, to) = (connection.ends[side], connection.ends[1 - side]);
+
+        let from = connection.ends[side];
+        let to = connection.ends[1 - side];
         let host = &hosts[&to];
         let is_delivering = connection.pipes[side].delivery == Delivery::Normal;
         if is_delivering && host.is_on() && host.boot != connection.boots[1 - side] {
@@ -266,6 +305,7 @@ impl NetworkState {
             connection.reset(side);
             return connection_reset();
         }
+
         let pipe = &mut connection.pipes[side];
         let link = &links[&(from, to)];
         let free_space = link.window().saturating_sub(pipe.unread);
@@ -274,11 +314,13 @@ impl NetworkState {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
+
+        // The bytes are sent after all earlier writes, and never arrive before those writes.
         let count = partial_len(bytes.len().min(free_space), random);
         let now = Instant::now();
-        // The bytes are sent after all earlier writes, and never arrive before those writes.
         pipe.idle_at = pipe.idle_at.max(now) + link.transmission_time(count);
         pipe.last_arrival = pipe.last_arrival.max(pipe.idle_at + link.latency(random));
+
         let mut written = bytes[..count].to_vec();
         if count > 0 && link.flips_bit(random) {
             super::count_event("bits that flipped on a link");
@@ -286,9 +328,12 @@ impl NetworkState {
             written[usize::try_from(offset).expect("the index is below a length")] ^=
                 1 << random.below(8);
         }
-        pipe.segments.push_back((pipe.last_arrival, written));
+
+        pipe.segments.push_back(Segment { arrival: pipe.last_arrival, bytes: written });
         pipe.unread += count;
-        pipe.reader.take().into_iter().for_each(Waker::wake);
+        if let Some(reader) = pipe.reader.take() {
+            reader.wake();
+        }
         Poll::Ready(Ok(count))
     }
 }
@@ -320,6 +365,7 @@ fn partial_len(count: usize, random: &mut Random) -> usize {
     if count == 0 || !random.one_in(6) {
         return count;
     }
+
     let max = u64::try_from(count).expect("usize fits in u64");
     usize::try_from(random.between(1, max)).expect("at most a usize")
 }
@@ -341,9 +387,11 @@ impl Drop for End {
         let mut state = self.net.state();
         let NetworkState { connections, links, random, .. } = &mut *state;
         if let Some(connection) = connections.get_mut(&self.connection_id) {
-            let (from, to) = (connection.ends[self.side], connection.ends[1 - self.side]);
+            let from = connection.ends[self.side];
+            let to = connection.ends[1 - self.side];
             connection.close(self.side, Instant::now() + links[&(from, to)].latency(random));
         }
+
         state.remove_closed();
     }
 }
@@ -375,7 +423,7 @@ impl AsyncRead for Reader {
     ) -> Poll<io::Result<()>> {
         let Self { end, timer } = self.get_mut();
         loop {
-            let read = end.net.state().read((end.connection_id, end.side), context, buffer);
+            let read = end.net.state().read(end.connection_id, end.side, context, buffer);
             match read {
                 ReadResult::Done => return Poll::Ready(Ok(())),
                 ReadResult::Reset => {
@@ -400,7 +448,7 @@ impl AsyncWrite for Writer {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let Self { end } = self.get_mut();
-        end.net.state().write((end.connection_id, end.side), context, bytes)
+        end.net.state().write(end.connection_id, end.side, context, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

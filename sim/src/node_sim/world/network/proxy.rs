@@ -9,6 +9,7 @@
 
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, ensure};
+use crate::node_sim::plan::streams;
 use holm_runtime::{BoxFuture, Environment, Listener, Network, Stream};
 use holm_transport::{Proxy, RelayedFrame};
 use std::collections::BTreeSet;
@@ -32,10 +33,12 @@ enum Protocol {
 
 /// Returns the member's environment with the proxy that the seed selects, if any.
 pub(crate) fn configure(env: Environment, seed: u64, member: u64) -> Environment {
-    if !Random::new(seed, 63).one_in(4) {
+    if !Random::new(seed, streams::USES_PROXIES).one_in(4) {
         return env;
     }
-    let protocol = Random::new(seed ^ member, 64).pick(&[Protocol::Http, Protocol::Socks]);
+
+    let protocol = Random::new(seed ^ member, streams::PROXY_PROTOCOL)
+        .pick(&[Protocol::Http, Protocol::Socks]);
     let network = ProxiedPort { protocol, member, port: env.network, island: Mutex::default() };
     Environment { network: Arc::new(network), ..env }
 }
@@ -57,7 +60,9 @@ impl Protocol {
     /// Returns all bytes that a client must send to get a tunnel to `target`.
     fn request(self, target: &str) -> Vec<u8> {
         let address: SocketAddrV4 = target.parse().expect("members have IPv4 addresses");
-        let (ip, port) = (address.ip().octets(), address.port().to_be_bytes());
+        let ip = address.ip().octets();
+        let port = address.port().to_be_bytes();
+
         match self {
             Self::Http => format!(
                 "CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: holm\r\n\
@@ -70,6 +75,7 @@ impl Protocol {
         }
     }
 
+    /// Returns the proxy's response when it opens a tunnel.
     const fn acceptance(self) -> &'static [u8] {
         match self {
             Self::Http => b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.0 200 OK\r\nVia: simulator\r\n\r\n",
@@ -77,6 +83,7 @@ impl Protocol {
         }
     }
 
+    /// Returns the proxy's response when the target is unreachable.
     const fn refusal(self) -> &'static [u8] {
         match self {
             Self::Http => b"HTTP/1.1 502 Bad Gateway\r\n\r\n",
@@ -95,19 +102,26 @@ struct ProxiedPort {
 }
 
 impl ProxiedPort {
+    /// Dials `target` through Holm's proxy client, and checks what the client sends and concludes.
     async fn dial_and_check(&self, target: String) -> io::Result<Stream> {
-        let (member, island) = (self.member, lock(&self.island).clone());
+        let member = self.member;
+        let island = lock(&self.island).clone();
+
         let state = Arc::new(Mutex::new(AttemptState::default()));
-        let (protocol, port) = (self.protocol, Arc::clone(&self.port));
+        let protocol = self.protocol;
+        let port = Arc::clone(&self.port);
         let attempt = Attempt { protocol, port, target: target.clone(), state: Arc::clone(&state) };
         let network = protocol.client().wrap(Arc::new(attempt));
         network.set_island_addresses(&island);
         let result = network.dial(&target).await;
         let AttemptState { request, tunnel } = std::mem::take(&mut *lock(&state));
+
+        // The member's own island and the exception bypass the proxy.
         if island.contains(&target) || target.starts_with("10.0.0.2:") {
             ensure(request.is_empty(), NAME, || format!("member {member} proxies {target}"));
             return result;
         }
+
         ensure(request == protocol.request(&target), NAME, || {
             format!("member {member} requests {target} with \"{}\"", request.escape_ascii())
         });
@@ -119,6 +133,7 @@ impl ProxiedPort {
                 format!("member {member} reveals the proxy's password in \"{error}\"")
             });
         })?;
+
         count_event("tunnels through a proxy");
         Ok(Stream { writer: tunnel.unwrap_or(stream.writer), ..stream })
     }
@@ -169,12 +184,14 @@ impl Network for Attempt {
         if address != ADDRESS {
             return self.port.dial(address);
         }
+
         Box::pin(async move {
             let writer = Box::new(RequestWriter(Arc::clone(&self.state)));
             let Ok(target) = self.port.dial(&self.target).await else {
                 let reader = Box::new(self.protocol.refusal());
                 return Ok(Stream { reader, writer, from: String::new() });
             };
+
             lock(&self.state).tunnel = Some(target.writer);
             let reader = Box::new(self.protocol.acceptance().chain(target.reader));
             Ok(Stream { reader, writer, from: target.from })

@@ -77,8 +77,14 @@ const NAME: &str = "relay paths";
 
 impl Relays {
     pub(super) fn new(security: LinkSecurity, faults: RelayFaults, random: Random) -> Self {
-        let (held, stale, paths) = Default::default();
-        Self(Mutex::new(RelayState { security, faults, random, held, stale, paths }))
+        Self(Mutex::new(RelayState {
+            security,
+            faults,
+            random,
+            held: BTreeMap::new(),
+            stale: BTreeMap::new(),
+            paths: BTreeMap::new(),
+        }))
     }
 
     /// Stops injecting relay faults. Frames that are still held back may be released later.
@@ -106,6 +112,7 @@ impl Relays {
     ) {
         count_event("frames passed on for others");
         let route = (host, frame.source().0, frame.destination().0);
+
         // Release the lock before forwarding, because the receiver of a frame may call this method
         // again.
         let (outcome, released) = {
@@ -118,6 +125,7 @@ impl Relays {
             }
             (state.choose_outcome(host, &frame), state.release(host))
         };
+
         match outcome {
             RelayOutcome::Forwarded => forward(frame),
             RelayOutcome::Lost => count_event("frames that a relay lost"),
@@ -125,7 +133,9 @@ impl Relays {
                 count_event("frames that a relay held back");
                 let state = &mut *self.state();
                 match state.stale.entry(route) {
-                    Entry::Vacant(entry) => _ = entry.insert(frame),
+                    Entry::Vacant(entry) => {
+                        entry.insert(frame);
+                    }
                     Entry::Occupied(_) => state.held.entry(host).or_default().push(frame),
                 }
             }
@@ -139,7 +149,10 @@ impl Relays {
                 forward(self.state().alter(frame));
             }
         }
-        released.into_iter().for_each(forward);
+
+        for frame in released {
+            forward(frame);
+        }
     }
 }
 
@@ -149,6 +162,7 @@ impl RelayState {
         let RelayFaults { lose, repeat, hold, alter } = self.faults;
         let Self { security, random, held, paths, .. } = self;
         let can_hold = held.get(&host).is_none_or(|held| held.len() < HELD_MAX);
+
         if random.happens(lose) {
             return RelayOutcome::Lost;
         }
@@ -160,6 +174,7 @@ impl RelayState {
         if can_hold && random.happens(hold) {
             return RelayOutcome::Held;
         }
+
         // Only encryption detects an altered frame, and only the bytes after the frame's id are
         // altered.
         let can_alter = *security == LinkSecurity::Encrypted && frame.body.len() > FRAME_ID_BYTES;
@@ -174,6 +189,7 @@ impl RelayState {
     fn release(&mut self, host: u64) -> Vec<RelayedFrame> {
         let mut released = Vec::new();
         let Some(held) = self.held.get_mut(&host) else { return released };
+
         let mut index = 0;
         while index < held.len() {
             if self.random.one_in(8) {
@@ -192,6 +208,7 @@ impl RelayState {
         let ciphertext_len = u64::try_from(body.len() - FRAME_ID_BYTES).expect("usize fits in u64");
         let offset = usize::try_from(self.random.below(ciphertext_len))
             .expect("the index is below a length");
+
         body[FRAME_ID_BYTES + offset] ^= 1 << self.random.below(8);
         frame.body = body.into();
         frame
@@ -205,12 +222,16 @@ impl RelayState {
         if self.security == LinkSecurity::Insecure || frame.is_handshake() {
             return;
         }
+
         // `from` is the previous hop, and `source` is the member that created the frame.
-        let (from, source, to) = (frame.from().0, frame.source().0, frame.destination().0);
+        let from = frame.from().0;
+        let source = frame.source().0;
+        let to = frame.destination().0;
         let description = format!("a frame from member {source} to member {to}");
         if source == relay {
             report!(NAME, "{description} came back to {relay} from {from}");
         }
+
         let hops =
             self.paths.entry(frame_id(frame)).or_insert_with(|| FramePath::Known(Vec::new()));
         let FramePath::Known(hops) = hops else { return };
@@ -218,6 +239,7 @@ impl RelayState {
         if hops.last() == Some(&Hop { from: relay, relay: from }) {
             report!(NAME, "{description} went from {relay} to {from} and back");
         }
+
         // A frame may travel in a loop while links change, but no member may send it more often
         // than it received it.
         // `max(1)` allows the source, which never received the frame, to send it once.
@@ -226,6 +248,7 @@ impl RelayState {
         if sent >= received {
             report!(NAME, "{description} was forwarded {} times by {from}", sent + 1);
         }
+
         hops.push(Hop { from, relay });
     }
 }
