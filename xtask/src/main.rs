@@ -130,13 +130,6 @@ enum Task {
         #[arg(long)]
         seed: Option<u64>,
     },
-    /// Run the core in nodes that speak Maelstrom's protocol, on a network with delays, losses and
-    /// partitions, and check what clients saw (otherwise exit code 1).
-    Maelstrom {
-        /// Arguments for the run; see `--help`.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<OsString>,
-    },
     /// Compare sealed sessions with other sealed tokens, and measure tickets.
     SessionPeers,
     /// Compare the log with other logs (several minutes, and 4 GiB of disk).
@@ -182,7 +175,6 @@ fn main() -> ExitCode {
         Task::Upgrades { seeds } => compat::upgrades(&seeds),
         Task::Cluster { arguments } => cluster(&arguments),
         Task::Load { minutes, seed } => load(minutes, seed),
-        Task::Maelstrom { arguments } => maelstrom(&arguments),
         Task::SessionPeers => {
             run(cargo(&["run", "--release", "--manifest-path", PEERS, "-p", "holm-session-peers"]))
         }
@@ -298,15 +290,6 @@ fn load(minutes: f64, seed: Option<u64>) -> Result<(), String> {
     if let Some(seed) = seed {
         command.arg("--seed").arg(seed.to_string());
     }
-    run(command)
-}
-
-/// Builds the core's Maelstrom node and runs the `lin_kv` workload against it.
-fn maelstrom(arguments: &[OsString]) -> Result<(), String> {
-    run(cargo(&["build", "--release", "-p", "holm-raft-core", "--example", "maelstrom"]))?;
-    let example = ["run", "--release", "-p", "holm-sim", "--example", "lin_kv", "--"];
-    let mut command = cargo(&example);
-    command.arg("--program").arg(target().join("release/examples/maelstrom")).args(arguments);
     run(command)
 }
 

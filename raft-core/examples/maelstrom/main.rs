@@ -7,9 +7,8 @@
 //!     --concurrency 4n --rate 100 --time-limit 60 --nemesis partition
 //! ```
 //!
-//! Without Maelstrom, `cargo xtask maelstrom` simulates such a network and checks the clients'
-//! history. Maelstrom does not restart its nodes, so the log is in memory and every write counts as
-//! durable immediately.
+//! Maelstrom does not restart its nodes, so the log is in memory and every write counts as durable
+//! immediately.
 
 mod store;
 mod wire;
