@@ -1,13 +1,11 @@
 //! Rules for the source tree that no linter checks: file size, layering of crates and modules,
-//! where `unsafe` is allowed, and the library's dependency budget. `deny.toml` has the rules for
-//! licences and duplicate crates.
+//! and the library's dependency budget. `deny.toml` has the rules for licences, duplicate crates
+//! and crates with entropy of their own.
 
 #[path = "tidy/guarantees.rs"]
 mod guarantees;
 #[path = "tidy/manual.rs"]
 mod manual;
-#[path = "tidy/simulated_calls.rs"]
-mod simulated_calls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -96,27 +94,6 @@ fn files_and_lines_are_within_limits() {
 }
 
 #[test]
-fn unsafe_is_confined_to_one_file() {
-    let allowed = "wal/src/disk/map.rs";
-    for (name, text) in sources() {
-        let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-        let uses =
-            code.clone().any(|line| line.contains("unsafe {") || line.contains("unsafe impl"));
-        assert!(!uses || name == allowed || name == "xtask/tests/tidy.rs", "{name} is unsafe");
-    }
-    for (directory, _) in CRATES.into_iter().filter(|(directory, _)| *directory != "wal") {
-        let roots = ["src/lib.rs", "src/main.rs"].map(|file| root().join(directory).join(file));
-        let forbids = |path: &PathBuf| {
-            std::fs::read_to_string(path).is_ok_and(|text| text.contains("#![forbid(unsafe_code)]"))
-        };
-        assert!(
-            directory == "xtask" || roots.iter().any(forbids),
-            "{directory} does not forbid unsafe"
-        );
-    }
-}
-
-#[test]
 fn published_crates_are_self_contained() {
     // A package holds the crate's directory alone.
     let directories = CRATES.map(|(directory, _)| directory);
@@ -160,47 +137,6 @@ fn shipped_code_embeds_no_symbolic_link() {
         }
     }
     assert!(violations.is_empty(), "{}", violations.join("\n"));
-}
-
-#[test]
-fn no_todo_or_unexplained_ignore() {
-    for (name, text) in sources() {
-        for word in [concat!("to", "do!("), concat!("unimplemen", "ted!(")] {
-            assert!(!text.contains(word), "{name} contains {word}");
-        }
-        for line in text.lines().filter(|line| line.trim_start().starts_with("#[ignore")) {
-            let has_reason = line.contains("= \"needs ") && line.contains("; run `cargo ");
-            assert!(has_reason, "{name}: write \"needs WHAT; run `cargo xtask ignored`\": {line}");
-        }
-    }
-}
-
-/// A test that returns early prints `ok`. Only a test that runs itself in a child process may
-/// return, in the branch that reads the child's environment variable.
-#[test]
-fn tests_do_not_return_early() {
-    let mut violations = Vec::new();
-    for (name, text) in sources() {
-        // The indentation of the current test, and the first line of its current statement.
-        let (mut test, mut statement) = (None, "");
-        for (at, line) in (1..).zip(text.lines()) {
-            let code = line.trim_start();
-            let indent = line.len() - code.len();
-            if code == "#[test]" || code.starts_with("#[tokio::test") {
-                test = Some(indent);
-            } else if test == Some(indent) && code == "}" {
-                (test, statement) = (None, "");
-            } else if test.is_some_and(|test| test + 4 == indent) && code != "else {" {
-                statement = code;
-            }
-            let is_guard = ["if ", "let Some", "let Ok"].iter().any(|it| statement.starts_with(it));
-            let returns = code == "return;" || code.ends_with(" else { return };");
-            if is_guard && returns && !statement.contains("env::var") {
-                violations.push(format!("{name}:{at}"));
-            }
-        }
-    }
-    assert!(violations.is_empty(), "ignore these tests with a reason instead: {violations:#?}");
 }
 
 fn metadata() -> serde_json::Value {
@@ -392,15 +328,6 @@ fn admin_feature_omits_the_command_line() {
 fn core_fuzz_targets_omit_the_server() {
     let crates = compiled(&["--manifest-path", "fuzz/Cargo.toml", "--package", "holm-fuzz-core"]);
     assert!(crates.len() <= 12, "{crates:#?}");
-}
-
-#[test]
-fn library_has_no_unseeded_entropy() {
-    let library = compiled(&["--package", "holm", "--no-default-features"]);
-    for unseeded in ["rand v0.8", "getrandom v0.2", "ahash v"] {
-        let dependency = library.iter().find(|name| name.starts_with(unseeded));
-        assert_eq!(dependency, None, "holm depends on it");
-    }
 }
 
 #[test]

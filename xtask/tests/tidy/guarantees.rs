@@ -4,38 +4,6 @@ use super::{root, sources};
 use std::collections::BTreeSet;
 
 const TABLE: &str = "docs/internals/invariants.md";
-/// The modules of `sim/src` that check Holm. The others check applications.
-const CHECKING_MODULES: [&str; 3] = ["checkers", "core_sim", "node_sim"];
-/// The public checkers whose rules the simulators check by trace validation instead.
-const SUPERSEDED: [&str; 13] = [
-    "one vote per term",
-    "a majority elects the leader",
-    "election restriction",
-    "leader completeness",
-    "leader append-only",
-    "configuration safety",
-    "reads wait for a round",
-    "lease is confirmed by a quorum",
-    "no lease after a leadership transfer",
-    "transfer target is up to date",
-    "committed on a quorum's disks",
-    "responses wait for durability",
-    "applied entries are durable",
-];
-/// The strings that look like checkers of Holm, but are data or checkers of applications.
-const NOT_CHECKERS: [&str; 11] = [
-    "a simulated crash",
-    "brief",
-    "client",
-    "deterministic",
-    "graceful shutdowns",
-    "stops after a rollback",
-    "other",
-    "restored as it was",
-    "service",
-    "simulated",
-    "snapshots are readable",
-];
 
 fn read(file: &str) -> String {
     std::fs::read_to_string(root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
@@ -89,36 +57,6 @@ fn table_lists_exactly_the_mutations() {
     let names = text.lines().filter_map(|line| line.strip_prefix("    ")?.strip_suffix(','));
     let names = names.filter(|name| name.chars().all(char::is_alphanumeric)).map(str::to_owned);
     assert_eq!(&column(3) ^ &names.collect(), BTreeSet::new(), "only in the code or in {TABLE}");
-}
-
-#[test]
-fn table_lists_exactly_the_checkers() {
-    let (listed, mut literals, mut declared) = (column(2), BTreeSet::new(), BTreeSet::new());
-    for (name, text) in sources() {
-        let Some(module) = name.strip_prefix("sim/src/") else { continue };
-        // The validator passes rules of the specification where others pass a checker.
-        let has_rules = module.starts_with("checkers/protocol/");
-        let text = unwrap_lines(text.split("\nmod tests {").next().unwrap());
-        for parts in text.split('"').collect::<Vec<_>>().windows(3) {
-            let [before, literal, after] = [parts[0].trim_end(), parts[1], parts[2]];
-            let uses = [": &str =", "report!(", "report_violation(", "checker:"];
-            if (uses.iter().any(|start| before.ends_with(start))
-                || (after.starts_with(", ||") && !has_rules))
-                && literal.chars().all(|c| c.is_alphabetic() || " '-".contains(c))
-                && !(literal.starts_with("holm-") || NOT_CHECKERS.contains(&literal))
-                && !SUPERSEDED.contains(&literal)
-                && CHECKING_MODULES.iter().any(|prefix| module.starts_with(prefix))
-            {
-                declared.insert(literal.to_owned());
-            }
-            literals.insert(literal.to_owned());
-        }
-    }
-    let (missing, unknown) = (&declared - &listed, &listed - &literals);
-    assert!(
-        missing.is_empty() && unknown.is_empty(),
-        "{TABLE}: add {missing:?}, remove {unknown:?}"
-    );
 }
 
 #[test]

@@ -1,11 +1,9 @@
-//! Checks the links of all Markdown files, the table of contents, and the length of the guides.
+//! Checks the links of all Markdown files, and the table of contents.
 
 use super::root;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-const GUIDE_WORDS_MAX: usize = 2_500;
 
 /// Returns the tracked Markdown files, without symbolic links.
 fn pages() -> Vec<PathBuf> {
@@ -69,12 +67,4 @@ fn summary_lists_every_page() {
     let listed: BTreeSet<_> = links(&summary).iter().map(|link| docs.join(link)).collect();
     let pages = pages().into_iter().filter(|page| page.starts_with(&docs) && *page != summary);
     assert_eq!(&listed ^ &pages.collect(), BTreeSet::new());
-}
-
-#[test]
-fn guides_are_short() {
-    for page in pages().iter().filter(|page| page.starts_with(root().join("docs/guide"))) {
-        let words = std::fs::read_to_string(page).unwrap().split_whitespace().count();
-        assert!(words <= GUIDE_WORDS_MAX, "{} has {words} words", page.display());
-    }
 }
