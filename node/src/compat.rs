@@ -6,32 +6,61 @@
 pub(crate) mod root {
     #[doc(hidden)]
     pub use crate::backup::{
-        Backup, BackupError as NoBackup, BackupHeader as BackupHead, BackupVerifier as BackupCheck,
-        NodeIds as Ids, RecoverError, Recovery, RecoverySummary as Prospect, RestoreError,
+        Backup, BackupError as NoBackup, NodeIds as Ids, RecoverError, Recovery, RestoreError,
         Restored, restore,
     };
+    #[doc(hidden)]
+    #[allow(
+        deprecated,
+        reason = "second aliases would be ambiguous in glob imports of both crates"
+    )]
+    pub use holm_transport::{Answer, Transit};
+
+    #[doc(hidden)]
+    #[deprecated = "use `backup::BackupHeader`"]
+    pub type BackupHead = crate::backup::BackupHeader;
+
+    #[doc(hidden)]
+    #[deprecated = "use `backup::BackupVerifier`"]
+    pub type BackupCheck = crate::backup::BackupVerifier;
+
+    #[doc(hidden)]
+    #[deprecated = "use `backup::RecoverySummary`"]
+    pub type Prospect = crate::backup::RecoverySummary;
     #[doc(hidden)]
     pub use crate::config::{
         KeyPair, KeyRing, Listen, PrivateKey, PublicKey, Secret, Security, Start, Storage,
         VerifyLog, WrongKey,
     };
     #[doc(hidden)]
-    pub use crate::env::{
-        Accept, BoxFuture as Answer, Clock, Entropy, Environment as Edges, Listener, Network,
-        RelayedFrame as Transit, Stream, Tcp,
-    };
+    pub use crate::env::{Accept, Clock, Entropy, Listener, Network, Stream, Tcp};
+
+    #[doc(hidden)]
+    #[deprecated = "use `env::Environment`"]
+    pub type Edges = crate::env::Environment;
     #[doc(hidden)]
     pub use crate::status::{
-        DiskState, DiskStatus, Distribution, LinksStatus, MemberStatus, Metrics as Measured, Role,
-        Status,
+        DiskState, DiskStatus, Distribution, LinksStatus, MemberStatus, Role, Status,
     };
+
     #[doc(hidden)]
-    pub use crate::{ReadResult as Seen, TableEntry as Latest};
+    #[deprecated = "use `status::Metrics`"]
+    pub type Measured = crate::status::Metrics;
+
+    #[doc(hidden)]
+    #[deprecated = "use `ReadResult`"]
+    pub type Seen<R> = crate::ReadResult<R>;
+
+    #[doc(hidden)]
+    #[deprecated = "use `TableEntry`"]
+    pub type Latest<'a, K, V> = crate::TableEntry<'a, K, V>;
 }
 
 pub(crate) mod rendezvous {
+
     #[doc(hidden)]
-    pub use crate::rendezvous::WeightedMember as Place;
+    #[deprecated = "use `rendezvous::WeightedMember`"]
+    pub type Place = crate::rendezvous::WeightedMember;
 }
 
 #[cfg(feature = "axum")]

@@ -70,22 +70,31 @@ pub(crate) mod root {
     pub use crate::MemberRole as Standing;
     #[doc(hidden)]
     pub use crate::ProposalOutcome as Fate;
+
     #[doc(hidden)]
-    pub use crate::StatusSummary as Glance;
+    #[deprecated = "use `StatusSummary`"]
+    pub type Glance = crate::StatusSummary;
 }
 
 pub(crate) mod quorum {
+    use crate::{Configuration, NodeId};
+
     #[doc(hidden)]
-    pub use crate::quorum::majority_value as reached;
+    #[deprecated = "use `majority_value`"]
+    pub fn reached(configuration: &Configuration, value_of: impl FnMut(NodeId) -> u64) -> u64 {
+        crate::quorum::majority_value(configuration, value_of)
+    }
 }
 
 impl MemberRole {
     #[doc(hidden)]
+    #[deprecated = "use `is_new_voter`"]
     pub fn votes(self) -> bool {
         self.is_new_voter()
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `is_old_voter`"]
     pub fn voted(self) -> bool {
         self.is_old_voter()
     }
@@ -93,16 +102,19 @@ impl MemberRole {
 
 impl Configuration {
     #[doc(hidden)]
+    #[deprecated = "use `with_roles`"]
     pub fn with_standings(members: impl IntoIterator<Item = (Member, MemberRole)>) -> Self {
         Self::with_roles(members)
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `role`"]
     pub fn standing(&self, id: MemberId) -> Option<MemberRole> {
         self.role(id)
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `after_leaving_joint`"]
     pub fn left(&self) -> Result<Self, ChangeError> {
         self.after_leaving_joint()
     }
@@ -110,6 +122,7 @@ impl Configuration {
 
 impl Raft {
     #[doc(hidden)]
+    #[deprecated = "use `status_summary`"]
     pub fn glance(&self) -> StatusSummary {
         self.status_summary()
     }
@@ -117,6 +130,7 @@ impl Raft {
 
 impl Partial {
     #[doc(hidden)]
+    #[deprecated = "use `is_complete`"]
     pub const fn is_whole(&self) -> bool {
         self.is_complete()
     }

@@ -19,11 +19,15 @@ pub(crate) mod root {
 
 /// The former names in `core_sim`.
 pub(crate) mod in_core_sim {
-    #[doc(hidden)]
-    pub use crate::core_sim::FixedTopology as Given;
 
     #[doc(hidden)]
+    #[deprecated = "use `FixedTopology`"]
+    pub type Given = crate::core_sim::FixedTopology;
+
+    #[doc(hidden)]
+    #[deprecated = "use `core_sim::action`"]
     pub mod happening {
+
         pub use crate::core_sim::action::{Action as Happening, Class};
     }
 }
@@ -31,7 +35,9 @@ pub(crate) mod in_core_sim {
 /// The former names in `node_sim`.
 pub(crate) mod in_node_sim {
     #[doc(hidden)]
+    #[deprecated = "use `node_sim::action`"]
     pub mod happening {
+
         pub use crate::node_sim::action::{Action as Happening, Class};
     }
 }
@@ -45,99 +51,234 @@ pub(crate) mod trace {
 /// The former modules of `checkers`, with the former names of their items.
 pub(crate) mod checkers {
     #[doc(hidden)]
+    #[deprecated = "use `checkers::durable` and `checkers::election`"]
     pub mod answers {
-        pub use crate::checkers::durable::check_outgoing as leaves;
+        use crate::checkers::Check;
+        use crate::checkers::log_model::LogModel;
+        use holm_raft_core::Message;
+
+        #[deprecated = "use `checkers::durable::check_outgoing`"]
+        pub fn leaves(message: &Message, log: &LogModel) -> Check {
+            crate::checkers::durable::check_outgoing(message, log)
+        }
         pub use crate::checkers::election::UpToDate;
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::replication`"]
     pub mod committed {
+
         pub use crate::checkers::replication::Committed;
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::election`"]
     pub mod completeness {
-        pub use crate::checkers::election::{
-            check_new_leader as leads, check_transfer as hands_over,
-        };
+        use crate::checkers::Check;
+        use crate::checkers::log_model::LogModel;
+        use crate::checkers::replication::Committed;
+        use holm_raft_core::{MemberId, Term};
+
+        #[deprecated = "use `checkers::election::check_new_leader`"]
+        pub fn leads(term: Term, me: MemberId, log: &LogModel, committed: &Committed) -> Check {
+            crate::checkers::election::check_new_leader(term, me, log, committed)
+        }
+
+        #[deprecated = "use `checkers::election::check_transfer`"]
+        pub fn hands_over(me: MemberId, log: &LogModel, target: (MemberId, &LogModel)) -> Check {
+            crate::checkers::election::check_transfer(me, log, target)
+        }
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::membership`"]
     pub mod configuration {
-        pub use crate::checkers::membership::{check_append as appends, check_install as installs};
+        use crate::checkers::Check;
+        use crate::checkers::log_model::LogModel;
+        use holm_raft_core::{Configuration, Entry, Index, MemberId, SnapshotMeta, StatusSummary};
+
+        #[deprecated = "use `checkers::membership::check_append`"]
+        pub fn appends(
+            status: &StatusSummary,
+            log: &LogModel,
+            previous: (Index, &Configuration),
+            entry: &Entry,
+        ) -> Check {
+            crate::checkers::membership::check_append(status, log, previous, entry)
+        }
+
+        #[deprecated = "use `checkers::membership::check_install`"]
+        pub fn installs(
+            me: MemberId,
+            meta: &SnapshotMeta,
+            configuration: (Index, &Configuration),
+        ) -> Check {
+            crate::checkers::membership::check_install(me, meta, configuration)
+        }
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::reads`"]
     pub mod fresh_reads {
+
         pub use crate::checkers::reads::{FreshReads, ReadMethod as By};
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::reads`"]
     pub mod leases {
+
         pub use crate::checkers::reads::Leases;
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::replication`"]
     pub mod matching {
+
         pub use crate::checkers::replication::LogMatching;
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::replication`"]
     pub mod monotonic {
-        pub use crate::checkers::replication::check_transition as moves;
+        use crate::checkers::Check;
+        use holm_raft_core::{MemberId, StatusSummary};
+
+        #[deprecated = "use `checkers::replication::check_transition`"]
+        pub fn moves(me: MemberId, before: &StatusSummary, after: &StatusSummary) -> Check {
+            crate::checkers::replication::check_transition(me, before, after)
+        }
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::replication`"]
     pub mod quorum {
-        pub use crate::checkers::replication::{
-            Commit, check_commit as commits, is_quorum as decide, voter_halves as halves,
-        };
+        use crate::checkers::Check;
+        use crate::checkers::log_model::LogModel;
+        use holm_raft_core::{Configuration, MemberId};
+        use std::collections::BTreeSet;
+
+        pub use crate::checkers::replication::Commit;
+
+        #[deprecated = "use `checkers::replication::check_commit`"]
+        pub fn commits<'a>(
+            commit: &Commit<'_>,
+            logs: impl Iterator<Item = (MemberId, &'a LogModel)>,
+        ) -> Check {
+            crate::checkers::replication::check_commit(commit, logs)
+        }
+
+        #[deprecated = "use `checkers::replication::is_quorum`"]
+        pub fn decide(configuration: &Configuration, predicate: impl Fn(MemberId) -> bool) -> bool {
+            crate::checkers::replication::is_quorum(configuration, predicate)
+        }
+
+        #[deprecated = "use `checkers::replication::voter_halves`"]
+        #[must_use]
+        pub fn halves(configuration: &Configuration) -> [BTreeSet<MemberId>; 2] {
+            crate::checkers::replication::voter_halves(configuration)
+        }
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::reads`"]
     pub mod rounds {
+
         pub use crate::checkers::reads::Rounds;
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::log_model`"]
     pub mod shadow {
-        pub use crate::checkers::log_model::{
-            DurableState as Acked, LogModel as Shadow, PrefixHash as Chain,
-        };
+
+        pub use crate::checkers::log_model::PrefixHash as Chain;
+
+        #[deprecated = "use `checkers::log_model::DurableState`"]
+        pub type Acked = crate::checkers::log_model::DurableState;
+
+        #[deprecated = "use `checkers::log_model::LogModel`"]
+        pub type Shadow = crate::checkers::log_model::LogModel;
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::membership`"]
     pub mod strangers {
-        pub use crate::checkers::membership::{
-            check_dropped as dropped, is_non_member_response as is_strange,
-        };
+        use crate::checkers::Check;
+        use holm_raft_core::{Configuration, Message};
+
+        #[deprecated = "use `checkers::membership::check_dropped`"]
+        pub fn dropped(message: &Message, dropped_before: u64, dropped_after: u64) -> Check {
+            crate::checkers::membership::check_dropped(message, dropped_before, dropped_after)
+        }
+
+        #[deprecated = "use `checkers::membership::is_non_member_response`"]
+        #[must_use]
+        pub fn is_strange(message: &Message, configuration: &Configuration) -> bool {
+            crate::checkers::membership::is_non_member_response(message, configuration)
+        }
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `checkers::election`"]
     pub mod votes {
+
         pub use crate::checkers::election::OneVote;
     }
 }
 
 pub(crate) mod contact {
+
     #[doc(hidden)]
-    pub use crate::checkers::contact::MessageInfo as Said;
+    #[deprecated = "use `MessageInfo`"]
+    pub type Said = crate::checkers::contact::MessageInfo;
 }
 
 pub(crate) mod durable {
+    use crate::checkers::Check;
+    use crate::checkers::durable::{Crash, Opened, Tail};
+    use crate::checkers::log_model::LogModel;
+    use holm_raft_core::{Index, MemberId};
+
     #[doc(hidden)]
-    pub use crate::checkers::durable::check_apply as applies;
+    #[deprecated = "use `check_apply`"]
+    pub fn applies(me: MemberId, index: Index, log: &LogModel) -> Check {
+        crate::checkers::durable::check_apply(me, index, log)
+    }
+
     #[doc(hidden)]
-    pub use crate::checkers::durable::check_recovered_was_written as was_written;
+    #[deprecated = "use `check_recovered_was_written`"]
+    pub fn was_written(
+        me: MemberId,
+        before: &LogModel,
+        recovered: &LogModel,
+        recovery: (Crash, Tail),
+    ) -> Check {
+        crate::checkers::durable::check_recovered_was_written(me, before, recovered, recovery)
+    }
+
     #[doc(hidden)]
-    pub use crate::checkers::durable::check_recovery as finds;
+    #[deprecated = "use `check_recovery`"]
+    pub fn finds(me: MemberId, before: &LogModel, recovered: &LogModel) -> Check {
+        crate::checkers::durable::check_recovery(me, before, recovered)
+    }
+
     #[doc(hidden)]
-    pub use crate::checkers::durable::check_reopen as recovers;
+    #[deprecated = "use `check_reopen`"]
+    pub fn recovers(me: MemberId, first: &Opened, second: &Opened) -> Check {
+        crate::checkers::durable::check_reopen(me, first, second)
+    }
 }
 
 pub(crate) mod linearizable {
+    use crate::checkers::linearizable::Operation;
+
     #[doc(hidden)]
     pub use crate::checkers::linearizable::OperationKind as What;
+
     #[doc(hidden)]
-    pub use crate::checkers::linearizable::first_violation as culprit;
+    #[deprecated = "use `first_violation`"]
+    #[must_use]
+    pub fn culprit(operations: &[Operation], steps_max: u64) -> Option<Operation> {
+        crate::checkers::linearizable::first_violation(operations, steps_max)
+    }
 }

@@ -3,8 +3,9 @@
 
 use crate::relay::record::Lifetime;
 use crate::{
-    DropReason, Epoch, Error, KeyPair, KeyRing, Neighbours, NonMemberRequest, Peer, PrivateKey,
-    RefusalReason, RelayedFrame, Secret, Transport,
+    Caller, DropReason, Epoch, Error, KeyPair, KeyRing, Neighbours, Network, NonMemberError,
+    NonMemberRequest, NonMemberResponse, Peer, PrivateKey, RefusalReason, RelayedFrame, Secret,
+    Timing, Transport,
 };
 use bytes::Bytes;
 use holm_raft_core::NodeId;
@@ -13,12 +14,48 @@ use tokio::sync::mpsc::Receiver;
 
 #[doc(hidden)]
 pub use crate::{
-    BoxFuture as Answer, DropReason as Lost, KeyKind as Kind,
-    NON_MEMBER_REQUEST_BYTES_MAX as QUESTION_BYTES_MAX,
-    NON_MEMBER_RESPONSE_BYTES_MAX as ANSWER_BYTES_MAX, NonMemberError as AskError,
-    NonMemberRequest as Stranger, NonMemberResponse as Answered, Reachability as Reached,
-    RefusalReason as Refusal, RelayedFrame as Transit, request_as_non_member as ask,
+    DropReason as Lost, KeyKind as Kind, Reachability as Reached, RefusalReason as Refusal,
 };
+
+#[doc(hidden)]
+#[deprecated = "use `BoxFuture`"]
+pub type Answer<'a, T> = crate::BoxFuture<'a, T>;
+
+#[doc(hidden)]
+#[deprecated = "use `NON_MEMBER_REQUEST_BYTES_MAX`"]
+pub const QUESTION_BYTES_MAX: usize = crate::NON_MEMBER_REQUEST_BYTES_MAX;
+
+#[doc(hidden)]
+#[deprecated = "use `NON_MEMBER_RESPONSE_BYTES_MAX`"]
+pub const ANSWER_BYTES_MAX: usize = crate::NON_MEMBER_RESPONSE_BYTES_MAX;
+
+#[doc(hidden)]
+#[deprecated = "use `NonMemberError`"]
+pub type AskError = crate::NonMemberError;
+
+#[doc(hidden)]
+#[deprecated = "use `NonMemberRequest`"]
+pub type Stranger = crate::NonMemberRequest;
+
+#[doc(hidden)]
+#[deprecated = "use `NonMemberResponse`"]
+pub type Answered = crate::NonMemberResponse;
+
+#[doc(hidden)]
+#[deprecated = "use `RelayedFrame`"]
+pub type Transit = crate::RelayedFrame;
+
+#[doc(hidden)]
+#[deprecated = "use `request_as_non_member`"]
+pub async fn ask(
+    network: &dyn Network,
+    address: &str,
+    caller: Caller,
+    request: &[u8],
+    timing: Timing,
+) -> Result<NonMemberResponse, NonMemberError> {
+    crate::request_as_non_member(network, address, caller, request, timing).await
+}
 
 /// The upper 24 bits of the start id of a member that supports long-lived records. The start id is
 /// the only field that the releases forward without interpreting it.
@@ -40,9 +77,11 @@ impl Lifetime {
 
 impl Epoch {
     #[doc(hidden)]
+    #[deprecated = "use `UNASSIGNED`"]
     pub const NONE_YET: Self = Self::UNASSIGNED;
 
     #[doc(hidden)]
+    #[deprecated = "use `is_compatible_with`"]
     #[must_use]
     pub fn meets(self, other: Self) -> bool {
         self.is_compatible_with(other)
@@ -51,6 +90,7 @@ impl Epoch {
 
 impl KeyPair {
     #[doc(hidden)]
+    #[deprecated = "use `from_private_key`"]
     #[must_use]
     pub fn of(private: PrivateKey) -> Self {
         Self::from_private_key(private)
@@ -59,6 +99,7 @@ impl KeyPair {
 
 impl KeyRing {
     #[doc(hidden)]
+    #[deprecated = "use `from_secret`"]
     #[must_use]
     pub fn of(secret: Secret) -> Self {
         Self::from_secret(secret)
@@ -67,6 +108,7 @@ impl KeyRing {
 
 impl RelayedFrame {
     #[doc(hidden)]
+    #[deprecated = "use `is_handshake`"]
     #[must_use]
     pub fn is_greeting(&self) -> bool {
         self.is_handshake()
@@ -76,6 +118,7 @@ impl RelayedFrame {
 impl Transport {
     /// Unlike `set_peers`, also restarts the link to a peer with a new address, as released.
     #[doc(hidden)]
+    #[deprecated = "use `set_peers`"]
     pub fn know(&self, peers: Vec<Peer>) -> Result<(), Error> {
         let mut changed = self.shared.peers();
         changed.retain(|peer| !peers.contains(&peer.config()));
@@ -85,39 +128,46 @@ impl Transport {
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `set_fallback_addresses`"]
     pub fn also_at(&self, addresses: BTreeMap<NodeId, String>) {
         self.set_fallback_addresses(addresses);
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `accept_non_member_requests`"]
     #[must_use]
     pub fn hear_strangers(&self) -> Receiver<NonMemberRequest> {
         self.accept_non_member_requests()
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `set_key_ring`"]
     pub fn change_ring(&self, ring: KeyRing) -> Result<(), Error> {
         self.set_key_ring(ring)
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `send_control`"]
     pub fn tell(&self, to: NodeId, note: Bytes) -> Result<(), DropReason> {
         self.send_control(to, note)
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `link_matrix`"]
     #[must_use]
     pub fn matrix(&self) -> Vec<Neighbours> {
         self.link_matrix()
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `refusal_counts`"]
     #[must_use]
     pub fn refused(&self) -> BTreeMap<RefusalReason, u64> {
         self.refusal_counts()
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `clone_counts`"]
     #[must_use]
     pub fn twins(&self) -> BTreeMap<NodeId, u64> {
         self.clone_counts()

@@ -14,12 +14,23 @@ use std::io;
 use std::sync::Arc;
 
 #[doc(hidden)]
-pub use crate::{
-    CommitHint as CommitNote, Durability as Lasts, JobCallback as Done, TornTail as Torn,
-};
+pub use crate::Durability as Lasts;
+
+#[doc(hidden)]
+#[deprecated = "use `CommitHint`"]
+pub type CommitNote = crate::CommitHint;
+
+#[doc(hidden)]
+#[deprecated = "use `JobCallback`"]
+pub type Done = crate::JobCallback;
+
+#[doc(hidden)]
+#[deprecated = "use `TornTail`"]
+pub type Torn = crate::TornTail;
 
 impl CommitHint {
     #[doc(hidden)]
+    #[deprecated = "use `committed_entries`"]
     #[must_use]
     pub fn found(&self) -> &[EntryId] {
         self.committed_entries()
@@ -28,12 +39,14 @@ impl CommitHint {
 
 impl Repair {
     #[doc(hidden)]
+    #[deprecated = "use `prev_entry`"]
     #[must_use]
     pub fn before(&self) -> EntryId {
         self.prev_entry()
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `likely_id`"]
     #[must_use]
     pub fn known(&self, index: Index) -> Option<EntryId> {
         self.likely_id(index)
@@ -43,12 +56,14 @@ impl Repair {
 #[cfg(any(test, feature = "sim"))]
 impl SimDisk {
     #[doc(hidden)]
+    #[deprecated = "use `inline_runner`"]
     #[must_use]
     pub fn at_once() -> Runner {
         Self::inline_runner()
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `tear_in_order`"]
     pub fn tear_behind(&self) {
         self.tear_in_order();
     }
@@ -56,24 +71,28 @@ impl SimDisk {
 
 impl Snapshots {
     #[doc(hidden)]
+    #[deprecated = "use `corrupt_files`"]
     #[must_use]
     pub fn damaged(&self) -> &[String] {
         self.corrupt_files()
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `take_received`"]
     #[must_use]
     pub fn received(&self) -> Option<Snapshot> {
         self.take_received()
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `take_abort_reason`"]
     #[must_use]
     pub fn refused(&self) -> Option<String> {
         self.take_abort_reason()
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `save_job_with`"]
     #[must_use]
     pub fn save_job_of(
         &self,
@@ -83,12 +102,14 @@ impl Snapshots {
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `take_saved`"]
     #[must_use]
     pub fn saved(&self) -> Option<Snapshot> {
         self.take_saved()
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `transfer_progress`"]
     #[must_use]
     pub fn stored(&self) -> Option<(SnapshotId, Option<u64>)> {
         self.transfer_progress()
@@ -97,11 +118,13 @@ impl Snapshots {
 
 impl Wal {
     #[doc(hidden)]
+    #[deprecated = "use `plan_repair`"]
     pub fn damage(disk: &dyn Disk) -> Result<Option<Repair>, Error> {
         Self::plan_repair(disk)
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `discard_corrupt_segments`"]
     pub fn give_up_damage(
         disk: &Arc<dyn Disk>,
         options: Options,
@@ -112,12 +135,14 @@ impl Wal {
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `has_capacity_for`"]
     #[must_use]
     pub fn has_place_for(&self, batch: &Batch<'_>) -> bool {
         self.has_capacity_for(batch)
     }
 
     #[doc(hidden)]
+    #[deprecated = "use `is_disk_full`"]
     #[must_use]
     pub fn waits_for_room(&self) -> bool {
         self.is_disk_full()

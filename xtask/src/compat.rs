@@ -61,6 +61,7 @@ pub(super) fn compat(args: &CompatArgs) -> Result<(), String> {
     if args.api {
         return check_api();
     }
+
     let mut tests = cargo(&["test", "--locked", "--test", "processes", "released"]);
     tests.args(["--", "--include-ignored"]);
     for release in &RELEASES {
@@ -78,6 +79,7 @@ pub(super) fn compat(args: &CompatArgs) -> Result<(), String> {
         };
         tests.env(format!("HOLM_RELEASED_{}", release.version.replace('.', "_")), binary);
     }
+
     check_api()?;
     run(tests)?;
     let versions = RELEASES.map(|release| release.version).join(", ");
@@ -117,6 +119,7 @@ fn check_api() -> Result<(), String> {
     let renames = Renames::read(root())?;
     let canonical: BTreeSet<String> =
         current.union(&with_hidden).map(|fact| renames.canonical(fact)).collect();
+
     let mut released = BTreeSet::new();
     for Release { version, .. } in RELEASES {
         let path = root().join(format!("xtask/src/compat/api-{version}.txt"));
@@ -126,6 +129,7 @@ fn check_api() -> Result<(), String> {
             std::fs::write(&path, added.collect::<String>()).map_err(failed)?;
         }
         released.extend(std::fs::read_to_string(&path).map_err(failed)?.lines().map(String::from));
+
         let is_missing = |fact: &&str| !is_kept(&canonical, &renames.canonical(fact));
         let missing: Vec<&str> = released.iter().map(String::as_str).filter(is_missing).collect();
         if !missing.is_empty() {
@@ -134,6 +138,7 @@ fn check_api() -> Result<(), String> {
         }
         println!("the public API has all {} facts of {version}", released.len());
     }
+
     println!("a program with all {} released paths compiles", aliases::compile_uses(&released)?);
     Ok(())
 }
@@ -164,29 +169,36 @@ fn documented_api(source: &Path, rustdoc_flags: &str) -> Result<BTreeSet<String>
 
 /// Copies the source tree without its `doc(hidden)` attributes, so that rustdoc shows the aliases
 /// of renamed items. Returns the copy's directory.
-///
-/// Unchanged files keep their modification time. The copy shares its build artifacts with the
-/// original, so cargo would otherwise rebuild the macro crate, and then all that depends on it.
 fn unhidden_copy() -> Result<PathBuf, String> {
     let copy = target().join("unhidden");
     remove_directory(&copy)?;
+
     let repository = root().to_str().ok_or("the repository's path is not UTF-8")?;
     let list = ["-C", repository, "ls-files", "-z", "--cached", "--others", "--exclude-standard"];
-    let copy_file = |name: &str| {
-        let (from, to) = (root().join(name), copy.join(name));
-        std::fs::create_dir_all(to.parent().unwrap_or(&copy))?;
-        let source =
-            if name.ends_with(".rs") { std::fs::read_to_string(&from)? } else { String::new() };
-        if source.contains("[doc(hidden)]") {
-            return std::fs::write(to, source.replace("[doc(hidden)]", "[allow(missing_docs)]"));
-        }
-        std::fs::copy(&from, &to)?;
-        std::fs::File::options().write(true).open(to)?.set_modified(from.metadata()?.modified()?)
-    };
     for name in output("git", &list)?.split('\0').filter(|name| root().join(name).is_file()) {
-        copy_file(name).map_err(|error| format!("copying {name}: {error}"))?;
+        copy_unhidden(name, &copy).map_err(|error| format!("copying {name}: {error}"))?;
     }
     Ok(copy)
+}
+
+/// Copies the repository's file `name` into the tree `copy`, and reveals its hidden items.
+fn copy_unhidden(name: &str, copy: &Path) -> std::io::Result<()> {
+    let from = root().join(name);
+    let to = copy.join(name);
+    std::fs::create_dir_all(to.parent().unwrap_or(copy))?;
+
+    if name.ends_with(".rs") {
+        let source = std::fs::read_to_string(&from)?;
+        if source.contains("[doc(hidden)]") {
+            let source = aliases::without_deprecations(&source);
+            return std::fs::write(to, source.replace("[doc(hidden)]", "[allow(missing_docs)]"));
+        }
+    }
+
+    // The copy shares its build artifacts with the original. With a new modification time, cargo
+    // would rebuild the macro crate, and then all that depends on it.
+    std::fs::copy(&from, &to)?;
+    std::fs::File::options().write(true).open(to)?.set_modified(from.metadata()?.modified()?)
 }
 
 /// Checks out the release's commit in the directory `source`, unless that was done before, and
@@ -200,6 +212,7 @@ fn source(Release { commit, .. }: &Release, source: PathBuf) -> Result<PathBuf, 
              it, or give its binary with --binary"
         ));
     }
+
     if !source.join("Cargo.toml").exists() {
         let path = source.to_str().ok_or("the target directory's path is not UTF-8")?;
         // An interrupted checkout may have left files.

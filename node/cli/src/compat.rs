@@ -7,12 +7,23 @@ pub(crate) mod client {
     use std::time::Duration;
 
     #[doc(hidden)]
-    pub use crate::client::{
-        ClientRequest as Ask, ClientResponse as Answer, percent_encode as encoded,
-    };
+    #[deprecated = "use `ClientRequest`"]
+    pub type Ask = crate::client::ClientRequest;
+
+    #[doc(hidden)]
+    #[deprecated = "use `ClientResponse`"]
+    pub type Answer = crate::client::ClientResponse;
+
+    #[doc(hidden)]
+    #[deprecated = "use `percent_encode`"]
+    #[must_use]
+    pub fn encoded(name: &str) -> String {
+        crate::client::percent_encode(name)
+    }
 
     impl Client {
         #[doc(hidden)]
+        #[deprecated = "use `send`"]
         pub async fn ask(
             &self,
             endpoint: &Endpoint,
@@ -23,6 +34,7 @@ pub(crate) mod client {
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `send_with_retries`"]
         pub async fn ask_until_answered(
             &self,
             endpoints: &[Endpoint],
@@ -35,6 +47,7 @@ pub(crate) mod client {
 
     impl ClientResponse {
         #[doc(hidden)]
+        #[deprecated = "use `is_retryable`"]
         #[must_use]
         pub fn is_undecided(&self) -> bool {
             self.is_retryable()
@@ -49,10 +62,15 @@ pub(crate) mod cluster {
     use std::time::Duration;
 
     #[doc(hidden)]
-    pub use crate::cluster::{Proxy as Gate, ProxyMode as Way};
+    pub use crate::cluster::ProxyMode as Way;
+
+    #[doc(hidden)]
+    #[deprecated = "use `Proxy`"]
+    pub type Gate = crate::cluster::Proxy;
 
     impl Cluster {
         #[doc(hidden)]
+        #[deprecated = "use `start_with_plan`"]
         pub async fn start_as(
             program: &Path,
             plan: Plan,
@@ -62,12 +80,14 @@ pub(crate) mod cluster {
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `directory`"]
         #[must_use]
         pub fn folder(&self) -> &Path {
             self.directory()
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `send`"]
         pub async fn ask(
             &self,
             id: u64,
@@ -79,6 +99,7 @@ pub(crate) mod cluster {
 
         #[cfg(unix)]
         #[doc(hidden)]
+        #[deprecated = "use `resume`"]
         pub fn go_on(&self, id: u64) -> Result<(), ClusterError> {
             self.resume(id)
         }
@@ -86,11 +107,13 @@ pub(crate) mod cluster {
 
     impl Proxy {
         #[doc(hidden)]
+        #[deprecated = "use `start`"]
         pub async fn to(target: String, mode: ProxyMode) -> std::io::Result<Self> {
             Self::start(target, mode).await
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `set_mode`"]
         pub fn turn(&self, mode: ProxyMode) {
             self.set_mode(mode);
         }

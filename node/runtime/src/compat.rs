@@ -32,6 +32,7 @@ mod handle_methods {
 
     impl<S: StateMachine> Node<S> {
         #[doc(hidden)]
+        #[deprecated = "use `metrics`"]
         #[must_use]
         pub fn measures(&self) -> Metrics {
             self.metrics()
@@ -40,6 +41,7 @@ mod handle_methods {
 
     impl Node<Store> {
         #[doc(hidden)]
+        #[deprecated = "use `change_keys`"]
         pub async fn change(
             &self,
             change: &Change,
@@ -51,24 +53,28 @@ mod handle_methods {
 
     impl<S: StateMachine> Claim<S> {
         #[doc(hidden)]
+        #[deprecated = "use `duration`"]
         #[must_use]
         pub const fn time(&self) -> Duration {
             self.duration()
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `is_held`"]
         #[must_use]
         pub fn still_mine(&self) -> bool {
             self.is_held()
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `remaining`"]
         #[must_use]
         pub fn left(&self) -> Duration {
             self.remaining()
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `keep_alive`"]
         pub async fn keep(&self) {
             self.keep_alive().await;
         }
@@ -76,6 +82,7 @@ mod handle_methods {
 
     impl<T> Opened<T> {
         #[doc(hidden)]
+        #[deprecated = "use `needs_reseal`"]
         #[must_use]
         pub const fn is_to_be_resealed(&self) -> bool {
             self.needs_reseal()
@@ -84,6 +91,7 @@ mod handle_methods {
 
     impl<S: StateMachine> Opener<S> {
         #[doc(hidden)]
+        #[deprecated = "use `open_local`"]
         pub fn open_here<T: DeserializeOwned>(&self, token: &str) -> Result<Opened<T>, Refused> {
             self.open_local(token)
         }
@@ -91,6 +99,7 @@ mod handle_methods {
 
     impl<S: StateMachine> Tickets<S> {
         #[doc(hidden)]
+        #[deprecated = "use `count_valid`"]
         pub async fn open(&self) -> Result<usize, Error> {
             self.count_valid().await
         }
@@ -115,6 +124,7 @@ mod cluster_and_storage_methods {
 
     impl Placement {
         #[doc(hidden)]
+        #[deprecated = "use `members`"]
         #[must_use]
         pub fn places(&self) -> &[WeightedMember] {
             self.members()
@@ -123,6 +133,7 @@ mod cluster_and_storage_methods {
 
     impl Topology {
         #[doc(hidden)]
+        #[deprecated = "use `from_addresses`"]
         #[must_use]
         pub fn of(addresses: impl IntoIterator<Item = impl Into<String>>) -> Self {
             Self::from_addresses(addresses)
@@ -131,6 +142,7 @@ mod cluster_and_storage_methods {
 
     impl Backup {
         #[doc(hidden)]
+        #[deprecated = "use `header`"]
         #[must_use]
         pub const fn head(&self) -> &BackupHeader {
             self.header()
@@ -139,6 +151,7 @@ mod cluster_and_storage_methods {
 
     impl BackupHeader {
         #[doc(hidden)]
+        #[deprecated = "use `source_node`"]
         #[must_use]
         pub const fn by(&self) -> u64 {
             self.source_node()
@@ -147,11 +160,13 @@ mod cluster_and_storage_methods {
 
     impl BackupVerifier {
         #[doc(hidden)]
+        #[deprecated = "use `update`"]
         pub fn take(&mut self, chunk: &[u8]) -> Result<(), BackupError> {
             self.update(chunk)
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `finish`"]
         pub fn end(self) -> Result<BackupHeader, BackupError> {
             self.finish()
         }
@@ -159,12 +174,14 @@ mod cluster_and_storage_methods {
 
     impl Recovery {
         #[doc(hidden)]
+        #[deprecated = "use `summary`"]
         #[must_use]
         pub const fn prospect(&self) -> &RecoverySummary {
             self.summary()
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `execute`"]
         pub async fn carry_out(self) -> Result<String, RecoverError> {
             self.execute().await
         }

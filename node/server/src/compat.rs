@@ -4,6 +4,7 @@
 
 impl crate::web::access::Token {
     #[doc(hidden)]
+    #[deprecated = "use `generate`"]
     pub fn draw() -> std::io::Result<Self> {
         Self::generate()
     }

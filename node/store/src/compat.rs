@@ -10,23 +10,51 @@ pub(crate) mod couriers;
 pub(crate) mod courier {
     #[doc(hidden)]
     pub use crate::courier::{
-        BundleErrorKind as Flaw, CHUNK_BYTES as PIECE_BYTES, CHUNK_BYTES_MAX as PIECE_BYTES_MAX,
-        Chunk as Piece, CourierError as Refusal, Directory as Folder, ImportStatus as Taken,
-        KeyChange as Given, Payload as Cargo, Policy as Terms, StepReply as Done,
-        WrittenBundle as Written,
+        BundleErrorKind as Flaw, Chunk as Piece, CourierError as Refusal, Directory as Folder,
+        Payload as Cargo, StepReply as Done,
     };
+
+    #[doc(hidden)]
+    #[deprecated = "use `CHUNK_BYTES`"]
+    pub const PIECE_BYTES: usize = crate::courier::CHUNK_BYTES;
+
+    #[doc(hidden)]
+    #[deprecated = "use `CHUNK_BYTES_MAX`"]
+    pub const PIECE_BYTES_MAX: usize = crate::courier::CHUNK_BYTES_MAX;
+
+    #[doc(hidden)]
+    #[deprecated = "use `ImportStatus`"]
+    pub type Taken = crate::courier::ImportStatus;
+
+    #[doc(hidden)]
+    #[deprecated = "use `KeyChange`"]
+    pub type Given<V> = crate::courier::KeyChange<V>;
+
+    #[doc(hidden)]
+    #[deprecated = "use `Policy`"]
+    pub type Terms = crate::courier::Policy;
+
+    #[doc(hidden)]
+    #[deprecated = "use `WrittenBundle`"]
+    pub type Written = crate::courier::WrittenBundle;
 }
 
 pub(crate) mod remote {
     #[doc(hidden)]
-    pub use crate::store::remote::{Chunk as Piece, RemoteReply as Answer};
+    pub use crate::store::remote::RemoteReply as Answer;
+
+    #[doc(hidden)]
+    #[deprecated = "use `Chunk`"]
+    pub type Piece = crate::store::remote::Chunk;
 }
 
 pub(crate) mod page {
     #[doc(hidden)]
-    pub use crate::store::page::{
-        ChangedKeys as Names, Cursor as Place, KeyFilter as Wanted, PageEntry as Found,
-    };
+    pub use crate::store::page::{ChangedKeys as Names, Cursor as Place, KeyFilter as Wanted};
+
+    #[doc(hidden)]
+    #[deprecated = "use `PageEntry`"]
+    pub type Found = crate::store::page::PageEntry;
 }
 
 mod courier_methods {
@@ -42,6 +70,7 @@ mod courier_methods {
 
     impl Bundle<'_> {
         #[doc(hidden)]
+        #[deprecated = "use `import`"]
         pub async fn take<V: Payload, Q: Payload, A: Payload, E: From<BundleError>, F>(
             &self,
             key_pair: &KeyPair,
@@ -57,18 +86,21 @@ mod courier_methods {
 
     impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q, A> {
         #[doc(hidden)]
+        #[deprecated = "use `full`"]
         #[must_use]
         pub fn whole(self) -> Self {
             self.full()
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `with_chunk_bytes`"]
         #[must_use]
         pub fn in_pieces_of(self, bytes: usize) -> Self {
             self.with_chunk_bytes(bytes)
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `chunks`"]
         pub fn pieces(
             &self,
             now: SystemTime,
@@ -79,11 +111,13 @@ mod courier_methods {
 
     impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         #[doc(hidden)]
+        #[deprecated = "use `policy`"]
         pub const fn terms(&self) -> &Policy {
             self.policy()
         }
 
         #[doc(hidden)]
+        #[deprecated = "use `imported_keys`"]
         pub const fn held(&self) -> &Table<SmolStr, V> {
             self.imported_keys()
         }
@@ -91,6 +125,7 @@ mod courier_methods {
 
     impl Writer<'_> {
         #[doc(hidden)]
+        #[deprecated = "use `with_part_bytes`"]
         #[must_use]
         pub fn in_parts_of(self, bytes: u64) -> Self {
             self.with_part_bytes(bytes)

@@ -1,4 +1,4 @@
-//! Hidden aliases for the former names of methods.
+//! Deprecated aliases for the former names of methods.
 
 use crate::checkers::Check;
 use crate::checkers::contact::{Contact, MayCampaign, MessageInfo};
@@ -21,13 +21,14 @@ use holm_runtime::topology::{FileError, Topology};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Defines hidden methods from lines of the form `pub fn former(PARAMETERS) -> TYPE = current;`.
+/// Defines deprecated methods from lines of the form `pub fn former(PARAMETERS) -> TYPE = current;`.
 macro_rules! aliases {
     ($(impl $owner:ty {$(
         $(#[$attribute:meta])* $($word:ident)+ ($($parameter:tt)*) $(-> $result:ty)? = $new:ident;
     )*})*) => {
         $(impl $owner {$(
             #[doc(hidden)]
+            #[deprecated = concat!("use `", stringify!($new), "`")]
             $(#[$attribute])*
             $($word)+ ($($parameter)*) $(-> $result)? { forward!($new, $($parameter)*) }
         )*})*
@@ -46,6 +47,7 @@ macro_rules! action_aliases {
     ($($action:ty),*) => {$(
         impl $action {
             #[doc(hidden)]
+            #[deprecated = "use `KEYWORDS`"]
             pub const WORDS: &[(&str, Class, &[&str])] = Self::KEYWORDS;
         }
 

@@ -361,6 +361,7 @@ async fn other_process_at_new_address_takes_over() {
 }
 
 #[tokio::test(start_paused = true)]
+#[allow(deprecated, reason = "tests the released behaviour")]
 async fn released_method_closes_connection_on_new_address() {
     let (mut dialler, acceptor, _) = linked().await;
     let (_listener, address) = bind_port().await;

@@ -26,7 +26,7 @@ const CRATE_DIRECTORIES: [&str; 9] = [
 pub(super) struct Renames(BTreeMap<String, String>);
 
 impl Renames {
-    /// Reads the imports of the form `New as Old` in each crate's `compat.rs`.
+    /// Reads the aliases in each crate's `compat.rs`.
     pub(super) fn read(root: &Path) -> Result<Self, String> {
         let mut renames = Self::default();
         let files = CRATE_DIRECTORIES.map(|directory| root.join(directory).join("src/compat.rs"));
@@ -40,12 +40,14 @@ impl Renames {
     /// Finds each `New as Old` in the Rust code `source`, and merges the groups of the two names,
     /// as in a union-find structure.
     fn add(&mut self, source: &str) {
+        let source = without_deprecations(source);
         let code = source.lines().filter(|line| !line.trim_start().starts_with("//"));
         let words: Vec<&str> =
             code.flat_map(|line| line.split(|c| !is_identifier_char(c))).collect();
+
         for import in words.windows(3).filter(|words| words[1] == "as") {
-            let [new, old] =
-                [import[0], import[2]].map(|name| self.representative(name).to_owned());
+            let new = self.representative(import[0]).to_owned();
+            let old = self.representative(import[2]).to_owned();
             if new != old {
                 self.0.insert(new, old);
             }
@@ -65,6 +67,7 @@ impl Renames {
     pub(super) fn canonical(&self, fact: &str) -> String {
         let (path, signature) = fact.split_once(": ").unwrap_or((fact, ""));
         let own_name = self.representative(path.rsplit(':').next().unwrap_or_default());
+
         let mut canonical = format!("{path}: ");
         let signature = without_tuple_patterns(signature);
         let mut rest = signature.as_str();
@@ -73,6 +76,7 @@ impl Renames {
             let representative = self.representative(name);
             let is_module = rest[name.len()..].starts_with("::");
             rest = &rest[token.len()..];
+
             let is_renamed =
                 is_module || name.starts_with(char::is_uppercase) || representative == own_name;
             canonical += if is_renamed { representative } else { name };
@@ -80,6 +84,32 @@ impl Renames {
         }
         canonical
     }
+}
+
+/// Removes the deprecations from the Rust code `source`, and turns each deprecated type alias into
+/// a re-export. Only for a re-export does rustdoc list the type's fields, methods and traits.
+pub(super) fn without_deprecations(source: &str) -> String {
+    let mut result = String::new();
+    let mut follows_deprecation = false;
+    for line in source.lines() {
+        let is_deprecation = line.trim_start().starts_with("#[deprecated = ");
+        if !is_deprecation {
+            let reexport = as_reexport(line).filter(|_| follows_deprecation);
+            result.extend([reexport.as_deref().unwrap_or(line), "\n"]);
+        }
+        follows_deprecation = is_deprecation;
+    }
+    result
+}
+
+/// Converts `pub type Old<T> = New<T>;` to `pub use New as Old;`. Returns `None` for other lines,
+/// and for an alias that changes the generic parameters.
+fn as_reexport(line: &str) -> Option<String> {
+    let alias = line.trim().strip_prefix("pub type ")?.strip_suffix(';')?;
+    let (old, new) = alias.split_once(" = ")?;
+    let (old, parameters) = old.split_once('<').unwrap_or((old, ""));
+    let (new, arguments) = new.split_once('<').unwrap_or((new, ""));
+    (parameters == arguments).then(|| format!("pub use {new} as {old};"))
 }
 
 /// Returns the paths that a program can import according to `facts`, the API's lines of the form
@@ -101,13 +131,14 @@ fn importable_paths(facts: &BTreeSet<String>) -> BTreeSet<String> {
     paths
 }
 
-/// Compiles a program that imports every released path, and returns the number of paths. Warnings
-/// are denied, so that an alias can't break a user's build by being deprecated.
+/// Compiles a program that imports every released path, and returns the number of paths. The only
+/// warnings that it may cause are deprecations.
 pub(super) fn compile_uses(facts: &BTreeSet<String>) -> Result<usize, String> {
     let paths = importable_paths(facts);
     let imports: String = paths.iter().map(|path| format!("use {path} as _;\n")).collect();
     let program = target().join("released_paths.rs");
-    let written = std::fs::write(&program, format!("#![allow(unused_imports)]\n{imports}"));
+    let source = format!("#![allow(deprecated, unused_imports)]\n{imports}");
+    let written = std::fs::write(&program, source);
     written.map_err(|error| format!("{}: {error}", program.display()))?;
 
     let mut rustc = Command::new("rustc");
@@ -127,10 +158,11 @@ fn built_libraries() -> Result<BTreeMap<String, String>, String> {
     if !output.status.success() {
         return Err(format!("{build:?} failed: {}", output.status));
     }
+
     let library = |line: &str| {
         let artifact: serde_json::Value = serde_json::from_str(line).ok()?;
-        let (name, file) =
-            (artifact["target"]["name"].as_str()?, artifact["filenames"][0].as_str()?);
+        let name = artifact["target"]["name"].as_str()?;
+        let file = artifact["filenames"][0].as_str()?;
         let is_ours = name.starts_with("holm") && file.ends_with(".rlib");
         is_ours.then(|| (name.to_owned(), file.to_owned()))
     };
@@ -161,6 +193,14 @@ mod tests {
         assert!(!are_equal("a::Brief: pub struct Brief", "a::Summary: pub struct Summary"));
         assert!(!are_equal("a::Raft: pub fn ask()", "a::Raft: pub fn request()"));
         assert!(!are_equal("a::Raft: fn f() -> Index", "a::Raft: fn f() -> Term"));
+    }
+
+    #[test]
+    fn only_an_equivalent_deprecated_alias_becomes_a_reexport() {
+        let deprecated = |item| without_deprecations(&format!("#[deprecated = \"x\"]\n{item}"));
+        assert_eq!(deprecated("pub type A<T> = b::C<T>;"), "pub use b::C as A;\n");
+        assert_eq!(deprecated("pub type A = C<u8>;"), "pub type A = C<u8>;\n");
+        assert_eq!(without_deprecations("pub type A = C;"), "pub type A = C;\n");
     }
 
     #[test]

@@ -59,6 +59,7 @@ impl Lister {
         if self.ancestors.contains(&directory) {
             return Ok(());
         }
+
         let index = read(&directory.join("index.html"))?;
         self.ancestors.push(directory.clone());
         for entry in between(&index, "<dt", "</dt>") {
@@ -124,6 +125,7 @@ fn item_facts(item: &str, page: &str, facts: &mut BTreeSet<String>) {
             facts.insert(format!("{item}: {}", without_names(&fact.replace("const fn ", "fn "))));
         }
     };
+
     let declared = between(page, "<pre class=\"rust item-decl\">", "</pre>").next();
     let declared = plain(declared.unwrap_or_default());
     let (head, body) = declared.split_once('{').unwrap_or((&declared, ""));
@@ -172,7 +174,8 @@ fn item_facts(item: &str, page: &str, facts: &mut BTreeSet<String>) {
 /// Splits the body of a struct or enum declaration at its top-level commas, and returns the public
 /// fields or the variants. `body` starts after the opening brace.
 pub(super) fn members(body: &str) -> Vec<String> {
-    let (mut members, mut depth) = (vec![String::new()], 0);
+    let mut members = vec![String::new()];
+    let mut depth = 0;
     for (at, char) in body.char_indices() {
         match char {
             '{' | '(' | '<' | '[' => depth += 1,
@@ -187,13 +190,15 @@ pub(super) fn members(body: &str) -> Vec<String> {
         }
         members.last_mut().expect("one at least").push(char);
     }
+
     let members = members.into_iter().map(|member| member.trim().to_owned());
     members.filter(|member| !member.is_empty() && !member.contains("/* private")).collect()
 }
 
 /// A signature without the names of its parameters.
 fn without_names(fact: &str) -> String {
-    let (mut kept, mut open) = (String::new(), Vec::new());
+    let mut kept = String::new();
+    let mut open = Vec::new();
     let mut rest = fact;
     while let Some(char) = rest.chars().next() {
         let is_parameter = open.last() == Some(&'(') && kept.ends_with(['(', ' ']);
@@ -202,10 +207,15 @@ fn without_names(fact: &str) -> String {
             rest = &rest[end + 2..];
             continue;
         }
+
         match char {
             '(' | '{' | '<' | '[' => open.push(char),
-            ')' | '}' | ']' => drop(open.pop()),
-            '>' if !kept.ends_with(['-', '=']) => drop(open.pop()),
+            ')' | '}' | ']' => {
+                open.pop();
+            }
+            '>' if !kept.ends_with(['-', '=']) => {
+                open.pop();
+            }
             _ => {}
         }
         kept.push(char);
@@ -233,6 +243,7 @@ fn plain(html: &str) -> String {
             (_, tag) => text += tag.split_once('>').map_or("", |(_, after)| after),
         }
     }
+
     for (entity, char) in [("&lt;", "<"), ("&gt;", ">"), ("&#39;", "'"), ("&quot;", "\"")] {
         text = text.replace(entity, char);
     }
