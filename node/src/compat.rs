@@ -3,6 +3,9 @@
 //!
 //! Each submodule holds the aliases for the public module of the same name, which re-exports them.
 
+#[cfg(feature = "server")]
+pub(crate) mod server;
+
 pub(crate) mod root {
     #[doc(hidden)]
     pub use crate::backup::{

@@ -4,19 +4,38 @@
 //! [`Node`](crate::Node) with the built-in [`Store`](crate::store::Store) can serve the same API
 //! with [`http::router`], or with [`http::router_behind`] and the tokens of [`access`].
 
-// The hidden modules implement the binary: the command line, the HTTP client, a harness that runs a
-// cluster of processes on one machine, and the configuration file. They are public for the tests
-// and benchmarks, and because released versions exposed them.
-#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
-pub use holm_cli::fuzz;
-#[doc(hidden)]
-pub use holm_cli::{client, cluster, commands as cli};
-#[doc(hidden)]
-pub use holm_server::file;
-#[doc(inline)]
-pub use holm_server::{http, limits, web::access};
+pub use crate::compat::server::root::*;
 
-/// The default port of the HTTP API.
-#[doc(hidden)]
-pub const HTTP_PORT: u16 = holm_runtime::config::setup::HTTP_PORT;
+pub mod access {
+    //! Authentication and authorization for HTTP. A client presents a bearer [`Token`], and the
+    //! token's [`Role`] determines the permitted operations. Members store only hashes of tokens.
+    //!
+    //! A member's configuration file can also limit a token to key prefixes, or give it the role
+    //! `courier`.
+
+    #[doc(hidden)]
+    pub use crate::compat::server::access::*;
+    #[doc(inline)]
+    pub use holm_server::web::access::{KnownToken, Role, TOKENS_MAX, Token, TokenHash, Tokens};
+}
+
+pub mod http {
+    //! A member's HTTP API: the routes of [`router`], behind a [`Gate`] that enforces
+    //! authentication and limits. Any data member can serve any request. The repository's
+    //! `docs/reference/http.md` documents the API.
+
+    #[doc(hidden)]
+    pub use crate::compat::server::http::*;
+    #[doc(inline)]
+    pub use holm_server::http::{Gate, Guarded, router, router_behind};
+}
+
+pub mod limits {
+    //! Limits on HTTP connections and requests. Every rejection names the limit that caused it.
+
+    #[doc(hidden)]
+    pub use crate::compat::server::limits::*;
+    #[doc(inline)]
+    pub use holm_server::limits::{Limits, REQUESTS_PER_SECOND_FOREIGN};
+}
