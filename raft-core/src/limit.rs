@@ -2,43 +2,58 @@
 //! hit. A simulated run is far too small to fill a window of 4 MiB, so the code behind such a limit
 //! would never run.
 //!
-//! Code that enforces a limit calls one of these functions with the limit's name and its real
-//! value. Without `--cfg madsim`, each compiles to the plain comparison. The simulator's values are
-//! in `sim/src/node_sim/plan/limits.rs`.
+//! Code that enforces a limit calls one of these functions with the [`Limit`] and its real value.
+//! Without `--cfg madsim`, each compiles to the plain comparison. The simulator's values are in
+//! `sim/src/node_sim/plan/limits.rs`. The functions also take the name of an injected fault or of a
+//! counted event.
+
+mod names;
+
+pub use names::Limit;
 
 /// Returns the value of a limit.
 #[inline]
-pub fn value<T: TryFrom<u64>>(name: &'static str, real: T) -> T {
-    let lowered = hooks().and_then(|hooks| (hooks.lowered)(name));
+pub fn value<T: TryFrom<u64>>(limit: impl Into<&'static str>, real: T) -> T {
+    let lowered = hooks().and_then(|hooks| (hooks.lowered)(limit.into()));
     lowered.and_then(|lowered| T::try_from(lowered).ok()).unwrap_or(real)
 }
 
 /// Records that a limit has taken effect.
 #[inline]
-pub fn record_hit(name: &'static str) {
+pub fn record_hit(limit: impl Into<&'static str>) {
     if let Some(hooks) = hooks() {
-        (hooks.on_hit)(name);
+        (hooks.on_hit)(limit.into());
     }
 }
 
 /// Records a hit if `is_hit`, and returns `is_hit`.
 #[inline]
-pub fn is_hit(name: &'static str, is_hit: bool) -> bool {
+pub fn is_hit(limit: impl Into<&'static str>, is_hit: bool) -> bool {
     if is_hit {
-        record_hit(name);
+        record_hit(limit);
     }
     is_hit
 }
 
 /// Returns whether `amount` is at or above a limit.
 #[inline]
-pub fn is_reached<T: TryFrom<u64> + Ord>(name: &'static str, amount: T, real: T) -> bool {
+pub fn is_reached<T: TryFrom<u64> + Ord>(
+    limit: impl Into<&'static str>,
+    amount: T,
+    real: T,
+) -> bool {
+    let name = limit.into();
     is_hit(name, amount >= value(name, real))
 }
 
 /// Returns whether `amount` is above a limit.
 #[inline]
-pub fn is_exceeded<T: TryFrom<u64> + Ord>(name: &'static str, amount: T, real: T) -> bool {
+pub fn is_exceeded<T: TryFrom<u64> + Ord>(
+    limit: impl Into<&'static str>,
+    amount: T,
+    real: T,
+) -> bool {
+    let name = limit.into();
     is_hit(name, amount > value(name, real))
 }
 

@@ -2,7 +2,7 @@
 //! the term at each index, using 16 bytes for each run of equal terms, and the durable, commit and
 //! applied indexes. [`Weights`] estimates the size of the entries between two indexes.
 
-use crate::limit;
+use crate::limit::{self, Limit};
 use crate::mutation::bug;
 use crate::types::{EntryId, Index, LogTime, Term};
 use alloc::vec::Vec;
@@ -292,7 +292,7 @@ impl Weights {
         // Each sample holds the cumulative size up to an index. Bound the number of samples, and
         // start an empty list with a baseline of 0 bytes.
         if self.samples.len() >= 2 * self.retained_count
-            && limit::is_reached("size_samples_max", self.samples.len(), SAMPLES_MAX)
+            && limit::is_reached(Limit::SizeSamples, self.samples.len(), SAMPLES_MAX)
         {
             self.thin_out();
         }

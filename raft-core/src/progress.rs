@@ -5,7 +5,7 @@
 //! entries that the follower needs are compacted, the leader sends a *snapshot* (paper §7).
 
 use crate::install_snapshot::{LogPosition, SnapshotSender};
-use crate::limit;
+use crate::limit::{self, Limit};
 use crate::log::Weights;
 use crate::mutation::bug;
 use crate::pacing::Pacing;
@@ -101,7 +101,7 @@ impl Progress {
             // full.
             ProgressState::Replicate { suspects_loss: true, .. } => true,
             ProgressState::Replicate { inflight, .. } => {
-                !limit::is_hit("inflight_appends_max", inflight.len() >= window.appends_max)
+                !limit::is_hit(Limit::InflightAppends, inflight.len() >= window.appends_max)
             }
             ProgressState::Snapshot(_) => false,
         }
@@ -132,7 +132,7 @@ impl Progress {
             _ => prev,
         };
         let end_max = log_end.min(Index(prev.0 + window.entries_max));
-        limit::is_hit("append_entries_max", end_max < log_end);
+        limit::is_hit(Limit::AppendEntries, end_max < log_end);
         if let (ProgressState::Probe { .. }, Some(bytes)) = (&self.state, window.probe_bytes_max) {
             return end_max.min(weights.last_index_within(prev, bytes)).max(prev);
         }
@@ -143,7 +143,7 @@ impl Progress {
         // With no entries in flight, send at least one entry. Otherwise the append may be empty.
         let end_min = if window_start == prev { prev.next() } else { prev };
         let end = end_max.min(weights.last_index_within(window_start, window.bytes_max));
-        limit::is_hit("inflight_bytes_max", end < end_max);
+        limit::is_hit(Limit::InflightBytes, end < end_max);
         end.max(end_min)
     }
 

@@ -9,7 +9,7 @@
 //! arrived. While the leader holds a [`Lease`] (thesis §6.4.1), the leader responds immediately.
 
 use crate::interface::ProposalOutcome;
-use crate::limit;
+use crate::limit::{self, Limit};
 use crate::message::Body;
 use crate::mutation::bug;
 use crate::promise::Promises;
@@ -146,7 +146,7 @@ impl Raft {
         let is_within_limit = is_only_uncommitted
             || uncommitted_bytes().saturating_add(data.len() as u64)
                 <= core.config.uncommitted_bytes_max;
-        limit::is_hit("uncommitted_bytes_max", !is_within_limit);
+        limit::is_hit(Limit::UncommittedBytes, !is_within_limit);
         let can_accept = leader.transfer.is_none() && !core.writes.is_full() && is_within_limit;
         can_accept.then(|| self.append(EntryKind::Command, data))
     }
@@ -155,7 +155,7 @@ impl Raft {
 impl Core {
     /// Whether a follower with this many outstanding proposals or reads may forward another.
     fn can_forward(&self, outstanding: usize) -> bool {
-        !limit::is_hit("forwarded_requests_max", outstanding >= self.config.forwarded_requests_max)
+        !limit::is_hit(Limit::ForwardedRequests, outstanding >= self.config.forwarded_requests_max)
     }
 }
 

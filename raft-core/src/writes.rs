@@ -8,7 +8,7 @@
 //! written. Entries wait in memory, and the whole write is retried periodically.
 
 use crate::interface::{LogStart, Persist};
-use crate::limit;
+use crate::limit::{self, Limit};
 use crate::message::{Body, Message};
 use crate::mutation::bug;
 use crate::snapshot::SnapshotMeta;
@@ -108,7 +108,7 @@ impl Writes {
         // `then` holds the messages to send after the write. While the disk is full, that queue is
         // bounded, and the oldest message is dropped.
         if self.is_full()
-            && limit::is_reached("waiting_messages_max", self.next.then.len(), WAITING_MESSAGES_MAX)
+            && limit::is_reached(Limit::WaitingMessages, self.next.then.len(), WAITING_MESSAGES_MAX)
         {
             self.next.then.remove(0);
         }

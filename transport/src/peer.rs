@@ -10,8 +10,9 @@ use crate::relay::session::{PeerSessions, RelayChannel};
 use crate::status::{Counts, DropReason, PeerStatus, Reachability, Traffic};
 use crate::transport::Inbound;
 use crate::wire::frame::FrameKind;
+use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
-use holm_raft_core::{MemberId, NodeId, bug, limit};
+use holm_raft_core::{MemberId, NodeId, bug};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
@@ -366,8 +367,8 @@ impl PeerHandle {
     /// Counts dropped frames by reason. Logs the first drop for each reason, and again whenever the
     /// count has doubled.
     pub(crate) fn record_dropped(&self, reason: DropReason, frames: usize) {
-        limit::is_hit("queue_frames_max", reason == DropReason::QueueFull);
-        limit::is_hit("inbound_frames_max", reason == DropReason::InboundFull);
+        limit::is_hit(Limit::QueueFrames, reason == DropReason::QueueFull);
+        limit::is_hit(Limit::InboundFrames, reason == DropReason::InboundFull);
 
         let frames = u64::try_from(frames).unwrap_or(u64::MAX);
         if let Some(total) = self.stats().dropped.add(reason, frames) {

@@ -25,9 +25,8 @@ use crate::log::segment::{Segment, create_segment_file, entry_record_bytes, segm
 use crate::log::spares::Spares;
 use crate::log::sync::{DirectoryState, SyncTarget, UnsyncedSince};
 use crate::log::table::{EntryTable, Location};
-use holm_raft_core::{
-    Entry, EntryId, HardState, Index, LogStart, LogTime, Term, WriteNumber, bug, limit,
-};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Entry, EntryId, HardState, Index, LogStart, LogTime, Term, WriteNumber, bug};
 use std::collections::VecDeque;
 use std::io;
 use std::ops::RangeInclusive;
@@ -452,7 +451,7 @@ impl Wal {
                 && offset_of(location) == offset_of(first) + size_bytes;
             let fits = count == 0
                 || !limit::is_exceeded(
-                    "log_read_bytes_max",
+                    Limit::LogReadBytes,
                     size_bytes + record_bytes,
                     READ_BYTES_MAX,
                 );

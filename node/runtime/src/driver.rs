@@ -71,7 +71,8 @@ use context::{Context, ContextParts, DiskEvent};
 use fetch::Fetcher;
 use formation::Formation;
 use forwarding::Forwarder;
-use holm_raft_core::{Body, Event, MemberId, Message, Outbound, Ready, SnapshotMeta, bug, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Body, Event, MemberId, Message, Outbound, Ready, SnapshotMeta, bug};
 use holm_transport::Inbound;
 use identity::IdentityCheck;
 use link_monitor::LinkMonitor;
@@ -291,7 +292,7 @@ impl Driver {
     /// Handles the inputs that are already queued, so that they share one log write and one fsync.
     /// Returns the number of inputs handled.
     fn drain_inputs(&mut self) -> Result<usize, Stop> {
-        let inputs_max = limit::value("iteration_inputs_max", ITERATION_INPUTS_MAX);
+        let inputs_max = limit::value(Limit::IterationInputs, ITERATION_INPUTS_MAX);
 
         // The components that start this work bound its amount, so it needs no budget.
         let mut internal_inputs = 0;
@@ -319,7 +320,7 @@ impl Driver {
             budget -= 1;
         }
 
-        limit::is_hit("iteration_inputs_max", budget == 0);
+        limit::is_hit(Limit::IterationInputs, budget == 0);
         Ok(internal_inputs + inputs_max - budget)
     }
 

@@ -58,7 +58,8 @@ use crate::state::system::{Command, LogPosition, Reply, State};
 use crate::state::{replica, system};
 use backup::BackupState;
 use bytes::Bytes;
-use holm_raft_core::{bug, limit};
+use holm_raft_core::bug;
+use holm_raft_core::limit::{self, Limit};
 use holm_state::codec;
 use holm_transport::KeyRing;
 use std::marker::PhantomData;
@@ -243,8 +244,8 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<ProposalOutput<S::Reply>, Error> {
         let pending = self.metrics.start_proposal(deadline.started_at);
         let reservation = self.command_budget.reserve(body.bytes().len());
-        limit::is_hit("waiting_bytes_max", reservation.is_none());
-        let reservation = reservation.ok_or(Error::Busy { limit: "waiting_bytes_max" })?;
+        limit::is_hit(Limit::WaitingBytes, reservation.is_none());
+        let reservation = reservation.ok_or(Error::Busy { limit: Limit::WaitingBytes.name() })?;
 
         // Count the command's growth against the store's size limit while it is in flight.
         let charge = match self.admit_quickly(&body) {
@@ -301,8 +302,8 @@ impl<S: StateMachine> Node<S> {
                 // This attempt had no effect, for example because there was no leader.
                 RequestError::Refused => {}
                 RequestError::Unknown if can_retry(&dedup) => *effect = Effect::Possible,
-                RequestError::KeysFull { limit: "idempotency_bytes_max" }
-                | RequestError::SessionsFull { limit: "session_bytes_max" } => {
+                RequestError::KeysFull { limit: Limit::IdempotencyBytes }
+                | RequestError::SessionsFull { limit: Limit::SessionBytes } => {
                     if !std::mem::take(&mut may_evict) || !self.evict_replies(deadline).await {
                         return Err(deadline.error(failure));
                     }
@@ -511,8 +512,8 @@ impl<S: StateMachine> Node<S> {
 
         self.requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => {
-                limit::record_hit("inbox_requests_max");
-                Error::Busy { limit: "inbox_requests_max" }
+                limit::record_hit(Limit::InboxRequests);
+                Error::Busy { limit: Limit::InboxRequests.name() }
             }
             mpsc::error::TrySendError::Closed(_) => self.stopped_error(),
         })

@@ -19,6 +19,7 @@ mod request_body;
 mod stream;
 
 use crate::http::{ClientInfo, Dispatcher, Gate, RepairRoutes, may_long_poll};
+use crate::limits::HttpLimit;
 use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX, Slot};
 use crate::web::response::{LimitReached, Problem};
 use abort::{Abort, mark_last};
@@ -104,7 +105,7 @@ impl HttpServer {
             Ok(Err(error)) => {
                 tracing::debug!(from = %caller.address, "http: TLS handshake failed: {error}")
             }
-            Err(_) => self.gate.count_rejection("http_header_timeout_ms"),
+            Err(_) => self.gate.count_rejection(HttpLimit::HeaderTimeout),
         }
     }
 }
@@ -169,7 +170,7 @@ impl HttpServer {
             self.gate.count_rejection(limit);
         }
         if state.write_timed_out.load(Relaxed) {
-            self.gate.count_rejection("http_body_timeout_ms");
+            self.gate.count_rejection(HttpLimit::BodyTimeout);
         }
 
         close(&mut stream.io, problem).await;
@@ -295,7 +296,7 @@ impl HttpServer {
             // A rejected watcher must not keep one of the connections that are left for writes.
             let is_excess_watcher = matches!(
                 response.extensions().get(),
-                Some(LimitReached("http_waiting_requests_max"))
+                Some(LimitReached(HttpLimit::WaitingRequests))
             );
             let is_too_slow = response.status() == StatusCode::REQUEST_TIMEOUT;
             if !is_body_read || is_excess_watcher || is_too_slow || is_stopping(&stop) {
@@ -331,14 +332,14 @@ fn head_too_large() -> Problem {
     );
     let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
     Problem::new(status, "too large", detail, "send fewer or shorter headers")
-        .with_limit("http_head_bytes_max")
+        .with_limit(HttpLimit::HeadBytes)
 }
 
 fn head_too_slow() -> Problem {
     let detail = "the request line and headers took longer than http_header_timeout_ms";
     let hint = "send them without delay, or raise http_header_timeout_ms";
     Problem::new(StatusCode::REQUEST_TIMEOUT, "too slow", detail, hint)
-        .with_limit("http_header_timeout_ms")
+        .with_limit(HttpLimit::HeaderTimeout)
 }
 
 fn malformed(error: Option<&hyper::Error>) -> Problem {

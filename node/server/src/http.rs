@@ -199,7 +199,7 @@ impl<S: StateMachine> Context<S> {
         response.headers_mut().entry(name).or_insert(no_store);
 
         self.metrics.record(route, method, response.status(), elapsed);
-        if let Some(LimitReached(limit)) = response.extensions().get() {
+        if let Some(&LimitReached(limit)) = response.extensions().get() {
             self.gate.count_rejection(limit);
         }
     }

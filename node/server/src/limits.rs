@@ -5,8 +5,11 @@
 //! The module also raises the limit on open files, and reserves file descriptors for the log,
 //! snapshots and peer links, so that HTTP connections cannot exhaust them.
 
+mod names;
 mod slots;
 
+pub use crate::compat::NAMES;
+pub(crate) use names::HttpLimit;
 pub(crate) use slots::{LongPollPermit, Slot, Slots};
 
 use holm_runtime::config::settings;
@@ -38,21 +41,6 @@ pub const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// A member with little memory uses less.
 #[doc(hidden)]
 pub const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The names of the general limits, as used in error responses and metrics.
-#[doc(hidden)]
-pub const NAMES: [&str; 8] = [
-    "http_bodies_bytes_max",
-    "http_body_bytes_max",
-    "http_body_timeout_ms",
-    "http_connections_max",
-    "http_connections_per_address_max",
-    "http_head_bytes_max",
-    "http_header_timeout_ms",
-    "http_requests_per_second",
-];
-/// The names of the limits that apply only to keys and counters.
-pub(crate) const KEY_NAMES: [&str; 3] =
-    ["http_changed_keys_max", "http_waiting_requests_max", "store_bytes_max"];
 /// The maximum number of headers in a request.
 #[doc(hidden)]
 pub const HEADERS_MAX: usize = 100;

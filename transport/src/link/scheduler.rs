@@ -18,7 +18,8 @@ use crate::wire::fragment::{FRAGMENT_HEADER_BYTES, FragmentHeader, Rope};
 use crate::wire::frame::{Flags, FrameKind, Header, OVERHEAD_BYTES_MAX};
 use crate::wire::message;
 use bytes::BufMut;
-use holm_raft_core::{NodeId, limit};
+use holm_raft_core::NodeId;
+use holm_raft_core::limit::{self, Limit};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,7 +132,7 @@ impl<'a> Scheduler<'a> {
         }
 
         // More items may be waiting behind a full batch, so the writer must not sleep.
-        limit::is_hit("write_batch_bytes_max", out.pending_bytes() >= batch_bytes);
+        limit::is_hit(Limit::WriteBatchBytes, out.pending_bytes() >= batch_bytes);
         if out.pending_bytes() >= batch_bytes {
             self.wake_by(self.now);
         }
@@ -404,7 +405,7 @@ impl<'a> Scheduler<'a> {
         let capacity =
             self.shared.limits.frame_bytes_max - FRAMING_BYTES_MAX - FRAGMENT_HEADER_BYTES;
         let bytes = capacity.min(bytes_max).min(rope.remaining());
-        limit::is_hit("frame_bytes_max", bytes == capacity);
+        limit::is_hit(Limit::FrameBytes, bytes == capacity);
 
         // The bytes are removed first, because `write_body` is not called if the frame is dropped.
         let mut fragment = Rope::default();

@@ -14,9 +14,8 @@ use crate::log::segment::{Segment, creation_error};
 use crate::log::sync::DirectoryState;
 use crate::log::table::check_follows;
 use crate::log::{DiskSpace, Health, Options, Wal};
-use holm_raft_core::{
-    Entry, EntryId, HardState, Index, LogStart, Persist, WriteNumber, bug, limit,
-};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Entry, EntryId, HardState, Index, LogStart, Persist, WriteNumber, bug};
 use std::io::ErrorKind;
 use std::ops::Range;
 
@@ -491,7 +490,7 @@ fn assert_follows(id: EntryId, last: EntryId) {
 
 /// Returns whether records that total `size_bytes` are small enough to be copied into one buffer.
 fn should_coalesce(size_bytes: usize, record_count: usize) -> bool {
-    !limit::is_exceeded("coalesced_bytes_max", size_bytes, COALESCED_BYTES_MAX)
+    !limit::is_exceeded(Limit::CoalescedBytes, size_bytes, COALESCED_BYTES_MAX)
         && size_bytes <= record_count.saturating_mul(COALESCED_RECORD_BYTES_MAX)
 }
 

@@ -6,7 +6,8 @@ use crate::error::Error;
 use crate::log::segment::{Segment, is_disk_full};
 use crate::log::spares::{MaintenanceTasks, PREALLOCATED_MAX, PendingRenames, Spare};
 use crate::log::{DiskSpace, Health, Wal};
-use holm_raft_core::{Index, WriteNumber, bug, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Index, WriteNumber, bug};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -315,7 +316,7 @@ impl Wal {
         let last_tracked = timestamps.back().map_or(self.durable, |(number, _)| *number);
         if self.written > last_tracked
             && !limit::is_reached(
-                "stall_timestamps_max",
+                Limit::StallTimestamps,
                 timestamps.len(),
                 UnsyncedSince::TIMESTAMPS_MAX,
             )

@@ -14,7 +14,8 @@ use crate::log::{Options, Wal};
 use crate::recovery::discard::{self, parse_discard_marker};
 use crate::recovery::remove_spares;
 use crate::recovery::scan::Scanner;
-use holm_raft_core::{Entry, EntryId, EntryKind, HardState, Index, LogStart, LogTime, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Entry, EntryId, EntryKind, HardState, Index, LogStart, LogTime};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -220,7 +221,7 @@ impl Salvage {
             let entry = self.survey.entry(stored)?;
             let seed = seed(segment.salt, offset + buffer.len());
             entry_record(&entry).encode_whole(seed, unsynced_bytes, &mut buffer);
-            if limit::is_reached("salvage_buffer_bytes_max", buffer.len(), COPY_STEP_BYTES) {
+            if limit::is_reached(Limit::SalvageBufferBytes, buffer.len(), COPY_STEP_BYTES) {
                 offset += flush(&*segment.file, offset, &mut buffer)?;
             }
         }

@@ -4,7 +4,7 @@
 
 use crate::disk::File;
 use crate::log::format::{ALIGN, ParsedRecord, RECORD_HEADER_BYTES, Record, seed};
-use holm_raft_core::limit;
+use holm_raft_core::limit::{self, Limit};
 use std::io;
 
 /// The size of one read, in bytes; smaller than an L2 cache.
@@ -49,8 +49,8 @@ impl<'a> Scanner<'a> {
         let is_buffered = offset >= self.start && offset + count <= self.start + self.filled;
         if !is_buffered {
             let window = if offset == 0 { FIRST_READ_BYTES } else { WINDOW_BYTES };
-            let window = limit::value("scan_window_bytes_max", window);
-            limit::is_hit("scan_window_bytes_max", offset > 0);
+            let window = limit::value(Limit::ScanWindowBytes, window);
+            limit::is_hit(Limit::ScanWindowBytes, offset > 0);
             let read_len = count.max(window).min(self.len.saturating_sub(offset));
             if self.buffer.len() < read_len {
                 self.buffer.resize(read_len, 0);

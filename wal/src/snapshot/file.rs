@@ -8,8 +8,9 @@
 use crate::disk::{Disk, File, SYNC_STEP_BYTES};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
+use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{
-    Chunk, Configuration, EntryId, Index, LogTime, SnapshotId, SnapshotMeta, Term, limit,
+    Chunk, Configuration, EntryId, Index, LogTime, SnapshotId, SnapshotMeta, Term,
 };
 use std::io::{self, ErrorKind, Write};
 
@@ -249,9 +250,9 @@ pub(super) fn checksum(file: &dyn File, offset: u64, length: u64) -> io::Result<
     let mut hasher = Hasher::new();
     let mut hashed_bytes = 0;
     while hashed_bytes < length {
-        limit::is_hit("snapshot_read_bytes_max", hashed_bytes > 0);
+        limit::is_hit(Limit::SnapshotReadBytes, hashed_bytes > 0);
         let bytes =
-            limit::value("snapshot_read_bytes_max", READ_BYTES_MAX).min(length - hashed_bytes);
+            limit::value(Limit::SnapshotReadBytes, READ_BYTES_MAX).min(length - hashed_bytes);
         let bytes = usize::try_from(bytes).expect("a MiB at most");
         hasher.update(&file.copy(offset + hashed_bytes, bytes)?);
         hashed_bytes += bytes as u64;
@@ -317,8 +318,8 @@ impl SnapshotWriter<'_> {
         self.hasher.update(bytes);
 
         let start = std::mem::replace(&mut self.offset, end);
-        let step = limit::value("unsynced_snapshot_bytes_max", SYNC_STEP_BYTES);
-        let is_due = limit::is_hit("unsynced_snapshot_bytes_max", start / step != end / step);
+        let step = limit::value(Limit::UnsyncedSnapshotBytes, SYNC_STEP_BYTES);
+        let is_due = limit::is_hit(Limit::UnsyncedSnapshotBytes, start / step != end / step);
         if is_due { self.file.sync() } else { Ok(()) }
     }
 }

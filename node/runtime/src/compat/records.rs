@@ -4,6 +4,7 @@
 
 use crate::state::system::tickets::{self, TicketHash};
 use crate::state::system::{Command, Reply, State};
+use holm_raft_core::limit::Limit;
 use holm_state::digest;
 
 const PURPOSE: &[u8] = b"holm: notes";
@@ -18,8 +19,8 @@ pub(crate) enum PutOutcome {
     Exists,
     /// The command was applied after the record's expiry, at this log time, and had no effect.
     Late(u64),
-    /// The limit with this name is reached.
-    Full(&'static str),
+    /// This limit is reached.
+    Full(Limit),
 }
 
 impl RecordKey {
@@ -50,7 +51,7 @@ impl From<Reply> for PutOutcome {
             Reply::Ticket(tickets::Reply::Issued) => Self::Stored,
             Reply::Ticket(tickets::Reply::Refused(_)) => Self::Exists,
             Reply::Ticket(tickets::Reply::Void { now }) => Self::Late(now),
-            Reply::Ticket(tickets::Reply::Full) => Self::Full("tickets_max"),
+            Reply::Ticket(tickets::Reply::Full) => Self::Full(Limit::Tickets),
             other => unreachable!("unexpected reply to storing a record: {other:?}"),
         }
     }

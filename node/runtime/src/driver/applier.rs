@@ -16,8 +16,9 @@ use crate::state::applier::{
 };
 use crate::state::envelope::Envelope;
 use crate::state::reply::{BoxedRead, Watcher};
+use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term, limit};
+use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term};
 use holm_wal::Snapshot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -322,16 +323,16 @@ impl ApplierHandle {
     ) -> Result<(), Stop> {
         while self.sent < self.committed
             && self.hold.is_none()
-            && !limit::is_reached("applier_bytes_max", self.in_flight_bytes, IN_FLIGHT_BYTES_MAX)
+            && !limit::is_reached(Limit::ApplierBytes, self.in_flight_bytes, IN_FLIGHT_BYTES_MAX)
         {
             let range = self.sent.next()..=self.committed;
             let entries =
-                log.read_entries(range, limit::value("apply_batch_bytes_max", BATCH_BYTES_MAX))?;
+                log.read_entries(range, limit::value(Limit::ApplyBatchBytes, BATCH_BYTES_MAX))?;
 
             // This call advances `self.sent` and adds to `self.in_flight_bytes`.
             self.apply_batch(cx, pending, entries)?;
             log.evict_cached_through(self.sent);
-            limit::is_hit("apply_batch_bytes_max", self.sent < self.committed);
+            limit::is_hit(Limit::ApplyBatchBytes, self.sent < self.committed);
         }
 
         pending.release_reads(self);

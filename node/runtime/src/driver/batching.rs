@@ -10,7 +10,8 @@ use super::applier::ApplierHandle;
 use super::context::Context;
 use super::log_writer::LogWriter;
 use super::requests::{PendingRequests, Proposal};
-use holm_raft_core::{Message, NodeId, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Message, NodeId};
 use std::collections::BTreeMap;
 
 /// A batch is flushed when it holds this many proposals.
@@ -51,7 +52,7 @@ impl Batcher {
     /// Whether the batch may wait for more proposals: it is not full, and no tick has passed.
     fn can_wait(&self) -> bool {
         self.age == BatchAge::Fresh
-            && !limit::is_reached("batch_proposals_max", self.proposals.len(), BATCH_PROPOSALS_MAX)
+            && !limit::is_reached(Limit::BatchProposals, self.proposals.len(), BATCH_PROPOSALS_MAX)
     }
 
     /// Decides whether the driver yields to other tasks once more, so that they can add proposals

@@ -2,7 +2,8 @@
 //! entries without reading them back from the log, which costs an allocation, a lock and a checksum
 //! each time.
 
-use holm_raft_core::{Entry, Index, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Entry, Index};
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
@@ -44,8 +45,8 @@ impl EntryCache {
 
             self.bytes += entry.weight();
             self.entries.push_back(entry);
-            while limit::is_exceeded("cache_entries_max", self.entries.len(), CACHE_ENTRIES_MAX)
-                || limit::is_exceeded("cache_bytes_max", self.bytes, CACHE_BYTES_MAX)
+            while limit::is_exceeded(Limit::CacheEntries, self.entries.len(), CACHE_ENTRIES_MAX)
+                || limit::is_exceeded(Limit::CacheBytes, self.bytes, CACHE_BYTES_MAX)
             {
                 self.evict_first();
             }

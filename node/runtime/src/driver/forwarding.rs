@@ -7,7 +7,8 @@ use super::trace;
 use crate::cluster::capabilities::Capability;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::message_batch::MessageBatch;
-use holm_raft_core::{Body, Event, Index, Message, NodeId, bug, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Body, Event, Index, Message, NodeId, bug};
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 
@@ -43,7 +44,7 @@ impl Forwarder {
         let header = |message: &Message| (message.to, message.term, discriminant(&message.body));
         if let Some(first) = queue.messages.first()
             && (header(first) != header(&message)
-                || limit::is_exceeded("forwarded_bytes_max", queue.bytes + bytes, BATCH_BYTES_MAX))
+                || limit::is_exceeded(Limit::ForwardedBytes, queue.bytes + bytes, BATCH_BYTES_MAX))
         {
             std::mem::take(queue).send(cx);
         }

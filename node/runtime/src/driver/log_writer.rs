@@ -11,9 +11,10 @@ use crate::cluster::status::{DiskState, DiskStatus};
 use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
 use crate::storage::promise::PromiseRecord;
+use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
-    Body, Entry, EntryId, Event, Index, MemberId, Message, Persist, Term, WriteNumber, bug, limit,
+    Body, Entry, EntryId, Event, Index, MemberId, Message, Persist, Term, WriteNumber, bug,
 };
 use holm_wal::{Batch, CommitHint, Job, Wal};
 use std::collections::VecDeque;
@@ -344,7 +345,7 @@ impl LogWriter {
                 assert_eq!(end, last, "the log contains the entries that the core requested");
                 return Ok(());
             }
-            limit::record_hit("append_bytes_max");
+            limit::record_hit(Limit::AppendBytes);
             prev = end;
         }
     }
@@ -357,7 +358,7 @@ impl LogWriter {
         cx: &Context,
         range: RangeInclusive<Index>,
     ) -> Result<Vec<Entry>, Stop> {
-        let bytes_max = limit::value("append_bytes_max", APPEND_BYTES_MAX);
+        let bytes_max = limit::value(Limit::AppendBytes, APPEND_BYTES_MAX);
 
         // `unwritten` returns the entries that the Raft core holds only in memory.
         if cx.raft.unwritten(*range.start()).is_none() {

@@ -15,9 +15,10 @@ use crate::state::applier::StateCopy;
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::reply::{AnyProposer, BoxedRead, RequestError, Watcher};
 use bytes::{Bytes, BytesMut};
+use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{
     Configuration, EntryId, Event, Index, MemberId, NodeId, PeerLink, ProposalOutcome,
-    RequestNumber, Term, bug, limit,
+    RequestNumber, Term, bug,
 };
 use holm_transport::{KeyRing, PublicKey};
 use std::collections::BTreeMap;
@@ -442,7 +443,7 @@ impl PendingRequests {
             self.purged_at = cx.ticks;
             self.expire_requests(cx, cx.env.clock.now());
         }
-        limit::is_hit("waiting_requests_max", self.count() + queued >= count_max)
+        limit::is_hit(Limit::WaitingRequests, self.count() + queued >= count_max)
     }
 
     /// Fails the requests whose caller has timed out or disconnected, and removes them from the

@@ -8,7 +8,8 @@ use super::context::Context;
 use crate::cluster::control::{Call, CallError, CallNumber, ControlMessage, RpcResponse};
 use crate::cluster::members::LeaderResponse;
 use bytes::Bytes;
-use holm_raft_core::{MemberId, NodeId, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{MemberId, NodeId};
 use holm_transport::Transport;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -167,11 +168,11 @@ impl Rpc {
         }
 
         let calls = &mut self.calls;
-        let calls_max = limit::value("outgoing_calls_max", OUTGOING_CALLS_MAX);
+        let calls_max = limit::value(Limit::OutgoingCalls, OUTGOING_CALLS_MAX);
         if is_bounded && calls.len() >= calls_max {
             // Free capacity by dropping the calls whose callers no longer wait.
             calls.retain(|_, call| !call.caller.is_abandoned());
-            if limit::is_hit("outgoing_calls_max", calls.len() >= calls_max) {
+            if limit::is_hit(Limit::OutgoingCalls, calls.len() >= calls_max) {
                 return Err(CallError::Busy);
             }
         }
@@ -199,7 +200,7 @@ impl Rpc {
                 return;
             }
             Some(Err(mpsc::error::TrySendError::Full(_))) => {
-                limit::record_hit("incoming_calls_max");
+                limit::record_hit(Limit::IncomingCalls);
                 CallError::Busy
             }
             Some(Err(mpsc::error::TrySendError::Closed(_))) | None => CallError::Unserved,

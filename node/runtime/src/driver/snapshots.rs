@@ -18,10 +18,11 @@ use crate::state::views::JobControl;
 use crate::state::witness;
 use crate::storage::run_job;
 use bytes::Bytes;
+use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
     Body, Chunk, EntryId, Event, Index, MemberId, Message, NodeId, Outbound, SnapshotId,
-    SnapshotMeta, Term, limit,
+    SnapshotMeta, Term,
 };
 use holm_wal::{Snapshot, Snapshots};
 use std::collections::BTreeMap;
@@ -323,7 +324,7 @@ impl SnapshotManager {
     fn is_due(&self, cx: &Context, last: Index, bytes: u64) -> bool {
         let new_entries = last.0.saturating_sub(self.index());
         let exceeds_threshold = new_entries >= cx.config.snapshot_entries
-            || limit::is_hit("snapshot_log_bytes_max", bytes >= cx.config.snapshot_log_bytes);
+            || limit::is_hit(Limit::SnapshotLogBytes, bytes >= cx.config.snapshot_log_bytes);
         let has_grown_enough = exceeds_threshold
             && self.newest.as_ref().is_none_or(|newest| bytes >= log_bytes_min(newest));
 
@@ -416,10 +417,10 @@ impl SnapshotManager {
         // estimate of the uncompressed size.
         let uncompressed_bytes =
             self.newest.as_ref().map_or(0, |newest| uncompressed_bytes(&newest.data));
-        let mut buffer_bytes = limit::value("snapshot_buffer_bytes_max", BUFFERED_BYTES_MAX)
+        let mut buffer_bytes = limit::value(Limit::SnapshotBufferBytes, BUFFERED_BYTES_MAX)
             .max(uncompressed_bytes / BUFFERED_RATIO);
         let is_larger = |newest: &Snapshot| newest.data.len() as u64 > buffer_bytes;
-        if limit::is_hit("snapshot_buffer_bytes_max", self.newest.as_ref().is_some_and(is_larger)) {
+        if limit::is_hit(Limit::SnapshotBufferBytes, self.newest.as_ref().is_some_and(is_larger)) {
             // This snapshot would probably fill the buffer in vain, when memory is scarcest.
             buffer_bytes = 0;
         }
@@ -504,7 +505,9 @@ impl SnapshotManager {
             ErrorKind::InvalidData => (RETRY_UNREADABLE_TICKS, Error::Encode(error.to_string())),
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (RETRY_TICKS, Error::DiskFull),
             // The file can't be mapped. Stopping would prevent the deletions that free memory.
-            ErrorKind::OutOfMemory => (RETRY_UNMAPPED_TICKS, Error::Busy { limit: "ulimit -v" }),
+            ErrorKind::OutOfMemory => {
+                (RETRY_UNMAPPED_TICKS, Error::Busy { limit: Limit::AddressSpace.name() })
+            }
             _ => return Err(save_failure(error)),
         };
         self.retry_at = cx.ticks + if self.fetched.is_some() { RETRY_TICKS } else { ticks };

@@ -18,6 +18,7 @@ use crate::driver::{LinkOptions, UnknownDatabase};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::{OpenError, system_environment};
+use holm_raft_core::limit::{self, Limit};
 use holm_transport::Proxy;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -246,7 +247,7 @@ impl<S: StateMachine> NodeBuilder<S> {
 
         // A budget of 1 allows one backup at a time.
         let backups = Arc::new(BackupState { cluster, member: me, budget: MemoryBudget::new(1) });
-        let watches_max = holm_raft_core::limit::value("watches_max", WATCHES_MAX);
+        let watches_max = limit::value(Limit::Watches, WATCHES_MAX);
         let node = Node {
             requests,
             status,

@@ -5,7 +5,8 @@ use crate::cluster::control::Call;
 use crate::driver::{CallError, CallId, DriverRequest, INCOMING_CALLS_MAX, IncomingCall, Service};
 use crate::handle::{Deadline, Node};
 use bytes::Bytes;
-use holm_raft_core::{NodeId, bug, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{NodeId, bug};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -61,7 +62,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns a channel that receives the calls for `service` until the member stops.
     pub(super) async fn serve(&self, service: Service) -> mpsc::Receiver<IncomingCall> {
-        let (sender, calls) = mpsc::channel(limit::value("incoming_calls_max", INCOMING_CALLS_MAX));
+        let (sender, calls) = mpsc::channel(limit::value(Limit::IncomingCalls, INCOMING_CALLS_MAX));
         let _ = self.requests.send(DriverRequest::ServeCalls(service, sender)).await;
         calls
     }

@@ -12,7 +12,8 @@ use crate::state::envelope::{Body, Dedup, SessionPosition};
 use crate::state::reply::{Applied, ProposalOutput};
 use crate::state::retries::SESSION_REPLIES_MAX;
 use bytes::Bytes;
-use holm_raft_core::{Index, limit};
+use holm_raft_core::Index;
+use holm_raft_core::limit::{self, Limit};
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -58,7 +59,7 @@ impl Sequence {
     fn assign_next(&mut self, session: Index) -> Option<SessionPosition> {
         let used = self.last_number - self.completed_through();
         let is_window_full =
-            limit::is_reached("session_replies_max", used, SESSION_REPLIES_MAX as u64);
+            limit::is_reached(Limit::SessionReplies, used, SESSION_REPLIES_MAX as u64);
         if self.session != Some(session) || is_window_full {
             return None;
         }

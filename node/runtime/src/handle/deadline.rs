@@ -8,6 +8,7 @@ use crate::cluster::timeouts::Timeouts;
 use crate::config::Config;
 use crate::config::time::{millis, saturating_add};
 use crate::state::reply::RequestError;
+use holm_raft_core::limit::Limit;
 use holm_raft_core::{Term, bug};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -197,10 +198,10 @@ impl Deadline {
             RequestError::KeyReused => Error::KeyReused,
             RequestError::Fenced => Error::ClaimOver,
             RequestError::NotLeader(term) => Error::NotLeader { term: term.0 },
-            RequestError::KeysFull { limit } => Error::KeysFull { limit },
+            RequestError::KeysFull { limit } => Error::KeysFull { limit: limit.name() },
             RequestError::SessionExpired => Error::SessionExpired,
-            RequestError::SessionsFull { limit } => Error::SessionsFull { limit },
-            RequestError::Busy => Error::Busy { limit: "waiting_requests_max" },
+            RequestError::SessionsFull { limit } => Error::SessionsFull { limit: limit.name() },
+            RequestError::Busy => Error::Busy { limit: Limit::WaitingRequests.name() },
             RequestError::DiskFull => Error::DiskFull,
         }
     }

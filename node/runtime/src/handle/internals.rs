@@ -212,7 +212,7 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
                         return Ok(existing);
                     }
                 }
-                PutOutcome::Full(limit) => return Err(Error::KeysFull { limit }),
+                PutOutcome::Full(limit) => return Err(Error::KeysFull { limit: limit.name() }),
             }
         }
     }

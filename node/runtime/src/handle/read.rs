@@ -13,6 +13,7 @@ use crate::driver::{DriverRequest, ReadMode};
 use crate::handle::{Deadline, Node};
 use crate::state::reply::{AnyRead, BoxedRead, RequestError, Watcher};
 use holm_raft_core::Index;
+use holm_raft_core::limit::{self, Limit};
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering;
@@ -422,8 +423,8 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<Watch<S, R>, Error> {
         self.require_data()?;
         let reservation = self.watch_budget.reserve(1);
-        holm_raft_core::limit::is_hit("watches_max", reservation.is_none());
-        let reservation = reservation.ok_or(Error::Busy { limit: "watches_max" })?;
+        limit::is_hit(Limit::Watches, reservation.is_none());
+        let reservation = reservation.ok_or(Error::Busy { limit: Limit::Watches.name() })?;
 
         let closure = Some(Closure { select: Box::new(select), last_index: None });
         let requests = self.requests.downgrade();

@@ -18,7 +18,8 @@ use crate::state::replica::database::Home;
 use crate::state::replica::frozen::EncodeFn;
 use crate::state::replica::{Replica, ReplicaError};
 use crate::state::reply::{AnyProposer, BoxedRead, ProposalResult, Watcher, send_result};
-use holm_raft_core::{EntryId, Index, LogTime, SnapshotMeta, bug, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{EntryId, Index, LogTime, SnapshotMeta, bug};
 use holm_state::machine::Position;
 use holm_wal::{Disk, Snapshot};
 use std::sync::Arc;
@@ -210,10 +211,10 @@ impl<S: StateMachine> Applier<S> {
         while let Some(work) = next.take() {
             // Simulated computation takes no time, so an applier would never fall behind.
             #[cfg(madsim)]
-            if let delay @ 1.. = limit::value("applier_delay_ms", 0)
+            if let delay @ 1.. = limit::value(Limit::ApplierDelayMs, 0)
                 && matches!(work, Work::Apply(_))
             {
-                limit::record_hit("applier_delay_ms");
+                limit::record_hit(Limit::ApplierDelayMs);
                 tokio::time::sleep(std::time::Duration::from_millis(delay)).await;
             }
             #[cfg(madsim)]
@@ -304,7 +305,7 @@ impl<S: StateMachine> Applier<S> {
         self.channels.shared.finished.fetch_add(1, Ordering::Relaxed);
 
         let elapsed_ms = self.channels.clock.now().saturating_sub(start_time);
-        if limit::is_reached("quick_work_ms_max", elapsed_ms, SLOW_MS) {
+        if limit::is_reached(Limit::QuickWorkMs, elapsed_ms, SLOW_MS) {
             Pace::Slow
         } else {
             Pace::Quick
@@ -370,8 +371,8 @@ impl<S: StateMachine> Applier<S> {
 
         let mut commands = batch.commands.into_iter();
         while commands.len() > 0 {
-            let count = limit::value("prefetch_commands_max", PREFETCH_COMMANDS);
-            limit::is_hit("prefetch_commands_max", commands.len() > count);
+            let count = limit::value(Limit::PrefetchCommands, PREFETCH_COMMANDS);
+            limit::is_hit(Limit::PrefetchCommands, commands.len() > count);
             let upcoming = commands.as_slice().iter().take(count);
             self.replica.prefetch(upcoming.map(|command| &command.envelope));
 

@@ -7,6 +7,7 @@
 //! type for that purpose.
 
 use crate::state::system;
+use holm_raft_core::limit::Limit;
 use holm_raft_core::{Index, Term};
 use std::any::Any;
 use tokio::sync::oneshot;
@@ -35,14 +36,14 @@ pub(crate) enum RequestError {
     Fenced,
     /// The command requires this member to be the leader of this term.
     NotLeader(Term),
-    /// The named limit on idempotency keys is reached.
+    /// A limit on idempotency keys is reached.
     KeysFull {
-        limit: &'static str,
+        limit: Limit,
     },
     SessionExpired,
-    /// The named limit on client sessions is reached.
+    /// A limit on client sessions is reached.
     SessionsFull {
-        limit: &'static str,
+        limit: Limit,
     },
     Busy,
     DiskFull,

@@ -14,7 +14,8 @@
 use crate::state::envelope::{Dedup, IdempotencyKey, SessionPosition};
 use crate::state::reply::RequestError;
 use bytes::Bytes;
-use holm_raft_core::{Index, LogTime, bug, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Index, LogTime, bug};
 use holm_state::collections::expiring::{Entry, Expiring};
 use holm_state::collections::tree::Tree;
 use serde::{Deserialize, Serialize};
@@ -92,7 +93,7 @@ impl CachedReply {
 
     fn is_large(&self) -> bool {
         bug!(LargeRepliesKept => return false);
-        limit::is_exceeded("retained_reply_bytes_max", self.reply.len(), RETAINED_REPLY_BYTES_MAX)
+        limit::is_exceeded(Limit::RetainedReplyBytes, self.reply.len(), RETAINED_REPLY_BYTES_MAX)
     }
 }
 
@@ -128,7 +129,7 @@ impl RetryCache {
     /// Looks up a command by its idempotency key, after removing expired keys. Fails if the key
     /// belongs to another command, or if the key is new and the cache is full.
     pub(crate) fn find(&mut self, key: &IdempotencyKey, now: LogTime) -> Lookup {
-        limit::is_hit("idempotency_retention", self.keys.expire(now) > 0);
+        limit::is_hit(Limit::IdempotencyRetention, self.keys.expire(now) > 0);
         bug!(ReusedKeyAccepted => if let Some(entry) = self.keys.get(&key.bytes[..]) {
             return Ok(Some(entry.cached.clone()));
         });
@@ -142,16 +143,16 @@ impl RetryCache {
         }
     }
 
-    /// Returns the name of the limit that prevents new keys, if any limit is reached.
-    fn limit_reached(&self) -> Option<&'static str> {
-        if limit::is_reached("idempotency_keys_max", self.keys.len(), IDEMPOTENCY_KEYS_MAX) {
-            Some("idempotency_keys_max")
+    /// Returns the limit that prevents new keys, if any limit is reached.
+    fn limit_reached(&self) -> Option<Limit> {
+        if limit::is_reached(Limit::IdempotencyKeys, self.keys.len(), IDEMPOTENCY_KEYS_MAX) {
+            Some(Limit::IdempotencyKeys)
         } else if limit::is_reached(
-            "idempotency_bytes_max",
+            Limit::IdempotencyBytes,
             self.keys.bytes(),
             IDEMPOTENCY_BYTES_MAX,
         ) {
-            Some("idempotency_bytes_max")
+            Some(Limit::IdempotencyBytes)
         } else {
             None
         }
@@ -174,8 +175,8 @@ impl RetryCache {
         retention: u64,
     ) -> Result<(), RequestError> {
         self.sessions.expire(now);
-        if limit::is_reached("sessions_max", self.sessions.len(), SESSIONS_MAX) {
-            return Err(RequestError::SessionsFull { limit: "sessions_max" });
+        if limit::is_reached(Limit::Sessions, self.sessions.len(), SESSIONS_MAX) {
+            return Err(RequestError::SessionsFull { limit: Limit::Sessions });
         }
 
         let expires = now.0.saturating_add(retention);
@@ -188,7 +189,7 @@ impl RetryCache {
     /// the replies that the command acknowledges. Fails if the session has expired or a limit is
     /// reached.
     pub(crate) fn find_in_session(&mut self, position: &SessionPosition, now: LogTime) -> Lookup {
-        limit::is_hit("session_retention", self.sessions.expire(now) > 0);
+        limit::is_hit(Limit::SessionRetention, self.sessions.expire(now) > 0);
 
         // `bytes` is the total size of all sessions' replies.
         let lookup = self.sessions.modify(&position.session.0, |session, bytes| {
@@ -213,11 +214,11 @@ impl RetryCache {
 
             // The command is new, so its reply will need space.
             let count = session.replies.len();
-            if limit::is_reached("session_replies_max", count, SESSION_REPLIES_MAX) {
-                return Err(RequestError::SessionsFull { limit: "session_replies_max" });
+            if limit::is_reached(Limit::SessionReplies, count, SESSION_REPLIES_MAX) {
+                return Err(RequestError::SessionsFull { limit: Limit::SessionReplies });
             }
-            if limit::is_reached("session_bytes_max", *bytes, SESSION_BYTES_MAX) {
-                return Err(RequestError::SessionsFull { limit: "session_bytes_max" });
+            if limit::is_reached(Limit::SessionBytes, *bytes, SESSION_BYTES_MAX) {
+                return Err(RequestError::SessionsFull { limit: Limit::SessionBytes });
             }
             Ok(None)
         });
@@ -264,8 +265,8 @@ impl RetryCache {
 
     /// Returns whether the keys or the sessions have reached their limit in bytes.
     pub(crate) fn is_out_of_bytes(&self) -> bool {
-        self.keys.bytes() >= limit::value("idempotency_bytes_max", IDEMPOTENCY_BYTES_MAX)
-            || self.sessions.bytes() >= limit::value("session_bytes_max", SESSION_BYTES_MAX)
+        self.keys.bytes() >= limit::value(Limit::IdempotencyBytes, IDEMPOTENCY_BYTES_MAX)
+            || self.sessions.bytes() >= limit::value(Limit::SessionBytes, SESSION_BYTES_MAX)
     }
 
     /// Returns whether the idempotency keys have reached 95% of their limit, in count or in bytes.
@@ -356,7 +357,7 @@ mod tests {
         for number in 0..IDEMPOTENCY_KEYS_MAX {
             cache.insert(&numbered(number), LogTime(1), vec![1], Index(1));
         }
-        let full = Err(RequestError::KeysFull { limit: "idempotency_keys_max" });
+        let full = Err(RequestError::KeysFull { limit: Limit::IdempotencyKeys });
         assert_eq!(cache.find(&numbered(IDEMPOTENCY_KEYS_MAX), LogTime(1)), full);
         assert_eq!(cache.find(&numbered(0), LogTime(1)), cached(1, 1));
         assert_eq!(cache.find(&numbered(0), LogTime(101)), Ok(None), "all expired");
@@ -371,7 +372,7 @@ mod tests {
             assert_eq!(cache.find(&numbered(number), LogTime(now)), Ok(None));
             cache.insert(&numbered(number), LogTime(now), reply.clone(), Index(1));
         }
-        let full = Err(RequestError::KeysFull { limit: "idempotency_bytes_max" });
+        let full = Err(RequestError::KeysFull { limit: Limit::IdempotencyBytes });
         assert_eq!(cache.find(&numbered(64), LogTime(64)), full);
         let mut restored = restored(&cache);
         assert_eq!(restored.find(&numbered(64), LogTime(64)), full);
@@ -388,7 +389,7 @@ mod tests {
         cache
     }
 
-    fn session_full(limit: &'static str) -> Lookup {
+    fn session_full(limit: Limit) -> Lookup {
         Err(RequestError::SessionsFull { limit })
     }
 
@@ -430,7 +431,7 @@ mod tests {
             assert_eq!(cache.find_in_session(&position(number, 0), LogTime(1)), Ok(None));
             cache.insert_in_session(&position(number, 0), vec![0], Index(number));
         }
-        let full = session_full("session_replies_max");
+        let full = session_full(Limit::SessionReplies);
         assert_eq!(cache.find_in_session(&position(1_000, 0), LogTime(1)), full);
         assert_eq!(cache.find_in_session(&position(1, 0), LogTime(1)), cached(0, 1));
         let after_ack = cache.find_in_session(&position(1_000, 1), LogTime(1));
@@ -443,7 +444,7 @@ mod tests {
         for index in 0..SESSIONS_MAX as u64 {
             assert_eq!(cache.open_session(Index(index), LogTime(index), u64::MAX), Ok(()));
         }
-        let full = Err(RequestError::SessionsFull { limit: "sessions_max" });
+        let full = Err(RequestError::SessionsFull { limit: Limit::Sessions });
         assert_eq!(cache.open_session(Index(1 << 40), LogTime(1 << 20), 1), full);
     }
 
@@ -455,7 +456,7 @@ mod tests {
         assert_eq!(cache.find_in_session(&position(1, 0), LogTime(1)), Ok(None));
         cache.insert_in_session(&position(1, 0), vec![0; large], Index(9));
         let other = SessionPosition { session: Index(8), number: 1, acknowledged: 0 };
-        let full = session_full("session_bytes_max");
+        let full = session_full(Limit::SessionBytes);
         assert_eq!(cache.find_in_session(&other, LogTime(1)), full);
         let next = cache.find_in_session(&position(2, 1), LogTime(1));
         assert_eq!(next, Ok(None), "the first was acknowledged");

@@ -8,7 +8,8 @@ use crate::config::security::Security;
 use crate::config::{Config, Listen};
 use crate::storage::open::OpenError;
 use holm_raft_core as raft;
-use holm_raft_core::{Configuration, MemberId, NodeId, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Configuration, MemberId, NodeId};
 use holm_transport as transport;
 use holm_transport::{
     Accept, BoxFuture, Dial, Epoch, Inbound, Listener, Network, Peer, Relaying, Stream, Transport,
@@ -62,9 +63,9 @@ pub(crate) async fn transport_config(
                 .unwrap_or(limits.relay_bytes_per_second),
             relay_queue_bytes_max: config.relay_queue_bytes_max,
             snapshot_bytes_per_second: config.snapshot_bytes_per_second.and_then(NonZeroU64::new),
-            queue_frames_max: limit::value("queue_frames_max", limits.queue_frames_max),
-            inbound_frames_max: limit::value("inbound_frames_max", limits.inbound_frames_max),
-            write_batch_bytes: limit::value("write_batch_bytes_max", limits.write_batch_bytes),
+            queue_frames_max: limit::value(Limit::QueueFrames, limits.queue_frames_max),
+            inbound_frames_max: limit::value(Limit::InboundFrames, limits.inbound_frames_max),
+            write_batch_bytes: limit::value(Limit::WriteBatchBytes, limits.write_batch_bytes),
             ..limits
         },
         timing: transport_timing(config),

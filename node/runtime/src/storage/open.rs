@@ -20,9 +20,10 @@ use crate::storage::links::configured_peers;
 use crate::storage::witness::{check_kind, check_marker};
 use corruption::{Diagnosis, describe_loss, is_corruption};
 use holm_raft_core as raft;
+use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{
     Boot, Configuration, EntryId, Incarnation, Index, MemberId, NodeId, Partial, Raft, Restored,
-    bug, limit,
+    bug,
 };
 use holm_state::digest::digest;
 use holm_state::durable::receipts::Owner;
@@ -316,11 +317,11 @@ pub(crate) fn create_raft(
             .snapshot_chunk_bytes
             .saturating_mul(INFLIGHT_CHUNKS_MAX),
         tick_millis: u64::try_from(config.tick.as_millis()).unwrap_or(u64::MAX),
-        append_entries_max: limit::value("append_entries_max", real.append_entries_max),
-        inflight_appends_max: limit::value("inflight_appends_max", real.inflight_appends_max),
-        inflight_bytes_max: limit::value("inflight_bytes_max", real.inflight_bytes_max),
-        uncommitted_bytes_max: limit::value("uncommitted_bytes_max", real.uncommitted_bytes_max),
-        forwarded_requests_max: limit::value("forwarded_requests_max", real.forwarded_requests_max),
+        append_entries_max: limit::value(Limit::AppendEntries, real.append_entries_max),
+        inflight_appends_max: limit::value(Limit::InflightAppends, real.inflight_appends_max),
+        inflight_bytes_max: limit::value(Limit::InflightBytes, real.inflight_bytes_max),
+        uncommitted_bytes_max: limit::value(Limit::UncommittedBytes, real.uncommitted_bytes_max),
+        forwarded_requests_max: limit::value(Limit::ForwardedRequests, real.forwarded_requests_max),
         ..real
     };
 

@@ -3,6 +3,7 @@
 
 use super::{HttpServer, close};
 use crate::http::ClientInfo;
+use crate::limits::HttpLimit;
 use crate::limits::{self, Descriptor, Slot, Slots, accounting_address};
 use crate::web::response::Problem;
 use axum::http::StatusCode;
@@ -131,7 +132,7 @@ impl Acceptor {
         }
 
         if descriptor == Descriptor::Reserved {
-            self.reject(stream, "http_connections_max", descriptors_exhausted());
+            self.reject(stream, HttpLimit::Connections, descriptors_exhausted());
             return;
         }
 
@@ -161,7 +162,7 @@ impl Acceptor {
     }
 
     /// Closes a connection that exceeds the named `limit`, after sending `problem` if possible.
-    fn reject(&self, stream: TcpStream, limit: &'static str, problem: Problem) {
+    fn reject(&self, stream: TcpStream, limit: HttpLimit, problem: Problem) {
         self.server.gate.count_rejection(limit);
 
         // A TLS client could not read a plaintext response, so its connection is just closed.
@@ -183,10 +184,10 @@ fn descriptors_exhausted() -> Problem {
     let hint = "close other connections, try again later, or raise the member's limit of open \
                 files (ulimit -n, or LimitNOFILE= of a systemd unit)";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail, hint)
-        .with_limit("http_connections_max")
+        .with_limit(HttpLimit::Connections)
 }
 
-fn limit_reached(limit: &'static str) -> Problem {
+fn limit_reached(limit: HttpLimit) -> Problem {
     let detail = format!("the connection limit {limit} is reached");
     let hint = format!("close other connections, try again later, or raise {limit}");
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail, hint).with_limit(limit)

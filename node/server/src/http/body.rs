@@ -3,6 +3,7 @@
 
 use super::budget::SMALL_BYTES_MAX;
 use super::{Gate, VALUE_BYTES_MAX};
+use crate::limits::HttpLimit;
 use crate::web::response::Problem;
 use axum::body::{Bytes, HttpBody};
 use axum::extract::Request;
@@ -60,14 +61,14 @@ fn bytes_max(path: &str) -> usize {
 fn too_large_error() -> Problem {
     let detail = format!("the body exceeds http_body_bytes_max = {VALUE_BYTES_MAX} bytes");
     Problem::too_large(detail, "send a smaller value, or split it across several keys")
-        .with_limit("http_body_bytes_max")
+        .with_limit(HttpLimit::BodyBytes)
 }
 
 fn too_slow_error() -> Problem {
     let detail = "the body arrives too slowly for http_body_timeout_ms";
     let hint = "send the body without delay, or raise http_body_timeout_ms";
     Problem::new(StatusCode::REQUEST_TIMEOUT, "too slow", detail, hint)
-        .with_limit("http_body_timeout_ms")
+        .with_limit(HttpLimit::BodyTimeout)
 }
 
 /// Takes the body out of `request`, and reads it if the request is a write. The caller must keep

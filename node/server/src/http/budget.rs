@@ -5,6 +5,7 @@
 
 use super::Context;
 use crate::limits::BODIES_BYTES_MAX;
+use crate::limits::HttpLimit;
 use crate::web::response::Problem;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::Response;
@@ -195,7 +196,7 @@ impl Budget {
             self.bytes_max
         );
         Problem::unavailable(detail, "try again later; nothing was changed")
-            .with_limit("http_bodies_bytes_max")
+            .with_limit(HttpLimit::BodiesBytes)
     }
 }
 

@@ -11,7 +11,7 @@ use super::permissions::authorize;
 use super::quotas::check_key_quota;
 use super::store::long_polls::may_long_poll;
 use super::{App, Context, IDEMPOTENCY_HEADER, witness};
-use crate::limits::{IDLE_TIMEOUT, KEY_NAMES, Limits, NAMES, RateLimiter};
+use crate::limits::{HttpLimit, IDLE_TIMEOUT, Limits, RateLimiter};
 use crate::web::access::{
     Denied, ForwardedClient, Grant, RequiredAccess, Role, Tokens, private_idempotency_key,
 };
@@ -44,7 +44,7 @@ pub struct Gate {
     /// A separate allowance, so that busy watchers can't use up that of writes and health checks.
     long_poll_rate_limiter: RateLimiter,
     pub(super) budget: Arc<Budget>,
-    rejections: Mutex<BTreeMap<&'static str, u64>>,
+    rejections: Mutex<BTreeMap<HttpLimit, u64>>,
 }
 
 /// Whether clients are authenticated by TLS certificates, independently of tokens.
@@ -122,8 +122,7 @@ impl Gate {
     }
 
     /// Counts one rejection caused by the named limit.
-    pub(crate) fn count_rejection(&self, limit: &'static str) {
-        debug_assert!(NAMES.iter().chain(&KEY_NAMES).any(|name| *name == limit), "{limit}");
+    pub(crate) fn count_rejection(&self, limit: HttpLimit) {
         let mut rejections = self.rejections.lock().unwrap_or_else(PoisonError::into_inner);
         *rejections.entry(limit).or_default() += 1;
     }
@@ -131,8 +130,8 @@ impl Gate {
     /// Returns the number of rejections for each limit.
     pub(super) fn rejections(&self) -> BTreeMap<&'static str, u64> {
         let rejections = self.rejections.lock().unwrap_or_else(PoisonError::into_inner);
-        let limit_names = NAMES.into_iter().chain(KEY_NAMES);
-        limit_names.map(|name| (name, rejections.get(name).copied().unwrap_or_default())).collect()
+        let count = |limit| rejections.get(&limit).copied().unwrap_or_default();
+        HttpLimit::COUNTED.map(|limit| (limit.name(), count(limit))).into()
     }
 
     /// Like [`Self::check`], and gives a token with prefixes its own namespace of idempotency keys.
@@ -318,6 +317,6 @@ impl Problem {
         let detail = "this address has exceeded http_requests_per_second";
         let hint = "reduce the request rate, or raise http_requests_per_second";
         Self::new(StatusCode::TOO_MANY_REQUESTS, "too often", detail, hint)
-            .with_limit("http_requests_per_second")
+            .with_limit(HttpLimit::RequestsPerSecond)
     }
 }

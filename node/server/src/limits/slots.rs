@@ -5,6 +5,7 @@
 //! A connection whose client has closed its side gives way to a new one when a limit is reached.
 
 use super::{Descriptor, Limits};
+use crate::limits::HttpLimit;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -66,19 +67,19 @@ impl Slots {
         })
     }
 
-    /// Acquires a connection permit for `address`, or returns the name of the limit that is
+    /// Acquires a connection permit for `address`, or returns the limit that is
     /// reached.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         address: IpAddr,
         descriptor: Descriptor,
-    ) -> Result<Arc<Slot>, &'static str> {
+    ) -> Result<Arc<Slot>, HttpLimit> {
         // The closure releases the lock before an eviction, which takes the lock again.
         let acquire = || lock(&self.connections).acquire(address);
         while let Err(limit) = acquire() {
             // At the limit per address, only a connection from the same address makes room.
             let evicted_address =
-                if limit == "http_connections_max" { None } else { Some(address) };
+                if limit == HttpLimit::Connections { None } else { Some(address) };
             if !self.evict(evicted_address) {
                 return Err(limit);
             }
@@ -116,15 +117,15 @@ impl Slots {
 }
 
 impl Counts {
-    /// Counts one more use by `address`, or returns the name of the limit that is reached.
-    fn acquire(&mut self, address: IpAddr) -> Result<(), &'static str> {
+    /// Counts one more use by `address`, or returns the limit that is reached.
+    fn acquire(&mut self, address: IpAddr) -> Result<(), HttpLimit> {
         if self.total >= self.total_max {
-            return Err("http_connections_max");
+            return Err(HttpLimit::Connections);
         }
 
         let address_count = self.by_address.entry(address).or_default();
         if *address_count >= self.per_address_max {
-            return Err("http_connections_per_address_max");
+            return Err(HttpLimit::ConnectionsPerAddress);
         }
 
         *address_count += 1;
@@ -144,11 +145,11 @@ impl Counts {
 }
 
 impl Slot {
-    /// Acquires a permit for a long poll, or returns the name of the limit whose share for long
-    /// polls is used up.
-    pub(crate) fn acquire_long_poll(self: &Arc<Self>) -> Result<LongPollPermit, &'static str> {
+    /// Acquires a permit for a long poll, or returns the limit whose share for long polls is used
+    /// up.
+    pub(crate) fn acquire_long_poll(self: &Arc<Self>) -> Result<LongPollPermit, HttpLimit> {
         if self.descriptor != Descriptor::Plentiful {
-            return Err("the limit of open files (ulimit -n)");
+            return Err(HttpLimit::OpenFiles);
         }
 
         lock(&self.slots.long_polls).acquire(self.address)?;
@@ -211,9 +212,9 @@ mod tests {
         let acquire = |address| slots.acquire(address, Descriptor::Plentiful);
         let first = acquire(one).expect("below the limit");
         let second = acquire(one).expect("below the limit");
-        assert_eq!(acquire(one).expect_err("two"), "http_connections_per_address_max");
+        assert_eq!(acquire(one).expect_err("two"), HttpLimit::ConnectionsPerAddress);
         let third = acquire(other).expect("below the limit");
-        assert_eq!(acquire(other).expect_err("three"), "http_connections_max");
+        assert_eq!(acquire(other).expect_err("three"), HttpLimit::Connections);
         drop(first);
         let fourth = acquire(other).expect("a slot was released");
         drop((second, third, fourth));
@@ -229,11 +230,11 @@ mod tests {
         let task = tokio::spawn(async {});
         first.task.set(task.abort_handle()).unwrap();
         first.close_input();
-        assert_eq!(acquire(2).unwrap_err(), "http_connections_per_address_max");
+        assert_eq!(acquire(2).unwrap_err(), HttpLimit::ConnectionsPerAddress);
         let _others = [3, 4].map(|host| acquire(host).unwrap());
         assert!(task.await.unwrap_err().is_cancelled());
         drop(first);
-        assert_eq!(acquire(5).unwrap_err(), "http_connections_max");
+        assert_eq!(acquire(5).unwrap_err(), HttpLimit::Connections);
     }
 
     #[test]
@@ -246,9 +247,9 @@ mod tests {
         assert!(watch(1, Descriptor::Scarce).is_err());
         let watch = |host| watch(host, Descriptor::Plentiful);
         let first = [1; 3].map(|host| watch(host).expect("below the limit"));
-        assert_eq!(watch(1).expect_err("three"), "http_connections_per_address_max");
+        assert_eq!(watch(1).expect_err("three"), HttpLimit::ConnectionsPerAddress);
         let _second = [2; 3].map(|host| watch(host).expect("below the limit"));
-        assert_eq!(watch(3).expect_err("six"), "http_connections_max");
+        assert_eq!(watch(3).expect_err("six"), HttpLimit::Connections);
         drop(first);
         watch(1).expect("the permits were released");
     }

@@ -1,6 +1,7 @@
 //! Building blocks of HTTP responses: JSON bodies, shared headers, and `Problem`, the format of
 //! all errors. Also maps each [`Error`] of the node to a status code.
 
+use crate::limits::HttpLimit;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -36,9 +37,9 @@ pub(crate) struct Problem {
     /// A copy of `hint`, under the name that clients of older versions read.
     #[serde(rename = "mend")]
     legacy_hint: Box<str>,
-    /// The name of the limit that was reached, if any.
+    /// The limit that was reached, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
-    limit: Option<&'static str>,
+    limit: Option<HttpLimit>,
     #[serde(flatten)]
     extra_fields: BTreeMap<&'static str, Value>,
 }
@@ -50,7 +51,7 @@ pub(crate) const NO_STORE: (HeaderName, HeaderValue) =
 
 /// A response extension that names the limit that was reached, for the metrics.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LimitReached(pub(crate) &'static str);
+pub(crate) struct LimitReached(pub(crate) HttpLimit);
 
 impl Problem {
     pub(crate) fn new(
@@ -97,8 +98,8 @@ impl Problem {
         self.status
     }
 
-    /// Returns the name of the limit that was reached, if any.
-    pub(crate) const fn limit(&self) -> Option<&'static str> {
+    /// Returns the limit that was reached, if any.
+    pub(crate) const fn limit(&self) -> Option<HttpLimit> {
         self.limit
     }
 
@@ -128,8 +129,8 @@ impl Problem {
         retryable.contains(&self.status).then_some(RETRY_AFTER_S)
     }
 
-    /// Sets the name of the limit that was reached.
-    pub(crate) fn with_limit(mut self, limit: &'static str) -> Self {
+    /// Sets the limit that was reached.
+    pub(crate) fn with_limit(mut self, limit: HttpLimit) -> Self {
         self.limit = Some(limit);
         self
     }
@@ -280,7 +281,7 @@ impl Problem {
                 format!("{}; reads and deletes still work", cause.hint()),
             )
             .with_field("cause", json!(cause))
-            .with_limit("store_bytes_max"),
+            .with_limit(HttpLimit::StoreBytes),
             Error::Stopped { .. } => Self::unavailable(detail, "use another member"),
             Error::StateUnavailable { problem, .. } => Self::from_state_problem(problem),
             Error::Witness => Self::witness(),

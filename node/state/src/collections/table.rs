@@ -1,7 +1,8 @@
 //! [`Table`], a map for replicated state that can report the changes since a revision.
 
 use crate::collections::tree::Tree;
-use holm_raft_core::{bug, limit};
+use holm_raft_core::bug;
+use holm_raft_core::limit::{self, Limit};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::{Borrow, Cow};
@@ -409,8 +410,8 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
         self.bytes += encoded_size(&key);
         self.keys.insert(key, revision);
 
-        while limit::is_exceeded("tombstones_max", self.keys.len(), TOMBSTONES_MAX)
-            || limit::is_exceeded("tombstone_bytes_max", self.bytes, TOMBSTONE_BYTES_MAX)
+        while limit::is_exceeded(Limit::Tombstones, self.keys.len(), TOMBSTONES_MAX)
+            || limit::is_exceeded(Limit::TombstoneBytes, self.bytes, TOMBSTONE_BYTES_MAX)
         {
             let (revision, key) =
                 self.keys.pop_first().expect("a limit is exceeded, so a tombstone exists");

@@ -4,7 +4,7 @@
 
 mod floors;
 
-use holm_raft_core::limit;
+use holm_raft_core::limit::{self, Limit};
 use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -24,12 +24,12 @@ const STRIDE: usize = 8;
 
 #[inline]
 fn leaf_rows_max() -> usize {
-    limit::value("leaf_rows_max", LEAF_ROWS_MAX)
+    limit::value(Limit::LeafRows, LEAF_ROWS_MAX)
 }
 
 #[inline]
 fn branch_children_max() -> usize {
-    limit::value("branch_children_max", BRANCH_CHILDREN_MAX)
+    limit::value(Limit::BranchChildren, BRANCH_CHILDREN_MAX)
 }
 
 /// A sorted map that is cheap to clone.
@@ -240,7 +240,7 @@ impl<K: Ord + Clone, V: Clone> Subtree<K, V> {
                 Ok(position) => (Some(std::mem::replace(&mut rows[position].1, value)), None),
                 Err(position) => {
                     let right = insert_or_split(rows, position, (key, value), leaf_rows_max());
-                    limit::is_hit("leaf_rows_max", right.is_some());
+                    limit::is_hit(Limit::LeafRows, right.is_some());
                     (None, right.map(|right| (right[0].0.clone(), Arc::new(Self::Leaf(right)))))
                 }
             },
@@ -251,7 +251,7 @@ impl<K: Ord + Clone, V: Clone> Subtree<K, V> {
                 let right = split.and_then(|new| {
                     insert_or_split(children, position + 1, new, branch_children_max())
                 });
-                limit::is_hit("branch_children_max", right.is_some());
+                limit::is_hit(Limit::BranchChildren, right.is_some());
                 (previous, right.map(|right| (right[0].0.clone(), Arc::new(Self::Branch(right)))))
             }
         }

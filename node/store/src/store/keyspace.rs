@@ -6,7 +6,8 @@ mod prefixes;
 
 use super::size::key_bytes;
 use super::{Key, Versioned};
-use holm_raft_core::{bug, limit};
+use holm_raft_core::bug;
+use holm_raft_core::limit::{self, Limit};
 use holm_state::collections::packed::{Builder, NEVER, PackedMap, PackedValue, varint};
 use holm_state::collections::table;
 use holm_state::collections::table::{Listing, TableView, Tombstones, expiry_ms};
@@ -109,7 +110,7 @@ impl Keyspace {
 
     /// Loads the rows and journal entries of `keys` into the CPU cache, ahead of changing them.
     pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a str>) {
-        if limit::is_exceeded("cached_keys_max", self.rows.len(), CACHED_KEYS_MAX) {
+        if limit::is_exceeded(Limit::CachedKeys, self.rows.len(), CACHED_KEYS_MAX) {
             let rows = self.rows.prefetch(&keys.map(str::as_bytes).collect::<Vec<_>>());
             let slots: Vec<_> = rows.iter().map(|row| Stamp::read(row).slot).collect();
             self.journal.prefetch(&slots);

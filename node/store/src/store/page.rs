@@ -11,7 +11,8 @@ pub use crate::compat::page::*;
 
 use super::{Key, Store, Versioned};
 use bytes::Bytes;
-use holm_raft_core::{bug, limit};
+use holm_raft_core::bug;
+use holm_raft_core::limit::{self, Limit};
 use holm_state::collections::table::TableView;
 use std::borrow::Cow;
 use std::ops::Bound::{self, Excluded, Included};
@@ -263,7 +264,7 @@ impl dyn KeyView {
 
         for (count, (key_revision, key)) in changes.enumerate() {
             // `add` appends the change to the page, or returns `false` if the page is full.
-            if limit::is_reached("changes_max", count, CHANGES_MAX)
+            if limit::is_reached(Limit::Changes, count, CHANGES_MAX)
                 || selects(filters, key) && !page.add(key, key_revision, self.value(key))
             {
                 let next = match last {
@@ -301,7 +302,7 @@ impl Store {
 
         let changes = self.keys.changes_after(since.saturating_add(1), None);
         let names: Vec<_> = changes.take(CHANGES_MAX + 1).map(|(_, key)| key.into()).collect();
-        if limit::is_exceeded("changes_max", names.len(), CHANGES_MAX) {
+        if limit::is_exceeded(Limit::Changes, names.len(), CHANGES_MAX) {
             ChangedKeys::TooMany
         } else {
             ChangedKeys::UpTo(*seen, names)
@@ -316,7 +317,7 @@ impl Store {
         let counters = self.counters.range::<str>(first);
 
         // One counter beyond the limit shows whether there are more.
-        let keys_max = limit::value("page_keys_max", PAGE_KEYS_MAX);
+        let keys_max = limit::value(Limit::PageKeys, PAGE_KEYS_MAX);
         let counters = counters.take_while(|(name, _)| name.starts_with(prefix)).take(keys_max + 1);
         let mut counters: Vec<_> =
             counters.map(|(name, value)| (name.to_string(), *value)).collect();
@@ -333,8 +334,8 @@ impl PageBuilder {
     fn add(&mut self, key: &str, revision: u64, value: Option<Cow<'_, Versioned>>) -> bool {
         let value = value.map(|versioned| versioned.into_owned().value);
         let bytes = self.bytes + key.len() + value.as_ref().map_or(0, Bytes::len);
-        let fits = !limit::is_reached("page_keys_max", self.entries.len(), PAGE_KEYS_MAX)
-            && !limit::is_exceeded("page_bytes_max", bytes, PAGE_BYTES_MAX);
+        let fits = !limit::is_reached(Limit::PageKeys, self.entries.len(), PAGE_KEYS_MAX)
+            && !limit::is_exceeded(Limit::PageBytes, bytes, PAGE_BYTES_MAX);
 
         if fits || self.entries.is_empty() {
             self.bytes = bytes;

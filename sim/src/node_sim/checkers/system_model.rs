@@ -5,7 +5,8 @@ use super::log_time;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{Findings, ensure};
-use holm_raft_core::{Configuration, Entry, EntryKind, Index, NodeId, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Configuration, Entry, EntryKind, Index, NodeId};
 use holm_runtime::members::Change;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -173,6 +174,8 @@ impl SystemModel {
 
     /// Grants a free key, extends the claim of the key's holder, or records a refusal.
     fn claim(&mut self, index: u64, now: u64, request: ClaimRequest) {
+        const CLAIMS_MAX: usize = 100_000;
+
         let ClaimRequest { key, holder, duration } = request;
         let grants = self.grants.iter();
         let valid =
@@ -185,7 +188,7 @@ impl SystemModel {
             Some((token, grant, left)) => {
                 self.refusals.insert((grant.holder.member, token, left));
             }
-            None if valid.count() >= limit::value("claims_max", 100_000) => {}
+            None if valid.count() >= limit::value(Limit::Claims, CLAIMS_MAX) => {}
             None => {
                 let expiries = [(index, now + duration)].into();
                 self.grants.insert(index, Grant { key, holder, expiries });

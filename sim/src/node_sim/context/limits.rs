@@ -6,12 +6,12 @@ use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::node_sim::plan::limits::{LIMITS, When};
 use crate::node_sim::plan::{Plan, streams};
-use holm_raft_core::limit::{self, HOOKS, Hooks};
+use holm_raft_core::limit::{self, HOOKS, Hooks, Limit};
 use holm_runtime::Config;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const RETENTION: &str = "idempotency_retention";
+const RETENTION: Limit = Limit::IdempotencyRetention;
 const REAL_RETENTION_MS: u64 = 600_000;
 
 /// The possible shares of the limits that a run lowers.
@@ -30,26 +30,26 @@ pub(crate) fn choose(plan: &Plan) {
 
     // Some runs lower few limits and some many, as with the kinds of faults.
     let percent = Random::new(seed, streams::LOWERED_LIMITS).pick(&LOWERED_PERCENTS);
-    let draw = |&(name, when, values): &(&'static str, When, &[u64])| {
+    let draw = |&(limit, when, values): &(Limit, When, &[u64])| {
         // Each limit has its own stream, so that a new limit leaves the others as they are.
-        let mut random = Random::new(seed, crc32fast::hash(name.as_bytes()).into());
-        let percent = if name == RETENTION { LOWERED_RETENTION_PERCENT } else { percent };
+        let mut random = Random::new(seed, crc32fast::hash(limit.name().as_bytes()).into());
+        let percent = if limit == RETENTION { LOWERED_RETENTION_PERCENT } else { percent };
         let is_allowed = when == When::Always || !plan.is_wide_area();
         (is_allowed && !values.is_empty() && random.below(100) < percent)
-            .then(|| (name, when, random.pick(values)))
+            .then(|| (limit, when, random.pick(values)))
     };
     let mut drawn: Vec<_> = LIMITS.iter().filter_map(draw).collect();
 
     // A small table fills up for good unless its entries expire during the run.
-    let expires = drawn.iter().any(|(name, ..)| *name == RETENTION);
+    let expires = drawn.iter().any(|(limit, ..)| *limit == RETENTION);
     drawn.retain(|(_, when, _)| {
         plan.settings.mode() == Mode::Within && (expires || *when != When::Expiring)
     });
 
-    for (name, _, value) in &drawn {
-        trace_note(|| format!("{name} is {value}"));
+    for (limit, _, value) in &drawn {
+        trace_note(|| format!("{} is {value}", limit.name()));
     }
-    let values = drawn.into_iter().map(|(name, _, value)| (name, value));
+    let values = drawn.into_iter().map(|(limit, _, value)| (limit.name(), value));
     Lowered::with(|Lowered(lowered)| lowered.extend(values));
 
     // The same hook tells a member whether a fault makes its applier or its save hang.
@@ -60,13 +60,14 @@ pub(crate) fn choose(plan: &Plan) {
     HOOKS.set(Some(Hooks { lowered, on_hit: count_event }));
 }
 
-pub(crate) fn is_lowered(name: &str) -> bool {
-    Lowered::with(|Lowered(lowered)| lowered.contains_key(name))
+/// Returns whether this run lowers a [`Limit`], or the limit that an error names.
+pub(crate) fn is_lowered(limit: impl Into<&'static str>) -> bool {
+    Lowered::with(|Lowered(lowered)| lowered.contains_key(limit.into()))
 }
 
 /// Returns how often any member had no capacity for another request.
 pub(crate) fn overload_count() -> u64 {
-    event_count("inbox_requests_max") + event_count("waiting_requests_max")
+    event_count(Limit::InboxRequests.name()) + event_count(Limit::WaitingRequests.name())
 }
 
 /// Returns the shortest time for which a member of this run retains an idempotency key.
@@ -76,14 +77,16 @@ pub(crate) fn retention() -> Duration {
 
 /// Lowers the limits that are part of a member's configuration.
 pub(crate) fn lower_config(config: Config) -> Config {
+    const INBOX_REQUESTS_MAX: usize = 128;
+
     Config {
         idempotency_retention: retention(),
-        frame_bytes_max: limit::value("frame_bytes_max", config.frame_bytes_max),
+        frame_bytes_max: limit::value(Limit::FrameBytes, config.frame_bytes_max),
         // Clients fill the inbox repeatedly, which at its real size would dominate a run.
-        inbox_requests_max: limit::value("inbox_requests_max", 128),
-        snapshot_log_bytes: limit::value("snapshot_log_bytes_max", config.snapshot_log_bytes),
-        waiting_bytes_max: limit::value("waiting_bytes_max", config.waiting_bytes_max),
-        waiting_requests_max: limit::value("waiting_requests_max", config.waiting_requests_max),
+        inbox_requests_max: limit::value(Limit::InboxRequests, INBOX_REQUESTS_MAX),
+        snapshot_log_bytes: limit::value(Limit::SnapshotLogBytes, config.snapshot_log_bytes),
+        waiting_bytes_max: limit::value(Limit::WaitingBytes, config.waiting_bytes_max),
+        waiting_requests_max: limit::value(Limit::WaitingRequests, config.waiting_requests_max),
         ..config
     }
 }

@@ -6,6 +6,7 @@ use super::findings::{action_count, ensure};
 use super::{RunState, limits};
 use crate::common::active_member;
 use crate::node_sim::plan::step::StateFault;
+use holm_raft_core::limit::Limit;
 use holm_runtime::StateProblem;
 use std::collections::BTreeSet;
 
@@ -40,7 +41,7 @@ pub(crate) fn has_cause(member: u64, problem: &StateProblem) -> bool {
     let had_disk_fault = || disk_faults.into_iter().any(|keyword| action_count(keyword) > 0);
 
     match problem {
-        StateProblem::Stalled => had(HangApplier) || limits::is_lowered("applier_delay_ms"),
+        StateProblem::Stalled => had(HangApplier) || limits::is_lowered(Limit::ApplierDelayMs),
         StateProblem::Loading => had(HangApplier) || had(LoseDatabase),
         StateProblem::DatabaseLost => had(LoseDatabase),
         _ => had(FailSave) || had(HangSave) || had_disk_fault(),

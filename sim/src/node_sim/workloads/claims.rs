@@ -24,6 +24,7 @@ use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::plan::streams;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
+use holm_raft_core::limit::Limit;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::rendezvous::{CLAIM_TIME_MIN, Claim, ClaimError, Fence};
 use holm_runtime::{Node, ProposeOptions};
@@ -315,7 +316,7 @@ impl Holder {
     fn check_error(&self, error: ClaimError) {
         match error {
             ClaimError::Node(error) => check_error(self.client, self.member, &error),
-            ClaimError::Full { .. } if limits::is_lowered("claims_max") => {
+            ClaimError::Full { .. } if limits::is_lowered(Limit::Claims) => {
                 Excuse::LimitReached.count()
             }
             other => {

@@ -24,6 +24,7 @@ use crate::node_sim::plan::{Plan, streams};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use crate::trace::TraceEvent as Line;
+use holm_raft_core::limit::Limit;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Applied, Error, Index, Node, ProposeOptions};
 use std::cell::{Cell, RefCell};
@@ -501,17 +502,17 @@ pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
             Excuse::LimitReached.applies_if(true)
         }
         Error::Busy { limit } | Error::KeysFull { limit } | Error::SessionsFull { limit } => {
-            Excuse::LimitReached.applies_if(limits::is_lowered(limit))
+            Excuse::LimitReached.applies_if(limits::is_lowered(*limit))
         }
         Error::StateUnavailable { problem, .. } => {
             state_faults::check_problem(member, problem);
             problem.blocks_requests()
         }
         Error::ReplyLost => {
-            Excuse::ReplyEvicted.applies_if(event_count("retained_reply_bytes_max") > 0)
+            Excuse::ReplyEvicted.applies_if(event_count(Limit::RetainedReplyBytes.name()) > 0)
         }
         Error::SessionExpired => {
-            Excuse::RetentionOver.applies_if(limits::is_lowered("idempotency_retention"))
+            Excuse::RetentionOver.applies_if(limits::is_lowered(Limit::IdempotencyRetention))
         }
         _ => false,
     };

@@ -8,6 +8,7 @@ use crate::common::random::Random;
 use crate::node_sim::context::findings::{ensure, report};
 use crate::node_sim::context::limits;
 use crate::node_sim::plan::streams;
+use holm_raft_core::limit::Limit;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::session::{KeyState, SessionOptions};
 use holm_runtime::store::{Command, Store};
@@ -88,7 +89,7 @@ pub(super) async fn check(seed: u64) {
         report!(NAME, "a request to a single member without faults failed: {error}");
     }
 
-    if ["idempotency_bytes_max", "retained_reply_bytes_max"].into_iter().all(limits::is_lowered)
+    if [Limit::IdempotencyBytes, Limit::RetainedReplyBytes].into_iter().all(limits::is_lowered)
         && let Err(error) = check_eviction(seed).await
     {
         report!(EVICTION, "in a full cache, {error}");

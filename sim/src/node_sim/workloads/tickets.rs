@@ -14,6 +14,7 @@ use crate::node_sim::context::state_faults::has_cause;
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::register::Register;
+use holm_raft_core::limit::Limit;
 use holm_runtime::session::{TicketError, Tickets};
 use holm_runtime::{Error, Node};
 use std::collections::BTreeMap;
@@ -73,7 +74,7 @@ impl NodeClient {
                         return;
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
-                    Err(TicketError::Full { .. }) if limits::is_lowered("tickets_max") => {
+                    Err(TicketError::Full { .. }) if limits::is_lowered(Limit::Tickets) => {
                         return Excuse::LimitReached.count();
                     }
                     Err(other) => report!(
@@ -157,7 +158,7 @@ impl NodeClient {
 
         match result {
             Ok(None) => {}
-            Err(TicketError::Full { .. }) if limits::is_lowered("tickets_max") => {
+            Err(TicketError::Full { .. }) if limits::is_lowered(Limit::Tickets) => {
                 Excuse::LimitReached.count()
             }
             Ok(Some(problem)) => {

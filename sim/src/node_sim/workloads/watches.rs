@@ -14,6 +14,7 @@ use crate::node_sim::plan::step::Call;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Latest, Register};
 use holm_raft_core::bug;
+use holm_raft_core::limit::Limit;
 use holm_runtime::{Node, ReadOptions, ReadResult};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -211,7 +212,7 @@ impl Mirror {
             }
         } else {
             let may_evict =
-                ["tombstones_max", "tombstone_bytes_max"].into_iter().any(limits::is_lowered);
+                [Limit::Tombstones, Limit::TombstoneBytes].into_iter().any(limits::is_lowered);
             // A restored cluster has no changes since revision 0.
             ensure(
                 self.revision == 0 || Excuse::TombstonesEvicted.applies_if(may_evict),

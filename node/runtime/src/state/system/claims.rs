@@ -4,7 +4,8 @@
 
 use crate::cluster::placement::Placement;
 use bytes::Bytes;
-use holm_raft_core::{Index, LogTime, bug, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{Index, LogTime, bug};
 use holm_state::collections::expiring::{Entry, Expiring};
 use serde::{Deserialize, Serialize};
 
@@ -148,7 +149,7 @@ impl ClaimTable {
             Some(Grant { member, token, expires, .. }) => {
                 Reply::HeldByOther { member: *member, token: *token, remaining_ms: expires - now.0 }
             }
-            None if limit::is_reached("claims_max", self.claims.len(), CLAIMS_MAX)
+            None if limit::is_reached(Limit::Claims, self.claims.len(), CLAIMS_MAX)
                 || self.claims.bytes() + key.len() as u64 > CLAIM_KEYS_BYTES_MAX =>
             {
                 Reply::Full

@@ -5,7 +5,8 @@
 //! ticket is dropped, which happens when the ticket expires but no earlier than [`RETRY_MS`] after
 //! it was consumed.
 
-use holm_raft_core::{LogTime, bug, limit};
+use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::{LogTime, bug};
 use holm_state::collections::expiring::{Entry, Expiring};
 use serde::{Deserialize, Serialize};
 
@@ -169,7 +170,7 @@ impl TicketTable {
                     spent: false,
                 };
 
-                let is_full = limit::is_reached("tickets_max", self.tickets.len(), TICKETS_MAX)
+                let is_full = limit::is_reached(Limit::Tickets, self.tickets.len(), TICKETS_MAX)
                     || self.tickets.bytes().saturating_add(ticket.weight(&name))
                         > TICKETS_BYTES_MAX;
                 if is_full {

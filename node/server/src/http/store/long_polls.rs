@@ -1,6 +1,7 @@
 //! Long polling for key changes: [`LongPolls`]. One task watches the store on behalf of all waiting
 //! requests, and wakes only the requests whose keys have changed.
 
+use crate::limits::HttpLimit;
 use crate::limits::{LongPollPermit, Slot};
 use crate::web::response::Problem;
 use axum::extract::Request;
@@ -288,7 +289,7 @@ impl Drop for LongPoll {
 
 fn too_many_error(detail: String) -> Problem {
     Problem::unavailable(detail, "try another member, or try again later")
-        .with_limit("http_waiting_requests_max")
+        .with_limit(HttpLimit::WaitingRequests)
 }
 
 fn shutting_down_error() -> Problem {

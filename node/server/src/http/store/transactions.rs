@@ -8,6 +8,7 @@ use crate::http::idempotency::{IdempotencyKey, resolve_key};
 use crate::http::input::{BodyInput, Query, TTL_MS_MAX};
 use crate::http::quotas::Reservation;
 use crate::http::{App, ClientInfo, KEY_BYTES_MAX, conditions, input};
+use crate::limits::HttpLimit;
 use crate::web::access::Grant;
 use crate::web::response::Problem;
 use axum::extract::{Extension, RawQuery, State};
@@ -200,7 +201,7 @@ pub(crate) fn parse_transaction(body: &Bytes) -> Result<Transaction, Problem> {
         let detail =
             format!("the body has {count} keys, which exceeds http_changed_keys_max = {KEYS_MAX}");
         return Err(
-            Problem::too_large(detail, "send several requests").with_limit("http_changed_keys_max")
+            Problem::too_large(detail, "send several requests").with_limit(HttpLimit::ChangedKeys)
         );
     }
 

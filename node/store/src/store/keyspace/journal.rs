@@ -2,7 +2,7 @@
 //! name, and marks the key's previous entry as dead by clearing one bit. With a sorted map instead,
 //! both steps would need a search through uncached memory.
 
-use holm_raft_core::limit;
+use holm_raft_core::limit::{self, Limit};
 use holm_state::collections::packed::varint;
 use holm_state::collections::tree::Tree;
 use std::ops::Bound::{Included, Unbounded};
@@ -89,7 +89,7 @@ impl Journal {
         self.next = Slot { revision, nth: nth + 1 };
 
         if position + 1 == RUN_ENTRIES
-            || limit::is_reached("journal_run_bytes_max", run.bytes.len(), RUN_BYTES)
+            || limit::is_reached(Limit::JournalRunBytes, run.bytes.len(), RUN_BYTES)
         {
             self.closed.insert(*start, run.compacted());
             self.open = None;

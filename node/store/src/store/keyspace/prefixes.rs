@@ -1,7 +1,8 @@
 //! The removal of all keys with a prefix from a [`Keyspace`].
 
 use super::{Key, Keyspace, Stamp, key_str};
-use holm_raft_core::{bug, limit};
+use holm_raft_core::bug;
+use holm_raft_core::limit::{self, Limit};
 use holm_state::collections::table::{TOMBSTONES_MAX, Tombstones};
 use std::ops::Bound::Included;
 
@@ -17,10 +18,10 @@ impl Keyspace {
 
         // If the tombstones can't record every removal, all readers must start over anyway, so
         // don't spend time on tombstones.
-        let keeps_tombstones = !limit::is_exceeded("tombstones_max", count, TOMBSTONES_MAX);
+        let keeps_tombstones = !limit::is_exceeded(Limit::Tombstones, count, TOMBSTONES_MAX);
 
-        let batch_keys = limit::value("deletion_batch_keys_max", BATCH_KEYS_MAX);
-        limit::is_hit("deletion_batch_keys_max", count > batch_keys);
+        let batch_keys = limit::value(Limit::DeletionBatchKeys, BATCH_KEYS_MAX);
+        limit::is_hit(Limit::DeletionBatchKeys, count > batch_keys);
         let mut start = Key::from(prefix);
         for _ in 0..count.div_ceil(batch_keys) {
             let batch = self.keys_before(revision, prefix, &start).take(batch_keys);

@@ -14,7 +14,7 @@ use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::plan::step::{Call, CallKind};
 use crate::node_sim::workloads::clients::NodeClient;
-use holm_raft_core::limit;
+use holm_raft_core::limit::{self, Limit};
 use holm_runtime::Node;
 use holm_runtime::store::Store;
 use holm_runtime::store::page::{ChangedKeys, Cursor, KeyFilter, PAGE_KEYS_MAX, Page, PageEntry};
@@ -173,7 +173,7 @@ impl Reader {
             .map(|(key, version)| Row { expiry_ms: None, ..Row::of_model(key, version) })
             .collect();
 
-        if rows.len() > limit::value("page_keys_max", PAGE_KEYS_MAX) {
+        if rows.len() > limit::value(Limit::PageKeys, PAGE_KEYS_MAX) {
             return Err(format!("there are {} keys, which exceeds the limit", rows.len()));
         }
         let remaining = self.remaining(&selected, revision);

@@ -17,6 +17,7 @@ use crate::node_sim::context::limits;
 use crate::node_sim::plan::step::Call;
 use crate::node_sim::workloads::clients::NodeClient;
 use bytes::Bytes;
+use holm_raft_core::limit::Limit;
 use holm_runtime::store::Store;
 use holm_runtime::store::page::{Cursor, KeyFilter};
 use holm_runtime::{Consistency, Index, Node, ReadOptions, ReadResult};
@@ -150,7 +151,7 @@ fn compare_state(store: &Store, model: &Model, index: u64, key: &str) -> Result<
     // The store may have forgotten the oldest removals, and says so.
     let table = store.keys_of(None).expect("the store's own keys");
     let since = table.evicted_up_to();
-    let may_forget = ["tombstones_max", "tombstone_bytes_max"].into_iter().any(limits::is_lowered);
+    let may_forget = [Limit::Tombstones, Limit::TombstoneBytes].into_iter().any(limits::is_lowered);
     if since > model.epoch_start && !Excuse::TombstonesEvicted.applies_if(may_forget) {
         return Err(format!("the changes up to revision {since} are forgotten without need"));
     }
