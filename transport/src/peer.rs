@@ -102,7 +102,23 @@ struct Stats {
     dropped: Counts<DropReason>,
     dials_failed: u64,
     duplicates: u64,
-    last_error: Option<String>,
+    last_error: Option<PeerError>,
+}
+
+/// The kind of a peer's last error, with its message.
+#[derive(Debug)]
+enum PeerError {
+    /// A connection or a connection attempt has failed.
+    Connection(String),
+    /// Two processes run as the peer.
+    Clone(String),
+}
+
+impl PeerError {
+    fn message(&self) -> String {
+        let (Self::Connection(message) | Self::Clone(message)) = self;
+        message.clone()
+    }
 }
 
 impl PeerHandle {
@@ -434,7 +450,7 @@ impl PeerHandle {
     pub(crate) fn record_dial_failure(&self, reason: String) {
         let mut stats = self.stats();
         stats.dials_failed += 1;
-        stats.last_error = Some(reason);
+        stats.last_error = Some(PeerError::Connection(reason));
     }
 
     pub(crate) fn dials_failed(&self) -> u64 {
@@ -443,7 +459,20 @@ impl PeerHandle {
 
     /// Records `message` as the peer's last error in its status.
     pub(crate) fn set_last_error(&self, message: String) {
-        self.stats().last_error = Some(message);
+        self.stats().last_error = Some(PeerError::Connection(message));
+    }
+
+    /// Records as the last error that two processes run as the peer.
+    pub(crate) fn set_clone_error(&self, message: String) {
+        self.stats().last_error = Some(PeerError::Clone(message));
+    }
+
+    /// Returns the last error if it says that two processes run as the peer.
+    pub(crate) fn clone_error(&self) -> Option<String> {
+        match self.stats().last_error.as_ref()? {
+            PeerError::Clone(message) => Some(message.clone()),
+            PeerError::Connection(_) => None,
+        }
     }
 
     /// Returns a snapshot of the peer's connection state and counters.
@@ -461,7 +490,7 @@ impl PeerHandle {
             lost: stats.dropped.by_reason(),
             dials_failed: stats.dials_failed,
             duplicates: stats.duplicates,
-            last_error: stats.last_error.clone(),
+            last_error: stats.last_error.as_ref().map(PeerError::message),
         }
     }
 

@@ -350,7 +350,7 @@ impl Shared {
         if let Some(total) = lock(&self.clone_counts).add(node, 1) {
             tracing::error!(total, "{message}");
         }
-        peer.set_last_error(message);
+        peer.set_clone_error(message);
     }
 
     /// Returns the number of connections, per member, on which two processes were detected running

@@ -292,6 +292,13 @@ impl Transport {
         self.shared.clone_counts()
     }
 
+    /// Returns the last error of the peer `node`, if that error is the detection of two processes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clone_error(&self, node: NodeId) -> Option<String> {
+        self.shared.peer(node)?.clone_error()
+    }
+
     /// Stops all tasks, and waits until the connections and the listener are closed. Frames that
     /// have not been written yet are lost. The tasks stop even if this future is dropped.
     pub async fn shutdown(mut self) {

@@ -5,6 +5,7 @@ pub(crate) mod capabilities;
 pub(crate) mod control;
 pub(crate) mod endorsement;
 pub mod error;
+pub mod error_cause;
 pub mod fault_tolerance;
 pub(crate) mod id;
 pub(crate) mod identity;

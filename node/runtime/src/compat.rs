@@ -8,9 +8,11 @@
 //! | 0.1.2 | announcements, batches, founding epochs, state format 4, `JoinWithExtension` |
 //! | 0.1.2 | the call for a log's last entry, and that entry in an empty repair offer |
 //! | 0.1.3 | reports, `JoinEncrypted`, forwarding by the witness, two snapshots at one index |
+//! | 0.1.4 | the causes of errors in a status |
 
 pub(crate) mod capabilities;
 pub(crate) mod courier_requests;
+mod error_causes;
 mod fields;
 pub(crate) mod join_requests;
 pub(crate) mod records;

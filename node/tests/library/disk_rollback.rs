@@ -3,6 +3,8 @@
 use crate::support::copy_directory;
 use holm::status::Status;
 use holm::{Config, Stop};
+use holm_runtime::cluster::error_cause::ErrorCause;
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::testing::{Cluster, Counter, Medium, TIMEOUT, wait_for_status};
 use std::fs;
 use tokio::time::timeout;
@@ -46,7 +48,11 @@ async fn rolled_back_member_stops_and_is_reported() {
     for id in [1, 2] {
         let reported = wait_for_status(&cluster[id], |it| rollback_error(it).is_some()).await;
         assert_eq!(reported.refused.get("older_copy"), Some(&1), "{reported:?}");
+        assert_eq!(cluster[id].status_with_causes().cause(3), Some(ErrorCause::RolledBack));
     }
+    let (remote, _) = cluster[1].remote_status(2, TIMEOUT).await.unwrap();
+    assert_eq!(remote.cause(3), Some(ErrorCause::RolledBack));
+
     let Stop::Disk(why) = rolled_back.stopped().await else { panic!("expected a disk error") };
     assert!(why.contains("has lost data that it acknowledged"), "{why}");
     assert!(cluster[2].propose(1).await.is_ok(), "the other members continue");

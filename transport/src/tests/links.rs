@@ -404,6 +404,7 @@ async fn cloned_process_is_refused_and_logged() {
     assert_eq!(log.lines_with("member 1 runs twice"), 2, "at each doubling");
     let error = acceptor.peer(1).last_error.unwrap_or_default();
     assert!(error.contains("holm members replace 1"), "{error}");
+    assert_eq!(acceptor.transport.clone_error(me.node), Some(error));
     // The same process wins regardless of which one connected first, because otherwise both could
     // vote.
     let (listener, address) = bind_port().await;

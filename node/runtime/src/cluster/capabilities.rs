@@ -30,6 +30,8 @@ pub(crate) enum Capability {
     RefusesLearners,
     /// The member does the same for an outdated voter.
     RefusesVoters,
+    /// The member decodes the causes of errors in the response to a status call.
+    ErrorCauses,
 }
 
 /// A set of capabilities. Each field is a level that includes all lower ones. The fields are sent

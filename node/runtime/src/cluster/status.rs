@@ -5,11 +5,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use crate::compat::capabilities::Outdated;
-
-/// Ends the `last_error` of a member with another state machine. The web page looks for it too.
-pub const SAME_PROGRAM_HINT: &str = "run the same program on all data members";
-
 /// A point-in-time view of one member: its Raft state, its disk, and its connections to the other
 /// members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

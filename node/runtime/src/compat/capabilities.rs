@@ -10,22 +10,28 @@
 //! 0.1.2    1         3          255 │ version │ upgrades automatically
 //! 0.1.3    2         4          the same │ protocol u8 │ extension u8 │ confirmations
 //!                               │ optional identity │ ignored
+//! 0.1.4    3         4          the same
 //! ```
+//!
+//! Since 0.1.4, the response to a status call may end with `255 │ causes of errors │ ignored`. An
+//! older version still decodes such a status, but not its URL.
 
 use crate::cluster::capabilities::{Capabilities, Capability};
+use crate::cluster::error_cause::{MemberCause, StatusWithCauses};
 use crate::cluster::identity::Identity;
-use crate::cluster::status::{MemberStatus, Status};
+use crate::cluster::status::Status;
 use bytes::Bytes;
 use holm_state::extension::Extension;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::fmt;
 
 /// The maintenance request that asks for the capabilities.
 pub(crate) const QUERY: &[u8] = &[2];
 /// The first byte of the response to a maintenance call. A status begins with the length of the
 /// cluster's name instead.
 const RESPONSE_TAG: u8 = u8::MAX;
+/// Ends the URL in the response to a status call. UTF-8 never has this byte.
+const URL_END: u8 = u8::MAX;
 
 const RELEASE_0_1_2: Capabilities = Capabilities {
     protocol: 1,
@@ -34,10 +40,11 @@ const RELEASE_0_1_2: Capabilities = Capabilities {
     automatic_version: 0,
 };
 const RELEASE_0_1_3: Capabilities = Capabilities { protocol: 2, ..RELEASE_0_1_2 };
+const RELEASE_0_1_4: Capabilities = Capabilities { protocol: 3, ..RELEASE_0_1_3 };
 
 impl Capabilities {
     /// The capabilities of this build, apart from the application's versions.
-    pub(crate) const CURRENT: Self = Self { extension: Extension::NEWEST as u8, ..RELEASE_0_1_3 };
+    pub(crate) const CURRENT: Self = Self { extension: Extension::NEWEST as u8, ..RELEASE_0_1_4 };
 
     /// Returns the capabilities of every build that has this extension.
     pub(crate) fn from_extension(extension: u8) -> Self {
@@ -66,6 +73,7 @@ impl From<Capability> for Capabilities {
             | Capability::ReplyEviction
             | Capability::FetchCalls
             | Capability::RefusesVoters => RELEASE_0_1_3,
+            Capability::ErrorCauses => RELEASE_0_1_4,
         }
     }
 }
@@ -83,7 +91,7 @@ pub(crate) fn encode_capabilities(own: Capabilities, voters: &[AgedConfirmation]
 pub(crate) fn decode_capabilities(response: &[u8]) -> (Capabilities, Vec<AgedConfirmation>) {
     // A release without maintenance calls responds with its status.
     let Some((version, is_automatic)) = decode_response(response) else {
-        let extension = decode_status(response).map_or(0, |(_, extension, _)| extension);
+        let extension = decode_status(response).map_or(0, |response| response.extension);
         return (Capabilities::from_extension(extension), Vec::new());
     };
 
@@ -112,55 +120,78 @@ pub(crate) fn decode_response<T: DeserializeOwned>(response: &[u8]) -> Option<T>
     postcard::from_bytes(response.strip_prefix(&[RESPONSE_TAG])?).ok()
 }
 
+/// The response to a status call.
+pub(crate) struct StatusResponse<'a> {
+    pub(crate) status: StatusWithCauses,
+    extension: u8,
+    /// Empty if the member has no web page.
+    pub(crate) page_url: &'a str,
+}
+
 /// Encodes the response to a status call, from which 0.1.1 and 0.1.2 learn the extension.
-pub(crate) fn encode_status(status: &Status, page_url: &str) -> Bytes {
+pub(crate) fn encode_status(
+    status: &Status,
+    page_url: &str,
+    causes: Option<&[MemberCause]>,
+) -> Bytes {
     let bytes = postcard::to_stdvec(&(status, Extension::NEWEST as u8));
-    [&bytes.expect("a status is always serializable"), page_url.as_bytes()].concat().into()
+    let mut bytes = bytes.expect("a status is always serializable");
+    bytes.extend_from_slice(page_url.as_bytes());
+
+    if let Some(causes) = causes {
+        bytes.push(URL_END);
+        bytes = postcard::to_extend(causes, bytes).expect("causes are always serializable");
+    }
+    bytes.into()
 }
 
-/// Decodes the response to a status call: the status, the extension, and the URL of the web page.
-pub(crate) fn decode_status(response: &[u8]) -> Option<(Status, u8, &str)> {
+/// Decodes any release's response to a status call.
+pub(crate) fn decode_status(response: &[u8]) -> Option<StatusResponse<'_>> {
     let (status, trailer) = postcard::take_from_bytes(response).ok()?;
-    let (extension, page_url) = trailer.split_first().unwrap_or((&0, &[]));
-    Some((status, *extension, std::str::from_utf8(page_url).unwrap_or_default()))
-}
+    let (&extension, trailer) = trailer.split_first().unwrap_or((&0, &[]));
 
-/// The refusal of a member whose binary lacks a capability that the cluster uses. [`MemberStatus`]
-/// can't take a new field, so the refusal is encoded as the text of `last_error`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outdated<'a> {
-    /// The fix, which names the version of the member that refuses.
-    pub hint: &'a str,
-}
-
-impl<'a> Outdated<'a> {
-    /// The description of the problem.
-    pub const REASON: &'static str = "its binary is too old for the cluster's state";
-    pub(crate) const BY_THIS_BUILD: Self = Self {
-        hint: concat!(
-            "upgrade it to holm ",
-            env!("CARGO_PKG_VERSION"),
-            " and restart it with the same data"
-        ),
+    let mut parts = trailer.splitn(2, |byte| *byte == URL_END);
+    let page_url = std::str::from_utf8(parts.next()?).unwrap_or_default();
+    let error_causes = match parts.next() {
+        Some(causes) => postcard::from_bytes(causes).ok()?,
+        None => MemberCause::infer_all(&status),
     };
 
-    /// Returns the refusal of `member`, if there is one.
-    #[must_use]
-    pub fn of(member: &'a MemberStatus) -> Option<Self> {
-        let (reason, hint) = member.last_error.as_ref()?.split_once("; ")?;
-        (reason == Self::REASON).then_some(Self { hint })
-    }
-}
-
-impl fmt::Display for Outdated<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", Self::REASON, self.hint)
-    }
+    Some(StatusResponse { status: StatusWithCauses { status, error_causes }, extension, page_url })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::error_cause::ErrorCause;
+    use crate::cluster::status::MemberStatus;
+
+    #[test]
+    fn text_of_error_counts_only_without_causes() {
+        let last_error = Some("member 7 runs twice".into());
+        let members = vec![MemberStatus { node: 7, last_error, ..MemberStatus::default() }];
+        let status = Status { members, ..Status::default() };
+        let released = encode_status(&status, "http://a", None);
+
+        for (trailer, expected) in [
+            (&[][..], Some(ErrorCause::RunsTwice)),
+            (&[255, 0], None),
+            (&[255, 1, 7, 0], Some(ErrorCause::RolledBack)),
+            (&[255, 1, 7, 1], Some(ErrorCause::Outdated)),
+            (&[255, 1, 7, 2], Some(ErrorCause::OtherStateMachine)),
+            (&[255, 1, 7, 3], Some(ErrorCause::RunsTwice)),
+            (&[255, 1, 7, 99, 255], Some(ErrorCause::Unknown)),
+        ] {
+            let bytes = [&released, trailer].concat();
+            let response = decode_status(&bytes).unwrap();
+            assert_eq!(response.status.cause(7), expected, "{trailer:?}");
+            assert_eq!(response.page_url, "http://a");
+        }
+
+        let causes = [MemberCause { node: 7, cause: ErrorCause::Outdated }];
+        let current = encode_status(&status, "http://a", Some(&causes));
+        assert_eq!(current, [&released[..], &[255, 1, 7, 1]].concat());
+    }
 
     #[test]
     fn response_of_each_release_is_decoded() {

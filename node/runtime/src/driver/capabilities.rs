@@ -7,7 +7,6 @@
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
 use crate::cluster::identity::{Identity, MachineName};
 use crate::cluster::member_info::MemberInfo;
-use crate::cluster::status::SAME_PROGRAM_HINT;
 use crate::compat::capabilities::{AgedConfirmation, encode_capabilities};
 use bytes::Bytes;
 use holm_raft_core::{Configuration, Incarnation, MemberId, MemberRole, NodeId, bug};
@@ -80,7 +79,7 @@ impl CapabilityTable {
     pub(super) fn describe_mismatch(&self, node: NodeId) -> Option<String> {
         let other = self.other_state_machine(node)?;
         let own = &self.machine;
-        Some(format!("it runs {other}, not {own}; {SAME_PROGRAM_HINT}"))
+        Some(format!("it runs {other}, not {own}; run the same program on all data members"))
     }
 
     /// Records the identity from a response, after [`confirm`](Self::confirm). A peer with a new

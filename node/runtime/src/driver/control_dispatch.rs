@@ -126,7 +126,7 @@ impl Driver {
             Call::Status => {
                 // The caller may compare logs, and the last tick's status lacks newer entries.
                 self.publish_status(None);
-                let status = self.status.encode_for_peer(&self.cx);
+                let status = self.status.encode_for_peer(&self.cx, id.member.node);
                 respond_urgently(&self.cx, id, RpcResponse::Service(Ok(status)));
             }
             Call::Capabilities => {

@@ -11,9 +11,8 @@ use super::peer_access::PeerAccess;
 use super::rpc::CallId;
 use crate::cluster::capabilities::{Capabilities, Capability, Survey};
 use crate::cluster::control::{Call, CallNumber, ControlMessage};
-use crate::compat::capabilities::{
-    AgedConfirmation, Outdated, decode_capabilities, decode_identity,
-};
+use crate::cluster::error_cause::describe_outdated;
+use crate::compat::capabilities::{AgedConfirmation, decode_capabilities, decode_identity};
 use crate::config::stop::Stop;
 use crate::storage::record_file;
 use holm_raft_core::{NodeId, Outbound};
@@ -108,7 +107,7 @@ impl Negotiation {
             peer.version < cx.system.version() && peer.includes(Capability::MaintenanceCalls);
         if !stops && cx.capabilities.outdated.insert(to) && self.warned.insert(to) {
             let node = cx.config.node;
-            let refusal = Outdated::BY_THIS_BUILD;
+            let refusal = describe_outdated();
             tracing::warn!(node, "member {to} is refused: {refusal}");
         }
         false

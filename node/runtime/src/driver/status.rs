@@ -9,14 +9,16 @@ use super::fault_tolerance::SituationMonitor;
 use super::health_log::HealthLog;
 use super::overview_schedule::{OverviewSchedule, SLOT_TICKS};
 use super::rollbacks::RollbackDetector;
+use crate::cluster::capabilities::Capability;
 use crate::cluster::control::{ControlMessage, Overview, WitnessFlags};
+use crate::cluster::error_cause::{ErrorCause, MemberCause, describe_outdated};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
 use crate::cluster::placement::Placement;
 use crate::cluster::route::Route;
 use crate::cluster::status::{DiskStatus, LinksStatus, MemberStatus, Role, Status};
 use crate::cluster::topology;
-use crate::compat::capabilities::{Outdated, encode_status};
+use crate::compat::capabilities::encode_status;
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
@@ -137,8 +139,15 @@ impl StatusPublisher {
     }
 
     /// Encodes the last published status as the response to a peer's status call.
-    pub(super) fn encode_for_peer(&self, cx: &Context) -> Bytes {
-        encode_status(&self.status.borrow(), cx.system.page_url())
+    pub(super) fn encode_for_peer(&self, cx: &Context, peer: NodeId) -> Bytes {
+        // The causes would hide the page's URL from an older version. The witness does not know
+        // the versions of its peers, but they ignore its URL.
+        let sends_causes =
+            cx.is_witness || cx.capabilities.supports(peer, Capability::ErrorCauses) == Some(true);
+
+        let status = self.status.borrow();
+        let causes = cx.system.error_causes();
+        encode_status(&status, cx.system.page_url(), sends_causes.then_some(&causes))
     }
 
     /// Publishes the member's current `Status` to the node's handles, and logs changes of leader
@@ -175,6 +184,8 @@ impl StatusPublisher {
         self.monitor.publish(cx, rollbacks, &view.peers, overview);
         cx.metrics.record_dropped(raft_status.dropped);
 
+        let mut members = self.member_statuses(cx, &view);
+        let causes = explain_refusals(cx, rollbacks, &mut members);
         let status = Status {
             cluster: cx.config.cluster.clone(),
             node: cx.config.node,
@@ -186,7 +197,7 @@ impl StatusPublisher {
             commit: raft_status.committed.0,
             applied: local.applied.0,
             last,
-            members: self.member_statuses(cx, rollbacks, &view),
+            members,
             links: link_statuses(cx),
             refused: refused_connections(cx, rollbacks, local.witness_refusals),
             secrets: secret_ids(cx),
@@ -208,11 +219,11 @@ impl StatusPublisher {
             self.health_log.observe(&status, &view.wiped_members(cx), now);
         }
 
-        self.send_status(status);
+        self.send_status(cx, status, causes);
     }
 
     /// Replaces the published status, and wakes the callers that wait for a change of leader.
-    fn send_status(&self, status: Status) {
+    fn send_status(&self, cx: &Context, status: Status, causes: Vec<MemberCause>) {
         // A member may be elected again between two statuses, so a leader's term counts too.
         let leadership = |status: &Status| {
             (
@@ -227,6 +238,7 @@ impl StatusPublisher {
             has_new_leader = leadership(published) != leadership(&status);
             let changed = *published != status;
             *published = status;
+            *cx.system.error_causes() = causes;
             changed
         });
 
@@ -303,12 +315,7 @@ impl StatusPublisher {
     /// Builds the member entries of the status from the replicated configuration, or from the
     /// topology until a configuration exists. Also records the peers' round-trip times in the
     /// metrics.
-    fn member_statuses(
-        &self,
-        cx: &Context,
-        rollbacks: &RollbackDetector,
-        view: &PeerView,
-    ) -> Vec<MemberStatus> {
+    fn member_statuses(&self, cx: &Context, view: &PeerView) -> Vec<MemberStatus> {
         for peer in &view.peers {
             if let Some(round_trip) = peer.round_trip {
                 cx.metrics.record_round_trip(peer.node.0, round_trip);
@@ -323,12 +330,7 @@ impl StatusPublisher {
         }
 
         let status = |((member, _), info): (&(raft::Member, MemberRole), &MemberInfo)| {
-            let status = self.member_status(cx, member.id.node, info, view);
-            // If the member has lost acknowledged data, report that instead of a connection error.
-            let rolled_back = rollbacks.rollback_of(member.id).cloned();
-            let is_outdated = cx.capabilities.outdated.contains(&member.id.node);
-            let outdated = is_outdated.then(|| Outdated::BY_THIS_BUILD.to_string());
-            MemberStatus { last_error: rolled_back.or(outdated).or(status.last_error), ..status }
+            self.member_status(cx, member.id.node, info, view)
         };
         self.configuration.members().zip(&self.member_infos).map(status).collect()
     }
@@ -366,7 +368,7 @@ impl StatusPublisher {
             sent_bytes: peer.sent.bytes,
             received_bytes: peer.received.bytes,
             lost: lost.collect(),
-            last_error: cx.capabilities.describe_mismatch(node).or(peer.last_error.clone()),
+            last_error: peer.last_error.clone(),
             ..status
         }
     }
@@ -426,6 +428,45 @@ impl StatusPublisher {
             && raft_status.term.0 == overview.term;
         is_current.then(|| overview.clone())
     }
+}
+
+/// Sets the last error of each member that this member refuses, and returns the causes. A refusal
+/// tells an operator more than the connection error that it replaces.
+fn explain_refusals(
+    cx: &Context,
+    rollbacks: &RollbackDetector,
+    members: &mut [MemberStatus],
+) -> Vec<MemberCause> {
+    let mut causes = Vec::new();
+    for member in members {
+        if let Some((cause, message)) = find_refusal(cx, rollbacks, NodeId(member.node)) {
+            member.last_error = Some(message);
+            causes.push(MemberCause { node: member.node, cause });
+        }
+    }
+    causes
+}
+
+/// Returns the most serious reason to refuse `node`, and its description.
+fn find_refusal(
+    cx: &Context,
+    rollbacks: &RollbackDetector,
+    node: NodeId,
+) -> Option<(ErrorCause, String)> {
+    if let Some(member) = cx.raft.configuration().member(node) {
+        if let Some(message) = rollbacks.rollback_of(member.id) {
+            return Some((ErrorCause::RolledBack, message.clone()));
+        }
+        if cx.capabilities.outdated.contains(&node) {
+            return Some((ErrorCause::Outdated, describe_outdated()));
+        }
+    }
+
+    // These also apply before the cluster is formed.
+    if let Some(message) = cx.capabilities.describe_mismatch(node) {
+        return Some((ErrorCause::OtherStateMachine, message));
+    }
+    cx.transport.clone_error(node).map(|message| (ErrorCause::RunsTwice, message))
 }
 
 /// Returns the link matrix: for each known member, the members to which it has a direct link.

@@ -7,8 +7,8 @@
 use crate::StateMachine;
 use crate::cluster::control::Call;
 use crate::cluster::error::Error;
+use crate::cluster::error_cause::StatusWithCauses;
 use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
-use crate::cluster::status::Status;
 use crate::compat::capabilities::decode_status;
 use crate::compat::records::{PutOutcome, RecordKey};
 use crate::config::environment::Clock;
@@ -77,13 +77,16 @@ pub trait NodeInternals<S: StateMachine> {
         original_index: Index,
     ) -> impl Future<Output = Result<Index, MembershipError>> + Send;
 
+    /// Like [`status_now`](Node::status_now), with the causes of the errors.
+    fn status_with_causes(&self) -> StatusWithCauses;
+
     /// Requests the status of the member `to` and the URL of its web page, which is empty if the
     /// member has no page. The error is a message for operators.
     fn remote_status(
         &self,
         to: u64,
         timeout: Duration,
-    ) -> impl Future<Output = Result<(Status, String), String>> + Send;
+    ) -> impl Future<Output = Result<(StatusWithCauses, String), String>> + Send;
 
     /// Runs [`snapshot`](Node::snapshot) on the member `to`, which may be this member. The error is
     /// a message for operators.
@@ -175,7 +178,17 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         self.request_change(change, options, expect, Attempt::Retry).await
     }
 
-    async fn remote_status(&self, to: u64, timeout: Duration) -> Result<(Status, String), String> {
+    fn status_with_causes(&self) -> StatusWithCauses {
+        let status = self.status.borrow();
+        let error_causes = self.system.error_causes().clone();
+        StatusWithCauses { status: status.clone(), error_causes }
+    }
+
+    async fn remote_status(
+        &self,
+        to: u64,
+        timeout: Duration,
+    ) -> Result<(StatusWithCauses, String), String> {
         let response = self.send_call(Call::Status, to, timeout).await;
         let response = response.map_err(|failure| match failure {
             RpcError::Refused(CallError::Unreachable) => "it is not connected".to_owned(),
@@ -185,9 +198,8 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
             RpcError::Unknown => format!("it did not respond within {timeout:?}"),
         })?;
 
-        let (status, _, page) =
-            decode_status(&response).ok_or("it runs another version of holm")?;
-        Ok((status, page.to_owned()))
+        let response = decode_status(&response).ok_or("it runs another version of holm")?;
+        Ok((response.status, response.page_url.to_owned()))
     }
 
     async fn snapshot_on(&self, to: u64) -> Result<SnapshotReport, String> {
@@ -280,7 +292,8 @@ mod tests {
         for _ in 0..20 {
             let delete = Command::Delete { key: "key".into(), expect: None };
             let index = cluster[1].propose(delete).await.unwrap().index.0;
-            let (status, _) = cluster[1].remote_status(2, Duration::from_secs(60)).await.unwrap();
+            let (StatusWithCauses { status, .. }, _) =
+                cluster[1].remote_status(2, Duration::from_secs(60)).await.unwrap();
             assert!(status.last >= index, "the log ends at {}, before {index}", status.last);
         }
     }

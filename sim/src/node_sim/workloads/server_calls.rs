@@ -9,6 +9,7 @@ use crate::node_sim::checkers::log_time::{last_index, time_at};
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::limits;
 use crate::node_sim::world::register::Register;
+use holm_runtime::cluster::error_cause::MemberCause;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Error, Node};
 use std::time::Duration;
@@ -21,13 +22,19 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Requests the status and a snapshot of the member `other`. Any fault may make the request fail.
 pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     let id = node.id();
-    let Ok((status, _)) = node.remote_status(other, STATUS_TIMEOUT).await else {
+    let Ok((response, _)) = node.remote_status(other, STATUS_TIMEOUT).await else {
         return Excuse::Timeout.count();
     };
+    let status = &response.status;
     ensure(status.node == other, REMOTE, || {
         format!("member {id} asked member {other}, but got the status of member {}", status.node)
     });
     count_event("remote statuses");
+
+    // During an upgrade, an older `holm status` must reach the same diagnosis from the texts.
+    ensure(response.error_causes == MemberCause::infer_all(status), REMOTE, || {
+        format!("the causes in the status of member {other} contradict its errors")
+    });
 
     // The checkers of restarts and transfers cover the snapshot's content.
     if node.snapshot_on(other).await.is_ok() {

@@ -5,12 +5,11 @@
 
 use super::survey::{Reporter, Survey, authority};
 use bytesize::ByteSize;
+use holm_runtime::cluster::error_cause::ErrorCause;
 use holm_runtime::cluster::fault_tolerance::ONE_SITE_ONLY;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::route::Route;
-use holm_runtime::cluster::status::{
-    DiskState, MemberStatus, Outdated, Role, SAME_PROGRAM_HINT, Status,
-};
+use holm_runtime::cluster::status::{DiskState, MemberStatus, Role, Status};
 use holm_runtime::store::StoreUsage;
 use holm_runtime::{FaultTolerance, WitnessState, WitnessStatus};
 use holm_server::http::VALUE_BYTES_MAX;
@@ -62,11 +61,13 @@ impl Severity {
 pub(super) fn is_unsettled(survey: &Survey) -> bool {
     let Some(cluster) = Cluster::new(survey) else { return false };
     let (_, problems) = cluster.diagnose();
+
     // Only a rising count shows that a second process still runs.
     let has_seen_clone = |status: &&Status| status.refused.contains_key(RUNS_TWICE);
     // A new leader has not announced the witness's state yet.
     let awaits_witness = cluster.latest.leader.is_some()
         && cluster.witness().is_some_and(|witness| witness.state == WitnessState::Unknown);
+
     problems.iter().any(|problem| problem.severity == Severity::Transient)
         || awaits_witness
         || (cluster.statuses.values().any(has_seen_clone) && cluster.find_clone().is_none())
@@ -114,25 +115,31 @@ impl<'a> Cluster<'a> {
         let is_unavailable = outage.is_some();
         let mut problems = Vec::from_iter(outage);
         problems.extend(self.find_fatal_losses());
-        let members = self.latest.members.iter();
-        problems.extend(members.filter_map(|member| self.find_absence(member)));
+        for member in &self.latest.members {
+            problems.extend(self.find_refusal(member.node).or_else(|| self.find_absence(member)));
+        }
+
         for status in self.statuses.values() {
             problems.extend(self.find_role_problem(status).or_else(|| self.find_lag(status)));
             problems.extend(find_disk_problem(status));
             // The error in a member's own row is the problem of its state machine.
-            let own =
-                last_error(status, status.node).map(|it| format!("member {}: {it}", status.node));
-            problems.extend(own.map(|text| Severity::Persistent.reported(&text)));
+            if let Some(error) = last_error(status, status.node) {
+                let report = format!("member {}: {error}", status.node);
+                problems.push(Severity::Persistent.reported(&report));
+            }
         }
+
         problems.extend(self.survey.store.as_ref().and_then(find_full_store));
         let holdbacks = self.survey.member_versions().filter_map(|it| it.holds_back.as_ref());
         problems.extend(holdbacks.map(|text| Severity::Warning.reported(text)));
+
         problems.extend(self.find_missing_routes());
         problems.extend(self.find_broken_links());
         problems.extend(self.find_clone());
         problems.extend(self.find_secret_mismatch());
         problems.extend(self.find_foreign_endpoints());
         problems.extend(find_endpoint_errors(self.survey));
+
         let verdict = if is_unavailable {
             Verdict::Unavailable
         } else if problems.iter().any(|problem| problem.severity != Severity::Warning) {
@@ -201,6 +208,7 @@ impl<'a> Cluster<'a> {
                 "ask another member with --endpoint",
             ));
         }
+
         // A member that has lost its disk responds, but has no vote.
         let is_empty = |id| self.statuses.get(&id).is_some_and(|it| it.role() == Role::Waiting);
         if let Err((up, voters)) = self.check_quorum(|id| self.is_up(id) && !is_empty(id)) {
@@ -210,6 +218,7 @@ impl<'a> Cluster<'a> {
                  with --endpoint; if they are permanently lost, see `holm recover --help`",
             ));
         }
+
         if !self.latest.leader.is_some_and(|leader| self.is_up(leader)) {
             return self.find_missing_writes().or_else(|| {
                 Some(Severity::Transient.problem(
@@ -219,6 +228,7 @@ impl<'a> Cluster<'a> {
                 ))
             });
         }
+
         let can_acknowledge = |id| match self.statuses.get(&id) {
             Some(status) => self.follows_leader(status) && status.disk.state != DiskState::Full,
             None => self.is_up(id),
@@ -249,6 +259,7 @@ impl<'a> Cluster<'a> {
     /// healthy only if either site may fail.
     fn find_fatal_losses(&self) -> Vec<Problem> {
         let warnings = loss_warnings(self.survey.fault_tolerance.as_ref(), self.witness());
+
         let all_up = self.latest.members.iter().all(|member| self.is_up(member.node));
         let severity = if all_up { Severity::Transient } else { Severity::Persistent };
         let problem = self.witness().and_then(|witness| match witness.state {
@@ -259,18 +270,19 @@ impl<'a> Cluster<'a> {
             _ if warnings.is_empty() => None,
             _ => Some(severity.problem("not every site may fail", "see the warnings")),
         });
-        problem
-            .into_iter()
-            .chain(warnings.iter().map(|it| Severity::Warning.reported(it)))
-            .collect()
+
+        let warnings = warnings.iter().map(|warning| Severity::Warning.reported(warning));
+        problem.into_iter().chain(warnings).collect()
     }
 
-    /// Reports a member that its peers ignore, or that did not respond.
-    fn find_absence(&self, member: &MemberStatus) -> Option<Problem> {
-        let id = member.node;
-        // Unlike other errors, a rollback is reported only while it lasts.
-        let mut errors = self.statuses.values().filter_map(|status| last_error(status, id));
-        if errors.any(|error| error.contains("has lost data that it acknowledged")) {
+    /// Reports the member `id` if its peers refuse it. Unlike a connection error, these refusals
+    /// are in a status only while they last.
+    fn find_refusal(&self, id: u64) -> Option<Problem> {
+        let refuser = |cause| {
+            self.statuses.values().copied().find(|status| self.survey.refuses(status, id, cause))
+        };
+
+        if refuser(ErrorCause::RolledBack).is_some() {
             let hint = if self.witness().is_some_and(|witness| witness.node == id) {
                 "never restore a witness from a copy;"
             } else {
@@ -281,17 +293,20 @@ impl<'a> Cluster<'a> {
                 format!("{hint} {}", replace_hint(id)),
             ));
         }
-        let error = member.last_error.as_ref();
-        if let Some(error) = error.filter(|error| error.ends_with(SAME_PROGRAM_HINT)) {
-            return Some(
-                Severity::Persistent.reported(&format!("member {id} is refused: {error}")),
-            );
-        }
-        let mut reports = self.statuses.values().filter_map(|status| peer(status, id));
-        if let Some(Outdated { hint }) = reports.find_map(Outdated::of) {
-            let problem = format!("member {id} is refused: {}", Outdated::REASON);
-            return Some(Severity::Persistent.problem(problem, hint.to_owned()));
-        }
+
+        // Members with different programs refuse each other, so only the best-informed one counts.
+        let refuser = if self.survey.refuses(self.latest, id, ErrorCause::OtherStateMachine) {
+            self.latest
+        } else {
+            refuser(ErrorCause::Outdated).or_else(|| refuser(ErrorCause::Unknown))?
+        };
+        let error = last_error(refuser, id)?;
+        Some(Severity::Persistent.reported(&format!("member {id} is refused: {error}")))
+    }
+
+    /// Reports a member that did not respond.
+    fn find_absence(&self, member: &MemberStatus) -> Option<Problem> {
+        let id = member.node;
         if self.statuses.contains_key(&id) {
             return None;
         }
@@ -301,6 +316,7 @@ impl<'a> Cluster<'a> {
                 "ask that member or the leader with --endpoint",
             ));
         }
+
         let is_member = |reporter: &Reporter| matches!(reporter, Reporter::Member(n) if *n == id);
         let view = self.survey.members.iter().find(|(reporter, _)| is_member(reporter));
         let call_error = view.and_then(|(_, status)| status.as_ref().err());
@@ -316,7 +332,9 @@ impl<'a> Cluster<'a> {
     /// Reports a responding member that does not take part in the cluster.
     fn find_role_problem(&self, status: &Status) -> Option<Problem> {
         use Severity::{Persistent, Transient};
-        let (id, latest) = (status.node, self.latest);
+        let id = status.node;
+        let latest = self.latest;
+
         let (severity, state, hint): (_, String, String) = match status.role() {
             Role::Diverged => (
                 Persistent,
@@ -367,12 +385,15 @@ impl<'a> Cluster<'a> {
     /// Reports a member that is far behind the leader, or that is behind and applies nothing.
     fn find_lag(&self, status: &Status) -> Option<Problem> {
         self.latest.leader?;
-        let (id, lag) = (status.node, self.latest.commit.saturating_sub(status.applied));
+        let id = status.node;
+        let lag = self.latest.commit.saturating_sub(status.applied);
+
         // Under load, the statuses differ merely because they are from different moments.
         let baseline = |id| self.survey.baseline.get(&id);
         let is_stuck = baseline(id).zip(baseline(self.latest.node)).is_some_and(|(own, leader)| {
             own.applied < leader.commit && own.applied == status.applied
         });
+
         // The survey is too short to tell a stalled member from one that receives a large entry.
         let progress = if is_stuck { ", and applied none during this check" } else { "" };
         let noun = if lag == 1 { "entry" } else { "entries" };
@@ -393,11 +414,15 @@ impl<'a> Cluster<'a> {
             let is_cut = |id: &u64| self.is_up(*id) && peer(status, *id).is_some_and(is_unrouted);
             (status.node, peers.filter(is_cut).collect::<Vec<_>>())
         };
+
         let members = self.statuses.values().filter(|status| self.member(status.node).is_some());
         let members = members.filter(|status| status.role() != Role::Repairing);
         let mut cuts: Vec<_> = members.map(missing).collect();
         cuts.sort_by_key(|(_, peers)| std::cmp::Reverse(peers.len()));
-        let (mut reported, mut problems) = (BTreeSet::new(), Vec::new());
+
+        // Both ends report a missing route, but each pair is listed once.
+        let mut reported = BTreeSet::new();
+        let mut problems = Vec::new();
         for (id, mut peers) in cuts {
             peers.retain(|other| reported.insert((id.min(*other), id.max(*other))));
             if !peers.is_empty() {
@@ -413,7 +438,9 @@ impl<'a> Cluster<'a> {
     /// Reports relayed routes within an island, whose members should all be linked directly.
     /// Between islands, relays are normal.
     fn find_broken_links(&self) -> Vec<Problem> {
-        let (mut reported, mut problems) = (BTreeSet::new(), Vec::new());
+        let mut reported = BTreeSet::new();
+        let mut problems = Vec::new();
+
         for (&id, status) in &self.statuses {
             let island = peer(status, id).map(|own| &own.island);
             for other in &status.members {
@@ -423,7 +450,8 @@ impl<'a> Cluster<'a> {
                     && self.is_up(other.node)
                     && reported.insert((id.min(other.node), id.max(other.node)))
                 {
-                    let (to, route) = (other.node, &other.reached);
+                    let to = other.node;
+                    let route = &other.reached;
                     let error = other.last_error.as_deref().unwrap_or("the direct link is down");
                     problems.push(Severity::Transient.problem(
                         format!("member {id} reaches member {to} only {route}: {error}"),
@@ -441,8 +469,8 @@ impl<'a> Cluster<'a> {
             let baseline = self.survey.baseline.get(&status.node);
             baseline.is_some_and(|old| old.refused.get(RUNS_TWICE) < status.refused.get(RUNS_TWICE))
         })?;
-        let runs_twice =
-            |id: &u64| last_error(observer, *id).is_some_and(|error| error.contains("runs twice"));
+
+        let runs_twice = |id: &u64| self.survey.refuses(observer, *id, ErrorCause::RunsTwice);
         let clone = observer.members.iter().map(|member| member.node).find(runs_twice);
         let member = clone.map_or("a member".into(), |id| format!("member {id}"));
         Some(Severity::Persistent.problem(
@@ -460,7 +488,8 @@ impl<'a> Cluster<'a> {
             let refusers = statuses().filter(|other| !other.secrets.contains(&user.secrets[0]));
             let refusers: Vec<u64> = refusers.map(|status| status.node).collect();
             (!refusers.is_empty()).then(|| {
-                let (id, refusers) = (user.node, name_members(&refusers));
+                let id = user.node;
+                let refusers = name_members(&refusers);
                 Severity::Persistent.problem(
                     format!("the secret that member {id} uses is unknown to {refusers}"),
                     "give all members the same secrets file, and send them SIGHUP",
@@ -477,7 +506,9 @@ impl<'a> Cluster<'a> {
             let is_listed = listed.is_some_and(|listed| {
                 (&listed.cluster, listed.incarnation) == (&status.cluster, status.incarnation)
             });
-            let (id, name) = (status.node, &status.cluster);
+
+            let id = status.node;
+            let name = &status.cluster;
             let description = format!("{endpoint} is member {id} of another cluster, named {name}");
             (!is_listed).then(|| Severity::Persistent.problem(description, "correct --endpoint"))
         })

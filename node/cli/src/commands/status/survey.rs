@@ -7,6 +7,7 @@ use crate::client::{ClientRequest, Endpoint};
 use crate::commands::client::{check_status, fetch_json};
 use crate::commands::{ClientArgs, Failure};
 use futures_util::future::join_all;
+use holm_runtime::cluster::error_cause::{ErrorCause, MemberCause};
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
@@ -48,6 +49,8 @@ pub(super) struct Survey {
     pub(super) endpoint_timeouts: BTreeMap<u64, Timeouts>,
     /// The members' builds. Neither a witness nor an older version reports them.
     pub(super) versions: Option<Versions>,
+    /// The causes in the newest status of each member. Older versions do not report them.
+    pub(super) error_causes: BTreeMap<u64, Vec<MemberCause>>,
     /// The further fields of each endpoint's status, by member id.
     pub(super) other_fields: BTreeMap<u64, Value>,
     /// The statuses at the start of the survey, against which progress is measured.
@@ -85,11 +88,12 @@ struct ClusterStatus {
     witness: Option<WitnessStatus>,
 }
 
-/// The response to `GET /v1/status`.
+/// The response to `GET /v1/status`. `GET /v1/cluster` has the first two fields for each member.
 #[derive(Deserialize)]
-struct EndpointStatus {
+struct StatusJson {
     #[serde(flatten)]
     status: Status,
+    error_causes: Option<Vec<MemberCause>>,
     witness: Option<WitnessStatus>,
     timeouts: Option<Timeouts>,
     #[serde(flatten)]
@@ -99,7 +103,7 @@ struct EndpointStatus {
 #[derive(Deserialize)]
 struct MemberView {
     node: u64,
-    status: Option<Status>,
+    status: Option<StatusJson>,
     error: Option<String>,
 }
 
@@ -113,16 +117,18 @@ impl Survey {
         let requests = endpoints.iter().map(|endpoint| get(client_args, endpoint, "/v1/status"));
         let mut survey = Self::default();
         for (endpoint, response) in endpoints.iter().zip(join_all(requests).await) {
-            let status = response.map(|EndpointStatus { status, witness, timeouts, other }| {
-                survey.other_fields.insert(status.node, other);
-                if let Some(witness) = witness {
-                    survey.witness_reports.insert(status.node, witness);
-                }
-                if let Some(timeouts) = timeouts {
-                    survey.endpoint_timeouts.insert(status.node, timeouts);
-                }
-                status
-            });
+            let status =
+                response.map(|StatusJson { status, error_causes, witness, timeouts, other }| {
+                    survey.set_error_causes(&status, error_causes);
+                    survey.other_fields.insert(status.node, other);
+                    if let Some(witness) = witness {
+                        survey.witness_reports.insert(status.node, witness);
+                    }
+                    if let Some(timeouts) = timeouts {
+                        survey.endpoint_timeouts.insert(status.node, timeouts);
+                    }
+                    status
+                });
             survey.endpoints.push((Reporter::Endpoint(endpoint.clone()), status));
         }
         Ok(survey)
@@ -181,10 +187,17 @@ impl Survey {
 
     /// Records the statuses of all members, and the view of the member that has collected them.
     fn set_members(&mut self, cluster: ClusterStatus) {
-        let view = |MemberView { node, status, error }| {
-            (Reporter::Member(node), status.ok_or_else(|| error.unwrap_or_default()))
-        };
-        self.members = cluster.members.into_iter().map(view).collect();
+        self.members.clear();
+        for MemberView { node, status, error } in cluster.members {
+            let status = match status {
+                Some(StatusJson { status, error_causes, .. }) => {
+                    self.set_error_causes(&status, error_causes);
+                    Ok(status)
+                }
+                None => Err(error.unwrap_or_default()),
+            };
+            self.members.push((Reporter::Member(node), status));
+        }
 
         self.collector = Some(cluster.asked);
         self.store = cluster.store;
@@ -194,6 +207,28 @@ impl Survey {
         if let Some(witness) = cluster.witness {
             self.witness_reports.insert(cluster.asked, witness);
         }
+    }
+
+    /// Records the causes that came with `status`, which replaces its member's earlier one.
+    fn set_error_causes(&mut self, status: &Status, causes: Option<Vec<MemberCause>>) {
+        if !self.is_same_cluster(status) {
+            return;
+        }
+        match causes {
+            Some(causes) => self.error_causes.insert(status.node, causes),
+            None => self.error_causes.remove(&status.node),
+        };
+    }
+
+    /// Returns the causes of the errors in a member's newest `status`.
+    pub(super) fn causes_in(&self, status: &Status) -> Vec<MemberCause> {
+        let reported = self.error_causes.get(&status.node).filter(|_| self.is_same_cluster(status));
+        reported.cloned().unwrap_or_else(|| MemberCause::infer_all(status))
+    }
+
+    /// Returns whether the member with this `status` refuses the member `id` for `cause`.
+    pub(super) fn refuses(&self, status: &Status, id: u64, cause: ErrorCause) -> bool {
+        self.causes_in(status).iter().any(|error| error.node == id && error.cause == cause)
     }
 
     /// Returns the state of the witness according to the member `id`, or else to the collector.
@@ -226,7 +261,7 @@ impl Survey {
 
     fn is_same_cluster(&self, status: &Status) -> bool {
         let first = self.views().find_map(|(_, status)| status.as_ref().ok());
-        first.is_some_and(|first| first.cluster == status.cluster)
+        first.is_none_or(|first| first.cluster == status.cluster)
     }
 
     /// Returns an endpoint that can list the members' builds: a data member that reports its own.

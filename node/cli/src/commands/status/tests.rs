@@ -394,6 +394,7 @@ fn json_names_each_endpoint_or_member() {
     ];
     let (timeouts, mut with_timeouts) = (holm_runtime::Timeouts::default(), json!(status(2, 3)));
     with_timeouts["timeouts"] = json!(timeouts);
+    with_timeouts["error_causes"] = json!([]);
     let expected = json!([
         { "endpoint": "a:7680", "status": with_timeouts },
         { "endpoint": "b:7680", "error": "gone" },
@@ -458,11 +459,32 @@ fn witness_ahead_explains_missing_leader() {
 
 #[test]
 fn other_program_degrades_but_held_upgrade_warns() {
-    let error = format!("it runs a, not b; {}", holm_runtime::cluster::status::SAME_PROGRAM_HINT);
+    let error = "it runs a, not b; run the same program on all data members".to_owned();
     let survey = Survey::healthy().with(2, |two| two.members[2].last_error = Some(error));
     survey.assert("degraded", &["member 3 is refused: it runs a, not b"]);
     let versions = json!({ "state_version": 4, "members": [{ "node": 3, "holds_back": "a; b" }] });
     let survey = Survey { versions: serde_json::from_value(versions).ok(), ..Survey::healthy() };
     survey.assert("healthy", &[]);
     assert!(survey.summary().ends_with("4\nmember 3: unknown build\n\nwarning: a\nhint: b\n"));
+}
+
+#[test]
+fn reported_causes_override_the_wording() {
+    let survey = |error: &str, causes| {
+        let survey =
+            Survey::healthy().with(2, |leader| leader.members[2].last_error = Some(error.into()));
+        let causes = serde_json::from_value(causes).expect("a list of causes");
+        Survey { error_causes: [(2, causes)].into(), ..survey }
+    };
+    let reworded = |cause| survey("new words; a hint", json!([{ "node": 3, "cause": cause }]));
+
+    reworded("rolled_back").assert("degraded", &["member 3 has lost data"]);
+    reworded("outdated").assert("degraded", &["member 3 is refused: new words"]);
+    reworded("other_state_machine").assert("degraded", &["member 3 is refused: new words"]);
+    reworded("of_a_later_version").assert("degraded", &["member 3 is refused: new words"]);
+    reworded("runs_twice")
+        .with(2, |leader| leader.refused = [("runs_twice".into(), 1)].into())
+        .assert("degraded", &["member 3 runs twice"]);
+
+    survey("a proxy has lost data that it acknowledged", json!([])).assert("healthy", &[]);
 }

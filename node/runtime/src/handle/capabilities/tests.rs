@@ -1,9 +1,10 @@
 //! The first use of a feature while members are absent or outdated.
 
 use super::*;
+use crate::cluster::error_cause::ErrorCause;
 use crate::cluster::join_protocol::JoinResponse;
 use crate::cluster::members::{Change, Promotion};
-use crate::cluster::status::Outdated;
+use crate::handle::NodeInternals;
 use crate::handle::ProposeOptions;
 use crate::handle::join::server::check_build;
 use crate::testing::{Cluster, Medium, wait_for_status, wait_until};
@@ -35,6 +36,11 @@ async fn change(node: &Node<Store>) -> Result<(), Error> {
 
 async fn batch(node: &Node<Store>) -> Result<(), Error> {
     node.propose_batch([]).await.map(drop)
+}
+
+/// Waits until `node` reports `cause` for member 3.
+async fn wait_for_cause(node: &Node<Store>, cause: Option<ErrorCause>) {
+    wait_for_status(node, |_| node.status_with_causes().cause(3) == cause).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,12 +113,12 @@ async fn downgraded_member_gets_no_data_until_upgraded() {
         }
         let old = downgrade(&cluster, 3, Extension::None).await;
         let last = old.status_now().last;
-        wait_for_status(&leader, |it| Outdated::of(&it.members[2]).is_some()).await;
+        wait_for_cause(&leader, Some(ErrorCause::Outdated)).await;
         settle().await;
         assert_eq!((old.status_now().last, old.status_now().leader), (last, None));
         old.shutdown().await;
         change(&cluster.open(3).await).await.unwrap();
-        wait_for_status(&leader, |it| Outdated::of(&it.members[2]).is_none()).await;
+        wait_for_cause(&leader, None).await;
     }
 }
 

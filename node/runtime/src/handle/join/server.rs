@@ -14,6 +14,7 @@ use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::control::Call;
 use crate::cluster::endorsement::{Credential, Party, shared_secret};
 use crate::cluster::error::Error;
+use crate::cluster::error_cause::OUTDATED_REASON;
 use crate::cluster::join_protocol::{
     Admission, JoinRequest, JoinResponse, NOT_IN_TOPOLOGY_FILE, OTHER_VERSION, Occupant,
     ResponseKey, consumer_id, decode, encode,
@@ -24,7 +25,6 @@ use crate::cluster::members::{
 };
 use crate::cluster::route::Route;
 use crate::cluster::topology::{Link, Member, Topology};
-use crate::compat::capabilities::Outdated;
 use crate::compat::join_requests::{UNSTATED_EXTENSION, WRONG_MEMBER};
 use crate::config::Config;
 use crate::driver::{DriverRequest, IncomingCall, Service};
@@ -440,7 +440,7 @@ pub(crate) async fn check_build<S: StateMachine>(
         return Ok(());
     }
 
-    let reason = Outdated::REASON;
+    let reason = OUTDATED_REASON;
     let version = env!("CARGO_PKG_VERSION");
     let hint = format!("upgrade it to holm {version}, and join with the same ticket");
     Err(JoinResponse::Refused(format!("{reason}; {hint}")))

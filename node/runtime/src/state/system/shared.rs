@@ -3,6 +3,7 @@
 
 use super::{Command, Reply, State};
 use crate::cluster::capabilities::{Capabilities, Capability};
+use crate::cluster::error_cause::MemberCause;
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
 use crate::cluster::problem::StateProblem;
@@ -65,6 +66,7 @@ pub struct SharedState {
     /// The work on views of the state that runs beside the applier.
     pub(crate) views: Views,
     problem: Mutex<Option<StateProblem>>,
+    error_causes: Mutex<Vec<MemberCause>>,
     /// The time since the applier was last seen idle, in milliseconds.
     pub(crate) applier_busy_ms: AtomicU64,
     /// The URL of this member's web page, if the member serves one.
@@ -113,6 +115,7 @@ impl SharedState {
             eviction_lock: tokio::sync::Mutex::default(),
             views: Views::default(),
             problem: Mutex::default(),
+            error_causes: Mutex::default(),
             applier_busy_ms: AtomicU64::new(0),
             page_url: OnceLock::new(),
             build_name: OnceLock::new(),
@@ -143,6 +146,12 @@ impl SharedState {
     /// Returns whether this member may have applied the entry at `index` before it restarted.
     pub(crate) fn may_have_applied(&self, index: Index) -> bool {
         index.0 <= self.applied_before_restart.load(Ordering::Relaxed)
+    }
+
+    /// Locks the causes of the errors in the published status. They change only under the lock of
+    /// that status, so borrow it first to get a matching pair.
+    pub(crate) fn error_causes(&self) -> MutexGuard<'_, Vec<MemberCause>> {
+        self.error_causes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Describes this member's build to operators.

@@ -14,6 +14,7 @@ use axum::extract::{RawQuery, Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use holm_runtime::cluster::error_cause::StatusWithCauses;
 use holm_runtime::cluster::status;
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::timeouts::Timeouts;
@@ -60,7 +61,7 @@ pub(crate) fn diverged_error(node: u64) -> Problem {
 #[derive(serde::Serialize)]
 struct StatusJson {
     #[serde(flatten)]
-    status: Status,
+    status: StatusWithCauses,
     build: String,
     #[serde(flatten)]
     state: Option<StateHealth>,
@@ -87,7 +88,7 @@ pub(crate) async fn status<S: StateMachine>(
         state: StateHealth::from_node(node),
         timeouts: node.timeouts(),
         witness: node.witness(),
-        status: node.status_now(),
+        status: node.status_with_causes(),
         fault_tolerance: node.fault_tolerance(),
     };
     Ok(json_response(StatusCode::OK, &body))
@@ -143,21 +144,23 @@ pub(crate) async fn collect_member_views<S: StateMachine>(
     app: &App<S>,
     wait: Duration,
 ) -> Vec<Value> {
-    let own_status = app.node.status().borrow().clone();
-    let mut ids: BTreeSet<u64> = own_status.members.iter().map(|member| member.node).collect();
-    ids.insert(own_status.node);
+    let own_id = app.node.id();
+    let own_status = app.node.status_with_causes();
+    let mut ids: BTreeSet<u64> =
+        own_status.status.members.iter().map(|member| member.node).collect();
+    ids.insert(own_id);
 
     // Dropping the set of tasks cancels the requests.
     let request = |id: u64| {
         let node = Node::clone(&app.node);
         async move { (id, node.remote_status(id, wait).await) }
     };
-    let others = ids.into_iter().filter(|id| *id != own_status.node);
+    let others = ids.into_iter().filter(|id| *id != own_id);
     let tasks: JoinSet<_> = others.map(request).collect();
 
     let page = app.node.system().page_url();
-    let own_view = json!({ "node": own_status.node, "status": own_status, "page": page });
-    let mut views = BTreeMap::from([(own_status.node, own_view)]);
+    let own_view = json!({ "node": own_id, "status": own_status, "page": page });
+    let mut views = BTreeMap::from([(own_id, own_view)]);
 
     let witness = app.node.witness().map(|witness| witness.node);
     for (id, response) in tasks.join_all().await {

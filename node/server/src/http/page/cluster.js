@@ -25,6 +25,7 @@ import { drawIslands } from "./picture.js";
  * @property {Integer} term
  * @property {Id | null} leader
  * @property {Peer[]} members
+ * @property {{ node: Id, cause: string }[]} [error_causes] Why members are refused.
  * @property {string[]} secrets
  * @property {number} log_bytes
  * @property {{ state: string, for_ms: number }} disk
@@ -143,7 +144,7 @@ export function findProblems(ownId, members, links) {
       problems.push(`The disk of member ${node} has been ${status.disk.state} for ${duration}.`);
     }
     if (lastError(status, node)) problems.push(`Member ${node}: ${lastError(status, node)}.`);
-    if (lastError(own, node)?.endsWith("run the same program on all data members"))
+    if (own?.error_causes?.find((error) => error.node === node)?.cause === "other_state_machine")
       problems.push(`Member ${node} is refused: ${lastError(own, node)}.`);
     if (status?.stopped) problems.push(`Member ${node} has stopped: ${status.stopped}.`);
     else if (status && !WORKING_ROLES.includes(status.role))
