@@ -2,6 +2,8 @@
 //!
 //! Elsewhere in this crate, an *older version* is 0.1.0 or 0.1.1.
 
+pub(crate) mod errors;
+
 pub(crate) mod client {
     use crate::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint};
     use std::time::Duration;

@@ -26,7 +26,7 @@ mod witness;
 use crate::routing::ClaimCache;
 #[doc(hidden)]
 pub use crate::web::response::{INDEX_HEADER, RETRY_AFTER_S, REVISION_HEADER};
-use crate::web::response::{LimitReached, NO_STORE, Problem};
+use crate::web::response::{LimitReached, NO_ROUTE_ERROR, NO_STORE, Problem};
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, MatchedPath, Request, State};
 use axum::http::{Method, StatusCode};
@@ -268,7 +268,7 @@ async fn unknown_route(request: Request) -> Problem {
     } else {
         (format!("no route matches {path}"), "GET /openapi.json lists the routes")
     };
-    Problem::new(StatusCode::NOT_FOUND, "no such route", detail, hint)
+    Problem::new(StatusCode::NOT_FOUND, NO_ROUTE_ERROR, detail, hint)
 }
 
 /// Builds the 405 response, with a hint that lists the route's methods from the OpenAPI document.

@@ -14,6 +14,7 @@ use holm_server::terminal::{align_columns, shell_word};
 use holm_server::tls;
 use holm_server::units::parse_timeout;
 use holm_server::web::access::Token;
+use holm_server::web::response::NO_ROUTE_ERROR;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -205,7 +206,7 @@ fn is_conclusive(request: &ClientRequest, response: &ClientResponse) -> bool {
         _ => false,
     };
     response.status.is_success()
-        || is_state_error && response.problem().is_some_and(|body| body.error != "no such route")
+        || is_state_error && response.problem().is_some_and(|body| body.error != NO_ROUTE_ERROR)
 }
 
 /// Returns the hint for a write that may have taken effect. The CLI sends a write without an

@@ -15,11 +15,6 @@ use orion::util::secure_cmp;
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
-/// The refusal text for an undecodable request. Released versions send exactly this text.
-pub(crate) const OTHER_VERSION: &str = "it runs another version of holm";
-/// The response of a member with empty storage to a credential that it can't verify.
-pub(crate) const NOT_IN_TOPOLOGY_FILE: &str = "its storage is empty, and its topology file lacks \
-    this member; add the current members to that file, and restart it";
 
 /// A request from a node that has no member link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,13 +28,13 @@ pub(crate) enum JoinRequest {
     /// Requests the incarnation that holds the sender's node id in the committed configuration.
     Occupant,
     /// Like `Join`, but also names the newest `Extension` (group of key-value store commands) that
-    /// the sender supports. Older versions refuse this request with [`OTHER_VERSION`]. `version` is
+    /// the sender supports. Older versions refuse this request as undecodable. `version` is
     /// the newest version of the application's state, if the sender knows it.
     JoinWithExtension { ticket: String, info: Vec<u8>, extension: u8, version: Option<u32> },
     /// The credential of a member that may not be in the receiver's log yet.
     Credential(Credential),
     /// Like `JoinWithExtension`, with a ticket that only a data member can decrypt, and only for
-    /// this sender and these fields. Older versions refuse it with [`OTHER_VERSION`].
+    /// this sender and these fields. Older versions refuse it as undecodable.
     JoinEncrypted { ticket: [u8; 16], info: Vec<u8>, extension: u8, version: Option<u32> },
     /// Like `Occupant`, for the witness to forward to one of the `responders`. The nonce prevents
     /// the replay of a response.

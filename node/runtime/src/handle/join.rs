@@ -13,12 +13,12 @@ pub use crate::compat::join::*;
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capability, Presence};
 use crate::cluster::join_protocol::{
-    Admission, JoinRequest, JoinResponse, OTHER_VERSION, ResponseKey, consumer_id, decode, encode,
+    Admission, JoinRequest, JoinResponse, ResponseKey, consumer_id, decode, encode,
 };
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::Members;
 use crate::cluster::topology::{Island, Member, Topology};
-use crate::compat::join_requests::{fallbacks, is_too_old};
+use crate::compat::join_requests::{AT_WITNESS, RefusalCause, fallbacks, is_too_old};
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
@@ -43,8 +43,6 @@ const RESERVATION_PURPOSE: &str = "holm: invited";
 /// How long the cluster remembers an expired ticket, in log time. During that time, the ticket is
 /// reported as expired rather than unknown.
 const EXPIRED_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The start of a witness's refusal of a plaintext ticket, in all versions.
-const AT_WITNESS: &str = "the contacted member is the witness, which must not be sent tickets";
 /// The pause between two attempts to join.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The length of the member id with which the payload of a join ticket begins.
@@ -365,26 +363,28 @@ async fn request_admission(
         // Fall back to older formats of the request until the member understands one.
         let round = attempt / addresses.len();
         let mut response = Ok(None);
+        let mut cause = None;
         let mut refusals = 0;
         for request in &requests {
             let caller = non_member_identity(config, env, member_id);
             let result = send_request(env, address, caller, request, round, deadline).await;
             response = result.map(|reply| decode_response(&reply.answer, &response_key, ticket));
-            if !matches!(&response, Ok(Some(JoinResponse::Refused(why))) if why == OTHER_VERSION) {
+            cause = response.as_ref().ok().and_then(|response| response.as_ref()?.refusal_cause());
+            if cause != Some(RefusalCause::OtherVersion) {
                 break;
             }
             refusals += 1;
         }
 
-        let is_too_old = |why: &str| is_too_old(&ticket.ticket, why, requests.len() - refusals);
+        let is_too_old = |cause| is_too_old(&ticket.ticket, cause, requests.len() - refusals);
         let error = match response {
             Err(error) => error.to_string(),
             Ok(None) => format!("{address} runs another version of holm"),
             // The ticket remains valid for this storage at the other members.
-            Ok(Some(JoinResponse::Refused(why))) if is_too_old(&why) => {
+            _ if cause.is_some_and(is_too_old) => {
                 format!("{address} is too old for this ticket, so name an upgraded member")
             }
-            Ok(Some(JoinResponse::Refused(why))) if why.starts_with(AT_WITNESS) => {
+            _ if cause == Some(RefusalCause::AtWitness) => {
                 let why = format!("{AT_WITNESS}; upgrade it, or join through a data member");
                 witnesses.insert(address);
                 if addresses.iter().all(|address| witnesses.contains(address)) {
@@ -431,7 +431,7 @@ fn decode_response(bytes: &[u8], key: &ResponseKey, ticket: &JoinTicket) -> Opti
 }
 
 /// Returns the requests to send to one address, newest format first. Each is sent only if the
-/// previous one was refused with [`OTHER_VERSION`].
+/// previous one was refused as undecodable.
 fn encode_requests(
     config: &Config,
     env: &Environment,

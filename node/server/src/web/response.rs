@@ -22,6 +22,8 @@ pub const INDEX_HEADER: &str = "holm-index";
 pub const REVISION_HEADER: &str = "holm-revision";
 /// The error code of a request that a witness never serves.
 pub const WITNESS_ERROR: &str = "witness";
+/// The `error` field of the response to an unknown path.
+pub const NO_ROUTE_ERROR: &str = "no such route";
 /// The header with a key's remaining TTL, in milliseconds.
 const TTL_HEADER: &str = "holm-ttl-ms";
 

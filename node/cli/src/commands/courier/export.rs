@@ -10,6 +10,7 @@ use super::{
 use crate::client::ClientRequest;
 use crate::commands::client::{Download, send_request};
 use crate::commands::{ClientArgs, Failure, print, print_error};
+use crate::compat::errors::is_unknown_from_error;
 use crate::interrupt::until_interrupted;
 use crate::progress::Spinner;
 use bytes::BytesMut;
@@ -63,7 +64,7 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ExportArgs) -> Result<(
         let from = format!("&from={}", key_pair.public());
         let written = match write_bundle(client_args, args, &key_pair, &from).await {
             // The member runs an older version.
-            Err(failure) if failure.message.contains("unknown parameter `from`") => {
+            Err(failure) if is_unknown_from_error(&failure.message) => {
                 write_bundle(client_args, args, &key_pair, "").await?
             }
             result => result?,

@@ -10,6 +10,7 @@ use super::{
 use crate::client::ClientRequest;
 use crate::commands::client::{NOT_HOLM_ERROR, check_status};
 use crate::commands::{ClientArgs, Failure, print, print_error};
+use crate::compat::errors::is_trailing_bytes_error;
 use crate::progress::Spinner;
 use axum::http::StatusCode;
 use holm_runtime::courier::{
@@ -436,12 +437,6 @@ impl Importer<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns whether a member rejected the request because of trailing bytes after the chunk, as an
-/// older version does.
-fn is_trailing_bytes_error(status: StatusCode, body: &[u8]) -> bool {
-    status == StatusCode::BAD_REQUEST && String::from_utf8_lossy(body).contains("left over")
 }
 
 /// Formats the one-line summary of an imported bundle (a file from an air-gapped remote cluster):

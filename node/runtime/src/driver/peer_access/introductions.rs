@@ -16,11 +16,10 @@ use super::{PeerAccess, witness_node};
 use crate::cluster::capabilities::Capability;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::endorsement::{Credential, Introduction, Party};
-use crate::cluster::join_protocol::{
-    JoinRequest, JoinResponse, NOT_IN_TOPOLOGY_FILE, decode, encode,
-};
+use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::topology::Member;
+use crate::compat::join_requests::RefusalCause;
 use crate::config::time::millis;
 use crate::driver::context::Context;
 use crate::driver::formation::Formation;
@@ -266,12 +265,14 @@ impl PeerAccess {
         address: String,
         response: &NonMemberResponse,
     ) {
-        let credential = match decode(&response.answer) {
+        let decoded: Option<JoinResponse> = decode(&response.answer);
+        let cause = decoded.as_ref().and_then(JoinResponse::refusal_cause);
+        let credential = match decoded {
             Some(JoinResponse::Credential(credential)) => Some(credential),
             // A member of an older version sends no credential, but the handshake has authenticated
             // its key.
             Some(JoinResponse::Refused(_)) => None,
-            Some(JoinResponse::Later(why)) if why == NOT_IN_TOPOLOGY_FILE => {
+            Some(JoinResponse::Later(why)) if cause == Some(RefusalCause::NotInTopologyFile) => {
                 let peer = response.by.node;
                 if self.is_isolated(cx) && self.introductions.refused_by.insert(peer) {
                     tracing::warn!(node = cx.config.node, "member {peer} refuses the link: {why}");

@@ -16,8 +16,7 @@ use crate::cluster::endorsement::{Credential, Party, shared_secret};
 use crate::cluster::error::Error;
 use crate::cluster::error_cause::OUTDATED_REASON;
 use crate::cluster::join_protocol::{
-    Admission, JoinRequest, JoinResponse, NOT_IN_TOPOLOGY_FILE, OTHER_VERSION, Occupant,
-    ResponseKey, consumer_id, decode, encode,
+    Admission, JoinRequest, JoinResponse, Occupant, ResponseKey, consumer_id, decode, encode,
 };
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{
@@ -25,7 +24,9 @@ use crate::cluster::members::{
 };
 use crate::cluster::route::Route;
 use crate::cluster::topology::{Link, Member, Topology};
-use crate::compat::join_requests::{UNSTATED_EXTENSION, WRONG_MEMBER};
+use crate::compat::join_requests::{
+    AT_WITNESS, NOT_IN_TOPOLOGY_FILE, OTHER_VERSION, UNSTATED_EXTENSION, WRONG_MEMBER,
+};
 use crate::config::Config;
 use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::read::{Consistency, ReadOptions};
@@ -39,10 +40,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-/// The witness's response to a plaintext ticket. The witness knows the cluster's secret, so it
-/// could use the ticket itself.
-const JOIN_AT_WITNESS: &str = "the contacted member is the witness, which must not be sent tickets; \
-                               join through a data member now, which uses up this ticket";
 /// How long the witness waits for the response to a forwarded request. The transport closes the
 /// non-member's connection after 16 s.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -268,8 +265,10 @@ async fn admit<S: StateMachine>(
     fields: JoinFields<'_>,
     links: &[Link],
 ) -> JoinResponse {
+    // The witness knows the cluster's secret, so it could use a plaintext ticket itself.
     if node.is_witness() {
-        return JoinResponse::Refused(JOIN_AT_WITNESS.into());
+        let hint = "join through a data member now, which uses up this ticket";
+        return JoinResponse::Refused(format!("{AT_WITNESS}; {hint}"));
     }
 
     let id = peer.from.node.0;

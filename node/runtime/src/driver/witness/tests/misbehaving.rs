@@ -3,11 +3,12 @@
 use super::{MARKER, WITNESS, files, find, has_key, key, open_log, two_sites, write};
 use crate::cluster::control::{Call, CallNumber, ControlMessage, RepairOffer, RpcResponse};
 use crate::cluster::endorsement::{Chain, Credential, Party};
-use crate::cluster::join_protocol::{JoinRequest, JoinResponse, OTHER_VERSION, decode, encode};
+use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::{Attempt, Change, LeaderRequest};
 use crate::cluster::status::Status;
 use crate::cluster::topology::Member;
+use crate::compat::join_requests::OTHER_VERSION;
 use crate::driver::non_member_identity;
 use crate::handle::join::{JoinTicket, join};
 use crate::storage::links::{peers_from_file, transport_config};
