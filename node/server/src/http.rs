@@ -15,16 +15,13 @@ mod input;
 mod metrics;
 mod openapi;
 mod origin;
-#[doc(hidden)]
 pub mod page;
 mod permissions;
 mod quotas;
-#[doc(hidden)]
 pub mod store;
 mod witness;
 
 use crate::routing::ClaimCache;
-#[doc(hidden)]
 pub use crate::web::response::{INDEX_HEADER, RETRY_AFTER_S, REVISION_HEADER};
 use crate::web::response::{LimitReached, NO_ROUTE_ERROR, NO_STORE, Problem};
 use axum::Router;
@@ -33,7 +30,6 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::MethodRouter;
-#[doc(hidden)]
 pub use cluster::members::MemberList;
 pub(crate) use cluster::monitoring::RepairRoutes;
 pub(crate) use dispatch::Dispatcher;
@@ -49,26 +45,19 @@ pub(crate) use origin::{KnownHosts, WebOrigin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub(crate) use store::long_polls::may_long_poll;
-#[doc(hidden)]
 pub use store::transactions::KEYS_MAX as CHANGED_KEYS_MAX;
 
 /// The maximum length of a counter name, in bytes after percent-decoding.
-#[doc(hidden)]
 pub const NAME_BYTES_MAX: usize = 256;
 /// The maximum length of a key, in bytes after percent-decoding.
-#[doc(hidden)]
 pub const KEY_BYTES_MAX: usize = 1024;
 /// The maximum size of a value, in bytes.
-#[doc(hidden)]
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum length of an `Idempotency-Key`, in bytes.
-#[doc(hidden)]
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 /// The name of the header that gives a retried write exactly-once semantics.
-#[doc(hidden)]
 pub const IDEMPOTENCY_HEADER: &str = "idempotency-key";
 /// The maximum value of the `timeout_ms` parameter.
-#[doc(hidden)]
 pub const TIMEOUT_MS_MAX: u64 = 60_000;
 
 /// Returns the HTTP API of `node` as an axum router, without authentication. The router does not

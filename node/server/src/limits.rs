@@ -23,26 +23,20 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 
 /// The bounds of `http_connections_max` and `http_connections_per_address_max`, in connections.
-#[doc(hidden)]
 pub const CONNECTIONS: RangeInclusive<usize> = settings::CONNECTIONS;
 /// The bounds of `http_requests_per_second`, in requests.
-#[doc(hidden)]
 pub const REQUESTS_PER_SECOND: RangeInclusive<u32> = settings::REQUESTS_PER_SECOND;
 /// The bounds of `http_header_timeout_ms` and `http_body_timeout_ms`, in milliseconds.
-#[doc(hidden)]
 pub const TIMEOUT_MS: RangeInclusive<u64> = settings::TIMEOUT_MS;
 /// The default of `http_idle_timeout_ms`. It exceeds the usual idle timeout of proxies and
 /// connection pools, so that the client closes an idle connection first.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// `http_head_bytes_max`: the maximum combined size of the request line and headers, in bytes.
-#[doc(hidden)]
 pub const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// `http_bodies_bytes_max`: the memory budget for all requests and responses in flight, in bytes.
 /// A member with little memory uses less.
-#[doc(hidden)]
 pub const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The maximum number of headers in a request.
-#[doc(hidden)]
 pub const HEADERS_MAX: usize = 100;
 /// The default of `http_requests_per_second`. By default, loopback clients are not limited.
 pub const REQUESTS_PER_SECOND_FOREIGN: u32 = 10_000;
@@ -143,7 +137,6 @@ const RESERVED_DESCRIPTORS: u64 = 256;
 /// Raises the soft limit on open files to the hard limit. The soft limit usually defaults to 1,024,
 /// for the sake of programs that use `select`.
 #[cfg(unix)]
-#[doc(hidden)]
 pub fn raise_open_files_limit() {
     /// The highest soft limit that macOS accepts, even if the hard limit is infinite.
     const OPEN_MAX: u64 = 10_240;
@@ -205,7 +198,6 @@ pub(crate) fn classify_descriptor(connection: &TcpStream, lowest: &mut usize) ->
 
 /// Does nothing: Windows has no limit on open files to raise.
 #[cfg(windows)]
-#[doc(hidden)]
 pub fn raise_open_files_limit() {}
 
 #[cfg(windows)]

@@ -68,7 +68,6 @@ pub(crate) fn parse_query(text: &str) -> bool {
 }
 
 /// Converts lines of the form `name:value` to headers, and skips invalid lines.
-#[doc(hidden)]
 pub fn header_map(data: &[u8]) -> HeaderMap {
     let header = |line: &[u8]| {
         let (name, value) = line.split_at(line.iter().position(|byte| *byte == b':')?);

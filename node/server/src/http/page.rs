@@ -1,7 +1,6 @@
 //! The built-in web page: the handlers for its static files, and `PeerPages`, the URLs of the
 //! other members' pages.
 
-#[doc(hidden)]
 pub mod assets;
 
 use super::App;

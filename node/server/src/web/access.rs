@@ -6,7 +6,6 @@
 
 mod grant;
 
-#[doc(hidden)]
 pub use grant::{Grant, InvalidGrant, TokenRole};
 use holm_state::digest;
 use orion::hazardous::hash::blake2::blake2b::Hasher;

@@ -25,15 +25,11 @@ use serde_json::json;
 
 /// The response to `GET /v1/members`.
 #[derive(Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct MemberList {
     #[serde(flatten)]
-    #[doc(hidden)]
     pub members: Members,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)]
     pub witness: Option<WitnessStatus>,
-    #[doc(hidden)]
     pub fault_tolerance: Option<FaultTolerance>,
 }
 

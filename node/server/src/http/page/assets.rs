@@ -50,7 +50,6 @@ pub(super) fn inline_script_source() -> String {
 }
 
 /// Returns the response for the file at `path`, or `None` if there is no such file.
-#[doc(hidden)]
 pub fn respond(path: &str) -> Option<Response> {
     let (_, content_type, parts) = *ASSETS.iter().find(|(known, ..)| *known == path)?;
     let headers = [(CONTENT_TYPE, content_type), (X_CONTENT_TYPE_OPTIONS, "nosniff")];

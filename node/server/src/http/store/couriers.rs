@@ -5,11 +5,8 @@
 //! the remote cluster's response has been imported, `/v1/couriers/{name}/requests/{number}` returns
 //! that response.
 
-#[doc(hidden)]
 pub mod bundles;
-#[doc(hidden)]
 pub mod details;
-#[doc(hidden)]
 pub mod requests;
 
 use super::counters::unexpected_reply;
@@ -35,15 +32,10 @@ use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
 
 /// The values of the `error` field that `holm courier import` handles specially.
-#[doc(hidden)]
 pub const OTHER_ORIGIN: &str = "other origin";
-#[doc(hidden)]
 pub const OLD_BUNDLE: &str = "old bundle";
-#[doc(hidden)]
 pub const FORK: &str = "fork";
-#[doc(hidden)]
 pub const MAYBE_OLDER: &str = "maybe older";
-#[doc(hidden)]
 pub const REPLACED_KEY: &str = "replaced key";
 
 /// Handles `GET /v1/couriers`: returns a summary of each courier.
@@ -69,7 +61,6 @@ pub(super) async fn read_summaries(
 }
 
 /// Returns this machine's wall clock, in milliseconds since the Unix epoch.
-#[doc(hidden)]
 pub fn now_ms() -> u64 {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)

@@ -28,7 +28,6 @@ use std::marker::PhantomData;
 use std::ops::Bound::Included;
 
 /// `http_changed_keys_max`: the maximum number of keys in one request.
-#[doc(hidden)]
 pub const KEYS_MAX: usize = 128;
 
 const BODY_HINT: &str = "send {\"expect\":{KEY:REVISION},\"put\":{KEY:{\"text\":TEXT}},\"delete\":[KEY]}; \

@@ -15,7 +15,6 @@ const PREFIX_BYTES_MAX: usize = 1024;
 /// Invariants: `prefixes` occurs only with the roles `read` and `write`, and `couriers` only with
 /// the role `courier`. Both lists are sorted and not empty, and no prefix starts with another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Grant {
     role: TokenRole,
     prefixes: Option<Arc<[String]>>,
@@ -24,18 +23,14 @@ pub struct Grant {
 
 /// The reason why a role and its limits do not form a [`Grant`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct InvalidGrant {
-    #[doc(hidden)]
     pub problem: String,
-    #[doc(hidden)]
     pub hint: &'static str,
 }
 
 impl Grant {
     /// Validates and normalizes a token's limits. `None` means no limit. An empty list is an error,
     /// because it could mean either everything or nothing.
-    #[doc(hidden)]
     pub fn new(
         role: TokenRole,
         mut prefixes: Option<Vec<String>>,
@@ -61,13 +56,11 @@ impl Grant {
     }
 
     /// Returns the sorted, disjoint prefixes to which the token is limited, if any.
-    #[doc(hidden)]
     pub fn prefixes(&self) -> Option<&[String]> {
         self.prefixes.as_deref()
     }
 
     /// Returns the couriers to which the token is limited, if any.
-    #[doc(hidden)]
     pub fn couriers(&self) -> Option<&[String]> {
         self.couriers.as_deref()
     }

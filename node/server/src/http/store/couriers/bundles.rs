@@ -40,11 +40,8 @@ const LENGTH_BYTES: usize = size_of::<u32>();
 /// Optional rollback checks that follow the first chunk of a bundle in an import request. An older
 /// version rejects a request that contains them with status 400.
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ImportChecks {
-    #[doc(hidden)]
     pub history: Option<History>,
-    #[doc(hidden)]
     pub force: bool,
 }
 
@@ -240,7 +237,6 @@ pub(in crate::http) fn encode_frame(chunk: &Chunk) -> Bytes {
 
 /// Removes and decodes the next length-prefixed chunk from `buffer`, which holds part of an
 /// [`export`] response. Returns `None` if the chunk is still incomplete.
-#[doc(hidden)]
 pub fn decode_frame(buffer: &mut BytesMut) -> Result<Option<Chunk>, String> {
     let Ok(length) = (&buffer[..]).try_get_u32_le() else { return Ok(None) };
     let length = length as usize;

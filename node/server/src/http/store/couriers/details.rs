@@ -15,28 +15,20 @@ use std::ops::Bound::Included;
 
 /// A courier's status, and the keys that its exports omit.
 #[derive(Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct CourierDetails {
     #[serde(flatten)]
-    #[doc(hidden)]
     pub summary: Summary,
     /// The number of keys under the exported prefixes that have a TTL.
-    #[doc(hidden)]
     pub ttl_keys: u64,
-    #[doc(hidden)]
     pub first_ttl_key: Option<String>,
     /// The exported prefixes under which this cluster has no keys of its own.
-    #[doc(hidden)]
     pub empty_prefixes: Vec<EmptyPrefix>,
 }
 
 #[derive(Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct EmptyPrefix {
-    #[doc(hidden)]
     pub prefix: String,
     /// Another courier that has imported keys under the prefix.
-    #[doc(hidden)]
     pub imported_from: Option<String>,
 }
 

@@ -19,40 +19,30 @@ const PAGE_KEYS_MAX: usize = 1_000;
 
 /// One page of requests, in the order of their numbers.
 #[derive(Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct RequestPage {
-    #[doc(hidden)]
     pub requests: Vec<RequestEntry>,
-    #[doc(hidden)]
     pub more: bool,
 }
 
 /// A request to the remote cluster, and its response.
 #[derive(Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct RequestEntry {
-    #[doc(hidden)]
     pub request: u64,
     /// Absent from the responses of an older version.
     #[serde(default)]
-    #[doc(hidden)]
     pub outcome: RequestOutcome,
     /// `None` if the request is no longer stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)]
     pub keys: Option<RequestKeys>,
     /// The status that a direct client of the remote cluster would have received.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)]
     pub status: Option<u16>,
     #[serde(default, skip_serializing_if = "Value::is_null")]
-    #[doc(hidden)]
     pub body: Value,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[doc(hidden)]
 pub enum RequestOutcome {
     Pending,
     Applied,
@@ -64,11 +54,8 @@ pub enum RequestOutcome {
 
 /// The keys that a request changes.
 #[derive(Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct RequestKeys {
-    #[doc(hidden)]
     pub put: Vec<String>,
-    #[doc(hidden)]
     pub delete: Vec<String>,
 }
 
