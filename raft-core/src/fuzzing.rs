@@ -32,7 +32,7 @@ pub fn fuzz_events(data: &[u8]) -> Outcome {
 mod tests {
     use super::*;
     use crate::Event;
-    use crate::election::Rng;
+    use crate::random::Rng;
     use crate::testing::node::{FreeSpace, Node};
     use std::vec::Vec;
 

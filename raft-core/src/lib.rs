@@ -127,6 +127,7 @@ mod progress;
 mod promise;
 pub mod quorum;
 mod raft;
+mod random;
 mod ready;
 mod repair;
 mod replication;
@@ -145,8 +146,6 @@ mod writes;
 pub use compat::root::*;
 pub use config::{Config, ConfigError, Restored, Switch};
 pub use configuration::{Configuration, ConfigurationError, Leave, Member, MemberRole};
-#[doc(hidden)]
-pub use election::split_mix;
 pub use exchange::Report;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzzing::{Forged, Outcome, fuzz_events, fuzz_forged};
@@ -160,6 +159,8 @@ pub use message::{Ballot, Body, Cause, Message};
 pub use mutation::{Mutation, on as mutation_is_on, with as with_mutation};
 pub use peers::{Announcement, PeerLink};
 pub use raft::Raft;
+#[doc(hidden)]
+pub use random::split_mix;
 pub use rollback::Rollback;
 pub use snapshot::{Chunk, Partial, SnapshotId, SnapshotMeta};
 pub use types::{

@@ -2,7 +2,7 @@
 //! the state, the only term comparison, the only role transition, and message dispatch.
 
 use crate::config::{Config, ConfigError, Restored, Switch};
-use crate::election::{Candidate, PreCandidate, Rng};
+use crate::election::{Candidate, PreCandidate};
 use crate::exchange::Exchange;
 use crate::install_snapshot::SnapshotReceiver;
 use crate::interface::{Dropped, Event, LogStart, Outbound};
@@ -14,6 +14,7 @@ use crate::peers::Peers;
 use crate::priority::Preference;
 use crate::probe::{self, Probe};
 use crate::promise::Round;
+use crate::random::Rng;
 use crate::ready::Outbox;
 use crate::repair::{Repair, Withdrawal};
 use crate::replication::Leader;

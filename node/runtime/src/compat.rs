@@ -10,12 +10,12 @@
 //! | 0.1.3 | reports, `JoinEncrypted`, forwarding by the witness, two snapshots at one index |
 //! | 0.1.4 | the causes of errors in a status |
 
-pub(crate) mod capabilities;
 pub(crate) mod courier_requests;
 mod error_causes;
 mod fields;
 pub(crate) mod join_requests;
 pub(crate) mod records;
+pub(crate) mod releases;
 
 // ---- The handle, sessions and claims ----
 

@@ -17,7 +17,7 @@
 
 mod applier;
 mod batching;
-mod capabilities;
+mod capability_table;
 mod clock_entries;
 mod context;
 mod control_dispatch;
@@ -36,6 +36,7 @@ mod membership;
 pub(crate) mod memory_budget;
 mod negotiation;
 pub(crate) mod open;
+mod options;
 mod overview_schedule;
 mod peer_access;
 mod removal_check;
@@ -51,7 +52,7 @@ mod witness;
 
 pub use crate::cluster::control::CallError;
 pub(crate) use identity::UnknownDatabase;
-pub(crate) use link_monitor::LinkOptions;
+pub(crate) use options::DriverOptions;
 pub(crate) use removal_check::non_member_identity;
 pub(crate) use requests::{DriverRequest, Proposal, ReadMode};
 #[cfg(test)]

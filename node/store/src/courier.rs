@@ -29,16 +29,16 @@ mod tests;
 mod write;
 
 pub use crate::compat::courier::*;
-pub use crate::couriers::chunk::{
+pub use crate::courier_state::chunk::{
     Chunk, Delivery, KeyChange, Manifest, NewOrigin, Origin, Receipt,
 };
-pub use crate::couriers::error::CourierError;
-pub use crate::couriers::export::Contents;
-pub use crate::couriers::history::{Basis, Checkpoint, History};
-pub use crate::couriers::import::ImportStatus;
-pub use crate::couriers::limits::{CHUNK_BYTES, CHUNK_BYTES_MAX, CLOCK_SKEW_MS_MAX, Limit};
-pub use crate::couriers::policy::Policy;
-pub use crate::couriers::{Courier, Couriers, Outcome, Payload, Step, StepReply, Summary};
+pub use crate::courier_state::error::CourierError;
+pub use crate::courier_state::export::Contents;
+pub use crate::courier_state::history::{Basis, Checkpoint, History};
+pub use crate::courier_state::import::ImportStatus;
+pub use crate::courier_state::limits::{CHUNK_BYTES, CHUNK_BYTES_MAX, CLOCK_SKEW_MS_MAX, Limit};
+pub use crate::courier_state::policy::Policy;
+pub use crate::courier_state::{Courier, Couriers, Outcome, Payload, Step, StepReply, Summary};
 pub use format::{Label, PART_BYTES_MIN};
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]

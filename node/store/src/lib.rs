@@ -7,7 +7,7 @@
 
 mod compat;
 pub mod courier;
-pub mod couriers;
+pub mod courier_state;
 pub mod store;
 
 // The `bug!` macro expects the mutations at `crate::mutation`.

@@ -15,8 +15,8 @@ pub mod upgrade;
 pub use edit::{Renewal, RenewalReply, Transaction, TransactionReply};
 pub use holm_state::usage::{LimitCause, StoreUsage};
 
-use crate::couriers::Couriers;
-use crate::couriers::error::CourierError;
+use crate::courier_state::Couriers;
+use crate::courier_state::error::CourierError;
 use bytes::Bytes;
 use holm_raft_core::{Index, bug};
 use holm_state::codec::{decode, encode};

@@ -274,7 +274,7 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::election::Rng;
+    use crate::random::Rng;
 
     fn random_bytes(seed: u64, bytes: usize) -> Vec<u8> {
         let mut rng = Rng::new(seed);

@@ -21,7 +21,7 @@
 //! 17  report               │ 0 │ u64::MAX │ 1 u8 │ epoch │ Report (`holm_raft_core`)
 //! 18  call for the status  │ boot │ number
 //! 18  maintenance call     │ boot │ number │ request (postcard)
-//! 18  capabilities call    │ boot │ number │ 2 u8; the response is in `compat/capabilities.rs`
+//! 18  capabilities call    │ boot │ number │ 2 u8; the response is in `compat/releases.rs`
 //! 19  call ended           │ boot │ number
 //! 32  chain request        │ the recipients' ids (postcard)
 //! 33  chain                │ Chain (postcard)
@@ -39,7 +39,7 @@
 use crate::cluster::endorsement::{Chain, Introduction};
 use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
 use crate::cluster::message_batch::MessageBatch;
-use crate::compat::capabilities::QUERY;
+use crate::compat::releases::QUERY;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
     Announcement, Boot, Configuration, Entry, EntryId, EntryKind, Index, LogTime, NodeId, Report,

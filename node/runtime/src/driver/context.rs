@@ -1,7 +1,7 @@
 //! The state and the services that all components of the driver share: the member's identity and
 //! settings, the Raft core, the transport, and the graceful shutdown.
 
-use super::capabilities::CapabilityTable;
+use super::capability_table::CapabilityTable;
 use super::export::Export;
 use super::trace;
 use crate::cluster::control::ControlMessage;

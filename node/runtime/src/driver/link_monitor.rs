@@ -3,13 +3,12 @@
 //! timeouts in effect to the node's handles.
 
 use super::context::Context;
-use super::identity::UnknownDatabase;
-use crate::cluster::capabilities::Capabilities;
+use super::options::DriverOptions;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
 use crate::config::Config;
 use crate::config::time::millis;
-use holm_raft_core::{Announcement, NodeId, PeerLink, Raft, Switch};
+use holm_raft_core::{Announcement, NodeId, PeerLink, Switch};
 use holm_transport::{Adaptation, PathEstimate};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -23,48 +22,13 @@ const REPEAT_TICKS_MAX: u64 = 6_400;
 const ATTEMPT_MS_MIN: u64 = 500;
 /// The number of attempts for which the default request timeout leaves time.
 const ATTEMPTS_PER_REQUEST: u64 = 3;
-/// The highest priority for leadership.
-const PRIORITY_MAX: u8 = 100;
 /// A change of the heartbeat interval by at most the interval divided by this is not announced.
 const HEARTBEAT_TOLERANCE_DIVISOR: u64 = 8;
-
-/// The options of [`NodeBuilder`](crate::NodeBuilder) that concern the driver.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LinkOptions {
-    pub(crate) adaptive_timeouts: bool,
-    pub(crate) priority: u8,
-    pub(crate) capabilities: Capabilities,
-    pub(crate) unknown_database: UnknownDatabase,
-    pub(crate) join_if_formed: bool,
-}
-
-impl LinkOptions {
-    /// Validates the options. The error states the allowed range.
-    pub(crate) fn check(self) -> Result<(), String> {
-        let priority = self.priority;
-        if priority > PRIORITY_MAX {
-            return Err(format!("priority is {priority}; use 0 to {PRIORITY_MAX}"));
-        }
-        Ok(())
-    }
-}
-
-impl Default for LinkOptions {
-    fn default() -> Self {
-        Self {
-            adaptive_timeouts: true,
-            priority: Raft::DEFAULT_PRIORITY,
-            capabilities: Capabilities::CURRENT,
-            unknown_database: UnknownDatabase::Refuse,
-            join_if_formed: false,
-        }
-    }
-}
 
 /// The measurements of the connected peers, and the announcements that were sent to them.
 #[derive(Default)]
 pub(super) struct LinkMonitor {
-    options: LinkOptions,
+    options: DriverOptions,
     links: BTreeMap<NodeId, PeerLink>,
     sent: BTreeMap<NodeId, SentAnnouncement>,
     /// The latest tick at which data was in transit to or from a responsive peer.
@@ -86,7 +50,7 @@ impl LinkMonitor {
     /// `timeouts`.
     pub(super) fn start(
         cx: &mut Context,
-        options: LinkOptions,
+        options: DriverOptions,
         timeouts: watch::Sender<Timeouts>,
     ) -> Self {
         cx.raft.set_priority(options.priority);

@@ -12,7 +12,7 @@ use super::rpc::CallId;
 use crate::cluster::capabilities::{Capabilities, Capability, Survey};
 use crate::cluster::control::{Call, CallNumber, ControlMessage};
 use crate::cluster::error_cause::describe_outdated;
-use crate::compat::capabilities::{AgedConfirmation, decode_capabilities, decode_identity};
+use crate::compat::releases::{AgedConfirmation, decode_capabilities, decode_identity};
 use crate::config::stop::Stop;
 use crate::storage::record_file;
 use holm_raft_core::{NodeId, Outbound};

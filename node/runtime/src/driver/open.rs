@@ -5,9 +5,10 @@
 use super::applier::{ApplierHandle, Hold, StateKind};
 use super::context::ContextParts;
 use super::identity::{History, IdentityCheck, UnknownDatabase};
-use super::link_monitor::{LinkMonitor, LinkOptions};
+use super::link_monitor::LinkMonitor;
 use super::log_writer::LogWriter;
 use super::negotiation::Negotiation;
+use super::options::DriverOptions;
 use super::peer_access::PeerAccess;
 use super::requests::DriverRequest;
 use super::rollbacks::RollbackDetector;
@@ -90,20 +91,20 @@ pub(crate) type ReplicaFactory =
 pub(crate) fn start(
     config: Config,
     env: Environment,
-    startup: (BootstrapPolicy, watch::Sender<Status>, LinkOptions),
+    policy: BootstrapPolicy,
+    progress: watch::Sender<Status>,
+    options: DriverOptions,
     make_replica: ReplicaFactory,
 ) -> Pin<Box<dyn Future<Output = Result<DriverHandle, OpenError>> + Send>> {
     Box::pin(async move {
-        let (policy, progress, link_options) = startup;
-
         // Count the disk's background jobs, so that a stop or a failed start can wait for them.
         let disk = Arc::new(TrackedDisk::new(env.disk));
         let (stop_sender, stopped) = watch::channel(None);
         let env = Environment { disk: disk.clone(), ..env };
 
-        match open(config, env, policy, progress, link_options, make_replica, stopped).await {
+        match open(config, env, policy, progress, options, make_replica, stopped).await {
             Ok((mut driver, handle)) => {
-                if link_options.join_if_formed {
+                if options.join_if_formed {
                     driver.formation.allow_joining();
                 }
                 spawn(driver, disk, stop_sender);
@@ -124,7 +125,7 @@ pub(super) async fn open(
     env: Environment,
     policy: BootstrapPolicy,
     progress: watch::Sender<Status>,
-    link_options: LinkOptions,
+    options: DriverOptions,
     make_replica: ReplicaFactory,
     stopped: watch::Receiver<Option<Stop>>,
 ) -> Result<(Driver, DriverHandle), OpenError> {
@@ -140,7 +141,7 @@ pub(super) async fn open(
     let system = initial_system_state(&config, &env, raft.configuration());
     let replica =
         if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };
-    let on_unknown = link_options.unknown_database;
+    let on_unknown = options.unknown_database;
     let state_machine =
         start_applier(replica, on_unknown, &system, &env, &mut storage, &mut raft, &metrics)
             .await?;
@@ -196,11 +197,11 @@ pub(super) async fn open(
     let inboxes = Inboxes { inbound, requests: inbox };
     let mut driver =
         Driver::new(context, log, snapshots, state_machine, access, publisher, inboxes);
-    driver.links = LinkMonitor::start(&mut driver.cx, link_options, timeouts_sender);
+    driver.links = LinkMonitor::start(&mut driver.cx, options, timeouts_sender);
     driver.witness = WitnessMonitor::start(&driver.cx, &driver.status, witness_sender);
     driver.rollbacks = rollbacks;
     driver.fetcher.requests = Some(handle.requests.downgrade());
-    driver.negotiation = Negotiation::open(&mut driver.cx, link_options.capabilities)?;
+    driver.negotiation = Negotiation::open(&mut driver.cx, options.capabilities)?;
 
     driver.state_monitor.advance(&mut driver.cx, &driver.applier, None);
     driver.publish_status(None);

@@ -18,7 +18,7 @@ use crate::cluster::placement::Placement;
 use crate::cluster::route::Route;
 use crate::cluster::status::{DiskStatus, LinksStatus, MemberStatus, Role, Status};
 use crate::cluster::topology;
-use crate::compat::capabilities::encode_status;
+use crate::compat::releases::encode_status;
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;

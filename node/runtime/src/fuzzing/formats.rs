@@ -15,7 +15,7 @@ use crate::storage::endorsements::EndorsementRecord;
 use bytes::Bytes;
 use holm_raft_core::{MemberId, NodeId};
 use holm_state::codec;
-use holm_store::couriers::history::History;
+use holm_store::courier_state::history::History;
 use holm_transport::{KeyPair, KeyRing, Proxy, PublicKey};
 use holm_wal::{Disk, MemoryDisk};
 use serde::Serialize;

@@ -6,7 +6,7 @@ use holm_state::codec::{decode, encode};
 use holm_state::collections::table::{Table, TableView};
 use holm_state::extension::Extension;
 use holm_state::machine::{Position, StateMachine};
-use holm_store::couriers::Couriers;
+use holm_store::courier_state::Couriers;
 use holm_store::store::page::KeyFilter;
 use holm_store::store::{Command, Store, remote, upgrade};
 use serde::Serialize;

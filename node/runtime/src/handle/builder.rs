@@ -2,11 +2,11 @@
 
 use super::admission::spawn_limit_monitor;
 use super::backup::BackupState;
-use super::capabilities::upgrade_in_background;
 use super::deadline::Settings;
 use super::join::server::JoinServer;
 use super::maintenance::spawn_maintenance;
 use super::read::WATCHES_MAX;
+use super::requirements::upgrade_in_background;
 use super::{Node, WeakNode};
 use crate::StateMachine;
 use crate::cluster::status::Status;
@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::driver::memory_budget::MemoryBudget;
 use crate::driver::open::{BootstrapPolicy, DriverHandle, start};
-use crate::driver::{LinkOptions, UnknownDatabase};
+use crate::driver::{DriverOptions, UnknownDatabase};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::{OpenError, system_environment};
@@ -41,7 +41,7 @@ use tokio::sync::watch;
 #[must_use = "the member starts only when `open` is called"]
 pub struct NodeBuilder<S: StateMachine> {
     config: Config,
-    pub(super) link_options: LinkOptions,
+    pub(super) driver_options: DriverOptions,
     form_if_new: bool,
     upgrades_automatically: bool,
     env: Option<Environment>,
@@ -57,7 +57,7 @@ impl<S: StateMachine> Node<S> {
     pub fn builder(config: Config) -> NodeBuilder<S> {
         NodeBuilder {
             config,
-            link_options: LinkOptions::default(),
+            driver_options: DriverOptions::default(),
             form_if_new: false,
             upgrades_automatically: true,
             env: None,
@@ -116,7 +116,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// [`form_if_new`](Self::form_if_new), the same code then also starts a member that has lost
     /// its disk. Default: `false`.
     pub fn join_if_formed(mut self, join_if_formed: bool) -> Self {
-        self.link_options.join_if_formed = join_if_formed;
+        self.driver_options.join_if_formed = join_if_formed;
         self
     }
 
@@ -132,7 +132,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// to, even if it has data that a new database lacks. The member first saves that data to a
     /// file in its storage. Default: `false`, which refuses such a database.
     pub fn replace_unknown_database(mut self, replace: bool) -> Self {
-        self.link_options.unknown_database =
+        self.driver_options.unknown_database =
             if replace { UnknownDatabase::Replace } else { UnknownDatabase::Refuse };
         self
     }
@@ -142,7 +142,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// quorum, at least [`Config::election_ticks`], and otherwise at most 10 s. Leases depend only
     /// on the configured value. [`Node::timeouts`] returns the values in effect. Default: `true`.
     pub fn adaptive_timeouts(mut self, adaptive_timeouts: bool) -> Self {
-        self.link_options.adaptive_timeouts = adaptive_timeouts;
+        self.driver_options.adaptive_timeouts = adaptive_timeouts;
         self
     }
 
@@ -154,7 +154,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// [`transfer`](Node::transfer) overrides priorities for ten minutes. Votes never depend on
     /// priorities, so any voter can be elected.
     pub fn priority(mut self, priority: u8) -> Self {
-        self.link_options.priority = priority;
+        self.driver_options.priority = priority;
         self
     }
 
@@ -203,7 +203,7 @@ impl<S: StateMachine> NodeBuilder<S> {
         let Self { config, form_if_new, env, startup_status, store_bytes_max, .. } = self;
 
         // Validate first, so that an invalid configuration creates no data directory.
-        config.check().and(self.link_options.check()).map_err(OpenError::Config)?;
+        config.check().and(self.driver_options.check()).map_err(OpenError::Config)?;
 
         let mut env = env.map_or_else(|| system_environment(&config.storage), Ok)?;
         if let Some(proxy) = self.proxy {
@@ -212,7 +212,7 @@ impl<S: StateMachine> NodeBuilder<S> {
         }
 
         // A witness runs no state machine, so no version excludes it.
-        let own = &mut self.link_options.capabilities;
+        let own = &mut self.driver_options.capabilities;
         own.version = if config.is_witness() { u32::MAX } else { S::STATE_VERSION };
         own.automatic_version = if self.upgrades_automatically { own.version } else { 0 };
 
@@ -229,7 +229,6 @@ impl<S: StateMachine> NodeBuilder<S> {
             if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
         let make_replica =
             move |system| Box::new(Replica::new(state, system)) as Box<dyn AnyReplica>;
-        let startup = (policy, startup_status, self.link_options);
         let DriverHandle {
             me,
             requests,
@@ -243,7 +242,8 @@ impl<S: StateMachine> NodeBuilder<S> {
             system,
             unknown_peers: non_members,
             metrics,
-        } = start(config, env, startup, Box::new(make_replica)).await?;
+        } = start(config, env, policy, startup_status, self.driver_options, Box::new(make_replica))
+            .await?;
 
         // A budget of 1 allows one backup at a time.
         let backups = Arc::new(BackupState { cluster, member: me, budget: MemoryBudget::new(1) });

@@ -4,7 +4,7 @@
 use crate::StateMachine;
 use crate::cluster::control::{Call, CallError};
 use crate::cluster::error::Error;
-use crate::compat::capabilities::{decode_response, encode_response};
+use crate::compat::releases::{decode_response, encode_response};
 use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::store_limits::Announcement;
 use crate::handle::{Node, RpcError, WeakNode};

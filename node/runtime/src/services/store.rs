@@ -20,8 +20,8 @@ use holm_state::codec;
 use holm_state::digest::digest;
 use holm_state::extension::Extension;
 use holm_state::usage::StoreUsage;
-use holm_store::couriers::error::CourierError;
-use holm_store::couriers::{Step, StepReply};
+use holm_store::courier_state::error::CourierError;
+use holm_store::courier_state::{Step, StepReply};
 use holm_store::store::{Change, Changed, Store, remote, upgrade};
 use serde::de::DeserializeOwned;
 
@@ -227,7 +227,8 @@ mod tests {
     async fn courier_request_retry_gets_first_reply() {
         let node = Cluster::<Store>::start(1).await.take(1);
         let deadline = Deadline::new(Duration::from_secs(60));
-        let terms = holm_store::couriers::policy::Policy::new(holm_transport::PublicKey([1; 32]));
+        let terms =
+            holm_store::courier_state::policy::Policy::new(holm_transport::PublicKey([1; 32]));
         let add = Step::Add { name: "other".into(), terms, drawn: 1, replace: false };
         node.courier(&add, ProposeOptions::default()).await.unwrap();
         let request = remote::Request::Write(remote::Write::default());

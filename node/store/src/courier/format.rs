@@ -14,7 +14,7 @@
 //! digest only distinguishes a corrupt header from a bundle for another recipient.
 
 use super::BundleErrorKind;
-use crate::couriers::limits::CHUNK_BYTES_MAX;
+use crate::courier_state::limits::CHUNK_BYTES_MAX;
 use bytes::{Buf, BufMut};
 use holm_state::compression;
 use holm_state::digest::digest;

@@ -6,13 +6,13 @@
 pub use crate::compat::remote::*;
 
 use super::{Change, Changed, Key, Put, Reply, Store, Versioned};
-use crate::couriers;
-use crate::couriers::error::CourierError;
-use crate::couriers::export::{Contents, Source};
-use crate::couriers::history::Basis;
-use crate::couriers::import::Host;
-use crate::couriers::policy::Policy;
-use crate::couriers::{Couriers, StepReply, chunk};
+use crate::courier_state;
+use crate::courier_state::error::CourierError;
+use crate::courier_state::export::{Contents, Source};
+use crate::courier_state::history::Basis;
+use crate::courier_state::import::Host;
+use crate::courier_state::policy::Policy;
+use crate::courier_state::{Couriers, StepReply, chunk};
 use bytes::Bytes;
 use holm_raft_core::{Index, bug};
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub const TAG: u8 = 4;
 
 /// A command for the couriers of a [`Store`].
-pub type Step = couriers::Step<Versioned, Request, RemoteReply>;
+pub type Step = courier_state::Step<Versioned, Request, RemoteReply>;
 /// A chunk of a [`Store`]'s bundle.
 pub type Chunk = chunk::Chunk<Versioned, Request, RemoteReply>;
 /// A chunk of a [`Store`]'s bundle, with the metadata needed to propose it.

@@ -101,7 +101,7 @@ pub(super) fn total_counter_bytes(counters: &Tree<Key, i64>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::couriers::policy::Policy;
+    use crate::courier_state::policy::Policy;
     use crate::store::{Change, Command, Put, Renewal, Transaction};
     use holm_raft_core::{LogTime, split_mix};
     use holm_state::codec::{decode, encode};

@@ -12,7 +12,7 @@
 use super::keyspace::{Keyspace, Lifetimes, Values};
 use super::remote::{RemoteReply, Request};
 use super::{Key, Store, Versioned, size, upgrade};
-use crate::couriers::Couriers;
+use crate::courier_state::Couriers;
 use holm_state::collections::tree::Tree;
 use holm_state::extension::Extension;
 use serde::de::{Error, SeqAccess, Visitor};

@@ -12,7 +12,6 @@ use crate::commands::client::{NOT_HOLM_ERROR, check_status};
 use crate::commands::{ClientArgs, Failure, print, print_error};
 use crate::compat::errors::is_trailing_bytes_error;
 use crate::progress::Spinner;
-use axum::http::StatusCode;
 use holm_runtime::courier::{
     Bundle, BundleError, Directory, DirectoryTree, History, ImportStatus, Label, Manifest, Medium,
     NewOrigin, Summary, find, printable_name,

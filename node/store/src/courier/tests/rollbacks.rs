@@ -2,7 +2,7 @@
 //! of its disk.
 
 use super::*;
-use crate::couriers::limits::CHECKPOINTS_SENT_MIN;
+use crate::courier_state::limits::CHECKPOINTS_SENT_MIN;
 use crate::store::{Change, Changed};
 use std::cell::Cell;
 use std::time::Duration;

@@ -2,12 +2,12 @@
 //! replaces them, or is rejected.
 
 use super::Verification;
-use crate::couriers::activity::ImportRecord;
-use crate::couriers::chunk::{Manifest, NewOrigin};
-use crate::couriers::error::CourierError;
-use crate::couriers::history::{Ancestry, History, RemoteVersion};
-use crate::couriers::limits::CHECKPOINTS_KEPT;
-use crate::couriers::{Courier, Payload};
+use crate::courier_state::activity::ImportRecord;
+use crate::courier_state::chunk::{Manifest, NewOrigin};
+use crate::courier_state::error::CourierError;
+use crate::courier_state::history::{Ancestry, History, RemoteVersion};
+use crate::courier_state::limits::CHECKPOINTS_KEPT;
+use crate::courier_state::{Courier, Payload};
 use holm_raft_core::bug;
 use std::cmp::Ordering;
 
@@ -15,11 +15,11 @@ use std::cmp::Ordering;
 /// of values below it cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// The fields that [`Step::TakeChecked`](crate::couriers::Step::TakeChecked) adds to a delivery.
-pub(in crate::couriers) struct ImportChecks {
-    pub(in crate::couriers) history: Option<History>,
-    pub(in crate::couriers) force: bool,
-    pub(in crate::couriers) now_ms: u64,
+/// The fields that [`Step::TakeChecked`](crate::courier_state::Step::TakeChecked) adds to a delivery.
+pub(in crate::courier_state) struct ImportChecks {
+    pub(in crate::courier_state) history: Option<History>,
+    pub(in crate::courier_state) force: bool,
+    pub(in crate::courier_state) now_ms: u64,
 }
 
 /// The effect of an admitted bundle on the imported keys.
@@ -34,7 +34,7 @@ pub(super) struct IncomingBundle<'a> {
     pub(super) name: &'a str,
     pub(super) manifest: &'a Manifest,
     pub(super) new_origin: NewOrigin,
-    /// `None` for [`Step::Take`](crate::couriers::Step::Take), which detects no rollbacks.
+    /// `None` for [`Step::Take`](crate::courier_state::Step::Take), which detects no rollbacks.
     pub(super) checks: Option<&'a ImportChecks>,
 }
 

@@ -1,9 +1,9 @@
 //! The keys imported from a remote cluster, and the copy in which a bundle's changes are staged.
 
-use crate::couriers::Payload;
-use crate::couriers::chunk::{KeyChange, Manifest, Origin};
-use crate::couriers::error::CourierError;
-use crate::couriers::limits::{Limit, MEBIBYTE};
+use crate::courier_state::Payload;
+use crate::courier_state::chunk::{KeyChange, Manifest, Origin};
+use crate::courier_state::error::CourierError;
+use crate::courier_state::limits::{Limit, MEBIBYTE};
 use holm_state::collections::table::{Table, encoded_size};
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
@@ -12,21 +12,21 @@ use std::ops::Bound::{self, Excluded, Unbounded};
 /// The local copy of the keys that a remote cluster exports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "V: Payload")]
-pub(in crate::couriers) struct Imported<V> {
+pub(in crate::courier_state) struct Imported<V> {
     /// `None` before the first bundle.
-    pub(in crate::couriers) origin: Option<Origin>,
-    pub(in crate::couriers) generation: u64,
-    pub(in crate::couriers) packed_at_ms: u64,
-    pub(in crate::couriers) keys: Table<SmolStr, V>,
-    pub(in crate::couriers) bytes: u64,
+    pub(in crate::courier_state) origin: Option<Origin>,
+    pub(in crate::courier_state) generation: u64,
+    pub(in crate::courier_state) packed_at_ms: u64,
+    pub(in crate::courier_state) keys: Table<SmolStr, V>,
+    pub(in crate::courier_state) bytes: u64,
 }
 
 /// A copy of the imported keys, with the changes of the current bundle applied so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "V: Payload")]
-pub(in crate::couriers) struct Staged<V> {
+pub(in crate::courier_state) struct Staged<V> {
     #[serde(rename = "held")]
-    pub(in crate::couriers) imported: Imported<V>,
+    pub(in crate::courier_state) imported: Imported<V>,
     /// The last key received from a full bundle.
     last: Option<String>,
     /// The number of keys written or removed.
@@ -35,12 +35,12 @@ pub(in crate::couriers) struct Staged<V> {
 
 /// Returns the bytes that a key and its value count towards [`Limit::GivenMebibytes`]. A removed
 /// key counts as 0.
-pub(in crate::couriers) fn exported_bytes(key: &str, value: Option<&impl Serialize>) -> u64 {
+pub(in crate::courier_state) fn exported_bytes(key: &str, value: Option<&impl Serialize>) -> u64 {
     value.map_or(0, |value| (key.len() + encoded_size(value)) as u64)
 }
 
 impl<V> Imported<V> {
-    pub(in crate::couriers) fn new(generation: u64) -> Self {
+    pub(in crate::courier_state) fn new(generation: u64) -> Self {
         Self { origin: None, generation, packed_at_ms: 0, keys: Table::default(), bytes: 0 }
     }
 }

@@ -7,7 +7,7 @@
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
 use crate::cluster::identity::{Identity, MachineName};
 use crate::cluster::member_info::MemberInfo;
-use crate::compat::capabilities::{AgedConfirmation, encode_capabilities};
+use crate::compat::releases::{AgedConfirmation, encode_capabilities};
 use bytes::Bytes;
 use holm_raft_core::{Configuration, Incarnation, MemberId, MemberRole, NodeId, bug};
 use holm_transport::Neighbours;

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 async fn downgrade(cluster: &Cluster<Store>, id: u64, extension: Extension) -> Node<Store> {
     cluster.stop([id]).await;
     let mut builder = cluster.builder(id);
-    builder.link_options.capabilities = Capability::Extension(extension).into();
+    builder.driver_options.capabilities = Capability::Extension(extension).into();
     builder.open(Store::default()).await.unwrap()
 }
 
