@@ -245,7 +245,7 @@ pub mod status {
 }
 
 #[doc(hidden)]
-pub use holm_runtime::picture;
+pub use holm_picture as picture;
 
 /// Compiles and runs the README's example as a doctest.
 #[cfg(doctest)]

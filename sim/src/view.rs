@@ -6,7 +6,7 @@
 use crate::common::coverage::World;
 use crate::common::schedule::Class;
 use crate::trace::{TraceError, check};
-use holm_runtime::picture;
+use holm_picture as picture;
 use serde_json::{Value, json};
 
 const TEMPLATE: &str = include_str!("view/page.html");

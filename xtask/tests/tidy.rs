@@ -13,19 +13,20 @@ use std::process::Command;
 
 /// The crates of the workspace. Outside tests, each may depend on the listed crates and on what
 /// those may depend on.
-const CRATES: [(&str, &[&str]); 14] = [
+const CRATES: [(&str, &[&str]); 15] = [
     ("raft-core", &[]),
     ("wal", &["raft-core"]),
     ("transport", &["raft-core"]),
     ("node/state", &["wal"]),
     ("node/store", &["node/state", "transport"]),
     ("node/runtime", &["node/store"]),
-    ("node/server", &["node/runtime"]),
+    ("node/picture", &[]),
+    ("node/server", &["node/picture", "node/runtime"]),
     ("node/cli", &["node/server"]),
     ("node/version", &[]),
     ("node", &["node/cli", "node/version"]),
     ("sim/spec", &[]),
-    ("sim", &["node/runtime", "sim/spec"]),
+    ("sim", &["node/picture", "node/runtime", "sim/spec"]),
     ("benches", &["node"]),
     ("xtask", &[]),
 ];
@@ -34,8 +35,7 @@ const CRATES: [(&str, &[&str]); 14] = [
 const LAYERS: [(&str, &str); 3] = [
     (
         "node/runtime/src/",
-        "testing fuzzing services rendezvous session handle driver storage state config cluster \
-         picture",
+        "testing fuzzing services rendezvous session handle driver storage state config cluster",
     ),
     (
         "sim/src/",

@@ -15,7 +15,6 @@ pub mod driver;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod handle;
-pub mod picture;
 pub mod rendezvous;
 mod services;
 pub mod session;

@@ -1,7 +1,7 @@
 // Renders a trace. The DOM holds only the state at the current position. Strings from the trace are
 // inserted as text, never as markup.
 
-import { put, Ring } from "../../../node/runtime/src/picture/picture.js";
+import { put, Ring } from "../../../node/picture/src/picture.js";
 import { describe, describeConfiguration, describeState, membership, TraceIndex } from "./index.js";
 import { Timeline } from "./timeline.js";
 

@@ -1,6 +1,6 @@
 // Runs in the browser: draws many clusters, and checks the geometry of each diagram.
 
-/** @typedef {typeof import("../../../runtime/src/picture/picture.js").drawIslands} Draw */
+/** @typedef {typeof import("../../../picture/src/picture.js").drawIslands} Draw */
 
 const CAPTIONS = ["leader, term 1234", "", "unreachable", "disk stalled", "", "123456 behind"];
 const NAMES = ["north", "W".repeat(64), "plant", "東京都のデータセンター第二棟", "i"];

@@ -4,7 +4,7 @@
 use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
 use base64ct::{Base64, Encoding};
-use holm_runtime::picture;
+use holm_picture as picture;
 use orion::hazardous::hash::sha2::sha256::Sha256;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
