@@ -7,7 +7,7 @@
 //!
 //! `protocol` validates each step of both simulators against the specification. That covers the
 //! public checkers of votes, quorums, configurations, heartbeat rounds and outgoing messages, which
-//! therefore remain only for other programs.
+//! therefore remain only for other programs, in `compat`.
 
 pub mod contact;
 pub mod describe;

@@ -3,6 +3,7 @@
 
 mod encodings;
 mod methods;
+pub(crate) mod superseded;
 
 /// The targets of the node simulator's own log lines, which are part of each seed's trace.
 #[cfg(madsim)]
