@@ -268,8 +268,10 @@ fn cluster(arguments: &[OsString]) -> Result<(), String> {
     let package = "holm-cluster-bench";
     let mut command =
         cargo(&["run", "--release", "--manifest-path", PEERS, "-p", package, "--", "run"]);
+
     // The benchmark reports the subject as missing if Go or Debian's packages are not installed.
-    let (member, mut go) = (target.join("hashicorp-member"), Command::new("go"));
+    let member = target.join("hashicorp-member");
+    let mut go = Command::new("go");
     go.args(["build", "-o"])
         .arg(&member)
         .current_dir(root().join("benches/peers/cluster/hashicorp"));

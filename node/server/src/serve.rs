@@ -79,12 +79,12 @@ impl Bootstrap {
 #[inline(never)]
 pub fn serve(
     runtime: &tokio::runtime::Runtime,
-    config: (ServeConfig, HttpOptions),
+    config: ServeConfig,
+    http_options: HttpOptions,
     load_config: &dyn Fn() -> Result<ServeConfig, FileError>,
     bootstrap: Bootstrap,
     control: Control,
 ) -> Result<(), ServeError> {
-    let (config, http_options) = config;
     let member: std::pin::Pin<Box<dyn Future<Output = _>>> =
         Box::pin(run_member(config, http_options, load_config, bootstrap, control));
     runtime.block_on(member)

@@ -96,7 +96,9 @@ pub(crate) fn older_files(disk: &dyn Disk) -> Vec<String> {
 /// simulator's actions from a member and a duration. Returns the actions with their times. Times
 /// and durations are in microseconds.
 pub(crate) fn scenarios<H>(
-    (seed, voters, faults_end): (u64, u64, u64),
+    seed: u64,
+    voters: u64,
+    faults_end: u64,
     isolate: fn(u64, u64) -> H,
     corrupt: fn(u64) -> H,
     kill: fn(u64, u64) -> H,

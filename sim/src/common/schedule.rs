@@ -296,7 +296,8 @@ pub(crate) use settings;
 /// and blank lines. Returns the schedule's version.
 pub(crate) fn parse_lines(
     text: &str,
-    (name, versions): (&str, &[u64]),
+    name: &str,
+    versions: &[u64],
     mut parse_line: impl FnMut(&[&str]) -> Result<(), String>,
 ) -> Result<u64, TextError> {
     // Accept a byte order mark, and the line endings of all systems.
@@ -395,7 +396,8 @@ pub(crate) fn parse_values<const N: usize>(
 /// Checks that every member that an action refers to exists.
 pub(crate) fn check_members(
     time: u64,
-    (word, fields): (&str, &[(&'static str, u64)]),
+    word: &str,
+    fields: &[(&'static str, u64)],
     members: u64,
 ) -> Result<(), String> {
     let exists = |member: &u64| (1..=members).contains(member);

@@ -136,11 +136,12 @@ impl Plan {
         actions.extend(clients::sample_requests(&settings, focus, random));
 
         if mode == Mode::Within && !focus.is_undisturbed(&settings) {
-            let run = (seed, settings.voters, settings.faults_end);
             let isolate = |member, lasting| Action::Isolate { member, lasting };
             let kill = |member, lasting| Action::Kill { member, lasting };
             actions.extend(corruption::scenarios(
-                run,
+                seed,
+                settings.voters,
+                settings.faults_end,
                 isolate,
                 Action::corrupt_newest_segment,
                 kill,

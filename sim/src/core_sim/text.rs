@@ -66,9 +66,8 @@ impl Plan {
             happenings: Vec::new(),
         };
 
-        let version = parse_lines(text, ("holm-schedule", Settings::VERSIONS), |words| {
-            plan.parse_line(words)
-        })?;
+        let version =
+            parse_lines(text, "holm-schedule", Settings::VERSIONS, |words| plan.parse_line(words))?;
         plan.settings.record_version(version);
 
         // An error that spans several lines is reported at the last line.
@@ -151,7 +150,7 @@ impl Plan {
 
         for (time, action) in &self.happenings {
             let fields = action.fields();
-            check_members(*time, (action.keyword(), &fields), members)?;
+            check_members(*time, action.keyword(), &fields, members)?;
 
             let key = fields.iter().find(|(key, _)| *key == "key").map_or(0, |(_, key)| *key);
             if key >= self.settings.keys {

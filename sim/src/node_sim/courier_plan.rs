@@ -157,7 +157,7 @@ impl Plan {
         let mut bundles = BTreeSet::new();
         let mut disasters = 0;
 
-        parse_lines(text, (NAME, &[VERSION]), |words| match *words {
+        parse_lines(text, NAME, &[VERSION], |words| match *words {
             ["set", ref rest @ ..] if plan.actions.is_empty() => plan.settings.set(rest),
             ["set", ..] => Err("`set` follows an action; write the settings first".to_owned()),
             ["at", time, keyword, ref rest @ ..] => {
@@ -217,7 +217,7 @@ fn check_action(time: u64, action: &Action, settings: &Settings) -> Result<(), S
     }
 
     let members = settings.members(action.field("cluster").unwrap_or(1));
-    check_members(time, (action.keyword(), &fields), members)
+    check_members(time, action.keyword(), &fields, members)
 }
 
 impl Schedule for Plan {

@@ -75,7 +75,7 @@ impl Plan {
             qualities: Vec::new(),
             happenings: Vec::new(),
         };
-        parse_lines(text, (NAME, &[VERSION]), |words| plan.parse_line(words))?;
+        parse_lines(text, NAME, &[VERSION], |words| plan.parse_line(words))?;
 
         // Errors that span several lines are reported at the last line.
         let line = text.lines().count();
@@ -234,7 +234,7 @@ impl Plan {
         for (time, step) in self.steps() {
             let action = step.encode();
             let keyword = step.keyword();
-            check_members(time, (keyword, &action.fields()), members)?;
+            check_members(time, keyword, &action.fields(), members)?;
             if let Some(key) = step.register().filter(|key| *key >= keys) {
                 let last = keys - 1;
                 return Err(format!("at {time}, key={key}; write a key from 0 to {last}"));

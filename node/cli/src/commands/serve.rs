@@ -121,7 +121,7 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
         None => prepare_dev_cluster(&mut overrides, log)?,
     };
     let load = || file::load(&path, &overrides, &args.http);
-    let config = load().map_err(Failure::usage)?;
+    let (config, http_options) = load().map_err(Failure::usage)?;
     let reload = || load().map(|(config, _)| config);
 
     // With `--stop-with-stdin`, the end of standard input stops the member like a signal.
@@ -139,9 +139,8 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
         |error| format!("can't install the signal handlers: {error}; please report this as a bug");
     let control = control.map_err(signal_error)?;
 
-    let (_, http_options) = &config;
     let runtime = build_runtime(http_options.thread_layout)?;
-    serve(&runtime, config, &reload, start_mode(args), control).map_err(to_failure)
+    serve(&runtime, config, http_options, &reload, start_mode(args), control).map_err(to_failure)
 }
 
 /// Generates the files of `--dev` unless they exist. Returns the configuration file, and any

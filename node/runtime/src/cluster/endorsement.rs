@@ -87,7 +87,8 @@ impl Introduction {
     /// Authenticates the `credential` of the member `me` for `recipient`. Returns `None` if the
     /// recipient's key is a low-order point.
     pub(crate) fn new(
-        (me, key_pair): (MemberId, &KeyPair),
+        me: MemberId,
+        key_pair: &KeyPair,
         recipient: Party,
         credential: Credential,
     ) -> Option<Self> {
@@ -182,7 +183,8 @@ impl Chain {
         mut self,
         key_pair: &KeyPair,
         subject: Party,
-        (epoch, index): (Epoch, Index),
+        epoch: Epoch,
+        index: Index,
     ) -> Option<Self> {
         // The MAC covers the other fields, so it starts as a placeholder.
         let mut endorsement =
@@ -204,9 +206,11 @@ impl Chain {
     /// removed since.
     pub(crate) fn proves(
         &self,
-        (me, key_pair): (MemberId, &KeyPair),
+        me: MemberId,
+        key_pair: &KeyPair,
         subject: Party,
-        (epoch, index): (Epoch, Index),
+        epoch: Epoch,
+        index: Index,
         is_known: impl Fn(PublicKey) -> bool,
     ) -> bool {
         let has_known_endorser =
@@ -253,8 +257,9 @@ mod tests {
     /// Builds a chain for member 3 from `(endorser, subject, index)` triples.
     fn chain(steps: &[(u8, u8, u64)]) -> Chain {
         steps.iter().fold(Chain::direct(party(3)), |chain, (endorser, subject, index)| {
-            let position = (Epoch::FIRST, Index(*index));
-            chain.extended(&pair(*endorser), party(*subject), position).expect("a valid key")
+            chain
+                .extended(&pair(*endorser), party(*subject), Epoch::FIRST, Index(*index))
+                .expect("a valid key")
         })
     }
 
@@ -262,7 +267,7 @@ mod tests {
     /// `index`.
     fn accepts(chain: &Chain, subject: u8, known: &[u8], index: u64) -> bool {
         let is_known = |key| known.iter().any(|node| pair(*node).public() == key);
-        chain.proves((id(3), &pair(3)), party(subject), (Epoch::FIRST, Index(index)), is_known)
+        chain.proves(id(3), &pair(3), party(subject), Epoch::FIRST, Index(index), is_known)
     }
 
     #[test]
@@ -305,8 +310,7 @@ mod tests {
     #[test]
     fn chain_for_other_recipient_is_rejected() {
         let chain = chain(&[(1, 4, 10)]);
-        let proves =
-            |me, own, epoch| chain.proves((me, &own), party(4), (epoch, Index(9)), |_| true);
+        let proves = |me, own, epoch| chain.proves(me, &own, party(4), epoch, Index(9), |_| true);
         assert!(proves(id(3), pair(3), Epoch::FIRST));
         assert!(!proves(id(2), pair(2), Epoch::FIRST));
         assert!(!proves(MemberId::new(NodeId(3), Incarnation(8)), pair(3), Epoch::FIRST));
@@ -317,7 +321,7 @@ mod tests {
     fn altered_introduction_is_rejected() {
         let (info, recipient, chain) = (Vec::new(), None, None);
         let credential = Credential { incarnation: 7, info, epoch: 0, index: 9, recipient, chain };
-        let mut introduction = Introduction::new((id(4), &pair(4)), party(3), credential).unwrap();
+        let mut introduction = Introduction::new(id(4), &pair(4), party(3), credential).unwrap();
         assert!(introduction.is_authentic(&pair(3)) && !introduction.is_authentic(&pair(2)));
         introduction.credential.index += 1;
         assert!(!introduction.is_authentic(&pair(3)));

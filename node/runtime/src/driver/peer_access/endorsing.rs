@@ -252,12 +252,13 @@ impl Endorsements {
         let Some(&subject) = self.recipients.iter().find(is_sender) else { return };
 
         // The statement names the cluster's epoch and the configuration's index.
-        let position = (epoch_of(&confirmed.configuration), confirmed.index);
         for &recipient in self.recipients.iter().filter(|party| requested.contains(&party.node)) {
             // Without a chain of its own, this member starts one that the recipient may not accept.
             let mut chain = self.chain(recipient).cloned().unwrap_or(Chain::unanchored(recipient));
             bug!(EndorsementsNotChained => chain = Chain::direct(recipient));
-            if let Some(chain) = chain.extended(pair, subject, position) {
+            if let Some(chain) =
+                chain.extended(pair, subject, epoch_of(&confirmed.configuration), confirmed.index)
+            {
                 cx.send_control(from.node, &ControlMessage::Chain(chain));
             }
         }

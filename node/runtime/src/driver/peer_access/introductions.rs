@@ -136,7 +136,7 @@ impl PeerAccess {
                 && let Some(member) = self.configurations().find_map(|known| known.member(node))
                 && let Some(recipient) = Party::from_member(member)
                 && let Some(introduction) =
-                    Introduction::new((cx.me, pair), recipient, self.credential_for(cx, node))
+                    Introduction::new(cx.me, pair, recipient, self.credential_for(cx, node))
             {
                 cx.send_control(witness, &ControlMessage::Introduction(introduction.into()));
             }
@@ -361,9 +361,15 @@ impl PeerAccess {
                 let id = MemberId::new(node, Incarnation(credential.incarnation));
                 let endorsers = || peers.iter().filter(|peer| !self.is_witness(cx, peer.node));
                 let is_known = |key| endorsers().any(|peer| peer.key == Some(key));
-                let after = (Epoch(credential.epoch), committed_index);
                 let chain = credential.chain.as_ref()?;
-                chain.proves((cx.me, pair), Party::new(id, key?), after, is_known)
+                chain.proves(
+                    cx.me,
+                    pair,
+                    Party::new(id, key?),
+                    Epoch(credential.epoch),
+                    committed_index,
+                    is_known,
+                )
             }
             // Insecure links have no keys, so the credential cannot be verified. Trust it if it
             // names a newer configuration and is addressed to this incarnation of this member.

@@ -222,8 +222,9 @@ fn voters(cluster: &Cluster<Counter>, nodes: &[u64]) -> Configuration {
 
 /// A chain for member 1 with a single endorsement.
 fn chain(endorser: u64, subject: u64, index: u64) -> Chain {
-    let position = (Epoch::FIRST, Index(index));
-    Chain::direct(party(1)).extended(&key_pair(endorser), party(subject), position).unwrap()
+    Chain::direct(party(1))
+        .extended(&key_pair(endorser), party(subject), Epoch::FIRST, Index(index))
+        .unwrap()
 }
 
 /// Whether member 1 admits a caller that knows the cluster secret, claims to be `node`, and uses

@@ -83,11 +83,12 @@ impl Plan {
     pub(super) fn add_corruptions_and_crashes(&mut self, random: &mut Random) {
         const EARLIEST_MICROS: u64 = 1_000_000;
 
-        let run = (self.settings.seed, self.founders(), self.settings.faults_end);
         let isolate = |member, lasting| Action::Isolate { member, lasting };
         let kill = |member, lasting| Action::Kill { member, lasting };
         self.happenings.extend(corruption::scenarios(
-            run,
+            self.settings.seed,
+            self.founders(),
+            self.settings.faults_end,
             isolate,
             Action::corrupt_newest_segment,
             kill,

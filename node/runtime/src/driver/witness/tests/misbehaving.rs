@@ -360,7 +360,7 @@ async fn endorsement_by_witness_is_ignored() {
             epoch: epoch.0,
             index: 1_000,
             recipient: Some(recipient.incarnation.0),
-            chain: chain.extended(&key_pair(endorser), subject, (epoch, Index(1_000))),
+            chain: chain.extended(&key_pair(endorser), subject, epoch, Index(1_000)),
         }));
         let caller = non_member_identity(&config, &env, accomplice);
         let timing = Timing::default().after_failures(4);
