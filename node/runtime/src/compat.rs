@@ -190,8 +190,9 @@ mod cluster_and_storage_methods {
     }
 }
 
-/// Returns the name of a state machine. Programs from before names may wrap the built-in store, and
-/// share a cluster with the server.
+/// Returns the name of a state machine. An unnamed one with the built-in store's commands gets the
+/// store's name: a program that predates `STATE_NAME` may wrap the store, and share a cluster with
+/// `holm serve`.
 pub(crate) fn state_name<S: holm_state::StateMachine>() -> &'static str {
     use std::any::TypeId;
     let is_store = TypeId::of::<S::Command>() == TypeId::of::<holm_store::store::Command>();

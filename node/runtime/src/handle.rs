@@ -258,6 +258,7 @@ impl<S: StateMachine> Node<S> {
         let result = self.attempt_proposal(command, dedup, deadline, &mut effect).await;
         let output = result.map_err(|error| deadline.final_error(effect, error))?;
 
+        // The store's size now includes the command, so its growth must not count twice.
         charge.settle();
         Ok(pending.succeed(output))
     }
@@ -271,6 +272,7 @@ impl<S: StateMachine> Node<S> {
         deadline: &Deadline,
         effect: &mut Effect,
     ) -> Result<ProposalOutput<S::Reply>, Error> {
+        // A large command gets more time, for as long as the links are transmitting.
         let (body, _) = &*command;
         let extended_until = deadline.extended_for(body.bytes().len());
         let mut may_evict = true;
@@ -302,6 +304,7 @@ impl<S: StateMachine> Node<S> {
                 // This attempt had no effect, for example because there was no leader.
                 RequestError::Refused => {}
                 RequestError::Unknown if can_retry(&dedup) => *effect = Effect::Possible,
+                // The cache of replies is full. Try once to make room by evicting large replies.
                 RequestError::KeysFull { limit: Limit::IdempotencyBytes }
                 | RequestError::SessionsFull { limit: Limit::SessionBytes } => {
                     if !std::mem::take(&mut may_evict) || !self.evict_replies(deadline).await {
@@ -359,7 +362,7 @@ impl<S: StateMachine> Node<S> {
         Some(situation.with_links(&links).fault_tolerance())
     }
 
-    /// Fails on a witness.
+    /// Fails on a witness, which stores no data.
     pub(crate) fn require_data(&self) -> Result<(), Error> {
         bug!(WitnessBlamesItsDisk => if self.is_witness() { return Err(Error::DiskFull) });
         if self.is_witness() { Err(Error::Witness) } else { Ok(()) }

@@ -268,9 +268,8 @@ impl<T: SessionData> Session<T> {
             CookieChange::Unchanged => return None,
             CookieChange::Set(token) => shared.cookie.set(token, shared.lifetime_s()),
             CookieChange::Clear => shared.cookie.clear(),
-            // If resealing fails, the client's old cookie is still valid.
-            // `Reseal`: encrypt the unchanged session with the active key. Reusing the token's
-            // metadata keeps its original expiry.
+            // Encrypt the unchanged session with the active key. Reusing the token's metadata keeps
+            // its original expiry. If this fails, the client's old cookie is still valid.
             CookieChange::Reseal => {
                 let metadata = inner.origin?.metadata;
                 let token = self.sealer.seal_with(metadata, inner.state.as_ref()?).ok()?;

@@ -133,7 +133,9 @@ impl Survey {
 
         match (member.presence, needed) {
             (Presence::Confirmed, _) => member.capabilities,
+            // Without a quorum, the others can't continue without the absent member.
             _ if !self.has_quorum => Capabilities::default(),
+            // A voter's last confirmation counts if any leader would refuse it after a downgrade.
             _ if !member.is_learner && all_voters_have(Capability::RefusesVoters) => {
                 member.capabilities
             }

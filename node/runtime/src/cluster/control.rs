@@ -406,6 +406,7 @@ impl ControlMessage {
             kind::SERVICE_CALL => {
                 CallNumber::decode(&mut buffer).map(|id| Self::Call(id, Call::Service(buffer)))
             }
+            // Three calls share this kind, and differ in the bytes after the call number.
             kind::STATUS_CALL => CallNumber::decode(&mut buffer).map(|id| match &buffer[..] {
                 [] => Self::Call(id, Call::Status),
                 QUERY => Self::Call(id, Call::Capabilities),
@@ -467,6 +468,7 @@ impl Call {
             Self::Leader(request) => encode_call(kind::LEADER_CALL, number, request),
             Self::Service(request) => number.encode_with(kind::SERVICE_CALL, request),
             Self::Status => without_request(kind::STATUS_CALL),
+            // These two reuse the kind of a status call, to which every release responds.
             Self::Capabilities => number.encode_with(kind::STATUS_CALL, QUERY),
             Self::Maintenance(request) => number.encode_with(kind::STATUS_CALL, request),
             Self::LastEntry => without_request(kind::LAST_ENTRY_CALL),
@@ -477,7 +479,7 @@ impl Call {
 }
 
 impl Overview {
-    /// Appends the encoded overview to `buffer`.
+    /// Appends the leader's overview of each member's replication progress to `buffer`.
     fn encode_into(&self, buffer: &mut BytesMut) {
         buffer.put_u64_le(self.term);
         buffer.put_u64_le(self.last);
@@ -571,6 +573,8 @@ impl CallNumber {
     }
 }
 
+/// Encodes a member's timeouts, priority and health. The message poses as the response to a call
+/// that no member makes, so that older versions ignore it.
 fn encode_announcement(announcement: &Announcement, buffer: &mut BytesMut) {
     buffer.put_u8(kind::RESPONSE);
     buffer.put_slice(&ANNOUNCEMENT_PREFIX);
@@ -597,6 +601,7 @@ fn decode_announcement(mut buffer: Bytes) -> Option<Announcement> {
     announcement.effective_timeout_millis = buffer.try_get_u64_le().ok()?;
     announcement.heartbeat_millis = buffer.try_get_u64_le().ok()?;
 
+    // Member ids start at 1, so 0 stands for no member.
     let chosen = buffer.try_get_u64_le().ok()?;
     announcement.chosen_leader = (chosen != 0).then_some(NodeId(chosen));
     announcement.priority = buffer.try_get_u8().ok()?;
@@ -607,6 +612,8 @@ fn decode_announcement(mut buffer: Bytes) -> Option<Announcement> {
     Some(announcement)
 }
 
+/// Encodes the Raft core's report as the response to a call that no member makes, so that older
+/// versions ignore it.
 fn encode_report(epoch: Epoch, report: &Report) -> Bytes {
     [&[kind::RESPONSE][..], &REPORT_PREFIX, &epoch.0.to_le_bytes(), &report.encode()]
         .concat()

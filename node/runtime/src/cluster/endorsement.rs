@@ -102,6 +102,8 @@ impl Introduction {
         self.mac(key_pair, self.sender.key).is_some_and(|mac| secure_cmp(&mac, &self.mac).is_ok())
     }
 
+    /// Computes the MAC of all other fields. The sender and the recipient each pass their own
+    /// `key_pair` and the other's public key, and get the same result.
     fn mac(&self, key_pair: &KeyPair, peer_key: Key) -> Option<[u8; 32]> {
         let secret = shared_secret(key_pair, peer_key)?;
         Some(mac("holm introduction", &secret, &(self.sender, self.recipient, &self.credential)))
@@ -155,12 +157,12 @@ impl Endorsement {
 }
 
 impl Chain {
-    /// The empty chain of a member that is known to be in the recipient's log.
+    /// The empty chain of endorsements of a member that is known to be in the recipient's log.
     pub(crate) const fn direct(recipient: Party) -> Self {
         Self { recipient, is_anchored: true, endorsements: Vec::new() }
     }
 
-    /// The empty chain of a member that may or may not be in the recipient's log.
+    /// The empty chain of endorsements of a member that may or may not be in the recipient's log.
     pub(crate) const fn unanchored(recipient: Party) -> Self {
         Self { recipient, is_anchored: false, endorsements: Vec::new() }
     }

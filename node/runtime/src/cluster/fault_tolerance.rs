@@ -135,7 +135,8 @@ impl Layout {
             sites.entry(member.island.clone()).or_default().push(position);
         }
 
-        // The file still names a site whose members were removed.
+        // A cluster with its data at one site is not meant to survive the loss of a site. With a
+        // witness, the topology file counts too: it still names a site whose members were removed.
         let named = members.iter().chain(file.members.iter().filter(|_| witness.is_some()));
         let data_sites: BTreeSet<_> =
             named.filter(|member| !member.is_witness()).map(|member| &member.island).collect();
@@ -174,6 +175,7 @@ impl Layout {
         self.is_quorum(|member| !self.has_disk(member))
     }
 
+    /// Whether the member at this position stores writes on a disk. The witness receives no writes.
     fn has_disk(&self, member: usize) -> bool {
         self.storage[member] == StorageKind::Disk && self.witness != Some(member)
     }
@@ -200,6 +202,7 @@ impl Layout {
 
     /// Returns the losses that the cluster is meant to survive: that of each site with a data
     /// voter. Beside a witness, data voters that name no different sites count as one site each.
+    /// Each loss is the site's name, if any, and the positions of its members.
     fn expected_losses(&self) -> Vec<(Option<&String>, Vec<usize>)> {
         let has_data_voter = |site: &[usize]| self.data_voters().any(|voter| site.contains(&voter));
         let sites = self.sites.iter().filter(|(_, site)| has_data_voter(site));
@@ -207,6 +210,7 @@ impl Layout {
 
         match (self.witness, sites.len()) {
             (Some(_), 0) => self.data_voters().map(|member| (None, vec![member])).collect(),
+            // With all voters at one site, the cluster is not meant to survive its loss.
             (None, 1) => Vec::new(),
             _ => sites,
         }
@@ -249,24 +253,25 @@ impl Situation {
         }
     }
 
-    /// Checks that the remaining voters include a quorum whose members all reach each other. The
-    /// error has the ids of the voters outside the largest such group.
+    /// Checks that the voters, without those at the positions `lost`, include a quorum whose
+    /// members all reach each other. The error has the ids of the voters outside the largest such
+    /// group.
     pub(crate) fn check_quorum(&self, lost: &[usize]) -> Result<(), Vec<u64>> {
         let layout = &self.layout;
         let relays = |member: usize| {
             bug!(LostWitnessStillRelays => return true);
             layout.topology.members[member].relay && !lost.contains(&member)
         };
-        let voters =
+        let survivors =
             layout.voters().filter(|voter| self.health[*voter].is_up && !lost.contains(voter));
-        let voters: Vec<_> =
-            voters.map(|voter| (voter, reachable(&self.neighbors, voter, relays))).collect();
+        let reach_by_voter: Vec<_> =
+            survivors.map(|voter| (voter, reachable(&self.neighbors, voter, relays))).collect();
 
         let mut largest = BTreeSet::new();
-        for (first, _) in &voters {
+        for (first, _) in &reach_by_voter {
             // Grow a group greedily, with each voter that reaches the whole group so far.
             let mut group = BTreeSet::from([*first]);
-            for (voter, reached) in &voters {
+            for (voter, reached) in &reach_by_voter {
                 if group.is_subset(reached) {
                     group.insert(*voter);
                 }
@@ -332,20 +337,23 @@ impl Situation {
         warnings
     }
 
-    /// Explains why a loss would leave no quorum.
+    /// Explains why the loss of the members at the positions `lost` would leave no quorum. `site`
+    /// names those members, if it is set.
     fn explain(&self, site: Option<&String>, lost: &[usize]) -> String {
         let loss = self.after(site, lost);
 
         // A comparison with the healthy cluster tells a current fault from a flaw of the layout.
-        let plan = Layout::clone(&self.layout).settled().planned();
-        let layout = &plan.layout;
-        let is_too_large = !layout.is_quorum(|member| !lost.contains(&member));
+        let healthy = Layout::clone(&self.layout).settled().planned();
+        let layout = &healthy.layout;
+        let too_few_remain = !layout.is_quorum(|member| !lost.contains(&member));
 
         let hint = match layout.witness {
-            _ if plan.check_quorum(lost).is_ok() => {
+            _ if healthy.check_quorum(lost).is_ok() => {
                 "start the voters that are down, check their links, and let them catch up"
             }
-            _ if !is_too_large => "let the other sites dial each other, or give them another relay",
+            _ if !too_few_remain => {
+                "let the other sites dial each other, or give them another relay"
+            }
             Some(witness) if !layout.is_voter(witness) => {
                 "the witness does not vote: promote it once two sites have voters, or remove it"
             }
@@ -354,7 +362,7 @@ impl Situation {
         };
 
         let count = layout.voters().filter(|member| lost.contains(member)).count();
-        match site.filter(|_| is_too_large) {
+        match site.filter(|_| too_few_remain) {
             Some(name) => format!(
                 "`{name}` has {count} of the {} voters, so the cluster does not survive the loss \
                  of that site; {hint}",

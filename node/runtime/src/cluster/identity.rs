@@ -23,7 +23,7 @@ pub(crate) struct MachineName {
 
 impl MachineName {
     /// Whether the two state machines may share a log. An empty name matches any name except that
-    /// of the built-in store.
+    /// of the built-in store, because naming a state machine is optional.
     pub(crate) fn matches(&self, other: &Self) -> bool {
         bug!(OtherProgramAccepted => return true);
         let names = [&*self.name, &*other.name];
@@ -75,9 +75,11 @@ impl Contents {
         bug!(ExistingDataAccepted => if initial.is_some() { return Comparison::Same });
         match initial {
             Some(initial) if initial.hash == self.hash => Comparison::Same,
+            // The schema and the hash may depend on the version, so a difference proves nothing.
             Some(initial) if initial.version != self.version => Comparison::Unknown,
             Some(initial) if self.size < initial.size => Comparison::Smaller,
-            // A schema may record the time of its creation. A single value could hide any data.
+            // Equal sizes may differ harmlessly, as a schema may record the time of its creation.
+            // But if the database was hashed as a single value, its size says nothing.
             Some(initial) if self.size == initial.size && self.size > Self::VALUE_SIZE_MAX => {
                 Comparison::Unknown
             }

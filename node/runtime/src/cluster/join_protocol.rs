@@ -129,12 +129,14 @@ impl Occupant {
     }
 }
 
-/// Returns the encoded `JoinRequest::Occupant` request.
+/// Returns the encoded query for the incarnation that holds the sender's id, by which a member
+/// learns of its removal.
 pub(crate) fn occupant_request() -> Vec<u8> {
     encode(&JoinRequest::Occupant)
 }
 
-/// Decodes the response to an occupant request. Returns `None` for any other response.
+/// Decodes the response that names the incarnation, if any, that holds the sender's id. Returns
+/// `None` for any other response.
 pub(crate) fn decode_occupant(response: &[u8]) -> Option<Occupant> {
     match decode(response)? {
         JoinResponse::Occupant(occupant) => Some(occupant),

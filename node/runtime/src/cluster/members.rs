@@ -76,6 +76,8 @@ struct ReadableMember {
 }
 
 impl Serialize for Member {
+    /// In a readable format, replaces the weight that marks a witness with the field `witness`.
+    /// `Self::serialize` is the function that `#[serde(remote = "Self")]` derives, not a recursion.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if !(self.is_witness() && serializer.is_human_readable()) {
             return Self::serialize(self, serializer);
@@ -87,6 +89,8 @@ impl Serialize for Member {
 }
 
 impl<'de> Deserialize<'de> for Member {
+    /// In a readable format, converts the field `witness` to the weight that marks a witness.
+    /// `Self::deserialize` is the function that `#[serde(remote = "Self")]` derives.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if !deserializer.is_human_readable() {
             return Self::deserialize(deserializer);

@@ -241,10 +241,13 @@ impl Score {
 /// Computes `-log2(hash / 2^64)` as a fixed-point number with 32 fractional bits, one bit at a time
 /// by repeated squaring. The result ranges from 1 to 2^38, and decreases as the hash increases.
 fn cost(hash: u64) -> u64 {
+    /// The position of the bit that represents 1 in the mantissa.
+    const ONE_BIT: u32 = u64::BITS - 1;
+
     // The logarithm of 0 is undefined.
     let hash = hash.max(1);
     let shift = hash.leading_zeros();
-    let integer_part = u64::from(63 - shift);
+    let integer_part = u64::from(ONE_BIT - shift);
 
     // The mantissa is in [2^63, 2^64), which represents [1, 2).
     let mut mantissa = hash << shift;
@@ -253,9 +256,9 @@ fn cost(hash: u64) -> u64 {
         // Squaring doubles the logarithm. If the square is at least 2, the next bit of the
         // logarithm is 1, and the square is halved to bring it back into [1, 2).
         let square = u128::from(mantissa) * u128::from(mantissa);
-        let bit = square >> 127;
-        log = log << 1 | u64::from(bit == 1);
-        let scaled = square >> (63 + bit);
+        let is_at_least_two = square >> (u128::BITS - 1) == 1;
+        log = log << 1 | u64::from(is_at_least_two);
+        let scaled = square >> (ONE_BIT + u32::from(is_at_least_two));
         mantissa = u64::try_from(scaled).expect("the shift keeps the mantissa below 2^64");
     }
 

@@ -235,8 +235,8 @@ impl Topology {
         Ok(())
     }
 
-    /// Checks that there is at most one witness, beside two other members. A joining witness lists
-    /// only itself.
+    /// Checks that there is at most one witness, beside at least two other members. A witness on
+    /// its own is accepted too, because a joining witness lists only itself.
     fn check_witness(&self) -> Result<(), FileError> {
         let mut witnesses = self.members.iter().filter(|member| member.is_witness());
         let key = |member: &Member| format!("members {}: witness", member.id);
@@ -322,7 +322,7 @@ pub fn with_port(text: &str, port: u16) -> Result<String, String> {
     };
 
     let is_invalid = |c: char| c.is_whitespace() || c.is_control() || ['/', '?', '#'].contains(&c);
-    let is_bracketed = host.starts_with('[') && host.ends_with(']') && host.len() > 2;
+    let is_bracketed = host.starts_with('[') && host.ends_with(']') && host != "[]";
     if host.contains([':', '[', ']']) && !is_bracketed {
         return Err(format!("`{text}` is ambiguous; write an IPv6 address as [::1]:{port}"));
     }

@@ -8,7 +8,9 @@ use crate::cluster::capabilities::{Capabilities, Capability};
 use holm_raft_core::bug;
 use holm_state::extension::Extension;
 
-/// Returns the epoch for the fingerprint, and the one to try if that fingerprint is rejected.
+/// Returns the cluster epoch to hash into the fingerprint by which a retried request is recognized,
+/// and the one to try if that fingerprint is rejected. With 0, a retry still matches after a
+/// restore. Version 0.1.1 uses the actual `epoch`, so that comes first while a member may run it.
 pub(crate) fn fingerprint_epochs(epoch: u64, supported: Capabilities) -> [u64; 2] {
     bug!(CourierFingerprintsEpoch => return [epoch, epoch]);
     let is_upgraded = supported.includes(Capability::Extension(Extension::Checkpoints));

@@ -14,6 +14,8 @@ impl MemberCause {
     }
 }
 
+/// Recognizes the cause of a member's last error by the texts of version 0.1.3 and older, which
+/// send no cause.
 fn infer(member: &MemberStatus) -> Option<MemberCause> {
     let error = member.last_error.as_ref()?;
     let cause = if error.ends_with("run the same program on all data members") {

@@ -34,6 +34,7 @@ pub(crate) enum RefusalCause {
 }
 
 impl JoinResponse {
+    /// Recognizes the cause of a refusal by its text, because the response has no other field.
     pub(crate) fn refusal_cause(&self) -> Option<RefusalCause> {
         match self {
             Self::Refused(why) if why == OTHER_VERSION => Some(RefusalCause::OtherVersion),
@@ -47,9 +48,11 @@ impl JoinResponse {
     }
 }
 
-/// Returns the requests to send in turn if a member does not know `JoinEncrypted`.
+/// Returns the requests to send in turn if a member does not know `JoinEncrypted`. `info` describes
+/// the joining node, and `version` is the newest version of the state that the node supports.
 pub(crate) fn fallbacks(ticket: &Ticket, info: &[u8], version: Option<u32>) -> Vec<JoinRequest> {
-    // A probe: a witness of 0.1.2 identifies itself, and a data member can't decode `info`.
+    // An empty request goes first, so that no witness sees a plaintext ticket. A witness of 0.1.2
+    // identifies itself, whereas a data member can't decode the request, and gets the next one.
     let mut requests = vec![JoinRequest::Join { ticket: String::new(), info: Vec::new() }];
 
     if !ticket.requires_encryption() {

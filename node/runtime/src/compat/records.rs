@@ -30,6 +30,7 @@ impl RecordKey {
 
     /// Returns the command that stores `value` for `ttl` ms. `now` estimates the log time.
     pub(crate) fn put_if_absent(self, value: &[u8], now: u64, ttl: u64) -> Command {
+        // A new kind of command would stop old members, so store a ticket that nobody can consume.
         Command::Ticket(tickets::Command::Issue {
             name: self.0,
             purpose: PURPOSE.to_vec(),

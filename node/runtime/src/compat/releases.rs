@@ -46,7 +46,7 @@ impl Capabilities {
     /// The capabilities of this build, apart from the application's versions.
     pub(crate) const CURRENT: Self = Self { extension: Extension::NEWEST as u8, ..RELEASE_0_1_4 };
 
-    /// Returns the capabilities of every build that has this extension.
+    /// Returns the capabilities of every build that has this extension (level of store commands).
     pub(crate) fn from_extension(extension: u8) -> Self {
         let is_recent = extension >= RELEASE_0_1_2.extension;
         let release = if is_recent { RELEASE_0_1_2 } else { Self::default() };
@@ -81,7 +81,8 @@ impl From<Capability> for Capabilities {
 /// A voter's id and incarnation, its capabilities, and their age in milliseconds, if known.
 pub(crate) type AgedConfirmation = ((u64, u64), Capabilities, Option<u64>);
 
-/// Encodes the response to [`QUERY`].
+/// Encodes the response to [`QUERY`]: this member's capabilities, and those that the `voters` last
+/// confirmed.
 pub(crate) fn encode_capabilities(own: Capabilities, voters: &[AgedConfirmation]) -> Bytes {
     let is_automatic = own.automatic_version == own.version;
     encode_response(&(own.version, is_automatic, own.protocol, own.extension, voters))
@@ -96,13 +97,14 @@ pub(crate) fn decode_capabilities(response: &[u8]) -> (Capabilities, Vec<AgedCon
     };
 
     // The response of 0.1.2 ends after those two fields.
-    let released = ((0_u32, false), RELEASE_0_1_2.protocol, RELEASE_0_1_2.extension, Vec::new());
-    let (_, protocol, extension, voters) = decode_response(response).unwrap_or(released);
+    let fields_of_0_1_2 =
+        ((0_u32, false), RELEASE_0_1_2.protocol, RELEASE_0_1_2.extension, Vec::new());
+    let (_, protocol, extension, voters) = decode_response(response).unwrap_or(fields_of_0_1_2);
     let automatic_version = if is_automatic { version } else { 0 };
     (Capabilities { protocol, extension, version, automatic_version }, voters)
 }
 
-/// Decodes the identity that follows the capabilities.
+/// Decodes the identity of a member's state machine, which follows the member's capabilities.
 pub(crate) fn decode_identity(response: &[u8]) -> Option<Identity> {
     type CapabilityFields = (u32, bool, u8, u8, Vec<AgedConfirmation>);
     let (_, identity) = decode_response::<(CapabilityFields, _)>(response)?;
@@ -128,7 +130,8 @@ pub(crate) struct StatusResponse<'a> {
     pub(crate) page_url: &'a str,
 }
 
-/// Encodes the response to a status call, from which 0.1.1 and 0.1.2 learn the extension.
+/// Encodes the response to a status call, from which 0.1.1 and 0.1.2 also learn the extension (the
+/// level of store commands). If `causes` is set, versions before 0.1.4 can't read `page_url`.
 pub(crate) fn encode_status(
     status: &Status,
     page_url: &str,
@@ -147,9 +150,11 @@ pub(crate) fn encode_status(
 
 /// Decodes any release's response to a status call.
 pub(crate) fn decode_status(response: &[u8]) -> Option<StatusResponse<'_>> {
+    // The response of 0.1.0 ends after the status, and that release has extension 0.
     let (status, trailer) = postcard::take_from_bytes(response).ok()?;
     let (&extension, trailer) = trailer.split_first().unwrap_or((&0, &[]));
 
+    // Releases before 0.1.4 send no causes after the URL, only the texts of the errors.
     let mut parts = trailer.splitn(2, |byte| *byte == URL_END);
     let page_url = std::str::from_utf8(parts.next()?).unwrap_or_default();
     let error_causes = match parts.next() {

@@ -66,9 +66,12 @@ pub(crate) fn parse_key_pair(text: &str) -> Result<KeyPair, String> {
 /// an `fsGroup`) and systemd (`LoadCredential=`) pass secrets to non-root processes that way.
 #[cfg(unix)]
 const fn is_private(owner: u32, mode: u32) -> bool {
-    // User id 0 is root. 0o077 is all group and other permissions, and 0o037 is the same without
-    // the group's read permission.
-    let forbidden_bits = if owner == 0 { 0o037 } else { 0o077 };
+    const ROOT: u32 = 0;
+    const GROUP_AND_OTHERS: u32 = 0o077;
+    const GROUP_READ: u32 = 0o040;
+
+    let forbidden_bits =
+        if owner == ROOT { GROUP_AND_OTHERS & !GROUP_READ } else { GROUP_AND_OTHERS };
     mode & forbidden_bits == 0
 }
 

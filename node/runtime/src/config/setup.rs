@@ -277,14 +277,15 @@ pub fn default_http_address(topology: &Topology, member: &Member) -> String {
         address.rsplit_once(':').map(|(host, _)| host.to_owned())
     };
     let own_host = host(member);
-    let shares_host = topology.members.iter().filter(|other| host(other) == own_host).count() > 1;
+    let members_on_host = topology.members.iter().filter(|other| host(other) == own_host).count();
+    let shares_host = own_host.is_some() && members_on_host > 1;
 
     // All members dial the witness, so a witness on loopback means that they share its host.
     let witness_address = topology.witness().and_then(|witness| witness.address.as_deref());
     let is_local = witness_address.is_some_and(is_loopback);
 
     let port = match u16::try_from(u64::from(HTTP_PORT).saturating_add(member.id)) {
-        Ok(port) if is_local || shares_host && own_host.is_some() => port,
+        Ok(port) if is_local || shares_host => port,
         _ => HTTP_PORT,
     };
     format!("127.0.0.1:{port}")

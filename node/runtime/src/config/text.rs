@@ -26,6 +26,8 @@ pub fn read_at_most(file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
 
     // With the exact capacity, no copy of a secret is left behind by a reallocation.
     let mut bytes = Vec::with_capacity(usize::try_from(length).map_err(|_| too_large())?);
+
+    // A pipe or a device reports no length, so read one extra byte to detect an excess.
     let length = file.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)?;
     if length as u64 > bytes_max { Err(too_large()) } else { Ok(bytes) }
 }

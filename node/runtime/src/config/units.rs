@@ -90,10 +90,13 @@ fn parse_with_default_unit(text: &str, default_unit: &str) -> Result<Duration, S
             return Err("a number has no unit; write one for each number, such as 1h 30m".into());
         }
 
-        let unit = TIME_UNITS.iter().find(|(names, _)| names.split(' ').any(|name| name == unit));
-        let nanos = unit.and_then(|(_, unit)| multiply(number, unit.as_nanos()));
-        let nanos = nanos.filter(|nanos| *nanos <= (Duration::MAX - total).as_nanos());
-        let nanos = nanos.ok_or("expected a duration, such as 500ms, 10s, 5m, 2h or 7d")?;
+        let known_unit =
+            TIME_UNITS.iter().find(|(names, _)| names.split(' ').any(|name| name == unit));
+        let nanos_max = (Duration::MAX - total).as_nanos();
+        let nanos = known_unit
+            .and_then(|(_, length)| multiply(number, length.as_nanos()))
+            .filter(|nanos| *nanos <= nanos_max)
+            .ok_or("expected a duration, such as 500ms, 10s, 5m, 2h or 7d")?;
 
         total += Duration::from_nanos_u128(nanos);
         rest = next;
@@ -128,13 +131,14 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 
     // The position of a prefix in its list is the power of the base.
     let prefix = unit.strip_suffix('b').unwrap_or(unit);
-    let factor = |prefixes: &str, base: u64| {
+    let factor_in = |prefixes: &str, base: u64| {
         let (power, _) = (0..).zip(prefixes.split(',')).find(|(_, name)| *name == prefix)?;
         Some(base.pow(power))
     };
-    let factor = factor(",k,m,g,t,p,e", 1_000).or(factor(",ki,mi,gi,ti,pi,ei", 1_024));
+    let factor = factor_in(",k,m,g,t,p,e", 1_000).or(factor_in(",ki,mi,gi,ti,pi,ei", 1_024));
 
-    let is_complete = rest.is_empty() && !(unit.is_empty() && number.contains('.'));
+    let is_bare_fraction = unit.is_empty() && number.contains('.');
+    let is_complete = rest.is_empty() && !is_bare_fraction;
     let bytes = factor.filter(|_| is_complete).and_then(|factor| scale_size(number, factor));
     bytes.ok_or_else(|| "expected a size, such as 5000000, 20MB or 4MiB".to_owned())
 }

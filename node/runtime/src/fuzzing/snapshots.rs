@@ -111,13 +111,15 @@ fn read_backup(content: &[u8], chunk_bytes: usize) -> bool {
     open_store(restored_snapshot(&(backup.data().clone(), POSITION)).into())
 }
 
-/// Opens a database that has `receipts` from a snapshot, and applies one more command.
+/// Opens a database that has `receipts` (records of its log position) from a snapshot, and applies
+/// one more command. `own` is Holm's part of the snapshot, and `image` is the database's contents.
+/// Returns whether the input was accepted.
 fn open_database(own: &[u8], image: &[u8], receipts: &[&[u8]]) -> bool {
     let own_compressed = compressed(own);
     let mut snapshot =
         [&[DATABASE_FORMAT][..], &length_of(own), &length_of(&own_compressed), &own_compressed]
             .concat();
-    // A checkpoint has no image.
+    // A snapshot may omit the database's contents.
     if !image.is_empty() {
         snapshot.extend([&compressed(image)[..], &length_of(image)].concat());
     }

@@ -28,7 +28,8 @@ const MONITOR_INTERVAL: Duration = Duration::from_millis(500);
 const ALL_CLEAR_PERCENT: u64 = 75;
 
 impl<S: StateMachine> Node<S> {
-    /// Admits a command without reading the store. Returns `None` if the command may not fit.
+    /// Checks a command against the store's size limit without reading the store, and reserves
+    /// (charges) an upper bound of its growth. Returns `None` if the command may not fit.
     pub(super) fn admit_quickly(&self, body: &Body) -> Option<Charge<'_>> {
         let capacity = &self.system.capacity;
         bug!(StoreLimitIgnored => return Some(capacity.no_charge()));
@@ -41,13 +42,15 @@ impl<S: StateMachine> Node<S> {
 
         match growth_max {
             0 => Some(capacity.no_charge()),
+            // Until this member has caught up, the size that it knows may be far too low.
             _ if !capacity.is_current.load(Relaxed) => None,
             _ => capacity.try_charge(growth_max),
         }
     }
 
     /// Admits a command if it fits, does not grow the store, or is the retry of an applied command.
-    /// Waits if the answer depends on other writes in flight.
+    /// Waits if the answer depends on other writes in flight. The returned charge reserves the
+    /// command's measured growth under the store's size limit.
     pub(super) async fn admit_exactly(
         &self,
         body: &Body,
@@ -94,7 +97,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Returns the size and a copy of a state that includes every committed write, and therefore
-    /// settles the charges of the writes whose outcome this member did not see.
+    /// releases the space that is still reserved for writes whose outcome this member did not see.
     async fn current_state(&self, timeout: Duration) -> Result<(u64, S::Snapshot), Error> {
         let unsettled = self.system.capacity.take_unsettled();
         let copy = |state: &S| {
@@ -107,6 +110,7 @@ impl<S: StateMachine> Node<S> {
 
 /// Measures a command's growth on a blocking thread, because a command may change many keys.
 async fn measure<S: StateMachine>(capacity: &Capacity, state: S::Snapshot, body: Body) -> u64 {
+    // The lock limits these trial runs to one thread.
     let exclusive = capacity.trial_lock.clone().lock_owned().await;
     #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
     let growth = tokio::task::spawn_blocking(move || {
@@ -149,6 +153,8 @@ pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
         let mut announcer = Announcer::default();
         while let Some(node) = weak.upgrade().filter(|node| node.status.borrow().stopped.is_none())
         {
+            // Only a linearizable read reveals the store's size after a start, or after a write
+            // with an unknown outcome.
             let capacity = &node.system.capacity;
             let needs_read = !capacity.is_current.load(Relaxed) || capacity.has_unsettled();
             let has_read = needs_read && node.current_state(node.request_timeout()).await.is_ok();

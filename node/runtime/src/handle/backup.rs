@@ -62,8 +62,8 @@ impl<S: StateMachine> Node<S> {
     /// database cannot be saved to temporary files.
     pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
-        let guard = CancelOnDrop::default();
-        let control = guard.0.clone();
+        let cancel_on_drop = CancelOnDrop::default();
+        let control = cancel_on_drop.0.clone();
 
         let backups = Arc::clone(&self.backups);
         #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
@@ -91,8 +91,8 @@ impl<S: StateMachine> Node<S> {
         mut writer: W,
     ) -> Result<(Index, W), Error> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
-        let guard = CancelOnDrop::default();
-        let control = guard.0.clone();
+        let cancel_on_drop = CancelOnDrop::default();
+        let control = cancel_on_drop.0.clone();
 
         let backups = Arc::clone(&self.backups);
         let write = move || {
@@ -117,8 +117,8 @@ impl<S: StateMachine> Node<S> {
         options: ReadOptions,
     ) -> Result<BackupStream, Error> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
-        let guard = CancelOnDrop::default();
-        let control = guard.0.clone();
+        let cancel_on_drop = CancelOnDrop::default();
+        let control = cancel_on_drop.0.clone();
 
         let backups = Arc::clone(&self.backups);
         let (reply, response) = oneshot::channel();
@@ -180,6 +180,7 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
+/// Converts an error from encoding a backup. `Export` means that a database could not be saved.
 fn encode_error(error: &ReplicaError) -> Error {
     match error {
         ReplicaError::Export { .. } => Error::Write(error.to_string()),

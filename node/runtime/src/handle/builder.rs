@@ -212,13 +212,15 @@ impl<S: StateMachine> NodeBuilder<S> {
         }
 
         // A witness runs no state machine, so no version excludes it.
-        let own = &mut self.driver_options.capabilities;
-        own.version = if config.is_witness() { u32::MAX } else { S::STATE_VERSION };
-        own.automatic_version = if self.upgrades_automatically { own.version } else { 0 };
+        let capabilities = &mut self.driver_options.capabilities;
+        capabilities.version = if config.is_witness() { u32::MAX } else { S::STATE_VERSION };
+
+        // The cluster's version rises by itself only as far as every member's automatic version.
+        let automatic_version = if self.upgrades_automatically { capabilities.version } else { 0 };
+        capabilities.automatic_version = automatic_version;
 
         // The driver takes `config` and `env`, so first copy what the handle needs.
-        let settings =
-            Settings { automatic_version: own.automatic_version, ..Settings::from_config(&config) };
+        let settings = Settings { automatic_version, ..Settings::from_config(&config) };
         let clock = Arc::clone(&env.clock);
         let entropy = Arc::clone(&env.entropy);
         let command_budget = MemoryBudget::new(config.waiting_bytes_max);

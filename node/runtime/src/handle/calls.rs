@@ -74,6 +74,7 @@ impl<S: StateMachine> Node<S> {
         to: u64,
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
+        // A witness must not reach the data, so its peers accept no other calls from it.
         if self.is_witness() && !matches!(call, Call::Status | Call::NonMember(_)) {
             return Err(RpcError::Refused(CallError::Unserved));
         }

@@ -57,9 +57,10 @@ impl Sequence {
     /// Assigns the next sequence number. Returns `None` if too many commands are in flight or
     /// `session` is no longer the current session.
     fn assign_next(&mut self, session: Index) -> Option<SessionPosition> {
-        let used = self.last_number - self.completed_through();
+        // The cluster caches a limited number of unacknowledged replies for each session.
+        let unacknowledged = self.last_number - self.completed_through();
         let is_window_full =
-            limit::is_reached(Limit::SessionReplies, used, SESSION_REPLIES_MAX as u64);
+            limit::is_reached(Limit::SessionReplies, unacknowledged, SESSION_REPLIES_MAX as u64);
         if self.session != Some(session) || is_window_full {
             return None;
         }

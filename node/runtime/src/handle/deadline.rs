@@ -130,13 +130,13 @@ impl Deadline {
         limit: Instant,
         is_transmitting: impl Fn() -> bool,
     ) -> Option<T> {
-        let mut step = Self { ..*self };
+        let mut extended = Self { ..*self };
         loop {
-            let output = step.run(&mut future).await;
-            if output.is_some() || step.expires_at >= limit || !is_transmitting() {
+            let output = extended.run(&mut future).await;
+            if output.is_some() || extended.expires_at >= limit || !is_transmitting() {
                 return output;
             }
-            step.expires_at = limit.min(Instant::now() + EXTENSION_STEP);
+            extended.expires_at = limit.min(Instant::now() + EXTENSION_STEP);
         }
     }
 
@@ -166,6 +166,7 @@ impl Deadline {
 
     /// Returns the timeout error for a request whose outcome is unknown.
     pub(crate) fn unknown(&self) -> Error {
+        // A large command may have been given extra time, which the error includes.
         let overdue = Instant::now().saturating_duration_since(self.expires_at);
         let extension = Duration::from_secs(if self.is_extensible { overdue.as_secs() } else { 0 });
         Error::Unknown { waited: self.timeout + extension }

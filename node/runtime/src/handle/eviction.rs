@@ -13,26 +13,29 @@ use std::pin::Pin;
 const SEARCH_PAUSE_MS: u64 = 1_000;
 
 impl<S: StateMachine> Node<S> {
-    /// Evicts the large replies, and returns whether a rejected command may fit now. The future is
-    /// boxed, because it proposes a command and is itself part of a proposal.
+    /// Evicts the large replies from the cache that serves retries, and returns whether a rejected
+    /// command may fit now. The future is boxed, because it proposes a command and is itself part
+    /// of a proposal.
     pub(super) fn evict_replies<'a>(
         &'a self,
         deadline: &'a Deadline,
     ) -> Pin<Box<dyn Future<Output = bool> + Send + 'a>> {
         let evict = async {
             let mut next_search_ms = self.system.eviction_lock.lock().await;
-            let mut copy = self.system.retries().clone();
+            let mut cache_copy = self.system.retries().clone();
 
             // Another caller may have freed space already.
-            if !copy.is_out_of_bytes() {
+            if !cache_copy.is_out_of_bytes() {
                 return true;
             }
+
+            // After a search that freed nothing, further rejected commands don't repeat it at once.
             if self.clock.now() < *next_search_ms {
                 return false;
             }
 
             // A trial on the copy avoids a log entry that would free nothing.
-            let has_evicted = copy.evict_large_replies() > 0
+            let has_evicted = cache_copy.evict_large_replies() > 0
                 && self.require(Capability::ReplyEviction, deadline).await.is_ok()
                 && self.propose_system(&Command::EvictLargeReplies).await.is_ok();
             *next_search_ms = if has_evicted { 0 } else { self.clock.now() + SEARCH_PAUSE_MS };

@@ -135,7 +135,8 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
     }
 
     fn set_store_bytes_max(&self, limit: u64, cause: LimitCause) {
-        self.system.capacity.learn_limits([(self.id(), Some((limit, cause)))].into(), [].into());
+        let own_limit = [(self.id(), Some((limit, cause)))].into();
+        self.system.capacity.learn_limits(own_limit, [].into());
     }
 
     fn retention_ms(&self) -> u64 {
@@ -211,6 +212,7 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
     }
 
     async fn put_record_if_absent(&self, name: &[&[u8]], value: &[u8]) -> Result<Vec<u8>, Error> {
+        // The command carries a deadline in log time, which this member can only estimate.
         let mut now = self.system.capped_now().0;
         loop {
             let put = RecordKey::new(name).put_if_absent(value, now, self.retention_ms());
@@ -272,6 +274,7 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
 /// Derives the key that encrypts a replicated record, from the cluster's secret, if any, and the
 /// caller's `key`.
 fn derive_record_key(secret: Option<&Secret>, key: &[u8]) -> SecretKey {
+    // The labels call a record a "note". Changing them would make stored records unreadable.
     let secret = secret.map(|secret| secret.derive("notes"));
     let secret = secret.as_ref().map_or(&[][..], |secret| &secret[..]);
     let key = digest::hash_parts(&[b"holm note", secret, key]);

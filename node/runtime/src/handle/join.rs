@@ -162,6 +162,7 @@ impl<S: StateMachine> Node<S> {
         self.issue_join_ticket(node, ttl, TicketKind::Witness).await
     }
 
+    /// Issues a ticket for a member of this `kind`, with the id `node` or else the next free id.
     async fn issue_join_ticket(
         &self,
         node: Option<u64>,
@@ -195,8 +196,10 @@ impl<S: StateMachine> Node<S> {
         }
 
         let deadline = self.attempt_within(&Deadline::new(self.default_timeout()));
-        let result = self.negotiate(Capability::EncryptedTickets, &deadline).await;
-        Ok(!matches!(result, Ok(Err(member)) if member.presence == Presence::Confirmed))
+        let support = self.negotiate(Capability::EncryptedTickets, &deadline).await;
+        let has_old_member_responded =
+            matches!(support, Ok(Err(member)) if member.presence == Presence::Confirmed);
+        Ok(!has_old_member_responded)
     }
 
     /// Reserves and returns the next member id that no member and no open invitation (join ticket)
@@ -350,8 +353,11 @@ async fn request_admission(
     timeout: Duration,
     version: Option<u32>,
 ) -> Result<(), JoinError> {
+    // The ticket is bound to this node's identity and key, so that no other node can reuse it.
     let member_id = load_or_create_identity(config, env)?;
     let consumer = consumer_id(member_id, config.security.key_pair().map(KeyPair::public));
+
+    // Only the first, newest format of the request gets an authenticated response.
     let requests = encode_requests(config, env, &ticket.ticket, consumer, version);
     let response_key = ResponseKey::new(&ticket.ticket.name().0, consumer, &requests[0]);
 
@@ -364,7 +370,7 @@ async fn request_admission(
         let round = attempt / addresses.len();
         let mut response = Ok(None);
         let mut cause = None;
-        let mut refusals = 0;
+        let mut formats_left = requests.len();
         for request in &requests {
             let caller = non_member_identity(config, env, member_id);
             let result = send_request(env, address, caller, request, round, deadline).await;
@@ -373,10 +379,10 @@ async fn request_admission(
             if cause != Some(RefusalCause::OtherVersion) {
                 break;
             }
-            refusals += 1;
+            formats_left -= 1;
         }
 
-        let is_too_old = |cause| is_too_old(&ticket.ticket, cause, requests.len() - refusals);
+        let is_too_old = |cause| is_too_old(&ticket.ticket, cause, formats_left);
         let error = match response {
             Err(error) => error.to_string(),
             Ok(None) => format!("{address} runs another version of holm"),
@@ -384,6 +390,7 @@ async fn request_admission(
             _ if cause.is_some_and(is_too_old) => {
                 format!("{address} is too old for this ticket, so name an upgraded member")
             }
+            // An old witness can't forward the request, but another address may be a data member.
             _ if cause == Some(RefusalCause::AtWitness) => {
                 let why = format!("{AT_WITNESS}; upgrade it, or join through a data member");
                 witnesses.insert(address);
@@ -431,7 +438,8 @@ fn decode_response(bytes: &[u8], key: &ResponseKey, ticket: &JoinTicket) -> Opti
 }
 
 /// Returns the requests to send to one address, newest format first. Each is sent only if the
-/// previous one was refused as undecodable.
+/// previous one was refused as undecodable. `consumer` identifies the joining node, and `version`
+/// is the newest version of the state that the node supports.
 fn encode_requests(
     config: &Config,
     env: &Environment,
@@ -447,6 +455,8 @@ fn encode_requests(
     let storage = env.disk.lasts().into();
     let info = MemberInfo { storage, ..MemberInfo::from(&own_entry) };
     let info = info.encode().to_vec();
+
+    // The cluster refuses a build that can't decode the store commands in use.
     let extension = Extension::NEWEST as u8;
 
     let fallbacks = fallbacks(ticket, &info, version);
@@ -497,8 +507,8 @@ async fn send_request(
     deadline: Instant,
 ) -> Result<transport::NonMemberResponse, transport::NonMemberError> {
     let timing = Timing::default();
-    let limit = deadline.saturating_duration_since(Instant::now());
-    let limit = limit.max(timing.connect_timeout + timing.hello_timeout);
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let limit = remaining.max(timing.connect_timeout + timing.hello_timeout);
     let timing = timing.after_failures(u32::try_from(round).unwrap_or(u32::MAX));
 
     let response =

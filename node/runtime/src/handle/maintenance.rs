@@ -83,7 +83,8 @@ impl<S: StateMachine> Node<S> {
         for _ in 0..holm_wal::Snapshots::KEPT {
             bug!(SnapshotRequestSkipsCatchUp =>
                 newest = self.ask_driver(DriverRequest::Snapshot).await??; break);
-            // The entry gives the snapshot an index of its own, and makes a follower catch up.
+            // A no-op entry gives the snapshot an index of its own, and makes a follower catch up.
+            // A witness can't propose one.
             complete &=
                 self.is_witness() || self.propose_system(&Command::AdvanceClock).await.is_ok();
             newest = self.ask_driver(DriverRequest::Snapshot).await??;
@@ -156,7 +157,8 @@ impl<S: StateMachine> Node<S> {
         join_all(calls).await
     }
 
-    /// Responds to a maintenance call, unless the caller stops waiting first.
+    /// Responds to a maintenance call, unless the caller stops waiting first. `calls_in_flight`
+    /// counts the same caller's other calls that this member is serving.
     async fn serve_maintenance_call(self, call: IncomingCall, calls_in_flight: usize) {
         let IncomingCall { request, id, cancellation } = call;
         let respond = async {
@@ -172,7 +174,8 @@ impl<S: StateMachine> Node<S> {
                 Ok(Request::Hash(marker)) => encode_response(&self.collect_hash(marker).await),
                 Ok(Request::CallsInFlight) => encode_response(&calls_in_flight),
                 Ok(Request::Build) => encode_response(&self.system.build()),
-                // The request comes from a later version.
+                // The empty response means "unsupported". An undecodable request comes from a later
+                // version, and the driver itself responds to `Capabilities`.
                 Ok(Request::Capabilities) | Err(_) => Bytes::new(),
             };
             self.respond_to_call(id, response).await;
@@ -233,6 +236,7 @@ pub(super) async fn spawn_maintenance<S: StateMachine>(node: &Node<S>) {
         {
             tasks.retain(|(_, task)| !task.is_finished());
 
+            // A caller asks for this count to detect that one of its calls was lost.
             let caller = call.id.caller();
             let in_flight = tasks.iter().filter(|(other, _)| *other == caller).count();
             tasks.push((caller, tokio::task::spawn(node.serve_maintenance_call(call, in_flight))));

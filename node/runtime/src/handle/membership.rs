@@ -83,6 +83,8 @@ impl<S: StateMachine> Node<S> {
         mut options: ChangeOptions,
     ) -> Result<Index, MembershipError> {
         bug!(StaleChangeAccepted => options.expect = None);
+
+        // Every request names the configuration that it changes, so a retry can't apply twice.
         let expect = match options.expect {
             Some(index) => index,
             None => Index(self.members_local().await?.index),
@@ -116,12 +118,14 @@ impl<S: StateMachine> Node<S> {
             {
                 refusal.into()
             }
+            // The success of an earlier attempt may be the very reason for this refusal.
             MembershipError::Refused(_) => deadline.unknown().into(),
         })
     }
 
     /// Makes the attempts of a membership change, and returns the result of the last one. Records
-    /// in `effect` whether an earlier attempt may have taken effect.
+    /// in `effect` whether an earlier attempt may have taken effect. `expect` is the log index of
+    /// the configuration to change, and `attempt` tells whether the caller has tried before.
     async fn attempt_change(
         &self,
         change: Change,

@@ -283,7 +283,7 @@ impl<S: StateMachine, R: Send + 'static> SharedRead<S, R> {
         let attempt_result = tokio::select! {
             biased;
             result = &mut *result_receiver => return result.map(or_resume_panic).map_err(|_| None),
-            failure_receiver = failure_receiver => failure_receiver,
+            failure = failure_receiver => failure,
         };
 
         match attempt_result {

@@ -59,8 +59,8 @@ impl<S: StateMachine> Node<S> {
         deadline: &Deadline,
     ) -> Result<Result<Capabilities, MemberSupport>, Error> {
         // A member that may be connecting gets a grace period, at most half of the remaining time.
-        let grace = CONNECT_GRACE.max(self.attempt_within(deadline).remaining());
-        let grace = deadline.at_most(grace.min(deadline.remaining() / 2));
+        let grace_period = CONNECT_GRACE.max(self.attempt_within(deadline).remaining());
+        let grace = deadline.at_most(grace_period.min(deadline.remaining() / 2));
 
         loop {
             let survey = self.survey().await?;
@@ -68,14 +68,18 @@ impl<S: StateMachine> Node<S> {
                 survey.members.iter().any(|member| member.presence == Presence::Pending);
             let result = survey.permits(needed);
 
-            let limit = match result.map_err(|member| member.presence) {
+            let wait_until = match result.map_err(|member| member.presence) {
+                // A pending response could still forbid the first use.
                 Ok(_) if is_pending && !survey.in_use.includes(needed) => &grace,
                 Ok(_) | Err(Presence::Confirmed) => return Ok(result),
+                // The member that prevents the use may be about to connect.
                 Err(Presence::Offline) if survey.has_quorum => &grace,
+                // That member's response is pending, or this member reaches no quorum.
                 Err(_) => deadline,
             };
 
-            if !self.pause_before_retry(limit).await {
+            if !self.pause_before_retry(wait_until).await {
+                // Without a quorum, the fault may lie with this member's links, so blame no peer.
                 let is_final = survey.has_quorum || result.is_ok();
                 return if is_final { Ok(result) } else { Err(deadline.unavailable()) };
             }
@@ -92,7 +96,8 @@ impl<S: StateMachine> Node<S> {
     async fn upgrade_state(&self) -> Result<(), Error> {
         let version = self.system.version();
         let extension = self.system.extension();
-        let is_extension_due = (1..Extension::AUTOMATIC as u8).contains(&extension);
+        let uses_extension = extension > 0;
+        let is_extension_due = uses_extension && extension < Extension::AUTOMATIC as u8;
         if !is_extension_due && version >= self.settings.automatic_version {
             return Ok(());
         }

@@ -60,7 +60,8 @@ pub(super) struct Announcer {
 }
 
 impl Announcer {
-    /// Updates the members whose limits count, and sends the limits to the peers that lack them.
+    /// Updates the members whose limits on the store's size count, and sends the limits to the
+    /// peers that lack them.
     pub(super) async fn announce_changes<S: StateMachine>(&mut self, node: &Node<S>) {
         let now = Instant::now();
         let Ok(members) = node.members_local().await else { return };
@@ -74,6 +75,7 @@ impl Announcer {
             self.acknowledged.retain(|id, _| Some(*id) != members.leader);
         }
 
+        // The leader marks offline members, so that an absent learner does not limit the store.
         let is_leader = members.leader == Some(me);
         let peers = members.members.iter().filter(|member| member.node != me);
         let offline = peers.clone().filter(|peer| is_leader && !peer.route().is_connected());
@@ -92,7 +94,8 @@ impl Announcer {
         }
     }
 
-    /// Warns once if a learner's limit is less than half of every voter's.
+    /// Warns once if a learner's limit on the store's size is less than half of every voter's,
+    /// because the lowest limit applies to the whole cluster.
     fn warn_about_learner(&mut self, members: &[Member], limits: &Limits) {
         let limit_and_id = |member: &Member| {
             let (bytes, _) = limits.get(&member.node).copied().flatten()?;
@@ -119,13 +122,15 @@ impl Announcer {
         limits: &Limits,
         now: Instant,
     ) -> Vec<u64> {
+        // A peer whose route is newer than its acknowledgement may have restarted, and lost the
+        // limits.
         self.acknowledged.retain(|id, (acknowledged, sent_at)| {
             let age_ms = millis(now.saturating_duration_since(*sent_at));
             let is_same_link = |peer: &Member| peer.node == *id && peer.reached_for_ms >= age_ms;
             acknowledged == limits && members.iter().any(is_same_link)
         });
 
-        // Two learners never call each other, so that they need no session.
+        // Two learners never call each other, so that they need no transport session.
         let is_learner = |member: &Member| member.standing == MemberRole::Learner;
         let is_self_learner = members.iter().any(|member| member.node == me && is_learner(member));
         let peers = members.iter().filter(|peer| peer.node != me && peer.route().is_connected());
@@ -139,11 +144,12 @@ async fn announce<S: StateMachine>(node: &Node<S>, to: u64, limits: &Limits) -> 
     let request = Request::StoreLimits(Announcement::new(limits));
     let response = node.call_member(to, request, CALL_TIMEOUT).await.ok()?;
 
-    // A member without a limit never announces that.
-    let known = response.map(Announcement::into_limits).unwrap_or_default();
-    let current = if known.contains_key(&to) { Limits::new() } else { [(to, None)].into() };
-    // The response may be stale, because a later announcement may be handled before it.
-    node.system.capacity.learn_limits(current, known);
+    // A member without a limit never announces that, so infer it from the missing entry.
+    let reported = response.map(Announcement::into_limits).unwrap_or_default();
+    let current = if reported.contains_key(&to) { Limits::new() } else { [(to, None)].into() };
+
+    // The reported limits only fill gaps, because a later announcement may have overtaken them.
+    node.system.capacity.learn_limits(current, reported);
     Some(to)
 }
 
@@ -154,6 +160,7 @@ impl<S: StateMachine> Node<S> {
         let capacity = &self.system.capacity;
         let mut limits = announcement.into_limits();
         if capacity.has_limit() {
+            // A peer's copy of this member's own limit may be outdated.
             limits.remove(&self.id());
             capacity.learn_limits(limits, Limits::new());
         }

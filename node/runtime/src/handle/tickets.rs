@@ -367,7 +367,8 @@ impl Ticket {
     }
 }
 
-/// Encrypts or decrypts a ticket. Each `name` has only one plaintext, so no nonce is needed.
+/// Encrypts or decrypts a ticket for `consumer`. `name` is the ticket's hash, so each keystream has
+/// only one plaintext, and no nonce is needed.
 fn apply_keystream(bytes: &[u8; 16], name: &TicketHash, consumer: &[u8]) -> [u8; 16] {
     let keystream = digest::hash_parts(&[b"holm ticket keystream", &name.0, consumer]);
     std::array::from_fn(|index| bytes[index] ^ keystream[index])

@@ -107,7 +107,8 @@ impl<S: StateMachine> Node<S> {
         let ids = members.iter().map(|member| member.node).filter(|node| *node != self.id());
         let ids: Vec<u64> = ids.collect();
 
-        // Members must know the marker before they apply its entry.
+        // A random marker identifies the log entry at which to hash. Members must know the marker
+        // before they apply that entry.
         let marker = self.random();
         self.prepare_hash(marker);
         let _request = EndOnDrop { views: &self.system.views, marker };
@@ -135,6 +136,7 @@ impl<S: StateMachine> Node<S> {
 
         let mut peers = Peers::default();
         for (node, response) in ids.into_iter().zip(responses) {
+            // A member that is too old for the request responds without a value.
             if response == Ok(None) {
                 peers.outdated.push(node);
             }
@@ -209,11 +211,12 @@ impl Drop for EndOnDrop<'_> {
 const MISSED: &str = "the member missed the entry, because of a restart, a snapshot or concurrent \
                       verifications; try again";
 
+/// Returns the idempotency key of the log entry at which the members hash their states.
 fn marker_key(marker: u64) -> Bytes {
     format!("holm verify {marker:016x}").into()
 }
 
-/// Gives each member its verdict.
+/// Gives each member its verdict, from the log index and state hash that each has reported.
 fn compare(mut hashes: BTreeMap<u64, Hashed>) -> Verification {
     // A retried proposal can appear twice, and a member may have seen only the second entry.
     let index = hashes.values().flatten().map(|(index, _)| *index).min().unwrap_or(0);
@@ -236,7 +239,8 @@ fn compare(mut hashes: BTreeMap<u64, Hashed>) -> Verification {
     Verification { index, members: members.collect() }
 }
 
-/// Compares one hash with `all` hashes, which include that hash.
+/// Compares one member's state hash with `all` hashes, which include that hash. Also returns the
+/// reason if the states are not comparable.
 fn judge(own: &StateHash, all: &[&StateHash]) -> (Verdict, Option<&'static str>) {
     // The hashes that differ from `own` in this digest, and are at least as common.
     let rivals = |digest: fn(&StateHash) -> u64| {

@@ -45,6 +45,8 @@ impl MemberVersion {
     /// Describes a member of a cluster whose state could rise to the version `upgrade`.
     fn new(member: &MemberSupport, upgrade: Option<u32>) -> Self {
         let MemberSupport { node, presence, capabilities, .. } = *member;
+
+        // Capabilities remain from an earlier connection, and are empty if there was none.
         let is_known = presence == Presence::Confirmed || capabilities != Capabilities::default();
 
         let holds_back = upgrade.and_then(|version| {
@@ -84,6 +86,7 @@ impl<S: StateMachine> Node<S> {
             .witness()
             .map(|witness| MemberVersion { node: witness.node, ..MemberVersion::default() });
 
+        // Only the other members need a call to name their builds.
         let (mut members, mut others): (Vec<_>, Vec<_>) =
             members.chain(witness).partition(|member| member.node == self.id());
         for own in &mut members {

@@ -45,6 +45,8 @@ const ROUNDING_ERROR_MS: u64 = 2;
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause before [`Claim::keep_alive`] retries a failed renewal.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// How often a claim that is kept alive is renewed within its duration.
+const RENEWALS_PER_DURATION: u64 = 3;
 
 /// An exclusive, time-limited lease on a key, held by this member. Created by [`Node::claim`].
 ///
@@ -422,8 +424,10 @@ impl<S: StateMachine> Claim<S> {
     /// Renews the claim whenever a third of its duration has passed, and retries failed renewals
     /// until the claim expires.
     async fn renew_until_lost(&self) {
-        // The time that remains on the local lease once a third of the duration has passed.
-        let margin = Duration::from_millis(usable_ms(self.duration_ms) - self.duration_ms / 3);
+        // The margin is the time that remains on the local lease when a renewal is due.
+        let interval_ms = self.duration_ms / RENEWALS_PER_DURATION;
+        let margin = Duration::from_millis(usable_ms(self.duration_ms) - interval_ms);
+
         while self.is_held() {
             self.lease.wait_until_remaining(margin).await;
             if self.renew().await.is_err() {
@@ -472,7 +476,8 @@ pub async fn claim_with_holder_id<S: StateMachine>(
     Claim::acquire(node, key, duration, holder_id).await
 }
 
-/// Renews a claim that was acquired through any member. Internal to Holm's HTTP interface.
+/// Renews a claim (a lease on a key) that was acquired through any member. `fence` has the claim's
+/// key and fencing token. Internal to Holm's HTTP interface.
 ///
 /// # Errors
 /// As for [`Claim::renew_for`].
@@ -482,6 +487,8 @@ pub async fn renew_with_token<S: StateMachine>(
     duration: Duration,
 ) -> Result<Claim<S>, ClaimError> {
     check_key(&fence.key)?;
+
+    // This member does not know the expiry, so the claim counts as expired until it is renewed.
     let claim = Claim::expired(node, fence, validate_duration(duration)?);
     claim.renew().await.map(|()| claim)
 }

@@ -86,8 +86,8 @@ impl Node<Store> {
         self.propose_extension(supported, command, fence, dedup, &deadline).await
     }
 
-    /// Proposes a step that changes the state of a courier, and waits until this member has applied
-    /// the step. A courier exchanges data with a remote cluster through files, called bundles. The
+    /// Proposes a `step`, a command for a courier, and waits until this member has applied the
+    /// step. A courier exchanges data with a remote cluster through files, called bundles. The
     /// first courier step needs confirmations as for [`change_keys`](Self::change_keys).
     ///
     /// A [`Step::Request`] is assigned an id. While any member may lack support for checkpoints,
@@ -109,8 +109,8 @@ impl Node<Store> {
         };
         let mut supported = self.require(Capability::Extension(needed), &deadline).await?;
         if !supported.includes(Capability::Extension(Extension::AUTOMATIC)) {
-            // A restarted member may not have applied the upgrade again, and the last member may
-            // have been upgraded since the leader's latest check.
+            // The newer format may be usable all the same: a restarted member may not have replayed
+            // the store's upgrade yet, or the last old member may have just been upgraded.
             self.read_local(|_| ()).await?;
             supported = supported.union(self.survey().await?.unanimous());
         }
@@ -150,10 +150,11 @@ impl Node<Store> {
 
         // Releases differ in the epoch with which they fingerprint a request, so a retry may need
         // the second fingerprint to match its first attempt.
-        let [first, second] = fingerprint_epochs(epoch, supported);
-        let fingerprint_input = encode_for_epoch(first)?;
+        let [preferred_epoch, fallback_epoch] = fingerprint_epochs(epoch, supported);
+        let fingerprint_input = encode_for_epoch(preferred_epoch)?;
 
         let command = if !supported.includes(Capability::Extension(Extension::Checkpoints)) {
+            // Some member may know only the old format, which has no request id.
             encode_for_epoch(epoch)?
         } else {
             // Derive the request id from the idempotency key, so that a retry has the same id even
@@ -170,8 +171,8 @@ impl Node<Store> {
 
         let dedup = self.dedup_for_key(key.clone(), &fingerprint_input)?;
         match self.propose_extension(supported, command.clone(), None, dedup, deadline).await {
-            Err(Error::KeyReused) if second != first => {
-                let dedup = self.dedup_for_key(key, &encode_for_epoch(second)?)?;
+            Err(Error::KeyReused) if fallback_epoch != preferred_epoch => {
+                let dedup = self.dedup_for_key(key, &encode_for_epoch(fallback_epoch)?)?;
                 self.propose_extension(supported, command, None, dedup, deadline).await
             }
             result => result,
@@ -185,8 +186,9 @@ impl Node<Store> {
         self.idempotency_key(key, fingerprint_input).map(Dedup::Keyed)
     }
 
-    /// Proposes an encoded extension command, and decodes the reply. If `supported` includes the
-    /// automatic extension, the same log entry upgrades the store to it, if necessary.
+    /// Proposes an encoded command of an extension (a numbered group of store commands that older
+    /// builds lack), and decodes the reply. `supported` is what all members can decode. With a
+    /// `fence`, the command is applied only while that lease on a key is valid.
     async fn propose_extension<R: DeserializeOwned>(
         &self,
         supported: Capabilities,
@@ -197,6 +199,7 @@ impl Node<Store> {
     ) -> Result<Applied<R>, Error> {
         check_size("a change", command.len(), self.settings.command_bytes_max)?;
 
+        // Once all members support this extension, the same log entry upgrades the store to it.
         let automatic = Extension::AUTOMATIC as u8;
         if supported.extension >= automatic && self.system.extension() < automatic {
             command = upgrade::encode(&command);
@@ -213,6 +216,7 @@ impl Node<Store> {
     }
 }
 
+/// Encodes a courier's command, behind the tag by which the store recognizes it.
 fn encode(step: &remote::Step) -> Result<Vec<u8>, Error> {
     codec::encode(step, vec![remote::TAG]).map_err(Error::Encode)
 }

@@ -112,9 +112,10 @@ impl<S: StateMachine> Keys<S> {
     /// # Errors
     /// [`SessionError::UnknownKey`], or as for [`rotate`](Self::rotate).
     pub async fn revoke(&self, key: u32) -> Result<(), SessionError> {
-        let active = |state: &system::State, _| state.keys.active().map(|(active, _)| active);
-        let active = self.node.read_system(Consistency::Linearizable, active).await?.value;
+        let read_active = |state: &system::State, _| state.keys.active().map(|(active, _)| active);
+        let active = self.node.read_system(Consistency::Linearizable, read_active).await?.value;
 
+        // After a rotation, an error must not tell the caller that nothing was changed.
         let deadline = Deadline::new(self.node.default_timeout());
         let mut effect = Effect::None;
         if active == Some(key) {

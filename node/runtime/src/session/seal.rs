@@ -197,8 +197,8 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Waits until `select` returns `Some` for this member's system state (Holm's own replicated
-    /// data, such as session keys). Fails after the request timeout. `effect` describes the
-    /// request's earlier steps.
+    /// data, such as session keys). Fails after the request timeout. If `effect` says that the
+    /// caller may already have changed the state, the error reports an unknown outcome.
     pub(crate) async fn wait_for_system_state<R>(
         &self,
         effect: Effect,

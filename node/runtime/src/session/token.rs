@@ -149,8 +149,9 @@ impl Token {
         let header_len = bytes.len() - rest.len();
 
         // Reject non-minimal varints, so that each token has exactly one text form.
-        let is_canonical = postcard::to_stdvec(&key).ok()?.len() + 1 == header_len;
-        let is_complete = rest.len() >= NONCE_BYTES + TAG_BYTES && header_len <= KEY_BYTES_MAX + 1;
+        let key_len = header_len - size_of_val(&VERSION);
+        let is_canonical = postcard::to_stdvec(&key).ok()?.len() == key_len;
+        let is_complete = rest.len() >= NONCE_BYTES + TAG_BYTES && key_len <= KEY_BYTES_MAX;
         if *version != VERSION || !is_canonical || !is_complete {
             return None;
         }

@@ -111,7 +111,8 @@ const fn default_relay() -> bool {
     true
 }
 
-/// Deserializes a weight. `Topology::check` rejects all other weights that are too high.
+/// Deserializes a weight, and rejects the value that marks a witness internally. `Topology::check`
+/// rejects all other weights that are too high.
 fn weight<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u16>, D::Error> {
     match u16::deserialize(deserializer)? {
         weight if MemberKind::decode(weight) == MemberKind::Witness => Err(

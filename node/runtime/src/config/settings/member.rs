@@ -43,7 +43,7 @@ impl Config {
     }
 }
 
-/// Returns the number of ticks in `duration`, rounded up.
+/// Returns the number of ticks in `duration`, rounded up, and at least 1.
 #[must_use]
 pub fn count_ticks(duration: Duration, tick: Duration) -> u32 {
     let ticks = duration.as_millis().div_ceil(tick.as_millis().max(1)).max(1);
@@ -56,6 +56,7 @@ impl Settings {
         directory: &Path,
         convert: impl FnOnce(&Self) -> Result<T, FileError>,
     ) -> Result<T, FileError> {
+        // No flags or environment variables override the file.
         let path = directory.join(CONFIG);
         let settings = Self::parse(&read(&path)?, directory, &<_>::default(), &<_>::default());
         let result = settings.and_then(|mut settings| {
@@ -110,6 +111,7 @@ impl Settings {
     /// Returns `election_timeout_ms`, or else the timeout that a long `heartbeat_ms` implies.
     #[must_use]
     pub fn choose_election_timeout_ms(&self) -> Option<u64> {
+        // The default timeout could expire between two such heartbeats, and cause elections.
         let heartbeat = self.heartbeat_ms.filter(|ms| *ms > SHORT_HEARTBEAT_MS_MAX);
         let derived = heartbeat.map(|ms| ms.saturating_mul(HEARTBEATS_PER_TIMEOUT));
         self.election_timeout_ms.or(derived.map(|ms| ms.min(*ELECTION_TIMEOUT_MS.end())))

@@ -125,7 +125,8 @@ impl JoinServer {
         }
     }
 
-    /// Responds to a request to join, a query whether the sender was removed, or a credential.
+    /// Responds to a request to join, a query whether the sender was removed (`Occupant`), or a
+    /// proof of the sender's membership (`Credential`).
     async fn respond<S: StateMachine>(
         &self,
         node: &Node<S>,
@@ -137,12 +138,16 @@ impl JoinServer {
         let forwards = node.is_witness() && !peer.is_forwarded;
 
         match decode(request) {
+            // The witness has no tickets and serves no reads, so a data member must respond.
             Some(JoinRequest::JoinEncrypted { .. }) if forwards => {
                 forward(node, peer, request, |id| id != peer.from.node.0).await
             }
             Some(JoinRequest::RelayedOccupant { responders, .. }) if forwards => {
                 forward(node, peer, request, |id| responders.contains(&id)).await
             }
+
+            // These responses may pass through the witness, so each is authenticated with a secret
+            // that the witness lacks.
             Some(JoinRequest::JoinEncrypted { ticket, info, extension, version }) => {
                 let fields = JoinFields { info: &info, extension, version };
                 match decrypt_ticket(node, &ticket, &ticket_context(consumer, fields)).await {
@@ -161,10 +166,13 @@ impl JoinServer {
                     None => JoinResponse::Refused("the sender has no valid key".into()),
                 }
             }
+
+            // The remaining requests rely on the handshake to prove the sender's identity.
             Some(_) if peer.is_forwarded => {
                 JoinResponse::Refused("this request needs a direct connection".into())
             }
             Some(JoinRequest::Join { ticket, info }) => {
+                // The oldest format states no capabilities, so assume those of an old release.
                 let fields =
                     JoinFields { info: &info, extension: UNSTATED_EXTENSION, version: Some(0) };
                 admit(node, peer, &ticket, fields, links).await
@@ -237,7 +245,10 @@ async fn decrypt_ticket<S: StateMachine>(
     bytes: &[u8; 16],
     context: &[u8],
 ) -> Result<Option<Ticket>, JoinResponse> {
+    // A member outside a cluster would only wait for the read to time out.
     joined_members(node).await?;
+
+    // The key of the encryption derives from the ticket's hash (its name), so try each stored hash.
     let read = node.read_system(Consistency::Linearizable, |state, _| {
         let mut names = state.tickets.names(JOIN_PURPOSE.as_bytes());
         names.find_map(|name| Ticket::decrypt(bytes, name, context))
@@ -257,7 +268,8 @@ async fn joined_members<S: StateMachine>(node: &Node<S>) -> Result<Members, Join
 
 /// Handles a join request: consumes the one-time join ticket, adds the peer to the cluster, and
 /// marks the ticket as spent. If a member with the peer's id exists, the peer replaces that member.
-/// The request is idempotent, so the peer can repeat it after a lost response.
+/// The request is idempotent, so the peer can repeat it after a lost response. `links` are the
+/// dialing rules between islands.
 async fn admit<S: StateMachine>(
     node: &Node<S>,
     peer: &Requester,
@@ -318,17 +330,12 @@ async fn admit<S: StateMachine>(
         Err(reason) => return JoinResponse::Refused(reason),
     };
 
-    let votes =
-        if kind == TicketKind::Learner { Promotion::WhenPromoted } else { Promotion::OnceCaughtUp };
-    let result = match existing {
-        Some(_) => replace_member(node, new, votes).await,
-        None => node.change_members(Change::Add { new, votes }, None).await,
-    };
-    let index = match result {
+    let index = match add_or_replace_member(node, new, kind, &members).await {
         Ok(index) => index,
         Err(error) => return failed_change_response(&error),
     };
 
+    // A consumed ticket stays valid for its consumer, who could use it to rejoin after a removal.
     match tickets.spend(ticket, &consumer).await {
         Ok(()) => admission_at(node, index, links).await,
         Err(error) => JoinResponse::Later(error.to_string()),
@@ -372,6 +379,7 @@ fn check_relay_remains(entry: Member, members: &Members, links: &[Link]) -> Resu
     let id = entry.id;
     let is_new_key = members.members.iter().any(|old| old.node == id && old.key != entry.key);
 
+    // A topology is valid only if all members reach each other. The address is only for errors.
     let mut others = build_admission(members, links);
     others.members.retain(|(node, _)| *node != id);
     let is_connected = topology_from_admission(others, "").is_ok_and(|rest| rest.check().is_ok());
@@ -385,13 +393,23 @@ fn check_relay_remains(entry: Member, members: &Members, links: &[Link]) -> Resu
     Ok(entry)
 }
 
-/// Replaces the member that has the id of `new`. The new incarnation inherits the role of the old
-/// one, so a ticket for a learner first demotes the old one.
-async fn replace_member<S: StateMachine>(
+/// Adds `new` in the role that its ticket grants, or replaces the one of `members` that has the
+/// same id. Returns the log index of the new configuration.
+async fn add_or_replace_member<S: StateMachine>(
     node: &Node<S>,
     new: NewMember,
-    votes: Promotion,
+    kind: TicketKind,
+    members: &Members,
 ) -> Result<Index, MembershipError> {
+    let votes =
+        if kind == TicketKind::Learner { Promotion::WhenPromoted } else { Promotion::OnceCaughtUp };
+    let is_id_taken = members.members.iter().any(|member| member.node == new.member.id);
+    if !is_id_taken {
+        return node.change_members(Change::Add { new, votes }, None).await;
+    }
+
+    // A replacement inherits the old member's role, so a ticket for a learner demotes that member
+    // first. `Nothing` means that it is a learner already.
     if votes == Promotion::WhenPromoted {
         match node.change_members(Change::Demote { node: new.member.id }, None).await {
             Ok(_) | Err(MembershipError::Refused(Refusal::Nothing { .. })) => {}
@@ -419,20 +437,26 @@ fn failed_change_response(error: &MembershipError) -> JoinResponse {
 
 /// Refuses a joining node whose build is too old for the replicated state. The check runs before
 /// the node's ticket is consumed, so the ticket remains usable after an upgrade.
+///
+/// `extension` is the newest level of store commands that the node supports, and `version` the
+/// newest version of the state, if the node has stated one.
 pub(crate) async fn check_build<S: StateMachine>(
     node: &Node<S>,
     extension: u8,
     version: Option<u32>,
 ) -> Result<(), JoinResponse> {
+    // This member can apply the state, so a build that is at least as new can too.
     let version = version.unwrap_or(S::STATE_VERSION);
     if extension >= Capabilities::CURRENT.extension && version >= S::STATE_VERSION {
         return Ok(());
     }
 
-    let cluster = node.version().await.map_err(|error| JoinResponse::Later(error.to_string()))?;
-    let result = ReplicaError::check_version(cluster, version);
+    let cluster_version =
+        node.version().await.map_err(|error| JoinResponse::Later(error.to_string()))?;
+    let result = ReplicaError::check_version(cluster_version, version);
     result.map_err(|error| JoinResponse::Refused(error.to_string()))?;
 
+    // An older build suffices while the cluster uses no feature that the build lacks.
     let build =
         Capabilities::from_extension(extension).union(Capability::AutomaticVersion(version));
     if build.includes(node.system.in_use()) {
