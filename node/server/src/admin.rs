@@ -163,12 +163,12 @@ impl Admin {
         Self::new(settings, http, serving, settings.read_topology().ok().as_ref())
     }
 
-    /// The allowed host names are those of the HTTP address, the member's peer address,
-    /// `hosts_domain` and `http_origins`.
+    /// Builds the settings of an API on the address `http`. A browser may reach the API under the
+    /// host names of that address, the member's peer address, `hosts_domain` and `http_origins`.
     pub(crate) fn new(
         settings: &Settings,
         http: String,
-        Serving { tokens, tls, guarded, limits, points }: Serving,
+        Serving { tokens, tls, guarded, limits, points: routing }: Serving,
         topology: Option<&Topology>,
     ) -> Result<Self, FileError> {
         let peer_address =
@@ -176,7 +176,7 @@ impl Admin {
         let addresses = peer_address.iter().chain([&http]);
         let known_hosts = KnownHosts {
             configured: addresses.map(|address| host(address).into()).collect(),
-            hosts: points.and_then(|points| points.hosts),
+            hosts: routing.and_then(|routing| routing.hosts),
             origins: origins(settings)?,
         };
 
@@ -185,7 +185,8 @@ impl Admin {
             gate = gate.with_idle_timeout(Duration::from_millis(timeout_ms));
         }
 
-        // Without `auth = "off"`, only a loopback listener may lack authentication.
+        // `off` is the only value of `auth`. Without it, only a loopback listener may lack
+        // authentication, and requiring known hosts protects that listener from DNS rebinding.
         let is_auth_off = settings.auth.is_some();
         let gate = if is_auth_off {
             gate.with_known_hosts(known_hosts)
@@ -215,12 +216,14 @@ impl Admin {
         }
 
         // A listener on all interfaces has no host that a browser could use.
-        let own = Some(&self.http).filter(|_| !bound.ip().is_unspecified());
-        if let Some(address) = own.or(self.peer_address.as_ref()) {
+        let http_address = Some(&self.http).filter(|_| !bound.ip().is_unspecified());
+        if let Some(address) = http_address.or(self.peer_address.as_ref()) {
             node.system().set_page_url(format!("{scheme}://{}:{}", host(address), bound.port()));
         }
     }
 
+    /// Builds the server for the routes `http`. Once `stop` becomes true, the requests in flight
+    /// have `drain_timeout` to finish.
     pub(crate) fn server(
         &self,
         http: Routes,

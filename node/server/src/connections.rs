@@ -47,6 +47,8 @@ use tokio_rustls::TlsAcceptor;
 
 /// The time allowed for closing a connection, including sending an error response.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time after the drain timeout for which hyper may still send a response during shutdown.
+const LAST_RESPONSE_TIMEOUT: Duration = CLOSE_TIMEOUT.saturating_mul(2);
 /// The size of the buffer into which a rejected connection is drained.
 const DRAIN_BUFFER_BYTES: usize = 1024;
 /// The maximum number of bytes drained from a rejected connection. Draining is needed because
@@ -144,6 +146,7 @@ async fn close<I: AsyncRead + AsyncWrite + Unpin>(mut io: I, rejection: Option<P
 
 impl HttpServer {
     /// Serves one connection until it closes, and counts any limit that the connection exceeded.
+    /// `slot` is the connection's permit under the connection limits.
     async fn serve_connection<I>(mut self, io: I, caller: ClientInfo, slot: Arc<Slot>)
     where
         I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -220,7 +223,7 @@ impl HttpServer {
         let mut abort = pin!(Abort::wait(stopping(&mut drain), self.drain_timeout, input_closed));
 
         // The `async` block delays the timer's start until its first poll, when draining begins.
-        let grace = self.drain_timeout + 2 * CLOSE_TIMEOUT;
+        let grace = self.drain_timeout + LAST_RESPONSE_TIMEOUT;
         let mut overdue = pin!(async { tokio::time::sleep(grace).await });
 
         let mut stop = self.stop.clone();
@@ -251,7 +254,8 @@ impl HttpServer {
         (connection.into_parts().io.into_inner(), result.err())
     }
 
-    /// Handles one request for hyper.
+    /// Handles one request for hyper, and marks the response as the last if the connection can't
+    /// be reused.
     fn respond(
         &self,
         request: hyper::Request<Incoming>,
@@ -262,6 +266,9 @@ impl HttpServer {
         state.start_request();
         let (mut request, body) = RequestBody::share(request);
         request.extensions_mut().insert(caller);
+
+        // Long polls may use only a share of the connections, so their handler needs `slot`, the
+        // connection's permit.
         if may_long_poll(&request) {
             request.extensions_mut().insert(Arc::clone(slot));
         }
@@ -279,6 +286,7 @@ impl HttpServer {
         };
 
         async move {
+            // The connection's loop sets `state.abort` when the request has missed its deadline.
             let mut response = poll_fn(|cx| match (handler.as_mut().poll(cx), state.abort.get()) {
                 (Poll::Pending, Some(abort)) => Poll::Ready(abort.response(&method)),
                 (response, _) => response,
@@ -293,13 +301,13 @@ impl HttpServer {
             };
             state.has_unread_body.store(!is_body_read, Relaxed);
 
-            // A rejected watcher must not keep one of the connections that are left for writes.
-            let is_excess_watcher = matches!(
+            // A rejected long poll must not keep one of the connections that are left for writes.
+            let is_excess_long_poll = matches!(
                 response.extensions().get(),
                 Some(LimitReached(HttpLimit::WaitingRequests))
             );
             let is_too_slow = response.status() == StatusCode::REQUEST_TIMEOUT;
-            if !is_body_read || is_excess_watcher || is_too_slow || is_stopping(&stop) {
+            if !is_body_read || is_excess_long_poll || is_too_slow || is_stopping(&stop) {
                 mark_last(&mut response);
             }
             Ok(response.map(|inner| ResponseBody { inner, state }))

@@ -32,8 +32,9 @@ fn without_value(message: &str) -> String {
 pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     let invalid = |problem: &str| format!("{problem}; {}", text::ENCODING_HINT);
 
-    // JSON begins with an ASCII character, so the position of the zero bytes shows the encoding.
-    let from_bytes = match bytes {
+    // `FF FE` and `FE FF` are byte order marks. Without one, the position of the zero bytes shows
+    // the encoding, because JSON begins with an ASCII character.
+    let decode_unit = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] | [_, 0, 0, 0, ..] => {
             return Err(invalid("is in UTF-32, or is not text"));
         }
@@ -45,10 +46,10 @@ pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
         }
     };
 
-    let (units, rest) = bytes.as_chunks();
-    let units = units.iter().copied().map(from_bytes).skip_while(|unit| *unit == BYTE_ORDER_MARK);
+    let (pairs, odd_byte) = bytes.as_chunks();
+    let units = pairs.iter().copied().map(decode_unit).skip_while(|unit| *unit == BYTE_ORDER_MARK);
     match char::decode_utf16(units).collect() {
-        Ok(text) if rest.is_empty() => Ok(Cow::Owned(text)),
+        Ok(text) if odd_byte.is_empty() => Ok(Cow::Owned(text)),
         _ => Err(invalid("is truncated or invalid UTF-16")),
     }
 }

@@ -187,6 +187,7 @@ pub(crate) fn classify_descriptor(connection: &TcpStream, lowest: &mut usize) ->
     let descriptor = usize::try_from(connection.as_raw_fd()).unwrap_or(usize::MAX);
     *lowest = descriptor.min(*lowest);
 
+    // Long polls are refused on a `Scarce` descriptor, so that other requests can still connect.
     if descriptor >= reserved_start {
         Descriptor::Reserved
     } else if descriptor - *lowest >= slots::long_poll_share(reserved_start - *lowest) {

@@ -12,8 +12,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The most memory that is set aside for everything but the store: requests in flight, the retry
-/// cache, tombstones and the buffer of a snapshot. It is at most 3/8 of the memory.
+/// cache, tombstones and the buffer of a snapshot.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
+/// The largest share of the memory that this reserve takes, in eighths.
+const RESERVE_EIGHTHS_MAX: u64 = 3;
 /// The stack size of a thread.
 const STACK_BYTES: u64 = 2 << 20;
 /// The number of thread stacks that are assumed in addition to one per core.
@@ -24,6 +26,12 @@ const ADDRESS_SPACE_32_BIT_BYTES: u64 = 2 << 30;
 const EXTRA_SEGMENTS: u64 = 3;
 /// The number of intervals between snapshots for which the log is kept.
 const RETAINED_LOG_INTERVALS: u64 = 2;
+/// The peak of the resident memory, in percent of the store's size.
+const RESIDENT_PEAK_PERCENT: u64 = 250;
+/// The same peak, as `RLIMIT_DATA` counts it.
+const DATA_PEAK_PERCENT: u64 = 300;
+/// The same peak, as `RLIMIT_AS` counts it.
+const ADDRESS_SPACE_PEAK_PERCENT: u64 = 500;
 /// The additional peak memory with in-memory storage, in percent of the store's size.
 const MEMORY_STORAGE_PERCENT: u64 = 600;
 const KIBIBYTE: u64 = 1024;
@@ -67,8 +75,8 @@ pub(crate) fn store_limit(configured: Option<u64>, config: &Config) -> u64 {
     }
 
     let limit = |bound: MemoryBound| (bound.store_bytes_max(config, cores()), bound);
-    let default = memory_bounds().into_iter().map(limit).min_by_key(|(limit, _)| *limit);
-    let Some((default, MemoryBound { kind, bytes })) = default else {
+    let tightest = memory_bounds().into_iter().map(limit).min_by_key(|(limit, _)| *limit);
+    let Some((default, MemoryBound { kind, bytes })) = tightest else {
         return configured.unwrap_or_else(|| {
             tracing::warn!("the available memory is unknown; set store_bytes_max");
             u64::MAX
@@ -136,9 +144,9 @@ impl MemoryBound {
         // the allocator rounds each value up by as much as a quarter. The resource limits also
         // count the untouched ends of large allocations, and `RLIMIT_AS` two snapshot files.
         let mut peak_percent = match self.kind {
-            Kind::Physical | Kind::Cgroup => 250,
-            Kind::Data => 300,
-            Kind::AddressSpace => 500,
+            Kind::Physical | Kind::Cgroup => RESIDENT_PEAK_PERCENT,
+            Kind::Data => DATA_PEAK_PERCENT,
+            Kind::AddressSpace => ADDRESS_SPACE_PEAK_PERCENT,
         };
 
         let mut fixed_bytes = self.fixed_bytes(cores);
@@ -148,14 +156,18 @@ impl MemoryBound {
             peak_percent += MEMORY_STORAGE_PERCENT;
         }
 
-        // Requests in flight, caches and buffers get up to three eighths of the memory.
-        let reserve_bytes = fixed_bytes + RESERVE_BYTES_MAX.min(self.bytes / 8 * 3);
+        // Requests in flight, caches and buffers need memory too.
+        let reserve_bytes =
+            fixed_bytes + RESERVE_BYTES_MAX.min(self.bytes / 8 * RESERVE_EIGHTHS_MAX);
         let limit = self.bytes.saturating_sub(reserve_bytes) / peak_percent * 100;
+
+        // With little memory, the reserve could leave nothing for the store.
         limit.max(self.bytes / MEMORY_DIVISOR_MAX)
     }
 }
 
-/// Returns the known bounds on the memory of this process. Only Linux reports any.
+/// Returns the known bounds on the memory of this process. Apart from the address space of a 32-bit
+/// process, they are known only on Linux.
 fn memory_bounds() -> Vec<MemoryBound> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let cgroup = cgroup_bytes(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
@@ -209,8 +221,9 @@ fn cgroup_bytes(groups: &str, mounts: &str) -> Option<u64> {
     limits.flatten().min()
 }
 
-/// If the line `mount` describes a cgroup hierarchy that can limit memory, returns the directories
-/// of the process's group and of its ancestors.
+/// If `mount`, a line of `/proc/self/mountinfo`, describes a cgroup hierarchy that can limit
+/// memory, returns the directories of the process's group and of its ancestors. `groups` is the
+/// content of `/proc/self/cgroup`.
 fn cgroup_directories(groups: &str, mount: &str) -> Option<Vec<PathBuf>> {
     let has_memory = |controllers: &str| controllers.split(',').any(|name| name == "memory");
     let (paths, file_system) = mount.split_once(" - ")?;

@@ -36,6 +36,8 @@ use tokio::sync::{Notify, watch};
 
 /// The interval at which the membership is compared with the topology file.
 const TOPOLOGY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of election timeouts that a shutdown reserves for the leadership transfer.
+const TRANSFER_ELECTION_TIMEOUTS: u32 = 2;
 
 /// The reason why a member failed to start or stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
@@ -100,7 +102,7 @@ async fn run_member(
 ) -> Result<(), ServeError> {
     let member_id = config.node;
     let admin = &http_options.admin;
-    let http = admin.bind().await.map_err(|error| ServeError::Start(error.to_string()))?;
+    let listener = admin.bind().await.map_err(|error| ServeError::Start(error.to_string()))?;
     let thread = MemberThread::start();
     let thread = thread
         .map_err(|error| ServeError::Start(format!("can't start the member thread: {error}")))?;
@@ -111,17 +113,18 @@ async fn run_member(
     let topology = config.topology.clone();
     let storage = config.storage.clone();
 
-    // Reserve two election timeouts of the shutdown for the leadership transfer.
-    let drain_timeout = drain_timeout(config.tick * config.election_ticks.saturating_mul(2));
+    // During a shutdown, the requests in flight must leave time for the leadership transfer.
+    let transfer_ticks = config.election_ticks.saturating_mul(TRANSFER_ELECTION_TIMEOUTS);
+    let drain_timeout = drain_timeout(config.tick * transfer_ticks);
 
     let store_limit = StoreLimit::new(http_options.store_bytes_max, &mut config);
-    let if_empty = bootstrap == Bootstrap::IfEmpty;
+    let bootstrap_if_empty = bootstrap == Bootstrap::IfEmpty;
     let builder = http_options.node_builder(config).store_bytes_max(store_limit.bytes_max);
-    let builder = builder.form_if_new(if_empty).join_if_formed(if_empty);
-    let node_or_stopped = open(&thread, builder, &storage, &http, admin, stop.clone()).await?;
+    let builder = builder.form_if_new(bootstrap_if_empty).join_if_formed(bootstrap_if_empty);
+    let node_or_stopped = open(&thread, builder, &storage, &listener, admin, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     log_addresses(&node, peer_address.as_deref());
-    admin.announce(&node, &http);
+    admin.announce(&node, &listener);
 
     // `with_history` starts recording samples for the charts on the web page.
     let http_routes = Dispatcher::new(Arc::clone(&admin.gate), node.clone()).with_history();
@@ -135,7 +138,7 @@ async fn run_member(
     // Run until all connections have closed after a shutdown request, the time for draining them
     // expires, or the node stops. The other branches never complete.
     let result = tokio::select! {
-        served = serve_http(server, http, &thread, http_options.thread_layout) => served,
+        served = serve_http(server, listener, &thread, http_options.thread_layout) => served,
         () = drain_requests(stop, &http_routes, drain_timeout) => {
             tracing::warn!("some requests did not finish within {drain_timeout:?}; aborting them");
             Ok(())
@@ -143,7 +146,7 @@ async fn run_member(
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
         never = store_limit.enforce(&node) => match never {},
         never = reload_on_signal(admin, &node, load_config, &reload_signal) => match never {},
-        never = warn_of_unlisted_member(&node, &topology), if if_empty => match never {},
+        never = warn_of_unlisted_member(&node, &topology), if bootstrap_if_empty => match never {},
     };
 
     node.shutdown().await;
@@ -226,7 +229,8 @@ async fn serve_during_repair(
     let listener = TcpListener::from_std(listener.into()).ok()?;
     let http = Routes::Repairing(RepairRoutes { gate: Arc::clone(&admin.gate), status });
 
-    // The repair needs peers, which an operator may start only after this start has returned.
+    // Report readiness now: the repair needs peers, which an operator may start only after
+    // `systemctl start` has returned for this member.
     systemd::notify_ready();
 
     // This server is never told to stop: the caller drops the future instead.

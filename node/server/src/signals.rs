@@ -126,6 +126,8 @@ pub struct Control {
 /// get the budget minus `transfer_timeout`, the time for the leadership transfer, but at least half
 /// of the budget.
 pub(crate) fn drain_timeout(transfer_timeout: Duration) -> Duration {
+    // The log output may be flushed twice: at the end of a graceful shutdown, and before the signal
+    // thread forces the exit.
     let budget = SHUTDOWN_TIMEOUT - FLUSH_TIMEOUT * 2 - ABORT_TIMEOUT;
     budget.saturating_sub(transfer_timeout).max(budget / 2)
 }
@@ -183,6 +185,8 @@ async fn handle_signals(
         // Ignore reload signals, and duplicates of the first stop signal.
         while signals.next().await == Signal::Reload || start.elapsed() < DUPLICATE_SIGNAL_WINDOW {}
     };
+
+    // The caller needs the rest of the shutdown timeout to flush the log output.
     match timeout(SHUTDOWN_TIMEOUT - FLUSH_TIMEOUT, second_signal).await {
         Ok(()) => tracing::warn!("received a second stop signal: exiting immediately"),
         Err(_) => tracing::warn!("shutdown timed out: exiting immediately"),

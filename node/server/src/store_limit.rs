@@ -22,7 +22,9 @@ pub(crate) struct StoreLimit {
 }
 
 impl StoreLimit {
-    /// Determines and logs the limit, and shortens the log of `config` on a small disk.
+    /// Determines and logs the limit on the store's size. `configured` is the setting
+    /// `store_bytes_max`, which replaces the limits derived from memory. On a small disk, also
+    /// lowers the segment size and the snapshot threshold in `config`.
     pub(crate) fn new(configured: Option<u64>, config: &mut Config) -> Self {
         let bytes_max = memory::store_limit(configured, config);
         let memory = MemoryPressure::new().filter(|_| configured.is_none());

@@ -102,9 +102,10 @@ pub fn hide_secrets(message: &str) -> String {
     let mut message = message.to_owned();
     for prefix in SECRET_PREFIXES {
         message = hide_after(&message, prefix, |rest| {
+            // With only a few hexadecimal digits, the word is probably a file name.
             let digits = rest.bytes().take_while(u8::is_ascii_hexdigit).count();
-            let word = rest.bytes().take_while(u8::is_ascii_alphanumeric).count();
-            (digits >= SECRET_DIGITS_MIN).then_some(word)
+            let word_bytes = rest.bytes().take_while(u8::is_ascii_alphanumeric).count();
+            (digits >= SECRET_DIGITS_MIN).then_some(word_bytes)
         });
     }
 

@@ -21,7 +21,8 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The maximum number of over-limit connections that are being sent a 503 response at a time.
 /// Further ones are closed without a response.
 const REJECTIONS_MAX: usize = 64;
-/// The maximum number of connections that wait to be accepted. A further client loses a second.
+/// The maximum number of connections that wait to be accepted. A further client must retransmit its
+/// SYN, which takes a second.
 const BACKLOG_MAX: u16 = 1024;
 
 /// The state of the accept loop.
@@ -43,7 +44,8 @@ impl HttpServer {
         let thread = std::thread::current();
         tracing::debug!("accepting HTTP on thread {}", thread.name().unwrap_or_default());
 
-        // Both settings are optional. Connections inherit the second.
+        // The server works without either setting, so errors are ignored. Accepted connections
+        // inherit the limit on unsent bytes.
         let _ = socket2::SockRef::from(&listener).listen(BACKLOG_MAX.into());
         #[cfg(target_os = "linux")]
         let _ =
@@ -91,7 +93,7 @@ impl Acceptor {
                 }
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 Err(error) => {
-                    // Successes and failures may alternate, so the warnings must also thin out.
+                    // Successes and failures may alternate, so the warnings back off exponentially.
                     failures += 1;
                     if !has_warned && failures.is_power_of_two() {
                         has_warned = true;

@@ -73,7 +73,7 @@ impl HttpServer {
                 }
             }
 
-            let Some((body, end)) = parse_simple_request(&input, &mut request) else {
+            let Some((body, request_bytes)) = parse_simple_request(&input, &mut request) else {
                 return Some(input);
             };
 
@@ -83,7 +83,7 @@ impl HttpServer {
                 let handler = pin!(http.dispatch_fast(&mut request, body));
                 // `None`: the request needs the router or another member, so hyper takes over.
                 let Some(handler) = handler.as_pin_mut() else { return Some(input) };
-                input.drain(..end);
+                input.drain(..request_bytes);
                 stream.state.start_request();
 
                 let input_closed = async {
@@ -119,7 +119,7 @@ impl HttpServer {
 
 /// Reads a whole response body. Returns `None` if producing the body fails.
 async fn collect_body(mut body: Body) -> Option<Bytes> {
-    // `collect` allocates, and one frame is the rule.
+    // Most bodies have a single frame, which can be returned without the allocation of `collect`.
     let frame = body.frame().await.transpose().ok()?;
     let first = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
     if body.is_end_stream() {

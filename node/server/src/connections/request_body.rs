@@ -36,6 +36,8 @@ impl RequestBody {
         }
 
         let (parts, body) = request.into_parts();
+
+        // With `Expect`, discarding the body would send `100 Continue`, which invites the upload.
         let is_unreadable = parts.headers.contains_key(EXPECT);
         let shared = Self(Arc::new(Mutex::new(State { body, is_complete: false, is_unreadable })));
         (Request::from_parts(parts, Body::new(shared.clone())), Some(shared))

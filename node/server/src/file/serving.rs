@@ -192,7 +192,8 @@ pub(super) fn routing(settings: &Settings) -> Result<Option<Options>, FileError>
         // Routing acquires no claim (exclusive lease) on the key. The data is replicated, so it is
         // harmless if two members briefly serve the same key.
         claim: None,
-        // The limit fits a chunk of a bundle, and a listing with the largest value in base64.
+        // The limit fits the largest bodies: a chunk of an export to a remote cluster, and a
+        // listing with the largest value in base64.
         body_bytes_max: CHUNK_BYTES_MAX,
         ..Options::default()
     }))

@@ -55,6 +55,7 @@ pub(super) fn check_announced_body(request: &Request) -> Result<(), Problem> {
 
 /// Returns the maximum size of a request body for `path`.
 fn bytes_max(path: &str) -> usize {
+    // This route imports a chunk of a remote cluster's export, which may be larger than a value.
     if path == "/v1/bundles/pieces" { CHUNK_BYTES_MAX } else { VALUE_BYTES_MAX }
 }
 
@@ -86,12 +87,9 @@ pub(super) async fn receive(
     let mut permit = None;
     let mut started = Instant::now();
     while !request.method().is_safe() && !body.is_end_stream() {
-        // A body lags if it has used a larger fraction of its time than it has delivered of its
-        // bytes. It is rejected early only if it holds memory while none is free.
+        // A slow body is rejected before its timeout only if it holds memory while none is free.
         let remaining = time_limit.saturating_sub(started.elapsed());
-        let lag = started.elapsed().saturating_sub(LAG_MAX);
-        let is_lagging =
-            lag.as_millis() * length_max as u128 > time_limit.as_millis() * buffer.len() as u128;
+        let is_lagging = is_behind_pace(buffer.len(), length_max, started.elapsed(), time_limit);
         if remaining.is_zero() || (is_lagging && permit.is_some() && gate.budget.is_exhausted()) {
             return Err(too_slow_error());
         }
@@ -119,4 +117,17 @@ pub(super) async fn receive(
         buffer.extend_from_slice(&data);
     }
     Ok((buffer.into(), permit))
+}
+
+/// Returns whether a body has used a larger fraction of `time_limit` than it has delivered of
+/// `total_bytes`. The first `LAG_MAX` of the `elapsed` time does not count.
+fn is_behind_pace(
+    received_bytes: usize,
+    total_bytes: usize,
+    elapsed: Duration,
+    time_limit: Duration,
+) -> bool {
+    // The two fractions are cross-multiplied, which avoids a division.
+    let used = elapsed.saturating_sub(LAG_MAX);
+    used.as_millis() * total_bytes as u128 > time_limit.as_millis() * received_bytes as u128
 }

@@ -29,6 +29,10 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const DOWNLOAD_BYTES: usize = 2 << 20;
 /// The estimated size of the JSON around the name of a listed item.
 const ITEM_OVERHEAD_BYTES: usize = 64;
+/// Before a read is repeated, it reserves an extra quarter of the size of its previous result.
+const GROWTH_MARGIN_DIVISOR: usize = 4;
+/// A read that waits for memory leaves a quarter of its remaining time for the next attempt.
+const RETRY_TIME_DIVISOR: u32 = 4;
 
 #[derive(Debug)]
 pub(super) struct Budget {
@@ -111,7 +115,8 @@ impl Budget {
         Ok(Reservation(Some(permits.into())))
     }
 
-    /// Counts the finished response to a read, or refuses it, because it would wait in memory.
+    /// Reserves memory for the finished response to a read. Fails with 503 at once if too little is
+    /// free, because the response would occupy its memory during a wait.
     pub(super) fn admit(&self, response: Response) -> Result<Response, Problem> {
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
         let reservation = self.try_reserve(bytes, None).ok_or_else(|| self.refusal())?;
@@ -211,8 +216,11 @@ fn permits(bytes: usize) -> u32 {
 }
 
 impl<S: StateMachine> Context<S> {
-    /// Reads data for a response. The applier runs many reads in a row, so a result that exceeds
-    /// the budget is dropped right there. The read is repeated once memory is reserved for it.
+    /// Reads data for a response, and reserves its memory. `read` adds the size of its result to
+    /// the `Demand`.
+    ///
+    /// The state machine's task runs many reads in a row, so a result that exceeds the budget is
+    /// dropped right there. The read is repeated with `credit`, the memory reserved by waiting.
     pub(super) async fn read_within_budget<R: Send + 'static>(
         &self,
         mut options: ReadOptions,
@@ -241,11 +249,11 @@ impl<S: StateMachine> Context<S> {
                 }
             };
 
-            // A quarter of the time is left for the next read, whose result may have grown by then.
+            // Leave time for the next read, and room for its result, which may have grown by then.
             let limit = options.timeout.unwrap_or_else(|| self.node.request_timeout());
             let remaining = || limit.saturating_sub(started.elapsed());
-            let bytes_with_margin = bytes + bytes / 4;
-            let wait_limit = remaining() / 4 * 3;
+            let bytes_with_margin = bytes + bytes / GROWTH_MARGIN_DIVISOR;
+            let wait_limit = remaining() / RETRY_TIME_DIVISOR * (RETRY_TIME_DIVISOR - 1);
             let wait = self.gate.budget.wait(bytes_with_margin, wait_limit);
             credit = Some(Box::pin(wait).await?);
             options.timeout = Some(remaining());

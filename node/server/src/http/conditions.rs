@@ -7,6 +7,8 @@ use axum::http::{HeaderMap, HeaderName};
 
 /// A revision that no key ever has, so that a compare-and-set expecting it always fails.
 const IMPOSSIBLE_REVISION: u64 = u64::MAX;
+/// The revision of a key that does not exist.
+const MISSING_REVISION: u64 = 0;
 
 /// The parsed `If-Match` and `If-None-Match` headers of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,8 +62,8 @@ impl Conditions {
         let candidate = match (expected, &self.matches, &self.none_matches) {
             (Some(revision), ..) => revision,
             (None, Some(Tags::Revisions(revisions)), _) if revisions.len() == 1 => revisions[0],
-            // `If-None-Match: *` requires a missing key, whose revision is 0.
-            (None, None, Some(Tags::Any)) => 0,
+            // `If-None-Match: *` requires a missing key.
+            (None, None, Some(Tags::Any)) => MISSING_REVISION,
             _ => IMPOSSIBLE_REVISION,
         };
         if self.are_met(candidate) { candidate } else { IMPOSSIBLE_REVISION }
@@ -69,12 +71,13 @@ impl Conditions {
 }
 
 impl Tags {
-    /// Returns whether the tags match a key at `revision`. A missing key (revision 0) never
-    /// matches.
+    /// Returns whether the tags match a key at `revision`. A missing key never matches.
     fn contains(&self, revision: u64) -> bool {
         match self {
-            Self::Any => revision != 0,
-            Self::Revisions(revisions) => revision != 0 && revisions.contains(&revision),
+            Self::Any => revision != MISSING_REVISION,
+            Self::Revisions(revisions) => {
+                revision != MISSING_REVISION && revisions.contains(&revision)
+            }
         }
     }
 }

@@ -91,8 +91,8 @@ pub(super) async fn assign_legacy_role(mut request: Request, next: Next) -> Resp
     if is_forwarded && request.extensions().get::<ForwardedClient>().is_none() {
         let has_token = request.headers().contains_key(AUTHORIZATION);
         let role = if has_token { Role::Read } else { Role::Admin };
-        // Connection id 0 means that the client's connection is unknown.
-        request.extensions_mut().insert(ForwardedClient { grant: role.into(), connection: 0 });
+        let connection = ForwardedClient::UNKNOWN_CONNECTION;
+        request.extensions_mut().insert(ForwardedClient { grant: role.into(), connection });
     }
     next.run(request).await
 }
@@ -193,10 +193,11 @@ impl Dispatcher {
         let grant = self.app.gate.admit(&mut request, None)?;
 
         // A forwarded long poll also occupies a connection of this member.
-        let _permit = super::store::long_polls::acquire_permit(request.extensions().get())?;
+        let _long_poll_permit =
+            super::store::long_polls::acquire_permit(request.extensions().get())?;
 
-        // Connection id 0 means that the client's connection is unknown.
-        let connection = request.extensions().get::<ClientInfo>().map_or(0, |info| info.connection);
+        let client = request.extensions().get::<ClientInfo>();
+        let connection = client.map_or(ForwardedClient::UNKNOWN_CONNECTION, |info| info.connection);
         request.extensions_mut().insert(ForwardedClient { grant, connection });
 
         // Reject a write if the cluster's idempotency table has no space for this client's key.
@@ -204,7 +205,7 @@ impl Dispatcher {
             return Ok(rejection);
         }
 
-        let (body, _permit) = body::receive(&self.app.gate, &mut request).await?;
+        let (body, _memory_permit) = body::receive(&self.app.gate, &mut request).await?;
         let Ok(response) = self.run_slow(forwarder.oneshot(request.map(|_| body.into()))).await;
 
         // The token may have been revoked during a long poll.
@@ -233,7 +234,8 @@ impl Dispatcher {
         Box::pin(async move { handle_fast_route(&app, route, name, &mut request, None).await })
     }
 
-    /// Serves a long poll. One change may wake hundreds, so only a large page changes the thread.
+    /// Serves a long poll for key changes. One change may wake hundreds of long polls, so only a
+    /// large page of keys is passed to the runtime for slow requests to be encoded.
     async fn long_poll(self, mut request: Request) -> Response {
         const ROUTE: &str = "/v1/kv";
         let app = &self.app;
@@ -307,7 +309,7 @@ async fn handle_fast_route(
         let path = Ok(Path(name));
         let query = RawQuery(request.uri().query().map(str::to_owned));
         let headers = std::mem::take(request.headers_mut());
-        let (body, _permit) = match buffered_body {
+        let (body, _memory_permit) = match buffered_body {
             Some(body) => (Ok(body), None),
             None => match Box::pin(body::receive(&app.gate, request)).await {
                 Ok((body, permit)) => (Ok(body), permit),

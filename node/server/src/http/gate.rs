@@ -134,8 +134,11 @@ impl Gate {
         HttpLimit::COUNTED.map(|limit| (limit.name(), count(limit))).into()
     }
 
-    /// Like [`Self::check`], and gives a token with prefixes its own namespace of idempotency keys.
-    /// Such a token can then neither replay the responses of other tokens, nor occupy their keys.
+    /// Checks a request with [`Self::check`], and returns the client's permissions.
+    ///
+    /// If the token is limited to key prefixes, also moves the request's idempotency key into the
+    /// token's own namespace. Such a token can then neither replay the responses of other tokens,
+    /// nor occupy their idempotency keys.
     pub(super) fn admit(
         &self,
         request: &mut Request,
@@ -214,6 +217,9 @@ impl Gate {
 
         let token = request.headers().get(AUTHORIZATION).map(|value| value.as_bytes());
         let grant = tokens.grant(token).map_err(Problem::unauthorized)?;
+
+        // The forwarding member has already acted on the token's limits, for example by replacing
+        // the idempotency key, so both members must agree on them.
         if forwarded.is_some_and(|forwarded| forwarded.is_restricted() && *forwarded != grant) {
             let detail = "the token has different limits on the forwarding member and on this one";
             let hint = "give the token the same entry in [[tokens]] on all members, and reload";
@@ -240,14 +246,14 @@ impl Gate {
     ) -> impl FnOnce() -> Result<(), Problem> + use<'a> {
         // For any other request, `token` and all grants are `None`, so the check always passes.
         let token = may_long_poll(request).then(|| request.headers().get(AUTHORIZATION).cloned());
-        let grant = move || {
+        let current_grant = move || {
             let token = token.as_ref()?.as_ref().map(|value| value.as_bytes());
             Some(self.tokens.read().unwrap_or_else(PoisonError::into_inner).grant(token))
         };
 
-        let before = grant().and_then(Result::ok);
+        let before = current_grant().and_then(Result::ok);
         move || {
-            let after = grant().transpose().map_err(Problem::unauthorized)?;
+            let after = current_grant().transpose().map_err(Problem::unauthorized)?;
             if after != before {
                 return Err(Problem::unavailable("the token's permissions changed", "try again"));
             }
@@ -292,7 +298,7 @@ pub(super) async fn gate_middleware<S: StateMachine>(
         return Ok(rejection);
     }
 
-    let (body, _permit) = body::receive(&app.gate, &mut request).await?;
+    let (body, _memory_permit) = body::receive(&app.gate, &mut request).await?;
     let response = next.run(request.map(|_| body.into())).await;
 
     // The token may have been revoked during a long poll.

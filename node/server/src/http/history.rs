@@ -39,8 +39,9 @@ struct Sample {
 }
 
 impl History {
-    /// Records a sample at each interval, until the routes are dropped. The task holds no handle
-    /// in between, which would keep the member running.
+    /// Records a sample at each interval, until the routes are dropped. `previous` is the histogram
+    /// of proposal latencies at the start. `app` is weak, because it would otherwise keep the
+    /// member running.
     async fn record<S: StateMachine>(app: Weak<Context<S>>, mut previous: Distribution) {
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;

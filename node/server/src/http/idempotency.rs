@@ -128,6 +128,8 @@ fn unquote(raw: &[u8]) -> Option<Vec<u8>> {
     Some(bare)
 }
 
+/// The prefix of the record that stores an operation's first attempt.
+const ATTEMPT_PREFIX: &[u8] = b"begun";
 /// The prefix of the record that stores a response. The rest of the record's name is the
 /// idempotency key.
 const RESPONSE_PREFIX: &[u8] = b"answered";
@@ -190,7 +192,7 @@ impl<'a, S: StateMachine> IdempotentOperation<'a, S> {
 
         // `stored` is the first record committed under this key. The random nonce makes `stored`
         // equal to `own_record` only if this attempt was the first.
-        let stored = match node.put_record_if_absent(&[b"begun", &key], &record_bytes).await {
+        let stored = match node.put_record_if_absent(&[ATTEMPT_PREFIX, &key], &record_bytes).await {
             // There is no disk space for the record. Continue without idempotency, so that
             // operations that need no local space, such as a transfer, still work.
             Err(Error::DiskFull) => return Ok(Self { node, key: None, attempt: Attempt::First }),
@@ -200,17 +202,22 @@ impl<'a, S: StateMachine> IdempotentOperation<'a, S> {
         let attempt = match postcard::from_bytes(&stored) {
             Ok(stored) if own_record == stored => Attempt::First,
             Ok(AttemptRecord { request, baseline, .. }) if request == own_record.request => {
-                // This is a retry. If an earlier attempt completed, its encrypted response is
-                // stored in a second record.
-                let body = node.record(&[RESPONSE_PREFIX, &key]);
-                let body = body.and_then(|encrypted| node.decrypt_record(&key, &encrypted));
-                let body = body.and_then(|body| serde_json::from_slice(&body).ok());
-                body.map_or(Attempt::Retry { baseline }, Attempt::Completed)
+                // This is a retry. Only an attempt that completed has stored a response.
+                Self::stored_response(node, &key)
+                    .map_or(Attempt::Retry { baseline }, Attempt::Completed)
             }
             // The first record belongs to a different request.
             _ => return Err(Problem::from_write_error(&Error::KeyReused)),
         };
         Ok(Self { node, key: Some(key), attempt })
+    }
+
+    /// Returns the response body that an earlier attempt stored under the idempotency `key`, or
+    /// `None` if there is none that this member can decrypt.
+    fn stored_response(node: &Node<S>, key: &Bytes) -> Option<Value> {
+        let encrypted = node.record(&[RESPONSE_PREFIX, key])?;
+        let json = node.decrypt_record(key, &encrypted)?;
+        serde_json::from_slice(&json).ok()
     }
 
     /// Stores `body`, encrypted, for later retries, and returns it as a 200 response.

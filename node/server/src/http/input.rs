@@ -140,12 +140,14 @@ impl Query {
         self.0.get(name).map(String::as_str)
     }
 
-    /// Returns the optional `of` parameter, the name of a courier.
+    /// Returns the optional `of` parameter: the name of a courier, a file-based link to an
+    /// air-gapped remote cluster.
     pub(super) fn courier(&self) -> Option<String> {
         self.0.get("of").cloned()
     }
 
-    /// Rejects the `of` parameter for an `operation` that bundles can't carry.
+    /// Rejects the `of` parameter, which addresses a remote cluster, for an `operation` that can't
+    /// be sent there.
     pub(super) fn reject_courier(&self, operation: &str) -> Result<(), Problem> {
         if self.courier().is_none() {
             return Ok(());
@@ -161,7 +163,7 @@ impl Query {
         text.parse().map_err(invalid)
     }
 
-    /// Returns the optional `island` parameter.
+    /// Returns the optional `island` parameter, the name of a network in the topology.
     pub(super) fn island(&self) -> Option<&str> {
         self.0.get("island").map(String::as_str)
     }
@@ -323,7 +325,8 @@ pub(super) fn path_name(path: PathInput, bytes_max: usize) -> Result<String, Pro
     Ok(name)
 }
 
-/// Returns the request body, or converts a failure to read it into a 400, 408, 413 or 503 response.
+/// Returns the request body, or converts axum's rejection into a 400 response. The limits on time
+/// (408), size (413) and memory (503) are enforced before the handler runs, by `body::receive`.
 pub(super) fn read_body(body: BodyInput) -> Result<Bytes, Problem> {
     body.map_err(|rejection| Problem::bad_request(rejection.body_text(), "send the whole body"))
 }

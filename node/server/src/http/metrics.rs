@@ -330,6 +330,7 @@ fn write_losses(text: &mut PrometheusWriter, losses: &[Loss]) {
     let mut gauge = |name, help, holds: fn(&Loss) -> bool| {
         text.family(name, "gauge", help);
         for loss in losses {
+            // The loss of a site is labelled with its name, and any other with its only member.
             let node = loss.members[0].to_string();
             let label = loss.site.as_deref().map_or(("node", &*node), |site| ("site", site));
             text.sample(&[label], u8::from(holds(loss)));

@@ -130,6 +130,7 @@ fn add_common_responses(method: &str, operation: &mut Value) {
         ("408", has_body),
         ("413", has_body),
         ("415", has_body),
+        // The web page's script modules are exempt from the rate limit.
         ("429", operation["operationId"] != "page_module"),
         ("503", has_body),
     ];

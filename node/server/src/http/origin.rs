@@ -104,8 +104,13 @@ impl KnownHosts {
     }
 }
 
-/// Returns whether a browser sent the request to the `origin` of the requesting page. Scripts can't
-/// set `Sec-Fetch-Site`, but browsers send that header only over HTTPS and to loopback hosts.
+/// Returns whether a browser sent the request to the `origin` of the requesting page. Any of three
+/// proofs suffices, because each may be missing:
+///
+/// - `Host` matches the origin. A proxy may replace that header.
+/// - `Sec-Fetch-Site` says so. Scripts can't set it, but browsers send it only over HTTPS and to
+///   loopback hosts.
+/// - `PAGE_HEADER` is present. Another origin would need a CORS preflight, which members refuse.
 fn is_same_origin(headers: &HeaderMap, origin: &str) -> bool {
     let authority = origin.split_once("://").map_or("", |(_, authority)| authority).as_bytes();
     headers.get(HOST).is_some_and(|host| host.as_bytes().eq_ignore_ascii_case(authority))
@@ -131,6 +136,9 @@ pub(super) fn check_host_header(version: Version, headers: &HeaderMap) -> Result
 /// Returns the name from a `NAME:PORT` host header, or `None` if the header is invalid. The port is
 /// optional and the name may be empty.
 fn parse_host_name(host: &[u8]) -> Option<&str> {
+    /// The characters besides letters and digits in a host name (RFC 3986, section 3.2.2).
+    const NAME_PUNCTUATION: &[u8] = b"-._~%!$&'()*+,;=";
+
     let host = std::str::from_utf8(host).ok()?;
 
     // A colon inside the brackets of an IPv6 address does not start the port.
@@ -143,7 +151,7 @@ fn parse_host_name(host: &[u8]) -> Option<&str> {
         Some(rest) => rest.strip_suffix(']').is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok()),
         None => name
             .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=".contains(&byte)),
+            .all(|byte| byte.is_ascii_alphanumeric() || NAME_PUNCTUATION.contains(&byte)),
     };
     (is_valid && port.bytes().all(|byte| byte.is_ascii_digit())).then_some(name)
 }

@@ -73,7 +73,8 @@ pub(super) fn authorize(
     let role = grant.role();
     let path = request.uri().path();
 
-    // The role `courier` includes no other role, and has its own list of operations.
+    // The role `courier` only exports to and imports from remote clusters. It includes no other
+    // role, and has its own list of operations.
     if role == TokenRole::Courier {
         return match courier_rule(method, route) {
             Rule::Denied => Err(role_error(role, required, "")),
@@ -97,8 +98,13 @@ pub(super) fn authorize(
         Rule::Allowed | Rule::Handler => {}
     }
 
-    // A write that depends on a claim (a lease on a key) would reveal that claim's fencing token.
-    for param in request.uri().query().unwrap_or("").split('&') {
+    check_claim_parameter(grant, request.uri().query().unwrap_or(""))
+}
+
+/// Fails with 403 if the `claim` parameter in `query` names a key that `grant` does not allow. The
+/// parameter makes a write depend on a lease on that key, which would reveal its fencing token.
+fn check_claim_parameter(grant: &Grant, query: &str) -> Result<(), Problem> {
+    for param in query.split('&') {
         let (name, value) = param.split_once('=').unwrap_or((param, ""));
         if decode_component(name)? == "claim" {
             grant.check_name(&decode_component(value)?)?;
@@ -177,7 +183,8 @@ impl Grant {
         if self.allows_courier(name) { Ok(()) } else { Err(self.courier_error()) }
     }
 
-    /// Like [`Self::check_courier`], for the courier whose remote cluster has the public `key`.
+    /// Fails with 403 if the token is limited to certain couriers (links to remote clusters), and
+    /// none of them leads to the cluster with the public `key`.
     pub(super) async fn check_remote_cluster(
         &self,
         node: &Node<Store>,
@@ -190,6 +197,8 @@ impl Grant {
         let name = node.read(move |store| store.couriers().name_for_sender(key)).await;
         match name.map_err(|error| Problem::from_read_error(&error))? {
             Ok(name) => self.check_courier(&name),
+            // `key` is a former key of a remote cluster. That error names the courier, so only a
+            // client that may use the courier receives it.
             Err(CourierError::ReplacedKey { name }) if self.allows_courier(&name) => {
                 Err(CourierError::ReplacedKey { name }.into())
             }

@@ -35,6 +35,9 @@ const PATH_BYTES_PER_KEY: usize = 256;
 const CONFLICT_BYTES_PER_CLIENT: u64 = 160 << 10;
 /// The maximum overhead per key in a conflict reply, for the name's length and the revision.
 const CONFLICT_ENTRY_BYTES: u64 = 12;
+/// The number of retention periods for which usage counts. A key that is added at the end of one
+/// period stays in the table until the end of the next.
+const COUNTED_PERIODS: u32 = 2;
 /// The maximum number of clients that are tracked separately. Further clients share one quota.
 const CLIENTS_MAX: usize = 16_384;
 /// The shared identity of clients beyond `CLIENTS_MAX`, and of the clients of forwarded requests.
@@ -104,7 +107,9 @@ impl Usage {
 
         // If too many clients are tracked, first forget those whose usage has expired.
         if clients.len() >= CLIENTS_MAX && !clients.contains_key(&client) {
-            clients.retain(|_, used| now.duration_since(used.period_start) < retention * 2);
+            clients.retain(|_, used| {
+                now.duration_since(used.period_start) < retention * COUNTED_PERIODS
+            });
             if clients.len() >= CLIENTS_MAX {
                 client = OTHER_CLIENTS;
             }
@@ -115,9 +120,11 @@ impl Usage {
             current: 0,
             previous: 0,
         });
+
+        // The keys of the period that has just ended may still be in the table, unlike older ones.
         let elapsed = now.duration_since(used.period_start);
         if elapsed >= retention {
-            let previous = if elapsed < retention * 2 { used.current } else { 0 };
+            let previous = if elapsed < retention * COUNTED_PERIODS { used.current } else { 0 };
             *used = PeriodUsage { period_start: now, current: 0, previous };
         }
 
@@ -142,7 +149,7 @@ impl Usage {
         let Some(used) = clients.get(&client) else { return 0 };
         match now.duration_since(used.period_start) {
             elapsed if elapsed < retention => used.current + used.previous,
-            elapsed if elapsed < retention * 2 => used.current,
+            elapsed if elapsed < retention * COUNTED_PERIODS => used.current,
             _ => 0,
         }
     }

@@ -9,7 +9,8 @@ use holm_runtime::StateMachine;
 /// The routes under `/v1/` that a witness serves to `GET` and `HEAD`.
 const MONITORING_ROUTES: [&str; 4] = ["/v1/status", "/v1/cluster", "/v1/history", "/v1/members"];
 
-/// Fails on a witness, unless the request only monitors the cluster. `route` is the route pattern.
+/// Fails on a witness, which holds no data to respond from, unless the request only monitors the
+/// cluster. `route` is the route pattern.
 pub(super) fn check_route(
     app: &Context<impl StateMachine>,
     method: &Method,

@@ -47,9 +47,11 @@ pub(crate) struct Slot {
 #[derive(Debug)]
 pub(crate) struct LongPollPermit(Arc<Slot>);
 
-/// Returns the three quarters of a connection limit that long polls may use.
+/// Returns the part of a connection limit that long polls may use, which is at least 1.
 pub(super) fn long_poll_share(limit: usize) -> usize {
-    (limit - limit.div_ceil(4)).max(1)
+    /// A quarter of the connections stays free for writes and health checks.
+    const RESERVED_DIVISOR: usize = 4;
+    (limit - limit.div_ceil(RESERVED_DIVISOR)).max(1)
 }
 
 impl Slots {
@@ -67,8 +69,9 @@ impl Slots {
         })
     }
 
-    /// Acquires a connection permit for `address`, or returns the limit that is
-    /// reached.
+    /// Acquires a connection permit for `address`, evicting half-closed connections to make room.
+    /// Otherwise returns the limit that is reached. `descriptor` tells whether file descriptors
+    /// are too scarce for the connection to long-poll.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         address: IpAddr,

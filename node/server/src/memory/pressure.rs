@@ -58,6 +58,7 @@ impl MemoryPressure {
 /// Returns the lowered limit after a sample, or `None` if the normal limit applies. The limit
 /// follows deletions down, because the memory that they free may not be reusable.
 fn lowered_limit(previous: Option<u64>, used_percent: u64, store_bytes: u64) -> Option<u64> {
+    // The two thresholds provide hysteresis, so that the limit does not flap.
     let threshold = if previous.is_some() { RESUME_PERCENT } else { STOP_PERCENT };
     (used_percent >= threshold).then(|| previous.unwrap_or(u64::MAX).min(store_bytes))
 }

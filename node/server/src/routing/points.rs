@@ -499,8 +499,8 @@ impl<S: StateMachine> PointsInner<S> {
         }
     }
 
-    /// Serves a decoded forwarded request locally, and buffers the response for the forwarding
-    /// member.
+    /// Serves a request that the member `from` has forwarded, and buffers the response for that
+    /// member. If a third member holds the lease on the request's key, responds with `Taken`.
     async fn respond(
         &self,
         from: u64,
@@ -524,13 +524,7 @@ impl<S: StateMachine> PointsInner<S> {
                     },
                 }
             }
-            Err(_) => {
-                let detail =
-                    format!("this member cannot decode the request that member {from} forwarded");
-                let hint = "run the same version of holm on both members";
-                let status = StatusCode::BAD_GATEWAY;
-                Problem::new(status, "not understood", detail, hint).into_response()
-            }
+            Err(_) => undecodable_request(from),
         };
 
         if is_head {
@@ -655,6 +649,12 @@ fn too_large(limit: usize) -> Response {
     let detail = format!("the body exceeds {limit} bytes or was truncated");
     let hint = "send less, or contact the key's holder directly";
     Problem::too_large(detail, hint).into_response()
+}
+
+fn undecodable_request(from: u64) -> Response {
+    let detail = format!("this member cannot decode the request that member {from} forwarded");
+    let hint = "run the same version of holm on both members";
+    Problem::new(StatusCode::BAD_GATEWAY, "not understood", detail, hint).into_response()
 }
 
 fn undecodable_response(member: u64) -> Response {

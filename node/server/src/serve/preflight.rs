@@ -6,7 +6,7 @@ use super::{Bootstrap, ServeError};
 use crate::file::ServeConfig;
 use holm_runtime::config::environment::Environment;
 use holm_runtime::config::{self, Config, VerifyLog};
-use holm_runtime::storage::open::{self, OpenError};
+use holm_runtime::storage::open::{self, OpenError, StorageReport};
 use holm_runtime::store::Store;
 use holm_wal::ReadOnlyDisk;
 use std::fs::File;
@@ -43,20 +43,7 @@ pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeE
         }
     };
 
-    // Retry on apparent corruption, because a running member may delete a file between the listing
-    // and the read.
-    let mut attempts = 1;
-    let result = loop {
-        let result = open::check_storage(&config, &env, Store::default());
-        let seems_corrupt = match &result {
-            Ok(report) => !report.corrupt_snapshots.is_empty(),
-            Err(error) => matches!(error, OpenError::Log(_) | OpenError::Corrupt(_)),
-        };
-        if !seems_corrupt || attempts == ATTEMPTS {
-            break result;
-        }
-        attempts += 1;
-    };
+    let result = check_storage_with_retries(&config, &env);
     let report = result.map_err(|error| ServeError::from_open_error(error, &config.storage))?;
 
     // `report.last` is the index of the last log entry, or `None` if there is no log.
@@ -70,6 +57,7 @@ pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeE
         names => format!("the next start replaces the corrupt {names}"),
     };
 
+    // `other_program` names the state machine if the data belongs to a program that embeds Holm.
     let verdict = report.other_program.map_or("can start".into(), |machine| {
         format!("runs {machine}, which only its own program can start or check")
     });
@@ -77,6 +65,26 @@ pub fn check(config: ServeConfig, bootstrap: Bootstrap) -> Result<String, ServeE
     Ok(format!(
         "member {node} of cluster {cluster} {verdict}: {file_summary}, and {log_summary}\n{warnings}"
     ))
+}
+
+/// Verifies the log and the snapshots. Retries on apparent corruption, because a running member may
+/// delete a file between the listing and the read.
+fn check_storage_with_retries(
+    config: &Config,
+    env: &Environment,
+) -> Result<StorageReport, OpenError> {
+    let mut attempts = 1;
+    loop {
+        let result = open::check_storage(config, env, Store::default());
+        let seems_corrupt = match &result {
+            Ok(report) => !report.corrupt_snapshots.is_empty(),
+            Err(error) => matches!(error, OpenError::Log(_) | OpenError::Corrupt(_)),
+        };
+        if !seems_corrupt || attempts == ATTEMPTS {
+            return result;
+        }
+        attempts += 1;
+    }
 }
 
 /// Fails unless the current user may write to the data directory `path`, or may create it.

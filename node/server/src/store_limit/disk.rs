@@ -29,7 +29,9 @@ pub(super) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Fits the log of `config` into the available space, and logs a limit below `bytes_max`.
+    /// Lowers the segment size and the snapshot threshold in `config` to fit the available space.
+    /// Logs the resulting limit on the store if it is below `bytes_max`, the limit that applies
+    /// otherwise. Returns `None` for in-memory storage, or if the space is unknown.
     pub(super) fn new(config: &mut Config, bytes_max: u64) -> Option<Self> {
         let Storage::Disk(directory) = &config.storage else { return None };
         let directory = std::path::absolute(directory).ok()?;
@@ -96,7 +98,8 @@ fn available_bytes(directory: &Path) -> Option<u64> {
     (own_bytes() == before).then_some(free.saturating_add(before))
 }
 
-/// A new member's directory does not exist yet, so the nearest ancestor stands in for it.
+/// Returns the free space on the file system of `directory`, or `None` if it reports no size. A new
+/// member's directory does not exist yet, so the nearest ancestor stands in for it.
 #[cfg(unix)]
 fn free_bytes(directory: &Path) -> Option<u64> {
     let volume = directory.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;

@@ -91,6 +91,9 @@ pub(crate) struct ForwardedClient {
 }
 
 impl ForwardedClient {
+    /// The value of `connection` if the client's connection is unknown.
+    pub(crate) const UNKNOWN_CONNECTION: u64 = 0;
+
     /// Parses the text `ROLE CONNECTION`. For a restricted grant, a space and the JSON array
     /// `[PREFIXES, COURIERS]` follow.
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -234,7 +237,8 @@ impl Tokens {
     }
 
     /// Checks that replacing this list by `new` grants nothing through an omission: an empty list
-    /// admits every client, and a token without prefixes or couriers may use all of them.
+    /// admits every client, and a token that lists no key prefixes or couriers (links to remote
+    /// clusters) may use all of them.
     pub(crate) fn check_reload(&self, new: &Self) -> Result<(), String> {
         if new.is_empty() && !self.is_empty() {
             return Err(
@@ -269,13 +273,13 @@ impl Tokens {
         let hash = parse_bearer(authorization).map(TokenHash::from_token).ok_or(Denied::Unknown)?;
 
         // The loop never exits early, so that its duration reveals nothing about the token.
-        let mut actual = None;
+        let mut matching_grant = None;
         for accepted in &self.0 {
             if secure_cmp(&accepted.hash.0, &hash.0).is_ok() {
-                actual = Some(&accepted.grant);
+                matching_grant = Some(&accepted.grant);
             }
         }
-        actual.cloned().ok_or(Denied::Unknown)
+        matching_grant.cloned().ok_or(Denied::Unknown)
     }
 }
 

@@ -223,6 +223,8 @@ impl Problem {
         }
     }
 
+    /// Returns the 503 for a state machine that can't serve requests. The text of `problem` may end
+    /// with a hint, after a semicolon.
     pub(crate) fn from_state_problem(problem: &StateProblem) -> Self {
         let text = problem.to_string();
         let (detail, hint) = text.rsplit_once("; ").unwrap_or((&text, "use another member"));
@@ -336,6 +338,7 @@ pub fn json_response(status: StatusCode, body: &impl serde::Serialize) -> Respon
         }
         Err(error) => {
             let hint = "report this as a bug in Holm";
+            // `mend` is the name under which clients of older versions read the hint.
             let detail = json!({ "error": "not encoded", "detail": error.to_string(),
                 "hint": hint, "mend": hint });
             (StatusCode::INTERNAL_SERVER_ERROR, detail.to_string()).into_response()

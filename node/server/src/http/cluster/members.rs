@@ -23,13 +23,20 @@ use holm_runtime::{FaultTolerance, WitnessStatus};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+/// The id that stands for no known leader in the record of a transfer. Member ids start at 1.
+const NO_LEADER: u64 = 0;
+
 /// The response to `GET /v1/members`.
 #[derive(Serialize, Deserialize)]
 pub struct MemberList {
+    /// The members, and the log index of their configuration.
     #[serde(flatten)]
     pub members: Members,
+    /// The state of the witness, or `None` if the cluster has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub witness: Option<WitnessStatus>,
+    /// The losses of a member or a site that the cluster would survive, or `None` while the
+    /// responding member knows no leader.
     pub fault_tolerance: Option<FaultTolerance>,
 }
 
@@ -145,7 +152,8 @@ pub(crate) async fn change<S: StateMachine>(
     Ok(operation.complete(&json!({ "index": index.0 })).await)
 }
 
-/// Handles `POST /v1/members/invite`: creates a single-use join ticket.
+/// Handles `POST /v1/members/invite`: creates a single-use join ticket for a voter, a learner or a
+/// witness (a voter without data).
 pub(crate) async fn invite<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
@@ -173,12 +181,14 @@ pub(crate) async fn invite<S: StateMachine>(
     let fingerprint = query.fingerprint();
     let request = [&b"invite"[..], fingerprint.as_bytes()];
 
-    // An invitation has no earlier state for a retry to compare with, so the baseline is a dummy 0.
-    let operation = IdempotentOperation::begin(&node, key, &request, async { Ok(0) }).await?;
+    // A retry of an invitation has no earlier state to compare with, so 0 is recorded in its place.
+    let no_state = async { Ok(0) };
+    let operation = IdempotentOperation::begin(&node, key, &request, no_state).await?;
     if let Attempt::Completed(response_body) = &operation.attempt {
         return Ok(json_response(StatusCode::OK, response_body));
     }
 
+    // A cluster has at most one witness, and no member changes between witness and data member.
     // The join would be refused too, but only after the operator has set up the new machine.
     let members = node.members_local().await.unwrap_or_default();
     if is_witness {
@@ -248,8 +258,8 @@ pub(crate) async fn transfer<S: StateMachine>(
     input::require_empty_body(body)?;
     let to = query.member("to")?;
 
-    // 0 stands for no known leader, because member ids start at 1.
-    let initial_leader = async { Ok(node.status().borrow().leader.unwrap_or(0)) };
+    // The first attempt records the leader, so that a retry can tell whether leadership has moved.
+    let initial_leader = async { Ok(node.status().borrow().leader.unwrap_or(NO_LEADER)) };
 
     // `request` describes this request, so that reuse of the idempotency key for a different
     // request is detected.

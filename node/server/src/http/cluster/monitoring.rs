@@ -103,11 +103,11 @@ pub(crate) async fn cluster<S: StateMachine>(
 ) -> Result<Response, Problem> {
     let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     let timeouts = app.node.timeouts();
-    let wait = CLUSTER_TIMEOUT.max(round_trips(&timeouts, CLUSTER_ROUND_TRIPS));
+    let wait_max = CLUSTER_TIMEOUT.max(round_trips(&timeouts, CLUSTER_ROUND_TRIPS));
 
     // Wait for at most half of the client's timeout, so that the response arrives in time even if a
     // member is down.
-    let wait = timeout.map_or(wait, |timeout| (timeout / 2).min(wait));
+    let wait = timeout.map_or(wait_max, |timeout| (timeout / 2).min(wait_max));
     let node = app.node.with_request_timeout(wait);
     let (views, versions) = tokio::join!(collect_member_views(&app, wait), node.versions());
 
@@ -139,7 +139,7 @@ fn cluster_body(own_id: u64, grant: &Grant, members: &[Value]) -> Value {
 }
 
 /// Requests the status and web page URL of all members concurrently. Returns one JSON object per
-/// member in id order, with an `error` field if the member did not respond.
+/// member in id order, with an `error` field if the member did not respond within `wait`.
 pub(crate) async fn collect_member_views<S: StateMachine>(
     app: &App<S>,
     wait: Duration,
@@ -165,7 +165,8 @@ pub(crate) async fn collect_member_views<S: StateMachine>(
     let witness = app.node.witness().map(|witness| witness.node);
     for (id, response) in tasks.join_all().await {
         let view = match response {
-            // A browser that failed over to the witness's page would be asked for its token there.
+            // The web page fails over to the listed URLs. The witness's URL is withheld, because
+            // the user would be asked to enter an access token on the witness.
             Ok((status, _)) if Some(id) == witness => {
                 json!({ "node": id, "status": status, "page": null })
             }
@@ -296,8 +297,8 @@ pub(crate) async fn metrics<S: StateMachine>(
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
 
-    // Only the courier metrics require a read of the state machine. If the state machine is busy or
-    // stopped, omit them rather than fail, so that the other metrics stay available.
+    // Only the metrics of couriers (links to remote clusters) require a read of the state machine.
+    // If it is busy or stopped, omit them rather than fail, so that the others stay available.
     let options =
         ReadOptions { consistency: Consistency::Local, timeout: Some(STATE_READ_TIMEOUT) };
     let text = match &app.store {
@@ -312,6 +313,8 @@ impl<S: StateMachine> Context<S> {
         self.store.as_ref().map(|store| store.usage())
     }
 
+    /// Renders all metrics in the Prometheus text format. `couriers` describes the links to remote
+    /// clusters, which the caller has read from the store.
     pub(in crate::http) fn render_metrics(&self, couriers: &[Summary]) -> String {
         let node = &self.node;
         let losses = node.fault_tolerance().unwrap_or_default().losses;

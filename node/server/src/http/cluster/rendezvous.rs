@@ -66,8 +66,8 @@ impl<S: Sync> FromRequestParts<S> for ClientConnection {
 
         let direct = parts.extensions.get::<ClientInfo>().map(|caller| caller.connection);
         let forwarded = parts.extensions.get::<ForwardedClient>().map(|client| client.connection);
-        // A forwarding member sends 0 if the connection is unknown.
-        Ok(Self(direct.or(forwarded).filter(|connection| *connection != 0)))
+        let connection = direct.or(forwarded);
+        Ok(Self(connection.filter(|id| *id != ForwardedClient::UNKNOWN_CONNECTION)))
     }
 }
 
@@ -118,7 +118,8 @@ pub(crate) async fn claim<S: StateMachine>(
     claim_response(&node, claim)
 }
 
-/// Handles `GET /v1/claims/{key}`: returns this member's claim on the key, or 412 if there is none.
+/// Handles `GET /v1/claims/{key}`: returns this member's claim (exclusive lease) on the key, or 412
+/// if there is none.
 pub(crate) async fn get_claim<S: StateMachine>(
     State(app): State<App<S>>,
     path: PathInput,
@@ -127,15 +128,18 @@ pub(crate) async fn get_claim<S: StateMachine>(
     let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
     Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
 
-    // The claim may have been released through another member.
+    // The claim may have been released through another member, so the cached claim counts only if
+    // the replicated state has the same fencing token.
     let token = app.node.holder(key.as_bytes()).map(|holder| holder.token);
     let claim = app.claims.get(key.as_bytes()).filter(|claim| Some(claim.token()) == token);
     claim_response(&app.node, claim.ok_or(ClaimError::Lost))
 }
 
-/// Handles `DELETE /v1/claims/{key}`: releases the claim with `token`, or else this member's. A
-/// retry with the same idempotency key releases only the claim that the first attempt saw,
-/// identified by its fencing token, and succeeds if that claim has already ended.
+/// Handles `DELETE /v1/claims/{key}`: releases a claim, an exclusive lease on the key. The claim is
+/// the one with the fencing token in the parameter `token`, or else this member's.
+///
+/// A retry with the same idempotency key releases only the claim that the first attempt saw, and
+/// succeeds if that claim has already ended.
 pub(crate) async fn release<S: StateMachine>(
     State(app): State<App<S>>,
     path: PathInput,
@@ -145,7 +149,7 @@ pub(crate) async fn release<S: StateMachine>(
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["token", "timeout_ms"])?;
-    let token = query.token()?;
+    let requested_token = query.token()?;
     let node = app.node_with_timeout(query.timeout()?);
     let idempotency_key = IdempotencyKey::from_headers(&headers)?;
     conditions::reject_conditional_headers(&headers)?;
@@ -157,46 +161,63 @@ pub(crate) async fn release<S: StateMachine>(
     let request = [&b"release"[..], key.as_bytes(), fingerprint.as_bytes()];
 
     // The first attempt records the token of the claim that it is about to release.
-    let current_token = match token {
-        Some(token) => {
-            let holder = node.holder(key.as_bytes());
-            holder.filter(|holder| holder.token == token).map(|holder| holder.token)
-        }
-        None => app.claims.get(key.as_bytes()).map(|claim| claim.token()),
-    };
-    let current_token = async { Ok(current_token.unwrap_or(NO_CLAIM)) };
+    let current_token = find_token(&app, &key, requested_token);
+    let token_to_record = async { Ok(current_token.unwrap_or(NO_CLAIM)) };
     let operation =
-        IdempotentOperation::begin(&node, idempotency_key, &request, current_token).await?;
+        IdempotentOperation::begin(&node, idempotency_key, &request, token_to_record).await?;
+    let recorded_token = match &operation.attempt {
+        Attempt::Completed(response) => return Ok(json_response(StatusCode::OK, response)),
+        Attempt::Retry { baseline: token } => Some(*token),
+        Attempt::First => None,
+    };
 
-    // A retry must use the original token, because another client may have claimed the key since
+    // A retry must use the recorded token, because another client may have claimed the key since
     // the first attempt released it.
-    let (token, original_token) = match operation.attempt {
-        Attempt::Completed(ref response) => return Ok(json_response(StatusCode::OK, response)),
-        Attempt::Retry { baseline: original_token } => {
-            (token.or(Some(original_token)), original_token)
+    let result = release_claim(&app, &node, &key, requested_token.or(recorded_token)).await;
+    let released = match (result, recorded_token) {
+        (Ok(released), _) => released,
+        // The claim that the first attempt saw has already ended, so the retry succeeds.
+        (Err(ClaimError::Lost), Some(token)) if token != NO_CLAIM => {
+            ClaimView { key, member: node.id(), token, left_ms: 0 }
         }
-        Attempt::First => (token, NO_CLAIM),
-    };
-
-    let released = match (app.claims.release(&node, key.as_bytes(), token).await, token) {
-        // In an embedding program, the holder may be a `Claim` that relies on its full duration.
-        (Err(ClaimError::Lost), Some(token)) if app.store.is_some() => {
-            release_with_token(&node, Fence { key: key.clone().into(), token }).await
-        }
-        (released, _) => released.map(|claim| ClaimView::from_claim(&node, &claim)),
-    };
-
-    let released = match released {
-        // This is a retry, and the claim has already ended, so report success.
-        Err(ClaimError::Lost) if original_token != NO_CLAIM => {
-            ClaimView { key, member: node.id(), token: original_token, left_ms: 0 }
-        }
-        released => released.map_err(|error| Problem::from_claim_error(&error))?,
+        (Err(error), _) => return Err(Problem::from_claim_error(&error)),
     };
     Ok(operation.complete(&json!(released)).await)
 }
 
-/// Releases a claim that was acquired through another member, or before a restart.
+/// Returns the fencing token of the lease on `key` that a release would end, if there is one: the
+/// lease with the `requested` token or, if none is requested, this member's lease.
+fn find_token<S: StateMachine>(app: &App<S>, key: &str, requested: Option<u64>) -> Option<u64> {
+    match requested {
+        Some(token) => {
+            let holder = app.node.holder(key.as_bytes())?;
+            (holder.token == token).then_some(token)
+        }
+        None => app.claims.get(key.as_bytes()).map(|claim| claim.token()),
+    }
+}
+
+/// Releases the claim (exclusive lease) on `key` that has the fencing `token` or, without a token,
+/// this member's claim. `node` is the handle with the request's timeout.
+async fn release_claim<S: StateMachine>(
+    app: &App<S>,
+    node: &Node<S>,
+    key: &str,
+    token: Option<u64>,
+) -> Result<ClaimView, ClaimError> {
+    let is_embedded = app.store.is_none();
+    match (app.claims.release(node, key.as_bytes(), token).await, token) {
+        // This HTTP server does not hold the claim, but the token suffices to release it. A program
+        // that embeds Holm is exempt: it may hold the claim itself, and rely on its full duration.
+        (Err(ClaimError::Lost), Some(token)) if !is_embedded => {
+            release_with_token(node, Fence { key: key.to_owned().into(), token }).await
+        }
+        (released, _) => released.map(|claim| ClaimView::from_claim(node, &claim)),
+    }
+}
+
+/// Releases a claim (exclusive lease) that was acquired through another member, or before a
+/// restart. `fence` holds the claim's key and fencing token.
 async fn release_with_token<S: StateMachine>(
     node: &Node<S>,
     fence: Fence,

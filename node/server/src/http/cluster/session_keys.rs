@@ -38,15 +38,21 @@ pub(crate) async fn rotate<S: StateMachine>(
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let node = app.node_with_timeout(parse_timeout(query.as_deref())?);
-    let key = IdempotencyKey::from_headers(&headers)?;
+    let idempotency_key = IdempotencyKey::from_headers(&headers)?;
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
 
-    // The first attempt records the number of the newest session key as the `baseline` for retries.
+    // The first attempt records the number of the newest session key, so that a retry can tell
+    // whether the rotation has happened.
     let keys = node.session_keys();
-    let last_key = async { keys.newest_number().await.map(u64::from) };
-    let operation =
-        IdempotentOperation::begin(&node, key, &[b"rotate session keys"], last_key).await?;
+    let newest_number = async { keys.newest_number().await.map(u64::from) };
+    let operation = IdempotentOperation::begin(
+        &node,
+        idempotency_key,
+        &[b"rotate session keys"],
+        newest_number,
+    )
+    .await?;
 
     let result = match &operation.attempt {
         Attempt::Completed(response) => return Ok(json_response(StatusCode::OK, response)),

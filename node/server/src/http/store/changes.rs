@@ -31,6 +31,8 @@ use tokio::time::Instant;
 /// timeout, up to this limit. On a follower the read takes two round trips, perhaps over a slow
 /// link.
 const FINAL_READ_TIME_MAX: Duration = Duration::from_secs(2);
+/// The divisor that yields that quarter of the timeout.
+const FINAL_READ_TIME_DIVISOR: u32 = 4;
 
 /// The most keys in a page that counts as small.
 const SMALL_PAGE_KEYS_MAX: usize = 8;
@@ -120,7 +122,7 @@ pub(crate) async fn changes(
 
     // A long poll ends early enough to leave time for a final read at the requested consistency.
     let time_limit = timeout.unwrap_or_else(|| app.node.request_timeout());
-    let final_read_time = FINAL_READ_TIME_MAX.min(time_limit / 4);
+    let final_read_time = FINAL_READ_TIME_MAX.min(time_limit / FINAL_READ_TIME_DIVISOR);
     let now = Instant::now();
     let final_read_at = now + time_limit.saturating_sub(final_read_time);
     let deadline = now + time_limit;
@@ -298,13 +300,13 @@ impl ChangesQuery {
                 None => return Ok(None),
             }
 
-            let Some(wait) = &watcher else { return Ok(None) };
+            let Some(watcher) = &watcher else { return Ok(None) };
             tokio::select! {
-                woken = wait.wait_for_change() => woken?,
+                woken = watcher.wait_for_change() => woken?,
                 () = tokio::time::sleep_until(self.final_read_at) => {
                     // The watcher's revision refers to the cluster's own keys, so it does not apply
-                    // to a courier's keys.
-                    cursor.skip_to(wait.unchanged_until().filter(|_| self.courier.is_none()));
+                    // to the keys that a courier has imported from a remote cluster.
+                    cursor.skip_to(watcher.unchanged_until().filter(|_| self.courier.is_none()));
                     return Ok(None);
                 }
             }
@@ -366,6 +368,9 @@ impl ChangesQuery {
                 }
 
                 let mut page = keys.page_from(&filters, start.as_ref(), min_revision);
+
+                // Count the memory that the response needs. If the client wants no values, they
+                // become empty instead of `None`, which marks a deleted key.
                 for entry in page.iter_mut().flat_map(|page| &mut page.keys) {
                     demand.add_name(&entry.key);
                     match &mut entry.value {
@@ -413,6 +418,9 @@ impl IntoResponse for PageResponse {
     /// Encodes the page as JSON, with the cursor for the client's next request.
     fn into_response(self) -> Response {
         let Self { query, app, read: ReadResult { value, index } } = self;
+
+        // The page is `None` only if this member is behind the cursor, and `attempt` turns that
+        // case into an error or a new listing.
         let ReservedPage { page, expiries, allocation } = value.expect("a page");
         let Allocation { reservation, values } = allocation;
 
@@ -433,7 +441,8 @@ impl IntoResponse for PageResponse {
     }
 }
 
-/// Pairs a page with the expiry times of its keys. Keys that a courier has imported never expire.
+/// Pairs a page with the expiry times of its keys. If `courier` is set, the keys were imported from
+/// that remote cluster, and never expire.
 fn with_expiries(store: &Store, courier: Option<&str>, page: Page) -> (Page, Expiries) {
     let own_keys = page.keys.iter().filter(|_| courier.is_none()).map(|entry| &entry.key);
     let expiries = own_keys.filter_map(|key| store.expires_at(key).map(|at| (key.clone(), at)));

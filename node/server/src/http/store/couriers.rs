@@ -31,14 +31,20 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
 
-/// The values of the `error` field that `holm courier import` handles specially.
+// The values of the `error` field that `holm courier import` handles specially.
+
+/// The error code for a bundle from a new history of the remote cluster, as after a restore.
 pub const OTHER_ORIGIN: &str = "other origin";
+/// The error code for a bundle from a history that a reset has already replaced.
 pub const OLD_BUNDLE: &str = "old bundle";
+/// The error code for a bundle whose sender was rolled back to an earlier copy of its data.
 pub const FORK: &str = "fork";
+/// The error code for a reset that might replace the imported keys with an older history.
 pub const MAYBE_OLDER: &str = "maybe older";
+/// The error code for a bundle that was authenticated with a former key of the remote cluster.
 pub const REPLACED_KEY: &str = "replaced key";
 
-/// Handles `GET /v1/couriers`: returns a summary of each courier.
+/// Handles `GET /v1/couriers`: summarizes each link to a remote cluster that the token may use.
 pub(crate) async fn list(
     State(app): State<App>,
     RawQuery(query): RawQuery,
@@ -66,11 +72,13 @@ pub fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the age of a courier's imported keys at `now_ms`, in seconds. An export precedes its
-/// import, whatever the sender's clock says. If both times are in the future, the age is unknown,
-/// and the distance is returned so that an alert fires.
+/// Returns the seconds between `now_ms` and the export of the keys that `courier` has imported from
+/// a remote cluster, or `None` if it has imported none.
 pub(crate) fn imported_keys_age(courier: &Summary, now_ms: u64) -> Option<u64> {
+    // An export precedes its import, whatever the sender's clock says.
     let exported_at_ms = courier.packed_at_ms?.min(courier.imported_at_ms.unwrap_or(u64::MAX));
+
+    // If that time is in the future, the age is unknown. Unlike 0, the distance can fire an alert.
     Some(Duration::from_millis(now_ms.abs_diff(exported_at_ms)).as_secs())
 }
 
@@ -131,8 +139,8 @@ pub(crate) async fn replace_key(
     propose_and_respond(&node, &Step::ReplaceKey { name, key }, None).await
 }
 
-/// Handles `DELETE /v1/couriers/{name}`. With `force=true`, the courier is removed even if it has
-/// pending requests.
+/// Handles `DELETE /v1/couriers/{name}`: removes a link to a remote cluster. With `force=true`, the
+/// link is removed even if it has pending requests.
 pub(crate) async fn remove(
     State(app): State<App>,
     path: PathInput,
@@ -161,8 +169,8 @@ async fn propose_and_respond(
     Ok(json_response(StatusCode::OK, &json!({ "index": index.0 })))
 }
 
-/// Proposes a courier command under an optional idempotency key, and converts a failure or
-/// rejection into an HTTP error.
+/// Proposes a command for a courier (a link to a remote cluster) under an optional idempotency key,
+/// and converts a failure or rejection into an HTTP error.
 async fn propose(
     node: &Node<Store>,
     command: &remote::Step,

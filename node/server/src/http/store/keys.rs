@@ -43,7 +43,7 @@ pub(crate) async fn read(
     let conditions = Conditions::from_headers(&headers)?;
 
     let read_result = app.read_within_budget(options, move |store, demand| {
-        // Couriers carry only permanent keys.
+        // Keys imported from a remote cluster (through a courier) never have a TTL.
         let expiry = if courier.is_none() { store.expires_at(&key) } else { None };
 
         // With `of=NAME`, read the keys imported from the air-gapped remote cluster `NAME`.
@@ -123,8 +123,8 @@ pub(crate) async fn put(
     // Free the headers' memory before waiting for the commit.
     drop(headers);
 
-    let kind = if keeps_ttl { KeyWrite::KeepTtl } else { KeyWrite::Plain };
-    let applied = write_options.propose(&app, |expect| kind(put(expect))).await?;
+    let to_operation = if keeps_ttl { KeyWrite::KeepTtl } else { KeyWrite::Plain };
+    let applied = write_options.propose(&app, |expect| to_operation(put(expect))).await?;
     match applied.reply {
         Reply::Put { revision } => Ok(put_response(revision, &applied)),
         Reply::Conflict { revision } => Err(write_options.precondition_error(revision)),
@@ -216,9 +216,9 @@ impl WriteOptions {
     /// builds the write for a given expected revision.
     ///
     /// A compare-and-set expects exactly one revision, but headers such as `If-Match: *` allow
-    /// several. In that case, the first attempt deliberately fails to learn the key's revision, and
-    /// the next attempt expects that revision. Each attempt derives its idempotency key from the
-    /// request's, so a retried request repeats the same attempts with the same results.
+    /// several. In that case, the first attempt is made to fail, which reveals the key's revision,
+    /// and the next attempt expects that revision. Each attempt derives its idempotency key from
+    /// the request's, so a retried request repeats the same attempts with the same results.
     async fn propose(
         &self,
         app: &App,
@@ -248,10 +248,12 @@ impl WriteOptions {
                 let detail = "the key was modified concurrently during every attempt";
                 return Err(Problem::unavailable(detail, "nothing was changed: try again"));
             };
+
+            // The next attempt is a different command, so it can't reuse the idempotency key.
             let derive_key =
                 |key| digest::hash_parts(&[b"holm attempt", key, &attempt.to_le_bytes()]);
-            let key = key.as_ref().map(|key| Bytes::copy_from_slice(&derive_key(key)));
-            options = ProposeOptions { key, timeout: Some(timeout) };
+            let attempt_key = key.as_ref().map(|key| Bytes::copy_from_slice(&derive_key(key)));
+            options = ProposeOptions { key: attempt_key, timeout: Some(timeout) };
         }
         unreachable!("the timeout ends the loop first")
     }
@@ -292,6 +294,7 @@ enum KeyWrite {
 
 impl KeyWrite {
     /// Proposes the operation, and returns the reply of the equivalent [`Command`].
+    /// With a `fence`, the operation applies only while the lease that the fence names is valid.
     async fn propose(
         self,
         node: &Node<Store>,
@@ -304,6 +307,7 @@ impl KeyWrite {
                 propose_write(write, node, fence, options).await.map_err(to_problem)
             }
             Self::KeepTtl(Write { key, value, expect, .. }) => {
+                // Only a transaction can keep a TTL, so the write becomes a transaction on one key.
                 let mut transaction = Transaction::default();
                 if let Some(revision) = expect {
                     transaction.change.expect.insert(key.clone(), revision);

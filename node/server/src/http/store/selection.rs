@@ -59,9 +59,10 @@ impl Selection {
         Some(SinceCursor { epoch: since.epoch ^ self.fingerprint, ..since })
     }
 
-    /// Converts the cursor that follows the page `keys` for the client. If the scan stopped at a
-    /// hidden key, moves the cursor back to the last key of the page in the same revision, or else
-    /// to the start of that revision.
+    /// Converts the cursor that follows the page `keys` for the client. A cursor is readable, so it
+    /// must not name a key that is hidden from the client's token. If the scan stopped at such a
+    /// key, moves the cursor back to the last key of the page in the same revision, or else to the
+    /// start of that revision.
     pub(crate) fn export_cursor(&self, mut since: SinceCursor, keys: &[PageEntry]) -> SinceCursor {
         if let Cursor::Seen { revision, key: Some(key) } = &mut since.position
             && self.hides(key)

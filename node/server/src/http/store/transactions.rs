@@ -98,7 +98,8 @@ pub(crate) async fn delete(
     submit(&app, transaction, caller, &grant, &query, &headers).await
 }
 
-/// Proposes a transaction, or queues it for a courier, and builds the response.
+/// Checks a transaction against the client's permissions, proposes it, and builds the response.
+/// With `of=NAME`, queues the transaction for the remote cluster `NAME` instead.
 async fn submit(
     app: &App,
     transaction: Transaction,
@@ -164,6 +165,7 @@ async fn submit(
 /// `config/*`, and keys with that prefix remain. Such a name is a valid key, so the change is not
 /// rejected.
 async fn mistaken_prefix_warning(app: &App, grant: &Grant, change: &Change) -> Option<String> {
+    // The warning reveals that keys exist, so it is limited to the prefixes that the token allows.
     let names = change.delete.iter().filter(|name| name.ends_with(['/', '*']));
     let names = names.filter(|name| grant.allows_name(name.trim_end_matches('*')));
     let names: Vec<_> = names.cloned().collect();

@@ -24,13 +24,16 @@ pub struct Grant {
 /// The reason why a role and its limits do not form a [`Grant`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvalidGrant {
+    /// What is wrong with the role or its limits.
     pub problem: String,
+    /// The suggested fix.
     pub hint: &'static str,
 }
 
 impl Grant {
-    /// Validates and normalizes a token's limits. `None` means no limit. An empty list is an error,
-    /// because it could mean either everything or nothing.
+    /// Validates and normalizes a token's limits: the key `prefixes` and the `couriers` (links to
+    /// remote clusters) that it may use. `None` means no limit. An empty list is an error, because
+    /// it could mean either everything or nothing.
     pub fn new(
         role: TokenRole,
         mut prefixes: Option<Vec<String>>,
@@ -38,6 +41,8 @@ impl Grant {
     ) -> Result<Self, InvalidGrant> {
         if let Some(prefixes) = &mut prefixes {
             check_prefixes(role, prefixes)?;
+
+            // `allows_name` does a binary search, which needs sorted and disjoint prefixes.
             prefixes.sort_unstable();
             prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter.as_str()));
         }

@@ -41,7 +41,10 @@ const LENGTH_BYTES: usize = size_of::<u32>();
 /// version rejects a request that contains them with status 400.
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportChecks {
+    /// The sender's latest checkpoints and unanswered requests, which reveal a rollback. `None` if
+    /// the bundle was exported without a checkpoint.
     pub history: Option<History>,
+    /// Whether a reset may replace the imported keys with a history that may be older.
     pub force: bool,
 }
 
@@ -86,7 +89,7 @@ pub(in crate::http) async fn export(
 }
 
 /// Returns the data for the next export (bundle) to the air-gapped remote cluster `name`, after
-/// committing a checkpoint for that export.
+/// committing a checkpoint for that export. `from` is this cluster's public key, if known.
 ///
 /// A checkpoint is a random id that is stored both in this cluster's replicated state and in the
 /// bundle. If this cluster is later rolled back to an older copy of its data, the remote cluster

@@ -16,17 +16,21 @@ use std::ops::Bound::Included;
 /// A courier's status, and the keys that its exports omit.
 #[derive(Serialize, Deserialize)]
 pub struct CourierDetails {
+    /// The courier's settings and status.
     #[serde(flatten)]
     pub summary: Summary,
     /// The number of keys under the exported prefixes that have a TTL.
     pub ttl_keys: u64,
+    /// The first of the keys with a TTL, as an example of the keys that are never exported.
     pub first_ttl_key: Option<String>,
     /// The exported prefixes under which this cluster has no keys of its own.
     pub empty_prefixes: Vec<EmptyPrefix>,
 }
 
+/// An exported prefix under which this cluster has no keys of its own.
 #[derive(Serialize, Deserialize)]
 pub struct EmptyPrefix {
+    /// The prefix, as in the courier's settings.
     pub prefix: String,
     /// Another courier that has imported keys under the prefix.
     pub imported_from: Option<String>,
@@ -52,7 +56,8 @@ pub(in crate::http) async fn read(
 }
 
 /// Finds out what the exports to the remote cluster `name` omit: keys with a TTL, and exported
-/// prefixes under which this cluster has no keys of its own.
+/// prefixes under which this cluster has no keys of its own. `epoch` is the id of this cluster's
+/// history.
 fn inspect(
     store: &Store,
     name: String,
@@ -92,8 +97,8 @@ fn has_imported_keys(store: &Store, courier: &str, prefix: &str) -> bool {
     keys.rows(Included(prefix)).next().is_some_and(|(key, ..)| key.starts_with(prefix))
 }
 
-/// Returns the error for a `key` that is not among the keys imported through the named `courier`,
-/// or among the store's own keys.
+/// Returns the 404 error for a missing `key`. If `courier` names a remote cluster, the error
+/// explains why the key is not among those imported from there.
 pub(in crate::http) fn missing_key(store: &Store, courier: Option<&str>, key: &str) -> Problem {
     let Some(name) = courier else { return Problem::no_such_key(key) };
     let courier = match store.couriers().get(name) {
@@ -101,6 +106,7 @@ pub(in crate::http) fn missing_key(store: &Store, courier: Option<&str>, key: &s
         Err(error) => return error.into(),
     };
 
+    // `remote_gives` returns the prefixes that the remote cluster exports, if they are known.
     let is_exported = |prefixes: &[String]| prefixes.iter().any(|prefix| key.starts_with(prefix));
     let (detail, hint) = if !courier.has_imported() {
         (

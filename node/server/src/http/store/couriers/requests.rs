@@ -20,32 +20,40 @@ const PAGE_KEYS_MAX: usize = 1_000;
 /// One page of requests, in the order of their numbers.
 #[derive(Serialize, Deserialize)]
 pub struct RequestPage {
+    /// The requests on this page.
     pub requests: Vec<RequestEntry>,
+    /// Whether further requests follow. Pass the last request's number as `after` to fetch them.
     pub more: bool,
 }
 
 /// A request to the remote cluster, and its response.
 #[derive(Serialize, Deserialize)]
 pub struct RequestEntry {
+    /// The number that the request received when it was queued.
     pub request: u64,
-    /// Absent from the responses of an older version.
+    /// The state of the request. Absent from the responses of an older version.
     #[serde(default)]
     pub outcome: RequestOutcome,
-    /// `None` if the request is no longer stored.
+    /// The keys that the request changes, or `None` if the request is no longer stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<RequestKeys>,
     /// The status that a direct client of the remote cluster would have received.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
+    /// The JSON body that accompanies `status`, or null if there is no response.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub body: Value,
 }
 
+/// The state of a request to the remote cluster, as far as this cluster knows.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RequestOutcome {
+    /// No response has been imported yet.
     Pending,
+    /// The remote cluster has applied the request.
     Applied,
+    /// The remote cluster has rejected the request, for example because of a revision conflict.
     Refused,
     /// The response was lost, or is no longer stored.
     #[default]
@@ -55,7 +63,9 @@ pub enum RequestOutcome {
 /// The keys that a request changes.
 #[derive(Serialize, Deserialize)]
 pub struct RequestKeys {
+    /// The keys that the request writes.
     pub put: Vec<String>,
+    /// The keys that the request deletes.
     pub delete: Vec<String>,
 }
 
@@ -81,16 +91,17 @@ impl RequestEntry {
         Self { request: number, outcome, keys, status: status.map(u16::from), body }
     }
 
-    /// Returns the number of keys that the entry names, but at least 1.
-    fn weight(&self) -> usize {
+    /// Returns the number of keys that the entry names. The minimum is 1, so that entries without
+    /// keys also fill a page.
+    fn key_count(&self) -> usize {
         let changed = self.keys.as_ref().map_or(0, |keys| keys.put.len() + keys.delete.len());
         let conflicting = self.body["keys"].as_object().map_or(0, serde_json::Map::len);
         (changed + conflicting).max(1)
     }
 }
 
-/// Handles `GET /v1/couriers/{name}/requests`: returns the first page of the requests whose numbers
-/// are above `after`.
+/// Handles `GET /v1/couriers/{name}/requests`: returns one page of the writes that were queued for
+/// the remote cluster `name`, starting after the request number `after`.
 pub(in crate::http) async fn list(
     State(app): State<App>,
     path: PathInput,
@@ -108,13 +119,13 @@ pub(in crate::http) async fn list(
 
     let (first, last) = courier.request_numbers().into_inner();
     let mut numbers = first.max(after.saturating_add(1))..=last;
-    let mut weight = 0;
+    let mut key_count = 0;
     let mut requests = Vec::new();
-    while weight < PAGE_KEYS_MAX
+    while key_count < PAGE_KEYS_MAX
         && let Some(number) = numbers.next()
     {
         let entry = RequestEntry::new(&courier, number);
-        weight += entry.weight();
+        key_count += entry.key_count();
         requests.push(entry);
     }
 
