@@ -196,7 +196,8 @@ impl Planned {
         trace_event(|| TraceEvent::End { n: self.number, what: self.action.keyword() });
     }
 
-    /// Sleeps for the action's duration, and then until its outage, if any, has ended.
+    /// Sleeps for the action's duration. A fault that is part of an outage then lasts until the
+    /// cluster has made progress despite it.
     async fn sleep_for_duration(&self) {
         sleep(Duration::from_micros(self.action.duration().unwrap_or(0))).await;
         while self.is_persisting.get() {

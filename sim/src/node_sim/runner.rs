@@ -136,6 +136,8 @@ fn run_on_current_thread(plan: &Plan) {
         let settings = &plan.settings;
         let config = madsim::Config::default();
         let mut runtime = Runtime::with_seed_and_config(settings.seed, config);
+
+        // A backstop for runs that hang. `patience` is the timeout of one step of the recovery.
         let planned = Duration::from_micros(settings.faults_end + 3 * settings.patience);
         runtime.set_time_limit(planned + EXTRA_TIME);
         runtime.block_on(run_plan(plan));
@@ -169,7 +171,7 @@ async fn run_plan(plan: &Plan) {
     switch_off(members.iter().map(|member| &member.host)).await;
 }
 
-/// Searches all disks for commands, if the run has a witness.
+/// If the run has a witness, checks that no command has reached its disk.
 fn check_disks(plan: &Plan, members: &[Member]) {
     if plan.witness().is_none() {
         return;
@@ -303,7 +305,8 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         nemesis.fail_sites_in_turn().await;
     }
 
-    if is_selected(if plan.witness().is_some() { 2 } else { 4 }, 1) {
+    let divergence_period = if plan.witness().is_some() { 2 } else { 4 };
+    if is_selected(divergence_period, 1) {
         divergence::check(nemesis).await;
     } else {
         nemesis.rebuild_through_witness().await;
@@ -375,7 +378,8 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
     }
 }
 
-/// Checks that the clients got responses, and that those were linearizable and true.
+/// Checks that the clients got responses, that those were linearizable, and that no member wrongly
+/// responded that it had stopped.
 fn check_responses(observations: &Observations) {
     record_check(observations.history.borrow().check());
 

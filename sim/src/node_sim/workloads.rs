@@ -64,7 +64,8 @@ impl NodeClient {
         }
     }
 
-    /// Performs a call.
+    /// Performs a request that `Action` does not list. `number` is its position in the client's
+    /// schedule.
     async fn perform_call(&self, number: u64, call: Call) {
         match call.kind {
             CallKind::Propose => self.propose_once(number, call).await,

@@ -45,7 +45,8 @@ pub(crate) fn record(member: u64, Entry { id, data, .. }: &Entry) {
     check(member, "commits", *id, Some(checksum));
 }
 
-/// Checks the disk of a member that has just started with this status.
+/// Checks that the snapshot and the committed entries on the disk of a member, which has just
+/// started with `status`, are those that were first committed.
 pub(crate) fn check_disk(status: &Status, disk: &SimDisk) {
     let member = status.node;
     let commit = status.commit;
@@ -80,7 +81,7 @@ pub(crate) fn check_disk(status: &Status, disk: &SimDisk) {
 }
 
 /// Compares a member's entry with the one that was first committed at its index. `verb` says in the
-/// violation what the member does with the entry.
+/// violation what the member does with the entry. Without a `checksum`, compares only the terms.
 fn check(member: u64, verb: &str, id: EntryId, checksum: Option<u32>) {
     let index = id.index.0;
     let term = id.term.0;

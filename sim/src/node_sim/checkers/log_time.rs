@@ -51,8 +51,8 @@ pub(crate) fn record_start(node: u64, clock: Arc<dyn Clock>, tick: Duration) {
     Times::with(|times| times.clocks.insert(node, MemberClock { clock, tick, reading: 0 }));
 }
 
-/// Requires clock entries until `ttl` after the entry `index`. The TTL must be at most 2 s, and the
-/// leaders must have no faults but crashes.
+/// From now on, requires an idle leader to append entries that advance log time, until `ttl` after
+/// the entry `index`. The TTL must be at most 2 s, and the leaders must have no faults but crashes.
 pub(crate) fn expect_expiry(index: Index, ttl: Duration) {
     let due_ms = time_at(index.0) + u64::try_from(ttl.as_millis()).expect("the TTL is short");
     Times::with(|times| {
@@ -69,11 +69,13 @@ pub(crate) fn record_iteration(node: u64, status: &StatusSummary, applied: Index
     }
 
     Times::with(|times| {
+        // If the last entry is new, it was appended between the previous reading and this one.
         let MemberClock { clock, tick, reading } =
             times.clocks.get_mut(&node).expect("the member has started");
         let before = std::mem::replace(reading, clock.now());
         times.appended.entry(status.last).or_insert([before, *reading]);
 
+        // A leader with unapplied entries is not idle, and one with an older log was deposed.
         if applied < status.last.index || status.last < times.idle_entry {
             return;
         }
@@ -85,15 +87,15 @@ pub(crate) fn record_iteration(node: u64, status: &StatusSummary, applied: Index
 
         // The clock may run 10% slow, and the leader acts at its next tick.
         let limit = (CLOCK_ENTRY_INTERVAL * 10 / 9).max(*tick * CLOCK_ENTRY_TICKS) + *tick * 2;
-        let is_over =
+        let is_expiry_reached =
             || times.committed.get(&applied.0).is_none_or(|(_, time)| *time >= times.due_ms);
-        ensure(idle <= limit || is_over(), CLOCK_ENTRIES, || {
+        ensure(idle <= limit || is_expiry_reached(), CLOCK_ENTRIES, || {
             format!("member {node} has appended nothing for {idle:?}, although an expiry is near")
         });
     });
 }
 
-/// Checks the next committed entry.
+/// Records the next committed entry, and checks its log time against its leader's clock.
 pub(crate) fn record_committed(&Entry { id, time, kind, .. }: &Entry) {
     Times::with(|times| {
         // A new leader continues from the previous entry's time, with a clock of its own.

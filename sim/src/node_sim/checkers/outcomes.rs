@@ -89,7 +89,8 @@ pub(crate) fn is_applied(id: CommandId) -> bool {
     Outcomes::with(|outcomes| outcomes.applied.contains_key(&id))
 }
 
-/// Checks the result of a command's only proposal.
+/// Checks the result of a command that was proposed only once. A reply must be that of the state
+/// machine, and after a definite error the command must never be applied.
 pub(crate) fn check_result(
     member: u64,
     id: CommandId,

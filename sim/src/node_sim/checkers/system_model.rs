@@ -173,6 +173,7 @@ impl SystemModel {
     }
 
     /// Grants a free key, extends the claim of the key's holder, or records a refusal.
+    /// `index` and `now` are the index and the log time of the request's entry.
     fn claim(&mut self, index: u64, now: u64, request: ClaimRequest) {
         const CLAIMS_MAX: usize = 100_000;
 
@@ -190,13 +191,15 @@ impl SystemModel {
             }
             None if valid.count() >= limit::value(Limit::Claims, CLAIMS_MAX) => {}
             None => {
+                // A claim's fencing token is the index of the entry that grants it.
                 let expiries = [(index, now + duration)].into();
                 self.grants.insert(index, Grant { key, holder, expiries });
             }
         }
     }
 
-    /// Computes a new expiry from the remaining time, if the claim is valid.
+    /// If the claim `token` is valid at the entry `index`, gives it the new expiry that `expiry`
+    /// computes from the remaining time.
     fn update(&mut self, token: u64, index: u64, expiry: impl FnOnce(u64) -> u64) {
         if let Some(grant) = self.grants.get_mut(&token)
             && let Some(remaining) = grant.remaining_at(index)

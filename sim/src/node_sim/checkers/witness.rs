@@ -18,11 +18,12 @@ pub(crate) const PADDING_BYTE: u8 = 7;
 /// Parts of the clients' commands: the padding, and the text of idempotency keys.
 pub(crate) const MARKERS: [&[u8]; 2] = [&[PADDING_BYTE; 12], b" command "];
 
+/// Returns whether `bytes` contain a recognizable part of a client's command.
 fn has_marker(bytes: &[u8]) -> bool {
     MARKERS.iter().any(|marker| bytes.windows(marker.len()).any(|window| window == *marker))
 }
 
-/// Checks a Raft message that the witness has decrypted.
+/// Checks that a Raft message that the witness has decrypted carries no application data.
 pub(crate) fn check_received(message: &Message) {
     match &message.body {
         Body::Append { entries, .. } => {
@@ -60,7 +61,8 @@ pub(crate) fn check_repair_offer(node: u64) {
     ensure(!is_witness(node), RESPONDS, || format!("the witness, member {node}, offers a repair"));
 }
 
-/// Searches a member's disk for markers. The data members' disks show that the search works.
+/// Checks that the witness's disk holds no part of a command. Matches on the data members' disks
+/// are counted, to show that the search works.
 pub(crate) fn check_disk(node: u64, disk: &SimDisk) {
     match copy_files(disk).unwrap_or_default().iter().find(|(_, bytes)| has_marker(bytes)) {
         Some((name, _)) if is_witness(node) => {

@@ -46,7 +46,8 @@ fn message_key(Message { from, to, term, body }: &Message) -> Option<String> {
     is_traced.then(|| format!("{} {} {} {term} {body}", from.node, to.node, body.name()))
 }
 
-/// Records whether a member's core reports redundancy, and how much of its log is durable.
+/// Records how much of a member's log is durable, and whether its core reports redundancy: that any
+/// majority can elect a leader, even one that includes the witness.
 pub(crate) fn record_redundancy(member: u64, raft: &Raft) {
     let is_redundant = raft.witness_status().is_some_and(|status| status.is_redundant);
     let is_redundant = is_redundant || raft.configuration().witness().is_none();

@@ -24,7 +24,8 @@ struct Lowered(BTreeMap<&'static str, u64>);
 
 impl RunState for Lowered {}
 
-/// Draws the limits of the run. Runs beyond the fault model keep the real ones.
+/// Lowers a random subset of Holm's limits, so that a short run hits them. Runs beyond the fault
+/// model keep the real ones.
 pub(crate) fn choose(plan: &Plan) {
     let seed = plan.settings.seed;
 

@@ -24,6 +24,7 @@ impl Plan {
             seed,
             one_way: random.one_in(5).into(),
             snapshot_entries: random.pick(&[3, 20, 1_000]),
+            // The cluster whose bundles have no checkpoints, or 0 for neither.
             legacy: random.pick(&[0, 0, 0, 0, 0, 0, 1, 2]),
             wrong_clocks: random.one_in(4).into(),
             harbour_members: 3,
@@ -93,6 +94,7 @@ impl Generator {
             39..41 if can_roll_back => self.add(Action::CopyDisks { cluster }),
             41 if self.has_disasters && can_roll_back => self.add(Action::RollBack { cluster }),
             42 if self.has_disasters && can_roll_back => {
+                // The other cluster's next bundle has the response to the forgotten request.
                 self.add(Action::RollBackRequest { cluster, seed });
                 self.add_export(other_cluster, 1);
                 self.add_delivery(other_cluster);
@@ -120,6 +122,8 @@ impl Generator {
 
     /// Picks one of a cluster's bundles, usually a recent one, and loses, corrupts or imports it.
     fn add_delivery(&mut self, cluster: u64) {
+        const POWER_CUT_CHUNKS: RangeInclusive<u64> = 1..=6;
+
         let bundles = &mut self.bundles[usize::from(cluster == 2)];
         let random = &mut self.random;
         let Some(newest) = bundles.len().checked_sub(1) else { return };
@@ -132,7 +136,7 @@ impl Generator {
             Action::Corrupt { bundle, seed: random.below(ACTION_SEEDS) }
         } else {
             let (reset, force) = random.pick(&[(0, 0), (0, 0), (1, 0), (1, 1)]);
-            let cut_at = if random.one_in(5) { random.between(1, 6) } else { 0 };
+            let cut_at = if random.one_in(5) { random.in_range(POWER_CUT_CHUNKS) } else { 0 };
             Action::Import { bundle, reset, force, cut_at }
         };
         self.add(action);

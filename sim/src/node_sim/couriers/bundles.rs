@@ -150,8 +150,8 @@ impl ExportedBundle {
     }
 }
 
-/// Encrypts a bundle's chunks  with `key` into in-memory files. In half of the cases,
-/// uses the smallest part size, so that the bundle may span several files.
+/// Encrypts a bundle's chunks with `key` into in-memory files. In half of the cases, uses the
+/// smallest part size, so that the bundle may span several files.
 fn encrypt(chunks: &[Chunk], key: &KeyPair, random: &mut Random) -> (InMemory, Manifest) {
     let mut files = InMemory::default();
     let writer = Writer::new(&mut files, COURIER_NAME, key).with_ephemeral(random_key_pair(random));
@@ -273,7 +273,8 @@ pub(super) async fn import(
 }
 
 /// Checks an imported bundle's receipt, which names the last request of `side` that the sender has
-/// served. Unless `side` has left its first history, that request must now have a response.
+/// served. That request must now have a response, unless `side` has ever started a new history, as
+/// after a restore or a rollback.
 fn check_receipt(bundle: &ExportedBundle, side: &Side) -> Check {
     let model = side.model();
     let Some(receipt) = bundle.manifest.receipt else { return Ok(()) };
@@ -404,7 +405,7 @@ async fn deliver(
         let epoch = side.model().epoch;
         let force = flags == Flags::Force;
         let chunk = delivery.number;
-        let before = side.model().replica_keys();
+        let replica_before = side.model().replica_keys();
 
         // Propose about a fifth of the chunks twice, as if the first response had been lost.
         let is_repeated = (delivery.bundle ^ delivery.number).is_multiple_of(5);
@@ -423,12 +424,12 @@ async fn deliver(
             let keys = &bundle.shared_keys;
             let difference = replica.difference(&bundle.shared_keys);
             format!(
-                "after chunk {chunk} of {keys}, the replica has left {before} for {replica}, in \
-                 which {difference}"
+                "after chunk {chunk} of {keys}, the replica has left {replica_before} for \
+                 {replica}, in which {difference}"
             )
         };
-        ensure(replica == before || replica == bundle.shared_keys, rules::REPLICA_MATCHES, message)
-            .map_err(ImportError::Violated)?;
+        let is_atomic = replica == replica_before || replica == bundle.shared_keys;
+        ensure(is_atomic, rules::REPLICA_MATCHES, message).map_err(ImportError::Violated)?;
 
         match reply.map_err(ImportError::Refused)? {
             StepReply::Taken(imported) => Ok(imported),

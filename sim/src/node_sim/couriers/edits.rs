@@ -22,6 +22,7 @@ pub(super) async fn transact(side: &Side, random: &mut Random) -> Check {
 
     let new_keys = [random.below(3), 3].map(|number| format!("out/dir/{number}"));
     for key in new_keys.into_iter().chain([pick_key(&before, random)]) {
+        // The checkers recognize a key with a TTL by its value.
         let value = if before.expires_at(&key).is_some() {
             count_event("TTLs kept");
             EXPIRING_VALUE

@@ -14,6 +14,8 @@ use holm_runtime::courier::CourierError;
 
 /// The random stream of an action's `seed`.
 const ACTION_STREAM: u64 = 210;
+/// Like `ACTION_STREAM`, for the corruption of a bundle.
+const CORRUPTION_STREAM: u64 = 209;
 
 /// The most writes with which a cluster regains its revision after a rollback.
 const CATCH_UP_WRITES_MAX: u32 = 20;
@@ -127,7 +129,7 @@ impl<'a> Operator<'a> {
                 return bundles::import_with_replaced_key(bundle, to).await;
             }
             Action::Corrupt { seed, .. } => {
-                let random = &mut Random::new(seed, ACTION_STREAM - 1);
+                let random = &mut Random::new(seed, CORRUPTION_STREAM);
                 return bundles::import_corrupted(bundle, to, random).await;
             }
             Action::Import { reset, force, cut_at, .. } => (reset == 1, force == 1, cut_at),

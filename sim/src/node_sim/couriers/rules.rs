@@ -329,6 +329,7 @@ impl ClusterModel {
     /// Records the effects of the other cluster's valid requests in the next state, `store`. Checks
     /// that the requests have been applied once and in order.
     fn record_effects(&mut self, store: &Store) -> Check {
+        // Each request writes a key of its own, so a second effect changes that key's revision.
         let written = KeysAtRevision::collect(store, None, |key, _| key.starts_with(VALID_PREFIX));
         let mut latest_by_history = BTreeMap::new();
         for (key, (revision, _)) in &written.rows {

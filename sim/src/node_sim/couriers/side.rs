@@ -208,6 +208,7 @@ impl Side {
         self.check_state().await
     }
 
+    /// Adds the courier to the other cluster, with that cluster's current public key.
     async fn add_courier(&self, random: &mut Random) {
         let terms = Policy { key: self.remote_key.get(), ..self.policy.clone() };
         let name = COURIER_NAME.into();
@@ -233,7 +234,8 @@ impl Side {
         other.update_remote_key().await
     }
 
-    /// Replaces the courier's key if it is outdated, and checks that nothing else changes.
+    /// Gives the courier the other cluster's current public key if it has an older one, and checks
+    /// that nothing else changes.
     async fn update_remote_key(&self) -> Check {
         let key = self.remote_key.get();
         let old_key = self.model().courier().policy().key;

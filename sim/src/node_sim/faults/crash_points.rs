@@ -24,6 +24,8 @@ use tokio::time::{sleep, timeout};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest wait for a new leader, and for the disk to reach the crash point.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest wait for a crash point during a recovery.
+const RECOVERY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The number of crashes in a row. All but the first interrupt the recovery.
 const CRASHES_MAX: u64 = 3;
 /// The number of entries that are proposed at a time.
@@ -96,7 +98,8 @@ const FILE_POINTS: usize = 10;
 const FIRST_DATABASE_POINT: usize = 5;
 
 impl Nemesis {
-    /// Crashes a member at points that derive from the action's time, and so survive shrinking.
+    /// Crashes a member in the middle of an operation on its files, and perhaps again while it
+    /// recovers. The choices derive from the action's time, so they survive shrinking.
     pub(super) async fn crash_between_steps(&self, planned: &Planned) {
         const DOWNTIME_MS: RangeInclusive<u64> = 1..=100;
 
@@ -123,6 +126,7 @@ impl Nemesis {
             stop(member);
             sleep(Duration::from_millis(random.in_range(DOWNTIME_MS))).await;
 
+            // The next crash interrupts the recovery from this one.
             if crash < crashes {
                 member
                     .disk()
@@ -139,12 +143,20 @@ impl Nemesis {
 
     /// Sometimes starts a member that has lost its database, and crashes it during the repair.
     pub(super) async fn crash_during_fetch(&self, member: &Member) {
+        const NAME_CHANGES: RangeInclusive<u64> = 1..=3;
+        const FURTHER_OPERATIONS: RangeInclusive<u64> = 0..=3;
+
+        // The crash follows a change to a file with this in its name. `None` means no crash.
         let patterns = [None, None, None, Some("spool-"), Some(".holm.new"), Some("-loading")];
         let Some(pattern) = self.pick(patterns.into_iter()).flatten() else { return };
 
         member.disk_busy.set(true);
         member.expect_disk_errors();
-        member.disk().stop_after_changes_of(pattern, self.between(1, 3), self.between(0, 3));
+        member.disk().stop_after_changes_of(
+            pattern,
+            self.in_range(NAME_CHANGES),
+            self.in_range(FURTHER_OPERATIONS),
+        );
         member.host.restart();
         if wait_until(3 * TIMEOUT, POLL_INTERVAL, || member.disk().stopped_at().is_some()).await {
             count_event("crashes while fetching a database");
@@ -156,7 +168,8 @@ impl Nemesis {
         member.disk_busy.set(false);
     }
 
-    /// Sets a crash point, and causes the operation that reaches it. Returns its file name.
+    /// Makes a member's disk stop at a random point within an operation on its files, and causes
+    /// that operation. Returns the part of a file name that identifies the point.
     async fn approach_crash_point(&self, member: &Member, random: &mut Random) -> &'static str {
         let has_database = uses_databases() && !uses_store();
         let CrashPoint { trigger, pattern, changes_max, operations_max } =
@@ -170,8 +183,9 @@ impl Nemesis {
             self.make_log_outdated(member, trigger, random).await;
         }
 
+        // A point without a pattern may need no name change, because a truncation changes no name.
+        // It then needs at least one other operation.
         member.expect_disk_errors();
-        // A truncation changes no name.
         let changes = random.between(u64::from(!pattern.is_empty()), changes_max);
         let operations = random.between(u64::from(changes == 0), operations_max);
         member.disk().stop_after_changes_of(pattern, changes, operations);
@@ -235,7 +249,7 @@ impl Nemesis {
 async fn wait_for_crash_point(member: &Member, crash: u64, pattern: &str) {
     let is_first = crash == 1;
     let has_stopped = || member.disk().stopped_at().is_some() || is_first && !member.is_up();
-    let timeout = if is_first { TIMEOUT } else { TIMEOUT / 10 };
+    let timeout = if is_first { TIMEOUT } else { RECOVERY_TIMEOUT };
 
     if wait_until(timeout, POLL_INTERVAL, has_stopped).await {
         trace_note(|| format!("member {} reaches crash point {crash} of `{pattern}`", member.node));

@@ -27,6 +27,8 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeout for a repair that must succeed, even while other faults occur.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Short, so that a member is noticed as soon as it has started.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Nemesis {
     /// Executes a fault that loses acknowledged writes, and brings the member back by repair or
@@ -38,14 +40,14 @@ impl Nemesis {
         let is_idle = !member.host.is_reserved() && !member.disk_busy.get();
         let is_beyond_disks = self.plan.settings.mode() == Mode::BeyondDisks;
         // Beside an active witness, the disk may hold the only copy of committed commands.
-        let is_lost = matches!(
+        let may_lose_disk = matches!(
             planned.action,
             Action::Wipe { .. } | Action::Lie { .. } | Action::Misdirect { .. }
         );
         if !member.is_formed()
             || !is_idle
             || member.is_in_memory()
-            || Excuse::SingleCopy.applies_if(is_lost && !self.is_redundant())
+            || Excuse::SingleCopy.applies_if(may_lose_disk && !self.is_redundant())
             || !(is_beyond_disks || self.has_quorum_without(member))
         {
             return;
@@ -91,7 +93,8 @@ impl Nemesis {
         member.disk_busy.set(false);
     }
 
-    /// Returns whether the cluster has no witness, or its leader reports redundancy.
+    /// Returns whether the cluster has no witness, or its leader reports that any majority has an
+    /// up-to-date data voter.
     pub(crate) fn is_redundant(&self) -> bool {
         self.plan.witness().is_none()
             || self.leader().is_some_and(|leader| is_redundant(leader.node))
@@ -143,7 +146,7 @@ impl Nemesis {
         if !planned.time.is_multiple_of(4) {
             // Crash again during the repair.
             member.host.restart();
-            wait_until(DISK_TIMEOUT, POLL_INTERVAL / 50, || member.is_up()).await;
+            wait_until(DISK_TIMEOUT, START_POLL_INTERVAL, || member.is_up()).await;
             member.kill();
         }
 

@@ -61,7 +61,8 @@ impl Nemesis {
         let configuration = configurations::latest_committed();
         let addresses = member.addresses(|other| configuration.member(other).is_some());
 
-        // The choice draws no random number, so that recorded schedules keep their other draws.
+        // A quarter of the data members join as learners. The choice draws no random number, so
+        // that recorded schedules keep their other draws.
         let is_learner = self.plan.settings.seed.wrapping_add(node) % 4 == 2 && !is_witness(node);
         let votes = if is_learner { Promotion::WhenPromoted } else { Promotion::OnceCaughtUp };
 

@@ -83,6 +83,7 @@ impl Nemesis {
         }
 
         let leaving = match change {
+            // Another member still needs this one's database to replace a lost one.
             Change::Remove { node } if self.is_source(node) => return,
             Change::Remove { node } => self.member(node),
             _ => None,
@@ -176,7 +177,7 @@ impl Nemesis {
     /// Returns whether a fault may destroy this member's log: the member's current incarnation is
     /// in the committed configuration, and the other members keep a healthy majority in every
     /// configuration that may be in force. Always false during an operator action, which might
-    /// shrink that majority.
+    /// shrink that majority, and while another member needs this one's database for a repair.
     pub(crate) fn has_quorum_without(&self, member: &Member) -> bool {
         let configurations = configurations::in_force();
         let remains_healthy = |configured: &ConfiguredMember| {

@@ -42,13 +42,16 @@ pub(crate) enum NoProgress {
 }
 
 impl Nemesis {
-    /// Injects the faults of an outage, and ends them once the cluster has made progress.
+    /// Runs an outage: injects `faults` together, and ends them only once the cluster has made
+    /// progress despite them.
     pub(super) async fn run_outage(&self, mut faults: Vec<Planned>) {
+        // Another fault could end the redundancy that the leader reports, so wait for all to end.
         wait_until(PROBE_TIMEOUT, POLL_INTERVAL, || self.transient_faults.get() == 0).await;
         let is_redundant = self.plan.witness().is_some()
             && wait_until(REDUNDANCY_TIMEOUT, POLL_INTERVAL / 10, || self.is_redundant()).await
             && self.transient_faults.get() == 0;
 
+        // The plan can't know which member leads at this time.
         if faults.iter().any(|fault| fault.action.persistence() == Some(Target::Leader)) {
             let leader = cluster::leader().unwrap_or(1);
             for fault in &mut faults {
@@ -117,11 +120,11 @@ impl Nemesis {
     }
 
     /// Waits until the leader and the healthy members that are connected to it have each served a
-    /// write and a read.
+    /// write and a read. Fails if that takes too long, or if no progress is guaranteed.
     pub(crate) async fn wait_for_progress(&self) -> Result<(), NoProgress> {
         let settings = &self.plan.settings;
         let mut began_at = now();
-        let mut timeout = 0;
+        let mut election_timeout = 0;
 
         // Retransmissions and snapshot transfers have no bound in election timeouts.
         let relays_lose_frames = settings.relays_lose + settings.relays_alter > 0;
@@ -134,6 +137,7 @@ impl Nemesis {
                 Err(excuse) => break Err(NoProgress::Excused(excuse)),
             };
 
+            // A member with a `source` has lost its database, and must first fetch a copy.
             let leader = cluster::leader();
             has_more_time |= waiting.iter().any(|member| cluster::needs_snapshot(*member));
             has_more_time |= configured(&self.members).any(|member| member.source.get().is_some());
@@ -150,7 +154,7 @@ impl Nemesis {
 
             // The time for a failover counts only once the transient faults have ended, and the
             // members have found new routes.
-            timeout = timeout.max(self.election_timeout());
+            election_timeout = election_timeout.max(self.election_timeout());
             if self.transient_faults.get() > 0 {
                 began_at = now();
             }
@@ -160,11 +164,11 @@ impl Nemesis {
             };
             let extra_time = if has_more_time { settings.patience } else { 0 };
             let start = reconnected_at.max(began_at + extra_time);
-            if now() > start + FAILOVER_TIMEOUTS * timeout {
+            if now() > start + FAILOVER_TIMEOUTS * election_timeout {
                 break Err(self.explain_timeout(leader, waiting, began_at));
             }
 
-            sleep(POLL_INTERVAL.max(Duration::from_micros(timeout / 4))).await;
+            sleep(POLL_INTERVAL.max(Duration::from_micros(election_timeout / 4))).await;
         };
 
         for probe in probes.values() {
@@ -220,12 +224,15 @@ impl Nemesis {
         }
     }
 
-    /// Returns the members that must serve requests now, or the limit under which none must.
+    /// Returns the members that must serve requests now, or the documented limit of Holm's
+    /// guarantees under which none must.
     pub(crate) fn survey(&self) -> Result<BTreeSet<u64>, Excuse> {
         self.survey_without(|_, _| false)
     }
 
-    /// Like [`survey`](Self::survey), as if some links were cut.
+    /// Returns the members that must serve requests if the links that match `is_cut` are ignored:
+    /// the leader, and the healthy data members that reach it. The error is the documented limit
+    /// under which none must.
     fn survey_without(&self, is_cut: impl Fn(u64, u64) -> bool) -> Result<BTreeSet<u64>, Excuse> {
         let topology = self.plan.layout();
         let committed = configurations::latest_committed();
@@ -250,6 +257,7 @@ impl Nemesis {
         let graph = self.reachability_with(dials, |node| statuses.contains_key(&node));
         let are_connected = |a, b| graph.contains(b) && graph.route(a, b) != Route::None;
 
+        // Progress needs a connected quorum of healthy members in every possible configuration.
         let survivor = |member: &Member| {
             let node = member.node;
             let status = statuses.get(&member.node)?;

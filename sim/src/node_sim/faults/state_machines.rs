@@ -65,16 +65,21 @@ impl Nemesis {
         let is_stopping = || member.status().is_some_and(|status| status.stopped.is_some());
         wait_until(STALL_TIME, POLL_INTERVAL, is_stopping).await;
 
+        // A leader that can't save its state is an obstacle only if a member needs a snapshot.
+        let blocks_progress = || {
+            fault == StateFault::HangApplier
+                || self
+                    .survey()
+                    .is_ok_and(|members| members.into_iter().any(cluster::needs_snapshot))
+        };
+
         let mut since = now();
         while cluster::leader() == Some(node)
             && !is_stopping()
-            && (fault == StateFault::HangApplier
-                || self
-                    .survey()
-                    .is_ok_and(|members| members.into_iter().any(cluster::needs_snapshot)))
+            && blocks_progress()
             && !Excuse::NoHealthyVoter.applies_if(!self.has_healthy_successor())
         {
-            // Each of these faults waits for the faults of other kinds.
+            // The time counts only while no faults but those of state machines are in progress.
             if self.transient_faults.get() > StateFaults::with(|faults| faults.active.len() as u64)
             {
                 since = now();
@@ -122,19 +127,7 @@ impl Nemesis {
         self.record_before_stop(member);
         member.kill();
 
-        // The source of the repair must have applied what this member's log has compacted.
-        let snapshots = Snapshots::open_checked(member.disk().duplicate().attach());
-        let index = match snapshots {
-            Ok((_, newest, _)) => newest.map_or(0, |snapshot| snapshot.meta.last.index.0),
-            Err(_) => u64::MAX,
-        };
-        let source = configured(&self.members).find(|other| {
-            let is_durable = !other.is_suspect() && !other.is_in_memory() && !other.is_leaving();
-            is_durable
-                && other.has_state()
-                && other.status().is_some_and(|status| status.applied >= index)
-        });
-
+        let source = self.find_repair_source(member);
         if !self.is_source(member.node) && !Excuse::NoRecentDatabase.applies_if(source.is_none()) {
             count_event(StateFault::LoseDatabase.keyword());
             trace_note(|| format!("member {} loses its database", member.node));
@@ -156,13 +149,31 @@ impl Nemesis {
         member.host.release();
     }
 
+    /// Finds a member from which the stopped `member` could fetch a database. That source must keep
+    /// its data, and must have applied what the log of `member` has compacted.
+    fn find_repair_source(&self, member: &Member) -> Option<&Member> {
+        let snapshots = Snapshots::open_checked(member.disk().duplicate().attach());
+        let compacted_index = match snapshots {
+            Ok((_, newest, _)) => newest.map_or(0, |snapshot| snapshot.meta.last.index.0),
+            Err(_) => u64::MAX,
+        };
+
+        configured(&self.members).find(|other| {
+            let is_durable = !other.is_suspect() && !other.is_in_memory() && !other.is_leaving();
+            is_durable
+                && other.has_state()
+                && other.status().is_some_and(|status| status.applied >= compacted_index)
+        })
+    }
+
     /// Returns whether the repair of a lost database relies on a member, which must keep its data.
     pub(super) fn is_source(&self, node: u64) -> bool {
         let is_needed = configured(&self.members).any(|member| member.source.get() == Some(node));
         Excuse::NoRecentDatabase.applies_if(is_needed)
     }
 
-    /// Checks the members' problems, and notices repaired databases, until the run ends.
+    /// Until the run ends, checks that an injected fault explains each problem that a state machine
+    /// reports, and notices when a lost database has been repaired.
     pub(crate) async fn monitor_state_machines(self) {
         loop {
             sleep(2 * POLL_INTERVAL).await;

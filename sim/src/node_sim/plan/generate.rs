@@ -126,11 +126,14 @@ impl Plan {
     /// cluster and the others join later, provided that the founders form a valid topology. In some
     /// runs a minority of the founders keeps its logs in memory.
     fn vary_membership(&mut self, random: &mut Random) {
+        const FOUNDERS_MIN: u64 = 3;
+
         let member_count = self.settings.members;
         let has_spare = has_spare_machine(self.settings.seed, Mode::Within);
-        if member_count > 3 && (has_spare || !random.one_in(3)) {
-            self.settings.voters = random.between(3, member_count - 1);
+        if member_count > FOUNDERS_MIN && (has_spare || !random.one_in(3)) {
+            self.settings.voters = random.between(FOUNDERS_MIN, member_count - 1);
             if self.validate().is_err() {
+                // 0 makes all members founders.
                 self.settings.voters = 0;
             }
         }
@@ -141,8 +144,8 @@ impl Plan {
     }
 }
 
-/// Returns whether a plan has three founders and a fourth machine, all with disks. The sleeper
-/// scenario can then replace every member that a sleeper knows.
+/// Returns whether a plan has three founders and a fourth machine, all with disks. While one voter
+/// is switched off, a scenario can then replace every member that it knows.
 fn has_spare_machine(seed: u64, mode: Mode) -> bool {
     mode == Mode::Within && Random::new(seed, streams::HAS_SPARE_MACHINE).one_in(3)
 }

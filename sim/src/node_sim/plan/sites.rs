@@ -9,11 +9,13 @@ use crate::node_sim::action::Action;
 use std::ops::RangeInclusive;
 
 impl Plan {
-    /// Makes the last founder the witness or, in some plans, the next member.
+    /// Makes the last founding member the witness or, in some plans, the next member. Two thirds of
+    /// the plans also get a new topology: two data sites, and a third site for the witness.
     pub(crate) fn add_witness(&mut self) {
         let random = &mut Random::new(self.settings.seed, streams::SITES);
 
-        // An in-memory voter could lose the only copy of a write (`Excuse::SingleCopy`).
+        // A witness needs encrypted links. Beside a witness, an in-memory voter could lose the only
+        // copy of a write (`Excuse::SingleCopy`).
         self.settings.sealed = 1;
         self.settings.in_memory = 0;
 
@@ -59,8 +61,8 @@ impl Plan {
         self.closed.extend(copies);
     }
 
-    /// Schedules the addition of a witness that is no founder, and power cuts of whole islands. A
-    /// witness can't join with a ticket or as a learner.
+    /// Schedules the addition of a witness that is no founder, and power cuts of whole islands.
+    /// Turns the witness's random `join` and `learn` actions into plain additions.
     pub(crate) fn add_site_failures(&mut self, witness: u64) {
         const ADDITION_MICROS_MAX: u64 = 1_000_000;
         const DOWNTIME_MICROS: RangeInclusive<u64> = 200_000..=1_500_000;

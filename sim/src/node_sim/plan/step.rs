@@ -132,6 +132,7 @@ impl CallKind {
     }
 
     /// Returns whether the request needs members that replicate the built-in store.
+    /// Those kinds are declared last, starting with `StorePut`.
     pub(crate) const fn needs_store(self) -> bool {
         self as usize >= Self::StorePut as usize
     }
@@ -143,6 +144,7 @@ impl Call {
     /// Returns the API of a `propose-batch`, and whether the batch has an idempotency key.
     #[cfg(madsim)]
     pub(crate) const fn batch_api(self) -> (BatchApi, bool) {
+        // `key` encodes both: 1 and 4 are like 0 and 3, but with an idempotency key.
         let api = match self.key {
             2 => BatchApi::Session,
             3 | 4 => BatchApi::Leadership,

@@ -43,9 +43,13 @@ impl Plan {
 
     /// Gives some or all links a long round trip, and a random bandwidth.
     fn slow_down_links(&mut self, random: &mut Random) {
+        const JITTER_DIVISOR: u64 = 40;
+
         // Either all links are slow, or those of one member, which may be behind a relay.
         let members = self.settings.members;
         let remote = random.one_in(2).then(|| random.between(1, members));
+
+        // The round trips of all slow hops of a route add up, and the sum has a limit.
         let slow_hops = if remote.is_some() || self.is_full_mesh() { 2 } else { members - 1 };
         let round_trip: u64 = random.pick(&ROUND_TRIP_MICROS);
         let round_trip = round_trip.min(ROUTE_MICROS_MAX / slow_hops);
@@ -62,7 +66,7 @@ impl Plan {
                 let quarters = if is_asymmetric { 1 + 2 * u64::from(is_upward) } else { 2 };
                 link.quality = Quality {
                     latency: round_trip * quarters / 4,
-                    jitter: round_trip / 40,
+                    jitter: round_trip / JITTER_DIVISOR,
                     lost,
                     bandwidth: bandwidths[usize::from(is_asymmetric && is_upward)],
                     window: BUFFER_BYTES,

@@ -30,7 +30,8 @@ impl Subscriber for Capture {
             || metadata.target().starts_with("holm") && *metadata.level() != Level::TRACE
     }
 
-    /// A machine's span is a root with the name "member N". Other spans inherit their id.
+    /// Returns the id of the span's member plus 1, because a span's id can't be 0. A machine's span
+    /// is a root with the name "member N". Other spans inherit their id.
     fn new_span(&self, attributes: &span::Attributes<'_>) -> Id {
         if !attributes.is_root() {
             let current = || Id::from_u64(current_member() + 1);

@@ -10,6 +10,7 @@ use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::workloads::store;
 use holm_raft_core::probe::Probe;
 
+/// Passes an event from a member's code to the checkers and counters that need it.
 pub(super) fn observe(probe: Probe<'_>) {
     // The separate clusters of restores and recoveries run outside the members' machines.
     if current_member() == 0 {

@@ -25,8 +25,9 @@ const SETTLING_TIME: Duration = Duration::from_millis(300);
 
 const PROPOSAL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Moves a follower that reaches its leader directly or through the witness. Gives no verdict if an
-/// election intervenes, which can lose a proposal too.
+/// Changes the address of a follower that reaches its leader directly or through the witness, then
+/// changes it back, and checks that no proposal is lost meanwhile. Gives no verdict if an election
+/// intervenes, which can lose a proposal too.
 pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     let mut followers = members.iter().filter_map(Member::running).filter(has_link_to_leader);
     let topology = plan.topology(|id| members.iter().find(|member| member.node == id)?.key());
@@ -45,6 +46,7 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     let term = node.status_now().term;
     let is_done = Cell::new(false);
     let operator = async {
+        // A simulated host is reachable on every port, so the member needs no restart.
         let moved = member.address.as_ref().map(|address| address.replace(":7600", ":7601"));
         for address in [moved, member.address.clone()] {
             let member =
@@ -67,6 +69,7 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     }
 }
 
+/// Returns whether a node reaches its leader directly or through the witness.
 fn has_link_to_leader(node: &Node<Register>) -> bool {
     let status = node.status_now();
     let leader = status.members.iter().find(|member| Some(member.node) == status.leader);

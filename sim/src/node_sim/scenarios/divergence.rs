@@ -56,14 +56,14 @@ struct Image {
     database: Contents,
 }
 
-/// Runs one of the scenarios.
+/// Reverts the disk of one voter, or those of all members but one, and checks the outcome. Suspends
+/// the other checkers meanwhile, because a reverted disk violates their invariants.
 pub(crate) async fn check(nemesis: &Nemesis) {
     const TIE_BREAKERS: u64 = 1_000;
 
-    let members = &nemesis.members;
     let seed = nemesis.plan.settings.seed;
     let configuration = configurations::latest_committed();
-    let mut members: Vec<_> = configured(members).collect();
+    let mut members: Vec<_> = configured(&nemesis.members).collect();
     if Excuse::NoMajority.applies_if(members.len() < 3)
         || Excuse::LogInMemory.applies_if(members.iter().any(|member| member.is_in_memory()))
     {
@@ -102,6 +102,7 @@ async fn roll_back(
     voters: &[u64],
     random: &mut Random,
 ) -> Verdict {
+    // The quorum is the smallest majority. Its last voter is reverted, and the others lag.
     let (mut quorum, mut others): (Vec<&Member>, Vec<_>) =
         members.iter().partition(|member| voters.contains(&member.node));
     others.extend(quorum.drain(voters.len() / 2 + 1..));
@@ -285,7 +286,8 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
     Some(Ok(if has_equal_terms { "divergences within a term" } else { "members that diverged" }))
 }
 
-/// Commits the commands with these numbers through one of `members`. Returns the last index.
+/// Commits the commands with these numbers through one of `members`. Returns the last index, or
+/// `None` if the cluster makes no progress.
 async fn write(nemesis: &Nemesis, members: &[&Member], numbers: Range<u64>) -> Option<u64> {
     let running = || members.iter().find_map(|member| member.running());
     wait_for(nemesis, || running().is_some()).await?;
@@ -297,6 +299,7 @@ async fn write(nemesis: &Nemesis, members: &[&Member], numbers: Range<u64>) -> O
     nemesis.disturbed_at.set(now());
     if let Err(reason) = nemesis.wait_for_progress().await {
         if let NoProgress::Violation(message) = reason {
+            // The scenario has suspended the checkers, which would drop this violation.
             Findings::with(|findings| findings.is_suspended = false);
             report_violation("liveness", message);
         }
@@ -322,11 +325,15 @@ fn timeout(nemesis: &Nemesis) -> Duration {
 }
 
 fn read_timeout(nemesis: &Nemesis) -> Duration {
-    timeout(nemesis) / 25
+    const READS_PER_TIMEOUT: u32 = 25;
+
+    timeout(nemesis) / READS_PER_TIMEOUT
 }
 
 fn poll_interval(nemesis: &Nemesis) -> Duration {
-    timeout(nemesis) / 500
+    const POLLS_PER_TIMEOUT: u32 = 500;
+
+    timeout(nemesis) / POLLS_PER_TIMEOUT
 }
 
 /// Returns whether a state includes the commands in [`LOST`].

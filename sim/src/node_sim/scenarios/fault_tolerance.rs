@@ -23,7 +23,8 @@ const CLIENT: u64 = 62;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Nemesis {
-    /// Causes one loss after another, for as long as a random member reports that one is tolerated.
+    /// Switches off more and more members, for as long as a random member reports that their loss
+    /// keeps the quorum. Checks each time that writes continue, and that none is lost.
     pub(crate) async fn fail_while_tolerated(&self) {
         let mut down = Vec::new();
         let mut numbers = 0..;
@@ -70,6 +71,8 @@ impl Nemesis {
 
     /// Waits until a member has noticed who is `down`, and picks a further loss that it tolerates.
     async fn pick_tolerated_loss(&self, down: &[u64]) -> Option<Loss> {
+        // A report has settled once it shows the lost members as disconnected, and tolerates every
+        // loss that leaves a connected quorum.
         let settled_losses = || {
             let reporter = self.pick(configured(&self.members).filter(|member| member.is_up()))?;
             let status = reporter.status()?;

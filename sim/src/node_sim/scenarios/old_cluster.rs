@@ -25,7 +25,8 @@ const LOG_TIMES: [u64; 3] = [(1 << 31) - 3_000, (1 << 32) - 3_000, 630_000_000_0
 /// lets a run cross a multiple of 2³², and the second is the year 2027.
 const WALL_MICROS: [u64; 2] = [(1 << 32) - 100, 1_800_000_000_000_000];
 
-/// In a third of the runs, restores the founders before they first start.
+/// In a third of the runs, fills the founding members' storage from a backup or an import before
+/// they first start. The run then has the large log indexes of a cluster that is years old.
 pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
     let random = &mut Random::new(plan.settings.seed, streams::OLD_CLUSTER);
     if !random.one_in(3)
@@ -91,6 +92,7 @@ async fn restore(
     let config = Config { start: Start::Bootstrap, ..single_member_config() };
     let node = Node::open_with(config, env, state).await?;
 
+    // Log time follows the leader's clock, so the second entry carries the jump into the log.
     node.propose_no_op().await?;
     clock.jump(log_millis * 1_000);
     node.propose_no_op().await?;

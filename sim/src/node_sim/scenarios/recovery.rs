@@ -89,6 +89,7 @@ impl Nemesis {
         let deadline = Instant::now() + timeout;
 
         for member in self.members.iter().filter(|member| quorum.contains(&member.node)) {
+            // The witness has no data, so it need not serve a read.
             let mut served = is_witness(member.node);
             while !has_violation() && !served {
                 // A removal with an unknown outcome may still be committed.

@@ -169,7 +169,8 @@ impl Nemesis {
     }
 
     /// Removes a running member that the quorum does not need, and switches it off. Prefers those
-    /// that were `added` earliest or not at all, so that the sleepers know few members.
+    /// that were `added` earliest or not at all, so that the switched-off `sleepers` know few of
+    /// the remaining members.
     async fn remove_member(&self, sleepers: &[Sleeper], added: &[u64]) {
         let awake = awake(sleepers);
 
@@ -183,8 +184,8 @@ impl Nemesis {
         };
 
         let spare = || awake.iter().copied().filter(is_spare);
-        let turn = |node| added.iter().rposition(|other| *other == node);
-        let oldest = spare().filter(|node| spare().all(|other| turn(*node) <= turn(other)));
+        let added_at = |node| added.iter().rposition(|other| *other == node);
+        let oldest = spare().filter(|node| spare().all(|other| added_at(*node) <= added_at(other)));
         let node = self.pick(oldest).filter(|_| is_stable());
         let contact = self.any_node();
         let Some(node) = node else { return };
@@ -203,7 +204,7 @@ impl Nemesis {
     /// that sleeper as possible. Runs only that majority, and checks that it serves reads.
     ///
     /// The sleepers get an updated topology file only if the majority could not connect otherwise,
-    /// or if the endorsement files are deleted.
+    /// or if the endorsements, with which known members vouch for newer ones, are deleted.
     async fn fail_all_but_a_majority(&self, sleepers: &[Sleeper], replaced: usize) {
         let Some(survivors) = self.least_known_majority(sleepers) else { return };
         let Some(topology) = self.current_topology() else { return };
@@ -269,6 +270,7 @@ impl Nemesis {
     async fn wait_for_candidate(&self, survivors: &Nodes) {
         let mut voters = configurations::latest_committed().voters();
         voters.retain(|node| survivors.contains(node));
+        // With equal logs, a data voter ranks above the witness, which can't lead.
         let rank = |node: &&u64| (cluster::last_entry(**node), !is_witness(**node));
         let has_candidate =
             || voters.iter().max_by_key(rank).is_some_and(|node| !is_witness(*node));
@@ -301,8 +303,9 @@ impl Nemesis {
         open
     }
 
-    /// Returns a connected majority that includes the first sleeper and as few members that it
-    /// trusts as possible. The witness can't lead, so a data voter must have been awake.
+    /// Returns a connected majority that includes the first of the switched-off `sleepers`, and as
+    /// few data members from that voter's outdated configuration as possible. The witness can't
+    /// lead, so the majority also includes a data voter that kept running.
     fn least_known_majority(&self, sleepers: &[Sleeper]) -> Option<Nodes> {
         let sleeper = &sleepers[0];
         let awake = awake(sleepers);

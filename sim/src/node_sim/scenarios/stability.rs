@@ -39,7 +39,7 @@ const IDLE_BYTES_PER_SECOND: u64 = 1_000;
 /// The time that is allowed for each second of a transfer at the full bandwidth.
 const TRANSFER_ALLOWANCE_MICROS: u64 = 1_500_000;
 
-/// Commits a large command, and checks the time that this takes and the term afterwards.
+/// Checks that a large command commits in time over slow links, and causes no election.
 pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     wait_for_preferred_leader(plan, members).await;
     sleep(IDLE_TIME).await;

@@ -27,9 +27,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The padding of each command of the load.
 const LOAD_COMMAND_BYTES: usize = 4_000;
+const LOAD_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of election timeouts for which the scenario waits for the witness's activation.
+const ACTIVATION_TIMEOUTS: u64 = 3;
 
 impl Nemesis {
-    /// Runs the scenario on a site that the leader's quorum does not need, if there is one.
+    /// Limits the bandwidth of a site that the leader's quorum does not need, and cuts that site
+    /// off briefly under load. The site must catch up while the load continues, so that commits no
+    /// longer depend on the witness.
     pub(crate) async fn stall_thin_link(&self) {
         let Some(site) = self.remote_site() else { return };
         let uplinks = self.narrow_uplinks(&site);
@@ -42,8 +47,9 @@ impl Nemesis {
         for (from, to) in &uplinks {
             self.net.cut(*from, *to);
         }
-        let activation_time = Duration::from_micros(3 * self.election_timeout());
-        let is_exposed = wait_until(activation_time, POLL_INTERVAL, || !self.is_redundant()).await;
+        let activation_time = Duration::from_micros(ACTIVATION_TIMEOUTS * self.election_timeout());
+        let lost_redundancy =
+            wait_until(activation_time, POLL_INTERVAL, || !self.is_redundant()).await;
         sleep(STALL_TIME).await;
 
         for (from, to) in &uplinks {
@@ -55,7 +61,7 @@ impl Nemesis {
 
         is_loaded.set(false);
         wait_until(timeout, POLL_INTERVAL, || clients.iter().all(JoinHandle::is_finished)).await;
-        if is_exposed {
+        if lost_redundancy {
             count_event("stalls of a thin link");
             self.check_long_transfer().await;
         }
@@ -76,7 +82,8 @@ impl Nemesis {
         sites.into_iter().filter(|site| !site.is_empty()).find(is_remote)
     }
 
-    /// Makes the links to and from a site thin, and all others fast. Returns the thin directions.
+    /// Gives the links to and from a site a low bandwidth, and all others a high one. Returns the
+    /// directions with the low bandwidth.
     fn narrow_uplinks(&self, site: &[u64]) -> Vec<(u64, u64)> {
         let mut uplinks = Vec::new();
         for link in &self.plan.qualities {
@@ -103,12 +110,13 @@ impl Nemesis {
                 "a write times out while a site catches up".to_owned()
             });
 
-            // Without pacing, the clients still write five times what the link carries.
-            sleep(4 * POLL_INTERVAL).await;
+            // Even with this pause, the clients can write five times what the link carries.
+            sleep(LOAD_INTERVAL).await;
         }
     }
 
-    /// Proposes commands whose append needs 15 s on the thin link.
+    /// Proposes commands whose append needs 15 s on the slow link, and checks that the leader does
+    /// not activate the witness while that transfer advances.
     async fn check_long_transfer(&self) {
         self.wait_for_redundancy().await;
 

@@ -80,7 +80,8 @@ struct Copies {
 impl RunState for Copies {}
 
 impl NodeClient {
-    /// Copies a member's storage, and takes a backup there.
+    /// Copies a member's storage and takes a backup there, from which the end of the run starts
+    /// separate clusters. Checks that the backup is as recent as its consistency requires.
     pub(crate) async fn back_up(&self, member_id: u64) {
         let member = self.member(member_id);
         if let Some(survivor) = Survivor::copy(member) {
@@ -172,7 +173,8 @@ pub(super) async fn check_at_end(seed: u64) {
     }
 }
 
-/// Restores a backup twice. A retry of `command` must get its original reply each time.
+/// Restores a backup twice, to check that the second cluster reuses no log index of the first. A
+/// retry of `command` must get its original reply each time.
 async fn restore_twice(
     backup: &Backup,
     command: Option<CompletedCommand>,
@@ -184,6 +186,7 @@ async fn restore_twice(
         let disk = SimDisk::new(random.next(), SimDisk::inline_runner());
         let mut env = || Environment { disk: disk.attach(), ..restore_env(random.next(), clock) };
         holm_runtime::restore(backup, CLUSTER_NAME, &[(single_member_config(), env())]).await?;
+        // A restore must be durable when it returns.
         disk.power_cut();
 
         let config = single_member_config();
@@ -222,7 +225,7 @@ async fn check_retry(node: &Node<Register>, first: &CompletedCommand) {
 }
 
 /// Opens a restored or recovered member, and compares it with the models at the entry `index`. Its
-/// numbers must exceed those of the run's cluster, and `highest`.
+/// term, log index and revision must exceed `highest`, and the run's last index and term.
 pub(super) async fn open_epoch(
     config: Config,
     env: Environment,
@@ -270,7 +273,8 @@ pub(super) async fn open_epoch(
     Ok(node)
 }
 
-/// Checks the claims, tickets and sessions of an epoch that continues from the entry `index`.
+/// Checks a cluster that was restored or recovered at the entry `index`: its claims must have new
+/// fencing tokens above `highest`, and the earlier tickets and sessions must be invalid.
 async fn check_credentials(node: &Node<Register>, index: u64, highest: u64) -> Result<(), Failure> {
     SystemModel::with(|model| {
         for (token, grant) in

@@ -23,7 +23,8 @@ const REGISTER: u64 = 996;
 const LEAD_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl NodeClient {
-    /// Proposes one batch.
+    /// Proposes a batch of `call.value` commands, and retries it if it has an idempotency key.
+    /// `number`, the request's position in the schedule, keeps the commands' ids unique.
     pub(crate) async fn propose_batch(&self, number: u64, call: Call) {
         let Some(node) = self.member(call.at).running() else { return };
 
@@ -53,7 +54,8 @@ impl NodeClient {
         }
     }
 
-    /// Repeats an acknowledged batch at the next member.
+    /// Repeats an acknowledged batch at the next member, which must return the `first` replies
+    /// unless the idempotency key has expired.
     async fn retry_batch(
         &self,
         member_id: u64,

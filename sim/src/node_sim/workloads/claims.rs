@@ -62,7 +62,7 @@ struct Claims {
 
 impl RunState for Claims {}
 
-/// Clears all claims after a run.
+/// Drops the handles of all granted claims, before the scenarios that end a run.
 pub(crate) fn clear() {
     Claims::with(|claims| claims.held.clear());
 }
@@ -229,7 +229,8 @@ impl Holder {
         }
     }
 
-    /// Checks what a new claim says about itself, and what its member says about the key.
+    /// Checks that a new claim has the requested key, member and TTL, and that its member names no
+    /// earlier holder of the key.
     fn check_granted(&self, claim: &Claim<Register>) {
         let member = self.member;
         let token = claim.token();
@@ -348,6 +349,7 @@ impl Holder {
                 .map(|(jumps, other)| (other.member(), other.token(), self.jumps.min(*jumps)))
         });
 
+        // A clock jump since either claim was requested exceeds the drift that claims tolerate.
         if let Some((member, other_token, jumps)) = other
             && !Excuse::ClockDrift.applies_if(action_count("jump") > jumps)
         {
@@ -480,8 +482,8 @@ struct RequestStart {
     remaining: Duration,
 }
 
-/// Checks a grant or a renewal for `ttl_ms` against the log, and the time on which its holder
-/// relies.
+/// Checks a claim that was just granted or renewed for `ttl_ms`. An entry after `start` must grant
+/// that time, and the holder must rely only on the part that is safe despite clock drift.
 fn check_extension(
     node: &Node<Register>,
     claim: &Claim<Register>,
@@ -497,7 +499,8 @@ fn check_extension(
     });
     ensure(is_granted, MODEL, || format!("the log does not grant claim {token} for {ttl_ms} ms"));
 
-    // The holder's clock may run 10% slow while the leader's runs 10% fast.
+    // The holder's clock may run 10% slow while the leader's runs 10% fast, which leaves 0.9 / 1.1
+    // of the TTL. A renewal never shortens a claim.
     let usable = Duration::from_millis(ttl_ms * 9 / 11 - MARGIN_MS).max(start.remaining);
     let expected =
         usable.saturating_sub(Duration::from_millis(node.clock().now() - start.clock_ms));

@@ -367,7 +367,8 @@ impl NodeClient {
             if is_lease_read { node.read_lease(query).await } else { node.read(query).await }
         };
 
-        // The history can reveal a stale read only if a missing write concerns the same register.
+        // The history reveals a stale read only if a missing write concerns the same register, so
+        // also count the commands. A read without a handle in the history may be stale.
         let required = if operation.handle.is_some() { outcomes::count_up_to(u64::MAX) } else { 0 };
         match timed(&node, read).await {
             Ok((value, applied)) => {
@@ -384,6 +385,7 @@ impl NodeClient {
     }
 
     /// Records the start of an operation in the trace and in the linearizability history.
+    /// `method` is `None` for a write.
     fn begin_operation(
         &self,
         request: &Request,

@@ -28,7 +28,8 @@ const COMMANDS_MAX: u64 = 1_000;
 const ENDED_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl NodeClient {
-    /// Runs a job on a member for `duration` microseconds.
+    /// For `duration` microseconds, runs a task on a member that writes through `Node::lead`.
+    /// `number`, the request's position in the schedule, keeps the commands' ids unique.
     pub(crate) async fn lead(&self, number: u64, member_id: u64, duration: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };

@@ -96,8 +96,12 @@ pub(super) async fn check(seed: u64) {
     }
 }
 
-/// Fills the retry cache, and retries a command with a small reply and one with a large reply.
+/// Fills the cache of replies to idempotent commands, and checks with two retries that it has kept
+/// a small reply and evicted a large one.
 async fn check_eviction(seed: u64) -> Result<(), Failure> {
+    const SMALL_KEY: u64 = 0;
+    const LARGE_KEY: u64 = 1;
+
     let config = Config { start: Start::Bootstrap, ..single_member_config() };
     let env = restore_env(seed, WallClock::from_random(0));
     let node = Node::open_with(config, env, Store::default()).await?;
@@ -106,15 +110,18 @@ async fn check_eviction(seed: u64) -> Result<(), Failure> {
         let options = ProposeOptions { key: Some(format!("{key:128}").into()), timeout: None };
         node.propose_batch_with(vec![Command::Add { name: "sum".into(), by: 1 }; count], options)
     };
-    let small = add(0, SMALL_BATCH).await?;
-    add(1, LARGE_BATCH).await?;
+    let small = add(SMALL_KEY, SMALL_BATCH).await?;
+    add(LARGE_KEY, LARGE_BATCH).await?;
 
-    let mut key = 2;
+    // A full cache refuses further idempotency keys.
+    let mut key = LARGE_KEY + 1;
     while add(key, FILLER_BATCH).await.is_ok() {
         key += 1;
     }
 
-    if add(0, SMALL_BATCH).await? != small || add(1, LARGE_BATCH).await != Err(Error::ReplyLost) {
+    if add(SMALL_KEY, SMALL_BATCH).await? != small
+        || add(LARGE_KEY, LARGE_BATCH).await != Err(Error::ReplyLost)
+    {
         return Err("the small reply changes, or the large one is not reported as lost".into());
     }
 
@@ -149,7 +156,8 @@ async fn run(random: &mut Random) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Creates the items, and inspects all of them just before and at each expiry.
+/// Creates sessions, tickets and an idempotency key. Checks that each of them, and the caller's
+/// claim on `key`, is valid one millisecond before its expiry and not afterwards.
 async fn check_items(
     node: &Node<Store>,
     clock: &ManualClock,
@@ -197,6 +205,7 @@ async fn check_items(
         let is_late_use = age >= ticket && tickets.consume(&unused, b"").await.is_ok();
         let is_other_use = node.tickets("other").consume(&unused, b"").await.is_ok();
 
+        // An item with a lifetime of 0 must never be valid.
         for (item, lifetime, is_valid) in [
             ("a claim", claim, node.holder(b"key").is_some()),
             ("a session", session, open(&token).is_ok()),

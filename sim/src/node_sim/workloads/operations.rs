@@ -155,7 +155,8 @@ pub(super) async fn check_at_end(members: &[Member]) {
     }
 }
 
-/// Checks the member list, the placement, the epoch and the version.
+/// Checks that the member list, the key placement, the epoch and the state version that a node
+/// reports are current.
 async fn inspect_cluster(node: &Node<Register>) -> Result<(), Error> {
     let id = node.id();
     let min_index = configurations::latest_committed().index;
@@ -184,6 +185,7 @@ async fn inspect_cluster(node: &Node<Register>) -> Result<(), Error> {
 
     check_placement(node);
 
+    // Only a cluster that began with a restore or an import has left epoch 0.
     let is_restored = event_count("clusters with an old log") > 0;
     check_equal(id, "having a new epoch", node.epoch().await? != 0, is_restored);
 
@@ -227,6 +229,7 @@ async fn check_stale_change(node: &Node<Register>) {
     let options = ChangeOptions { expect: Some(Index(stale)), ..ChangeOptions::default() };
     let result = node.change_members_with(Change::Demote { node: id }, options).await;
 
+    // The request also succeeds if an operator has made the same change meanwhile.
     let holds = result.is_err() || Excuse::SameChange.applies_if(action_count("demote") > 0);
     ensure(holds, "a stale change is refused", || {
         let current = committed.index;

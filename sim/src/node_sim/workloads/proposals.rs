@@ -45,8 +45,8 @@ enum Limit {
 }
 
 impl NodeClient {
-    /// Makes a burst of proposals, and waits for all of them. Without a session, every second one
-    /// goes to another member.
+    /// Makes `call.value` overlapping proposals, and waits for all of them. Without a session,
+    /// every second one goes to another member. Some are abandoned after `call.key` ms.
     pub(crate) async fn propose_many(&self, number: u64, call: Call) {
         let operation = self.trace_call(call);
         let session = self.member(call.at).running().map(|node| Arc::new(node.client()));
@@ -59,6 +59,8 @@ impl NodeClient {
                 CallKind::Pipeline => session.clone().map(Proposer::Session),
                 _ => self.member_after(call.at, offset).running().map(Box::new).map(Proposer::Node),
             };
+
+            // A session's proposals take turns: awaited, dropped, and with a short timeout.
             let limit = match (call.kind, position % 3) {
                 (CallKind::ProposeAndDrop, _) | (CallKind::Pipeline, 1) => {
                     Limit::DropAfter(duration)
@@ -70,6 +72,7 @@ impl NodeClient {
                 _ => Limit::Default,
             };
 
+            // The keys lie around the point where `u64` wraps, and so at both ends of the table.
             let key = (self.next_random() % (2 * KEY_RANGE)).wrapping_sub(KEY_RANGE);
             let command_number = number * REPETITIONS_MAX + position;
             let command = Command::new(self.id(), command_number, REGISTER, Change::Mark(key));
@@ -125,7 +128,8 @@ impl Proposer {
 }
 
 /// Proposes a command with an idempotency key. Once any member has applied the command, fills
-/// this member's inbox before each retry.
+/// this member's inbox before each retry. The refused retry must not be reported as a definite
+/// failure.
 async fn propose_overloaded(
     node: &Node<Register>,
     command: Command,

@@ -42,7 +42,8 @@ pub(super) struct Survivor {
 }
 
 impl Survivor {
-    /// Returns `None` if the member has no readable disk with data.
+    /// Copies a member's storage. Returns `None` if the member has no readable disk with data, or
+    /// if its database is lost or does not belong to its log.
     pub(super) fn copy(member: &Member) -> Option<Self> {
         let files = copy_files(&member.disk())
             .ok()
@@ -98,6 +99,7 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
     if random.one_in(4) {
         corrupt_newest_segment(&disk, random);
         survivor.is_corrupt = true;
+        // Until a process has synced, its record of the commit index may be too old.
         may_be_irreparable |= !survivor.has_synced;
     }
 
@@ -124,6 +126,7 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
         return Err(format!("the log is kept up to index {last}, but ends at {expected}").into());
     }
 
+    // Also keep about half of the members that the first plan would drop.
     kept.extend(drops.into_iter().filter(|_| random.one_in(2)));
     let recovery = plan(&kept).await?;
 
@@ -157,7 +160,7 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
 }
 
 /// Checks that the cluster that was recovered from `member` lists exactly the members in `kept`,
-/// and all others as new incarnations.
+/// and that all but `member` are new incarnations.
 async fn check_members(node: &AnyNode, member: u64, mut kept: Vec<u64>) -> Result<(), Failure> {
     let old = configurations::latest_committed();
     let new = with_node!(node, node => node.members().await?).members;

@@ -42,7 +42,8 @@ pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     }
 }
 
-/// Writes two values to the record of this operation.
+/// Writes two values to a write-once record that is named after `operation`, and checks that the
+/// first one stays. Also checks that only the record's own name decrypts that value.
 pub(super) async fn check_record(node: &Node<Register>, operation: u64) -> Result<(), Error> {
     let id = node.id();
     let name = operation.to_le_bytes();

@@ -16,7 +16,8 @@ const SNAPSHOT_IS_CURRENT: &str = "requested snapshot is current";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl NodeClient {
-    /// Requests a snapshot on a member, and checks the report.
+    /// Requests a snapshot on a member, and checks that it includes what the member had applied.
+    /// After a complete compaction, it must include what any member had applied.
     pub(crate) async fn request_snapshot(&self, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.any_node() else { return };

@@ -111,6 +111,7 @@ impl Checker {
         let counts = self.writes.entry(encoded).or_default();
         change(counts);
 
+        // A retry may take effect again once its idempotency key has expired.
         let Some(first) = counts.effects.first() else { return };
         let last = counts.effects.last().unwrap_or(first);
         let is_late = Duration::from_millis(last.time_ms - first.time_ms) >= limits::retention();
@@ -284,6 +285,7 @@ impl NodeClient {
                     if let Some(fence) = &method.fence {
                         check_validity(fence.token, Some(applied.index.0));
                     }
+                    // After an unknown outcome, an earlier attempt may have passed the size check.
                     if let Some(from) = applied_before.filter(|_| !is_uncertain) {
                         self.check_admission(node.id(), write, from..applied.index.0);
                     }
@@ -421,7 +423,8 @@ pub(super) async fn check_at_end(members: &[Member]) {
     }
 }
 
-/// Writes a key with a TTL, and waits for its removal without sending any further command.
+/// Writes a key with a TTL through `writer`, and checks that `node` removes it although no further
+/// command follows.
 async fn check_idle_expiry(writer: &Node<Store>, node: &Node<Store>) {
     let mut transaction = Transaction::default();
     let put = Put { ttl_ms: u64::try_from(PROBE_TTL.as_millis()).ok(), ..Put::default() };

@@ -211,7 +211,8 @@ async fn race_withdrawal(
     Ok(Some(format!("counts {before} times before its use, and {after} times afterwards")))
 }
 
-/// Compares the payload that a consumer got, or its refusal, with the model.
+/// Checks that a consumer got a ticket's `payload` exactly if its attempt is the first in the log,
+/// and lies within the TTL. `None` is a refusal.
 fn check_response(ticket: u64, consumer: u64, payload: Option<&[u8]>) {
     count_event(if payload.is_some() { "tickets consumed" } else { "tickets refused" });
 

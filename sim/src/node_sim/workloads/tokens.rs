@@ -310,8 +310,8 @@ impl MemberSessions<'_> {
         Some(Session { token, value })
     }
 
-    /// Tries to open a token, and distinguishes a real rejection from one caused by a timeout or a
-    /// stopped node.
+    /// Tries to open a token, and distinguishes a real rejection from one caused by a timeout,
+    /// overload or a stopped node.
     async fn present(&self, token: &str, leader_check: LeaderCheck) -> OpenResult {
         let opener: Opener<Register> = self.sessions.opener();
         let start = Instant::now();

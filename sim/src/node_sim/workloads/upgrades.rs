@@ -33,7 +33,8 @@ impl NodeClient {
         let _ = member.host.spawn(use_version(node, self.id() + CLIENT_OFFSET, number)).await;
     }
 
-    /// Compares the members' states.
+    /// Calls `Node::verify` on a member, and checks that it reports no difference between the
+    /// members' states.
     pub(crate) async fn verify(&self, member_id: u64) {
         let member = self.member(member_id);
         let client = self.id();
@@ -65,6 +66,7 @@ impl NodeClient {
 /// Proposes a command that needs a version of the state. If that version has not been reached,
 /// raises it and checks the result.
 async fn use_version(node: Node<Register>, client: u64, number: u64) {
+    // Successive requests cycle through the versions, starting at 1.
     let version = u32::try_from(number).unwrap_or(0) % Register::STATE_VERSION + 1;
     let command = Command::new(client, number, REGISTER, Change::Versioned(version));
     let result = match track(node.id(), command.id(), node.propose(command)).await {

@@ -94,7 +94,8 @@ impl Files {
         copy
     }
 
-    /// Replaces the contents with data that no log explains.
+    /// Replaces the contents with data that no log entry has written. The node must copy that data
+    /// to `storage` before it loads other data.
     pub(super) fn populate(&self, storage: SimDisk) {
         let register = Register::default().populated(UNEXPLAINED);
         self.replace(Arc::new(Tables { register, receipts: Receipts::new() }));
@@ -108,7 +109,7 @@ impl Files {
     /// Loses the unsynced commits in half of the cases. What remains is durable.
     pub(crate) fn power_cut(&self) {
         let contents =
-            if self.happens(2) { Arc::clone(&self.lock().synced) } else { self.contents() };
+            if self.one_in(2) { Arc::clone(&self.lock().synced) } else { self.contents() };
         self.replace(contents);
     }
 
@@ -124,9 +125,9 @@ impl Files {
         if calls == Some(0) { Err(CRASH.into()) } else { Ok(()) }
     }
 
-    /// Returns true with a probability of `1 / one_in`, and never in a database without faults.
-    fn happens(&self, one_in: u64) -> bool {
-        self.lock().faults.as_mut().is_some_and(|random| random.one_in(one_in))
+    /// Returns true with a probability of `1 / count`, and never in a database without faults.
+    fn one_in(&self, count: u64) -> bool {
+        self.lock().faults.as_mut().is_some_and(|random| random.one_in(count))
     }
 
     fn lock(&self) -> MutexGuard<'_, Stored> {
@@ -148,6 +149,7 @@ impl Register {
         self
     }
 
+    /// Checks that `set_state_version` has announced the version of the data, which is `actual`.
     fn check_version(&mut self, actual: u32) {
         ensure(self.database().version == Some(actual), "a database knows its version", || {
             format!("a database works on data of version {actual} without being told")
@@ -178,6 +180,7 @@ impl DurableStateMachine for Register {
         Ok(receipts)
     }
 
+    /// Begins a transaction, which Holm must never do on data that did not come from its log.
     fn begin(&mut self) -> StateResult<()> {
         ensure(!self.is_unexplained(), EXISTING_DATA, || "the log is applied to it".to_owned());
         self.database().files.count_call()
@@ -189,11 +192,13 @@ impl DurableStateMachine for Register {
         Ok(StateMachine::apply(self, command))
     }
 
+    /// Ends a transaction, and stores Holm's `receipt` for it under `key`. A commit need not be
+    /// durable before the next sync, so only some are written to the files.
     fn commit(&mut self, key: u32, receipt: &[u8]) -> StateResult<()> {
         self.check_batches();
 
         self.database().receipts.insert(key, receipt.to_vec());
-        if self.database().files.happens(3) {
+        if self.database().files.one_in(3) {
             self.write_back();
         }
 
@@ -214,20 +219,21 @@ impl DurableStateMachine for Register {
         Ok(self.clone())
     }
 
-    /// May include the receipts, as a copy of a database's file does.
+    /// Serializes a view. May include Holm's receipts, as a copy of a database's file does.
     fn save(mut view: Self, to: &mut dyn Write) -> StateResult<()> {
         if state_faults::is_active(StateFault::FailSave.keyword()) {
             return Err(CRASH.into());
         }
 
         let mut receipts = std::mem::take(&mut view.database().receipts);
-        if view.database().files.happens(2) {
+        if view.database().files.one_in(2) {
             receipts.clear();
         }
 
         Ok(to.write_all(&postcard::to_stdvec(&(view, receipts))?)?)
     }
 
+    /// Replaces the state with one that `save` has written, or simulates a crash halfway.
     fn load(&mut self, from: &mut dyn Read) -> StateResult<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
@@ -235,21 +241,23 @@ impl DurableStateMachine for Register {
 
         let files = self.database().files.clone();
         self.check_version(register.version());
+
+        // Data that did not come from the log exists nowhere else, so Holm must have kept a copy.
         if let Some(storage) = files.lock().storage.as_ref().filter(|_| self.is_unexplained()) {
             let has_copy = has_file(storage, "database-found-");
             ensure(has_copy, EXISTING_DATA, || "an image replaces it without a copy".to_owned());
         }
 
         // A load may keep the previous receipts.
-        if files.happens(2) {
+        if files.one_in(2) {
             receipts.append(&mut self.database().receipts);
         }
 
         // A load is not atomic, so a crash may leave receipts that don't match the state.
-        if files.happens(6) {
+        if files.one_in(6) {
             count_event("crashes while loading a database");
             let old = Arc::unwrap_or_clone(files.contents());
-            let mixture = if files.happens(2) {
+            let mixture = if files.one_in(2) {
                 Tables { register: old.register, receipts }
             } else {
                 Tables { register: Self::default(), receipts: old.receipts }
@@ -261,7 +269,7 @@ impl DurableStateMachine for Register {
         count_event("databases loaded");
         *self = Self::restore(register)
             .connected(Some(Connection { receipts, ..self.database().clone() }));
-        if self.database().files.happens(2) {
+        if self.database().files.one_in(2) {
             self.write_back();
         }
         Ok(())

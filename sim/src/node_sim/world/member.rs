@@ -479,6 +479,7 @@ impl MemberState {
 
     /// Opens the member's node with its current keys and topology, and with settings that
     /// `vary_settings` may randomize. A founder tries to bootstrap first; all other members join.
+    /// `finish` opens the prepared builder with a state machine.
     pub(super) async fn open_with<
         S: StateMachine,
         F: Future<Output = Result<Node<S>, OpenError>>,
@@ -497,6 +498,7 @@ impl MemberState {
             vary_settings(&mut config, &shared.plan.settings, || env.entropy.draw());
 
             log_time::record_start(*node, Arc::clone(&env.clock), config.tick);
+            // An in-memory member starts with an empty log, so its database must be empty too.
             if self.storage == StorageKind::Memory {
                 self.database.wipe();
             }
@@ -555,15 +557,15 @@ pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl
     count_event("starts with own settings");
     let mut random = Random::new(seed(), streams::MEMBER_SETTINGS);
 
-    // These are factors for the tick length and for the number of ticks per election timeout.
-    let (tick, election_ticks) = random.pick(&[(1, 1), (1, 1), (2, 1), (1, 5)]);
-    config.tick *= tick;
-    config.election_ticks *= election_ticks;
+    let (tick_factor, election_factor) = random.pick(&[(1, 1), (1, 1), (2, 1), (1, 5)]);
+    config.tick *= tick_factor;
+    config.election_ticks *= election_factor;
     config.heartbeat_ticks =
         random.pick(&[config.heartbeat_ticks, config.heartbeat_ticks.div_ceil(2)]);
 
     config.idempotency_retention *= random.pick(&[1, 3]);
     config.command_bytes_max *= random.pick(&[1, 2]);
+    // The largest command must still fit among the waiting requests.
     config.waiting_bytes_max = config.waiting_bytes_max.max(config.command_bytes_max);
     config.segment_bytes += random.pick(&EXTRA_SEGMENT_BYTES);
     config.snapshot_entries *= random.pick(&[1, 3]);

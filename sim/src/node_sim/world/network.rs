@@ -112,6 +112,7 @@ impl Net {
         self.state().lookup_time = time;
     }
 
+    /// Lets streams buffer until a flush, and lets dials and accepts fail at random.
     pub(crate) fn make_adversarial(&self) {
         self.state().is_adversarial = true;
     }
@@ -152,7 +153,7 @@ impl Net {
             if self.state().can_respond(from, to) {
                 break;
             }
-            if self.state().deviates(4) {
+            if self.state().misbehaves_one_in(4) {
                 return Err(ErrorKind::HostUnreachable.into());
             }
             count_event("connection attempts that nobody answered");
@@ -179,7 +180,7 @@ impl Net {
         state.connections.insert(connection_id, Connection::new([from, to], boots, Instant::now()));
 
         // A buffered stream delivers small writes only when the node flushes them.
-        let buffer_bytes = if state.deviates(4) { WRITE_BUFFER_BYTES } else { 0 };
+        let buffer_bytes = if state.misbehaves_one_in(4) { WRITE_BUFFER_BYTES } else { 0 };
 
         // End 0 of a connection is the dialler, and end 1 the listener.
         let make_stream = |side, peer: u64| {
@@ -258,7 +259,7 @@ impl Accept for MemberListener {
             }
         });
 
-        if self.net.state().deviates(ACCEPTS_PER_FAILURE) {
+        if self.net.state().misbehaves_one_in(ACCEPTS_PER_FAILURE) {
             return Box::pin(async { Err(ErrorKind::ConnectionAborted.into()) });
         }
         Box::pin(accept)
@@ -361,9 +362,9 @@ impl Host {
 }
 
 impl NetworkState {
-    /// Returns true once in `one_in` calls on an adversarial network.
-    const fn deviates(&mut self, one_in: u64) -> bool {
-        self.is_adversarial && self.random.one_in(one_in)
+    /// Returns true with a probability of `1 / count`, but only on an adversarial network.
+    const fn misbehaves_one_in(&mut self, count: u64) -> bool {
+        self.is_adversarial && self.random.one_in(count)
     }
 
     /// Returns whether a connection attempt gets any response: the target is on, and neither

@@ -63,7 +63,8 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
         return exit;
     }
 
-    // A new database that can't be compared is fetched, and so is one whose image is corrupt.
+    // The node may fetch a database if its own is new and can't be compared, or if its image is
+    // corrupt. Tell the checker, which would otherwise report that problem as having no cause.
     if uses_databases()
         && (now() > 0 && state.database.contents().receipts.is_empty() || may_be_corrupt())
     {
@@ -124,7 +125,7 @@ impl MemberState {
         None
     }
 
-    /// Puts data that no log explains into the database, if it is new. The node must refuse it.
+    /// Puts data that no log entry has written into a new database. The node must refuse it.
     fn populate_new_database(&self) {
         // Each refusal costs a restart, and the recovery after the faults has a deadline.
         let refusals_max = if self.plan().is_wide_area() { 1 } else { 2 };
@@ -159,7 +160,8 @@ impl MemberState {
         Some(self.restart_later())
     }
 
-    /// Moves the database aside if `reason` rightly refuses its data. Returns whether it did.
+    /// Empties the database if the node has rightly refused it, with `reason`, for data that no log
+    /// entry has written. Returns whether it did.
     fn discard_refused_database(&self, reason: &str) -> bool {
         let is_refused = reason.contains("log does not explain")
             && self.database.contents().register.is_unexplained();
@@ -170,7 +172,8 @@ impl MemberState {
         is_refused
     }
 
-    /// Counts the states of the files before a start. Fails if the log is corrupt.
+    /// Counts for the coverage table in which states a restart finds the log, the snapshots and the
+    /// database. Fails if the log is corrupt.
     fn count_restart_states(&self) -> Result<(), holm_wal::Error> {
         // Opening a log may write to it, so read a copy.
         let disk = self.host.disk().duplicate().attach();
@@ -293,7 +296,7 @@ pub(crate) async fn try_join(state: &MemberState, env: &Environment) -> bool {
         Err(reason) => format!("member {} was not admitted: {reason}", state.node),
     });
 
-    let [_, _, used] = TICKET_REFUSALS;
+    let [_, _, already_used] = TICKET_REFUSALS;
     match result {
         Ok(()) => {
             *state.joined_topology.lock().expect("lock is not poisoned") = Some(config.topology);
@@ -304,7 +307,7 @@ pub(crate) async fn try_join(state: &MemberState, env: &Environment) -> bool {
         Err(JoinError::Open(error)) => state.check_open_error(&error),
         // The machine was admitted, missed the response, and was removed again before this retry.
         Err(JoinError::Refused { why: reason })
-            if reason == used
+            if reason == already_used
                 && configurations::last_index_as_member(state.node) > issued_at_index =>
         {
             count_event("tickets spent by members that were removed");

@@ -122,6 +122,7 @@ impl Register {
         Self { values: [(EXISTING_REGISTER, value)].into(), version: 1, ..self }
     }
 
+    /// Returns whether the state has the data that a simulated operator put there by mistake.
     pub(crate) fn is_unexplained(&self) -> bool {
         self.value(EXISTING_REGISTER) == UNEXPLAINED
     }
@@ -258,8 +259,8 @@ impl StateMachine for Register {
         reply
     }
 
-    /// Blocks when keys are due to expire, like the server's store, and at arbitrary entries, so
-    /// that inline and blocking apply alternate.
+    /// Blocks with a database, when keys are due to expire (like the server's store), and at
+    /// arbitrary entries, so that inline and blocking apply alternate.
     fn may_block(&self, position: Position) -> bool {
         self.connection.is_some()
             || position.index.0.is_multiple_of(BLOCKING_PERIOD_ENTRIES)

@@ -33,8 +33,13 @@ struct Generator {
 }
 
 impl Plan {
-    /// Adds calls, and turns some or all of the register requests into calls.
+    /// Adds calls, which are the requests that `Action` does not list, and turns some or all of the
+    /// register requests into calls.
     pub(super) fn add_calls(&mut self) {
+        const SHUTDOWNS_MAX: u64 = 3;
+        const BATCHES_MAX: u64 = 8;
+        const OVERLOADED_PROPOSALS: u64 = 4;
+
         let mut generator = Generator {
             random: Random::new(self.settings.seed, streams::CALLS),
             members: self.settings.members,
@@ -54,19 +59,20 @@ impl Plan {
         }
 
         if generator.random.one_in(3) {
-            generator.repeat(CallKind::ShutDown, 3, |_| (0, 0));
+            generator.repeat(CallKind::ShutDown, SHUTDOWNS_MAX, |_| (0, 0));
         }
         if !uses_store && generator.random.one_in(3) {
             let arguments =
                 |random: &mut Random| (random.below(BATCH_APIS), random.pick(&BATCH_SIZES));
-            generator.repeat(CallKind::ProposeBatch, 8, arguments);
+            generator.repeat(CallKind::ProposeBatch, BATCHES_MAX, arguments);
             generator.accompany_faults(self, |random| {
                 let (variant, count) = arguments(random);
                 (CallKind::ProposeBatch, variant, count)
             });
         }
         if !uses_store && generator.random.one_in(2) {
-            generator.accompany_faults(self, |_| (CallKind::ProposeOverloaded, 0, 4));
+            generator
+                .accompany_faults(self, |_| (CallKind::ProposeOverloaded, 0, OVERLOADED_PROPOSALS));
         }
 
         self.happenings.extend(generator.added);
@@ -106,8 +112,8 @@ impl Generator {
             |action: &Action| !matches!(action.class(), Class::Client | Class::Clock);
 
         for (time, fault) in plan.happenings.iter().filter(|(_, action)| is_disruptive(action)) {
-            // Requests are retried every 20 ms while there is no leader, which on long links is for
-            // many seconds. An outage has several faults at once.
+            // Two kinds of faults get fewer calls. On long links, a request is retried every 20 ms
+            // for the many seconds without a leader. Persistent faults come several at a time.
             if (plan.is_wide_area() || fault.persistence().is_some()) && !self.random.one_in(5) {
                 continue;
             }
@@ -128,6 +134,9 @@ impl Generator {
     /// In two thirds of the plans, removes the idempotency key from some writes, and adds bursts of
     /// proposals around the faults.
     fn use_plain_proposals(&mut self, plan: &mut Plan) {
+        const BURST_PROPOSALS: RangeInclusive<u64> = 2..=6;
+        const TIMEOUTS_MS: [u64; 4] = [1, 3, 10, 100];
+
         if self.random.one_in(3) {
             return;
         }
@@ -142,8 +151,8 @@ impl Generator {
         }
 
         self.accompany_faults(plan, |random| {
-            let count = random.between(2, 6);
-            let millis = random.pick(&[1, 3, 10, 100]);
+            let count = random.in_range(BURST_PROPOSALS);
+            let millis = random.pick(&TIMEOUTS_MS);
             match random.below(6) {
                 0 => (CallKind::ProposeAndDrop, millis, count),
                 1 => (CallKind::Pipeline, millis, count),
@@ -167,10 +176,12 @@ impl Generator {
         ];
 
         for (kind, count_max) in kinds {
+            // The checkers of session tokens assume that no key is revoked.
             if self.random.one_in(3) && !(kind == RevokeKey && plan.uses_session_tokens()) {
                 self.repeat(kind, count_max, |random| {
                     let repetitions = random.between(1, if kind == Watch { 30 } else { 4 });
-                    (random.between(1, members - 1), repetitions)
+                    let peer_offset = random.between(1, members - 1);
+                    (peer_offset, repetitions)
                 });
             }
         }
@@ -205,6 +216,9 @@ impl Generator {
     /// backups, and adds readers that list and watch keys.
     fn use_store(&mut self, plan: &mut Plan) {
         const REQUEST_SEEDS: u64 = 1_000_000;
+        const LISTINGS_MAX: u64 = 12;
+        const WATCHERS: u64 = 2;
+        const WATCHES_MAX: u64 = 4;
 
         use CallKind::{
             StoreAdd, StoreDelete, StoreDeletePrefix, StoreFenced, StoreFill, StorePut,
@@ -250,9 +264,9 @@ impl Generator {
         });
 
         self.accompany_faults(plan, request);
-        self.repeat(CallKind::StoreList, 12, arguments);
-        for _ in 0..2 {
-            self.repeat(CallKind::StoreWatch, 4, arguments);
+        self.repeat(CallKind::StoreList, LISTINGS_MAX, arguments);
+        for _ in 0..WATCHERS {
+            self.repeat(CallKind::StoreWatch, WATCHES_MAX, arguments);
         }
     }
 }

@@ -31,6 +31,8 @@ pub(super) fn random_faults(
     random: &mut Random,
 ) -> Vec<(u64, Action)> {
     const OPERATOR_ACTIONS: RangeInclusive<u64> = 2..=10;
+    const FEW_FAULTS: RangeInclusive<u64> = 1..=4;
+    const MANY_FAULTS: RangeInclusive<u64> = 4..=14;
 
     match mode {
         Mode::Within => {}
@@ -62,8 +64,7 @@ pub(super) fn random_faults(
         actions.push((random.below(end), random_action(keyword, plan, links, random)));
     }
 
-    let fault_count =
-        if has_few_faults(plan) { random.between(1, 4) } else { random.between(4, 14) };
+    let fault_count = random.in_range(if has_few_faults(plan) { FEW_FAULTS } else { MANY_FAULTS });
     for _ in 0..fault_count {
         if enabled.is_empty() {
             break;
@@ -96,7 +97,7 @@ impl Plan {
 
         self.happenings.extend(crash_points(self));
 
-        // Only corruption leaves a database ahead of its log.
+        // Runs with databases get more, because only corruption leaves a database ahead of its log.
         let count = if self.uses_databases() { 2 } else { u64::from(random.one_in(4)) };
         for _ in 0..count {
             let member = random.between(1, self.founders());
@@ -105,16 +106,19 @@ impl Plan {
         }
     }
 
-    /// Adds outages, and keeps every clock within the drift that leases tolerate.
+    /// Adds outages: groups of faults that last until the cluster has made progress despite them.
+    /// Also keeps every clock within the drift that leases tolerate.
     pub(super) fn add_outages(&mut self) {
         const EARLIEST_MICROS: u64 = 500_000;
+        /// The keywords of the link faults that only this simulator has.
+        const OWN_LINK_FAULTS: &str = "hang garble";
 
         let random = &mut Random::new(self.settings.seed, streams::OUTAGES);
         let islands: Vec<u64> = self.places.iter().map(|place| place.island).collect();
         let count = if has_few_faults(self) && !self.is_wide_area() { 3 } else { 1 };
         for _ in 0..count + u64::from(self.witness().is_some()) {
             let time = random.between(EARLIEST_MICROS, self.settings.faults_end);
-            let faults = outage::generate(&islands, "hang garble", Action::from_fields, random);
+            let faults = outage::generate(&islands, OWN_LINK_FAULTS, Action::from_fields, random);
             self.happenings.extend(faults.into_iter().map(|fault| (time, fault)));
         }
 
@@ -176,25 +180,28 @@ pub(super) fn state_faults(plan: &Plan) -> Actions {
     for fault in StateFault::ALL {
         let member = random.between(1, founders);
         let time = random.below(plan.settings.faults_end);
-        let after = |offset| (member + offset - 1) % founders + 1;
+        let founder_after = |offset| (member + offset - 1) % founders + 1;
 
-        let affected_members = match fault {
+        let affected_count = match fault {
             StateFault::HangApplier => u64::from(random.one_in(6)),
             _ if !has_database => 0,
             StateFault::LoseDatabase => random.pick(&[0, 1, founders, founders]),
             _ if !random.one_in(3) => 0,
             _ => {
                 // This follower will need a snapshot, whichever member leads.
-                actions.push((time, Action::Kill { member: after(1), lasting: DOWNTIME_MICROS }));
+                actions.push((
+                    time,
+                    Action::Kill { member: founder_after(1), lasting: DOWNTIME_MICROS },
+                ));
                 founders
             }
         };
 
-        if affected_members > 0 && !plan.is_wide_area() {
+        if affected_count > 0 && !plan.is_wide_area() {
             actions.push((time, Action::Transfer { member }));
         }
-        let step = |offset| Step::StateFault { fault, member: after(offset) }.encode();
-        actions.extend((0..affected_members).map(|offset| (time + TRANSFER_MICROS, step(offset))));
+        let step = |offset| Step::StateFault { fault, member: founder_after(offset) }.encode();
+        actions.extend((0..affected_count).map(|offset| (time + TRANSFER_MICROS, step(offset))));
     }
     actions
 }

@@ -91,22 +91,24 @@ const CONSUMERS: u64 = 3;
 /// Generates actions that issue one-time tickets. Each is followed by several clients that race to
 /// present the ticket, sometimes at 90% of its TTL. Times are in microseconds.
 fn tickets(plan: &Plan, random: &mut Random) -> Actions {
+    const TICKETS: RangeInclusive<u64> = 2..=8;
     const TTLS_MS: [u64; 4] = [1_000, 1_000, 2_000, 60_000];
     const SPREADS_MICROS: [u64; 3] = [1_000, 50_000, 1_000_000];
 
     let end = plan.settings.faults_end;
     let mut actions = Actions::new();
-    for ticket in 1..=random.between(2, 8) {
-        let time = random.below(end * 3 / 4);
+    for ticket in 1..=random.in_range(TICKETS) {
+        // No ticket is issued in the last quarter, which leaves time to present it.
+        let issued_at = random.below(end * 3 / 4);
         let at = random.between(1, plan.settings.members);
         let millis = random.pick(&TTLS_MS);
-        actions.push((time, Action::Issue { client: ISSUER, ticket, millis, at }));
+        actions.push((issued_at, Action::Issue { client: ISSUER, ticket, millis, at }));
 
         // 900 microseconds per millisecond of TTL is 90% of the TTL.
-        let time = time + random.pick(&[10_000, 100_000, 500_000, millis * 900]);
+        let race_start = issued_at + random.pick(&[10_000, 100_000, 500_000, millis * 900]);
         for client in ISSUER + 1..=ISSUER + random.between(2, CONSUMERS) {
             let spread = random.pick(&SPREADS_MICROS);
-            let time = time + random.below(spread);
+            let time = race_start + random.below(spread);
             let at = random.between(1, plan.settings.members);
             if time < end {
                 actions.push((time, Action::Present { client, ticket, at }));
@@ -155,6 +157,7 @@ const KEY_ROTATOR: u64 = 33;
 fn sessions(plan: &Plan, random: &mut Random) -> Actions {
     const START_SPREAD_MICROS: u64 = 300_000;
     const GAP_MICROS: RangeInclusive<u64> = 10_000..=400_000;
+    const ROTATIONS: RangeInclusive<u64> = 1..=8;
 
     let end = plan.settings.faults_end;
     let members = plan.settings.members;
@@ -174,7 +177,7 @@ fn sessions(plan: &Plan, random: &mut Random) -> Actions {
         }
     }
 
-    for _ in 0..random.between(1, 8) {
+    for _ in 0..random.in_range(ROTATIONS) {
         let at = random.between(1, members);
         actions.push((random.below(end), Action::RotateKeys { client: KEY_ROTATOR, at }));
     }

@@ -52,7 +52,8 @@ const FILL_KEY_BYTES_LIMIT: usize = 100;
 /// The lengths of values. A repeated length is drawn more often.
 const VALUE_BYTES: [usize; 8] = [0, 3, 3, 3, 3, 20, 20, 130];
 
-/// Returns the key with this number.
+/// Returns the key with this number: first the edge cases of the sort order, then the long keys,
+/// and then short keys under each of the prefixes in turn.
 pub(super) fn key(number: u64) -> String {
     let number = usize::try_from(number).expect("a call's key has 32 bits");
     let Some(number) = number.checked_sub(EDGE_KEYS.len()) else {
@@ -157,6 +158,7 @@ fn mixed_transaction(call: Call, model: &Model, random: &mut Random) -> Transact
         }
     }
 
+    // Skip the first prefix, which is empty and would delete everything.
     for _ in 0..random.pick(&[0, 0, 0, 1, 2]) {
         transaction.delete_prefixes.insert(random.pick(&PREFIXES[1..]).to_owned());
     }

@@ -62,6 +62,8 @@ impl Model {
         self.index
     }
 
+    /// Returns the store's revision after the entry `index`. In a restored cluster, both indexes
+    /// and revisions begin at `epoch_start`.
     pub(super) fn revision_at(&self, index: u64) -> u64 {
         let entry = self.entries.range(..=index).next_back();
         let initial = if index < self.epoch_start { 0 } else { self.epoch_start };
@@ -245,6 +247,7 @@ impl Model {
         Response::Applied { revision: self.revision, deleted }
     }
 
+    /// Restarts a key's TTL, without a change to its value or its revision.
     fn renew(&mut self, Renewal { key, ttl_ms, expect, .. }: &Renewal) -> Response {
         if let Some(current) = self.conflict(key, *expect) {
             return Response::Conflict(current);
@@ -262,7 +265,7 @@ impl Model {
     }
 }
 
-/// Returns a key's share in the store's size.
+/// Returns a key's share in the store's size, by the formula that `Store::bytes` documents.
 pub(super) fn key_bytes(key: &str, value: &[u8]) -> u64 {
     (value.len() + 2 * key.len() + KEY_OVERHEAD_BYTES) as u64
 }

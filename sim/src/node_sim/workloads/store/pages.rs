@@ -146,12 +146,14 @@ impl Reader {
             check_changed_keys(store, model, self.revision)?;
         }
 
+        // The store may make a reader start over only if it has evicted changes after the cursor.
+        // A cursor with a key lies within its revision, and so needs that revision too.
         if page.reset {
-            let is_known = |cursor: &Cursor| match cursor {
+            let can_continue = |cursor: &Cursor| match cursor {
                 Cursor::Seen { revision, key: Some(_) } => *revision > table.evicted_up_to(),
                 cursor => cursor.revision() >= table.evicted_up_to(),
             };
-            if self.cursor.take().is_some_and(|cursor| is_known(&cursor)) {
+            if self.cursor.take().is_some_and(|cursor| can_continue(&cursor)) {
                 return Err("the reader is reset, although no change is lost".to_owned());
             }
             self.copy.clear();
@@ -206,6 +208,7 @@ impl Reader {
     /// order.
     fn remaining<'a>(&self, selected: &'a [Row], revision: u64) -> Vec<&'a Row> {
         // The listing continues after a key, and the changes after a position within a revision.
+        // `listing` is `None` once all keys are listed, and `Some(None)` before the first key.
         let (listing, since, after_key) = match &self.cursor {
             None => (Some(None), revision, None),
             Some(Cursor::Listed { revision, key }) => (Some(Some(key)), *revision, None),
@@ -225,7 +228,8 @@ impl Reader {
     }
 }
 
-/// Checks the names with which the HTTP server decides which waiting readers to wake.
+/// Checks the store's list of the keys that changed after the revision `seen`, with which the HTTP
+/// server decides which waiting readers to wake.
 fn check_changed_keys(store: &Store, model: &Model, mut seen: u64) -> Result<(), String> {
     let keys = model.keys_at(Point::Revision(store.revision()));
     let mut expected: Vec<_> = keys.filter(|(_, version)| version.revision > seen).collect();

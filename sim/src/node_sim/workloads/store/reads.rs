@@ -164,7 +164,8 @@ fn compare_state(store: &Store, model: &Model, index: u64, key: &str) -> Result<
     compare("the list of changes", changes, rows)
 }
 
-/// Checks the result of a read that must include the entry `min_index`.
+/// Checks that a read includes the entry `min_index`, and that its store equals the model. `key` is
+/// used to test lookups.
 fn check_read(member: u64, read: &ReadResult<Store>, min_index: u64, key: &str) {
     let ReadResult { value: store, index } = read;
     count_event("stores compared with the model");
@@ -239,8 +240,8 @@ pub(super) async fn check_final_state(node: &Node<Store>) {
     }
 }
 
-/// Checks the store of a cluster that was restored from a backup at `index`. A clock entry may have
-/// removed the keys that were already due.
+/// Checks the store of a cluster that was restored from a backup at `index`. The keys whose TTL had
+/// ended by then may be missing.
 pub(crate) fn check_restored(store: &Store, index: u64) -> Result<(), String> {
     count_event("stores restored from a backup");
     with_model(|model| {

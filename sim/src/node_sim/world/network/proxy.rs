@@ -48,6 +48,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Protocol {
+    /// Returns Holm's client for this proxy. The URL has a percent-encoded form of the password.
     fn client(self) -> Proxy {
         let proxy = match self {
             Self::Http => Proxy::new(&format!("http://holm:se%73ame@{ADDRESS}/")),
@@ -70,6 +71,7 @@ impl Protocol {
             )
             .into_bytes(),
             Self::Socks => {
+                // The greeting, the login (RFC 1929), and a CONNECT to an IPv4 address (RFC 1928).
                 [b"\x05\x02\0\x02\x01\x04holm\x06sesame\x05\x01\0\x01", &ip[..], &port].concat()
             }
         }
@@ -79,6 +81,7 @@ impl Protocol {
     const fn acceptance(self) -> &'static [u8] {
         match self {
             Self::Http => b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.0 200 OK\r\nVia: simulator\r\n\r\n",
+            // The chosen method, the accepted login, and success with the address `proxy:3128`.
             Self::Socks => b"\x05\x02\x01\0\x05\0\0\x03\x05proxy\x0c\x38",
         }
     }
@@ -87,6 +90,7 @@ impl Protocol {
     const fn refusal(self) -> &'static [u8] {
         match self {
             Self::Http => b"HTTP/1.1 502 Bad Gateway\r\n\r\n",
+            // The chosen method, the accepted login, and the reply "connection refused".
             Self::Socks => b"\x05\x02\x01\0\x05\x05\0\x01\0\0\0\0\0\0",
         }
     }
@@ -180,6 +184,8 @@ impl std::fmt::Debug for Attempt {
 }
 
 impl Network for Attempt {
+    /// Plays the proxy if `address` is its address: records the client's request, and responds
+    /// according to whether the target is reachable.
     fn dial(&self, address: &str) -> BoxFuture<'_, Stream> {
         if address != ADDRESS {
             return self.port.dial(address);

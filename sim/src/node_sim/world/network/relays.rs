@@ -131,6 +131,8 @@ impl Relays {
             RelayOutcome::Lost => count_event("frames that a relay lost"),
             RelayOutcome::Held => {
                 count_event("frames that a relay held back");
+
+                // One frame per route waits for the next handshake, and so outlives its session.
                 let state = &mut *self.state();
                 match state.stale.entry(route) {
                     Entry::Vacant(entry) => {
