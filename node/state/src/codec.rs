@@ -66,7 +66,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 
 /// Checks that a value of type `T` can be decoded from its own encoding, `bytes`.
 pub fn check<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), String> {
-    check_for_version::<T>(bytes, 0)
+    const UNVERSIONED: u32 = 0;
+    check_for_version::<T>(bytes, UNVERSIONED)
 }
 
 /// Like [`check`]. If the build declares a `version`, also checks that no bytes are left over,

@@ -14,7 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The amounts that each kind of value adds to a hasher's `complexity`.
+/// The seed with which each element is hashed before it is added to an order-independent sum.
+/// Without that hashing, `{1, 4}` and `{2, 3}` would have the same sum.
+const ELEMENT_SEED: u64 = 1;
+
+/// The weights in a hasher's `complexity`, its weighted count of values. They are chosen so that a
+/// total of `COLLECTION` means a single run of bytes.
 mod complexity {
     pub(super) const BYTE: u64 = 0;
     /// A sequence, a set or a byte string.
@@ -42,7 +47,9 @@ pub struct StateHasher {
 /// What the order of a state's parts means.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Order {
+    /// Equal states may differ in order, as if filled from a hash map.
     Unknown,
+    /// Equal states have the same order.
     Canonical,
     /// The state is a run of bytes in the application's own encoding.
     Opaque,
@@ -55,6 +62,7 @@ struct Digest {
 }
 
 impl StateHasher {
+    /// Creates an empty hasher, whose `add` fails once `is_cancelled` is set.
     #[doc(hidden)]
     pub fn new(is_cancelled: Arc<AtomicBool>) -> Self {
         Self {
@@ -93,31 +101,41 @@ impl StateHasher {
     #[doc(hidden)]
     pub fn add_snapshot(&mut self, snapshot: &impl Serialize) -> StateResult<()> {
         self.add(snapshot)?;
+
+        // `complexity` is a weighted count of the hashed values, in which bytes count nothing. So
+        // this total means one collection with only bytes in it.
         if self.complexity == complexity::COLLECTION {
             self.order = Order::Opaque;
         }
         Ok(())
     }
 
-    /// Returns a digest of the added values that ignores their order, and a measure of their
-    /// number. Members store both, so neither may change between releases.
+    /// Returns a digest of the added values that ignores their order, and a weighted count of those
+    /// values. Members store both to describe the initial contents of a database, so neither may
+    /// change between releases.
     #[doc(hidden)]
     #[must_use]
     pub const fn summary(&self) -> (u64, u64) {
         (self.total.unordered, self.complexity)
     }
 
-    /// Completes the hash with Holm's `system` state. `version` is the build's newest version.
+    /// Completes the hash with `system`, the state that Holm replicates beside the application's.
+    /// `version` is the newest version of the state that this build supports.
     #[doc(hidden)]
     pub fn finish(mut self, system: &impl Serialize, version: u32) -> StateResult<StateHash> {
         let system = self.digest_of(system)?.exact;
+
+        // A difference of the `unordered` digests counts as proof of divergence, so that digest may
+        // cover only what equal states must share.
         let Digest { exact, unordered } = self.total;
         let unordered = match self.order {
             Order::Unknown => unordered,
             Order::Canonical => exact,
+            // Equal states may have entirely different bytes, so only the system state counts.
             Order::Opaque => 0,
         };
 
+        // The field counts of structs reveal members whose builds have different types.
         let mut structs = BTreeMap::<_, BTreeSet<_>>::new();
         for (name, fields) in self.structs {
             structs.entry(name.to_owned()).or_default().insert(fields);
@@ -145,7 +163,8 @@ impl Digest {
         Self { exact: mix(self.exact, next.exact), unordered: mix(self.unordered, next.unordered) }
     }
 
-    /// Adds an element of a sequence.
+    /// Adds an element of a sequence. Only `exact` depends on the element's position, because the
+    /// sequence may have been filled from a hash map.
     #[inline]
     const fn append(self, next: Self) -> Self {
         Self { exact: mix(self.exact, next.exact), unordered: self.insert(next).unordered }
@@ -155,8 +174,8 @@ impl Digest {
     #[inline]
     const fn insert(self, next: Self) -> Self {
         Self {
-            exact: self.exact.wrapping_add(mix(1, next.exact)),
-            unordered: self.unordered.wrapping_add(mix(1, next.unordered)),
+            exact: self.exact.wrapping_add(mix(ELEMENT_SEED, next.exact)),
+            unordered: self.unordered.wrapping_add(mix(ELEMENT_SEED, next.unordered)),
         }
     }
 }
@@ -164,7 +183,14 @@ impl Digest {
 /// Mixes a word into a hash, with the finalizer of SplitMix64.
 #[inline]
 const fn mix(hash: u64, word: u64) -> u64 {
-    let value = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(0x632b_e59b_d9b4_e019) ^ word;
+    const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+    const OFFSET: u64 = 0x632b_e59b_d9b4_e019;
+
+    // The multiplication makes the order of words matter. The offset keeps zero words from leaving
+    // a zero hash unchanged.
+    let value = hash.wrapping_mul(GOLDEN_RATIO).wrapping_add(OFFSET) ^ word;
+
+    // The shifts and multipliers are those of SplitMix64.
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ (value >> 31)
@@ -197,6 +223,8 @@ impl StateHash {
     /// Returns whether both hashes seem to come from the same build.
     #[must_use]
     pub fn has_same_build(&self, other: &Self) -> bool {
+        // A build may change a struct without raising its version. Several structs can share a
+        // name, so a name counts as changed only if none of its field counts match.
         let is_changed = |(name, fields): (&String, &BTreeSet<usize>)| {
             other.structs.get(name).is_some_and(|other_fields| fields.is_disjoint(other_fields))
         };

@@ -279,12 +279,19 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         step: Step<V, Q, A>,
         mut serve: impl FnMut(&Policy, Q) -> Result<A, A>,
     ) -> Result<StepReply, CourierError> {
-        let serve = &mut |policy: &Policy, request, _basis| serve(policy, request);
+        // The ignored argument says whether the requester saw a state that this cluster has lost.
+        let serve = &mut |policy: &Policy, request, _| serve(policy, request);
 
         // The rollback checks need the current revision and a way to compare values. This method
         // has neither, so pass placeholders that never signal a rollback: no bundle can acknowledge
         // a revision above `u64::MAX`, and all values compare as equal.
-        let host = Host { revision: u64::MAX, is_equal: |_, _| true, outline: None, serve };
+        let host = Host {
+            revision: u64::MAX,
+            is_equal: |_, _| true,
+            // Answered requests are not kept, so nothing has to strip their values.
+            outline: None,
+            serve,
+        };
         self.apply_with_host(step, host)
     }
 
@@ -304,19 +311,18 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
     where
         V: PartialEq,
     {
-        self.apply_with_host(
-            step,
-            Host { revision, is_equal: V::eq, outline: None, serve: &mut serve },
-        )
+        // Only the built-in store keeps its answered requests, which `outline` strips of values.
+        let host = Host { revision, is_equal: V::eq, outline: None, serve: &mut serve };
+        self.apply_with_host(step, host)
     }
 
-    /// Takes the log message about the latest step, if the step is of interest to operators.
+    /// Takes the log message about the latest command, if operators should know of that command.
     pub(crate) const fn take_event(&mut self) -> Option<String> {
         self.event.0.take()
     }
 
-    /// Applies a step; `host` gives access to the state machine that owns the couriers. The first
-    /// successful step of the extended [`Format`] starts the tracking of request ids.
+    /// Applies the committed command `step`. `host` gives access to the state machine that owns the
+    /// couriers.
     pub(crate) fn apply_with_host(
         &mut self,
         step: Step<V, Q, A>,
@@ -324,13 +330,16 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
     ) -> Result<StepReply, CourierError> {
         let format = step.format();
         let reply = self.dispatch(step, host)?;
+
+        // `Extended` marks a command that Holm 0.1.1 cannot decode, so no member runs that release
+        // any more. From now on, the state can include the ids of served requests (`details`).
         if format == Format::Extended {
             self.served.details.get_or_insert_default();
         }
         Ok(reply)
     }
 
-    /// Executes `step` on the courier that the step addresses.
+    /// Executes the command `step` on the courier that it names, or whose public key it carries.
     fn dispatch(
         &mut self,
         step: Step<V, Q, A>,
@@ -358,6 +367,8 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                 return self.get_mut(&name)?.enqueue(epoch, request).map(StepReply::Requested);
             }
             Step::Packed(manifest) => {
+                // A full bundle was written. If it counts as delivered, later bundles need only the
+                // changes after its revision.
                 let courier = self.get_mut(&self.name_for_key(manifest.to)?)?;
                 if courier.assumes_arrival(&manifest) {
                     courier.base = Some((manifest.origin, manifest.revision));
@@ -370,6 +381,8 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                 let courier = self.get_mut(&name)?;
                 let number = courier.enqueue(epoch, request)?;
 
+                // The request may expect revisions of the keys imported so far. Record their
+                // version, so that the remote cluster can tell whether it has lost that state.
                 let info = RequestInfo { id, remote_version: courier.imported_version() };
                 courier.lineage.requests.insert(number, info);
                 return Ok(StepReply::Requested(number));
@@ -384,6 +397,8 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
             Step::ReplaceKey { name, key } => {
                 let courier = self.get(&name)?;
                 let policy = Policy { key, ..courier.policy.clone() };
+
+                // The same nonce keeps the origin, so the remote cluster needs no reset.
                 self.add(name, policy, courier.nonce, Format::Extended)?;
             }
         }
@@ -391,7 +406,9 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         Ok(StepReply::Changed)
     }
 
-    /// Records the checkpoint of an export at `revision`, which will reveal a later rollback.
+    /// Records the checkpoint (number and random id) of a bundle for the cluster with the key `to`.
+    /// A rollback loses checkpoints, which reveals it. `from` is this cluster's key, if known, and
+    /// `revision` is only logged.
     fn record_export(
         &mut self,
         from: Option<PublicKey>,
@@ -402,6 +419,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         let name = self.name_for_key(to)?;
         let courier = self.get_mut(&name)?;
 
+        // A retry repeats the checkpoint, and must not be logged as another export.
         let is_new = courier.lineage.next(checkpoint.id) == checkpoint;
         courier.lineage.append(checkpoint)?;
         courier.activity.export_key = from.or(courier.activity.export_key);
@@ -450,6 +468,8 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
     /// [`CourierError::ReplacedKey`] or [`CourierError::UnknownSender`].
     pub fn name_for_sender(&self, key: PublicKey) -> Result<String, CourierError> {
         self.name_for_key(key).map_err(|unknown| {
+            // A replaced key may have been stolen. Report it as such, because the error for an
+            // unknown key would suggest trusting it.
             let mut couriers = self.by_name.iter();
             let former =
                 couriers.find(|(_, courier)| courier.activity.replaced_keys.contains(&key));
@@ -457,13 +477,15 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
         })
     }
 
-    /// Returns the oldest format that has all steps applied so far.
+    /// Returns `Released` while the state must stay compatible with Holm 0.1.1, and `Extended` once
+    /// a newer command has been applied. The first such command creates `served.details`.
     const fn format(&self) -> Format {
         if self.served.details.is_some() { Format::Extended } else { Format::Released }
     }
 
     /// Adds a courier, or replaces the policy of an existing courier and aborts its import in
-    /// progress. `nonce` is the random number for a new `Origin`.
+    /// progress. `nonce` is the random number for a new `Origin`, the id of the exported history.
+    /// If `format` is `Released`, the effect must be the same as on a member that runs Holm 0.1.1.
     fn add(
         &mut self,
         name: String,
@@ -495,24 +517,7 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
             return Err(CourierError::OpenRequests { name, open: courier.open_requests.len() });
         }
 
-        // If the exported prefixes (`gives`) or the direction change, a bundle with only the latest
-        // changes cannot bring the remote cluster's copy up to date. A new nonce starts a new
-        // origin, which makes the next bundle a full one.
-        let exports_same_keys = match format {
-            Format::Released => policy.gives == courier.policy.gives,
-            Format::Extended => policy.exported_prefixes() == courier.policy.exported_prefixes(),
-        };
-        if !exports_same_keys || policy.one_way != courier.policy.one_way {
-            courier.nonce = nonce;
-        }
-
-        if format == Format::Extended && policy.key != courier.policy.key {
-            courier.activity.replace_key(courier.policy.key, policy.key);
-            // The bundle that `base` refers to may be encrypted for a lost key, and a confirmation
-            // may have been forged with a stolen key.
-            courier.base = None;
-        }
-
+        courier.prepare_for_policy(&policy, nonce, format);
         if policy != courier.policy {
             self.event.set(&name, format_args!("changed; its key is {}", policy.key));
             courier.policy = policy;
@@ -538,6 +543,28 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             verification: None,
             lineage: Lineage::default(),
             activity: Activity::default(),
+        }
+    }
+
+    /// Makes the next bundle a full one if the change to `policy` requires that. `nonce` is a new
+    /// random number. If `format` is `Released`, the rules of Holm 0.1.1 apply.
+    fn prepare_for_policy(&mut self, policy: &Policy, nonce: u64, format: Format) {
+        // If the exported prefixes (`gives`) or the direction change, a bundle with only the latest
+        // changes cannot bring the remote cluster's copy up to date. A new nonce starts a new
+        // origin (history id), under which the remote cluster has confirmed nothing.
+        let exports_same_keys = match format {
+            Format::Released => policy.gives == self.policy.gives,
+            Format::Extended => policy.exported_prefixes() == self.policy.exported_prefixes(),
+        };
+        if !exports_same_keys || policy.one_way != self.policy.one_way {
+            self.nonce = nonce;
+        }
+
+        // Forget which revision the remote cluster has (`base`): that bundle may be encrypted for a
+        // lost key, and its confirmation may have been forged with a stolen key.
+        if format == Format::Extended && policy.key != self.policy.key {
+            self.activity.replace_key(self.policy.key, policy.key);
+            self.base = None;
         }
     }
 
@@ -625,7 +652,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             return Err(CourierError::OneWay);
         }
 
-        // The remote cluster deduplicates requests per origin.
+        // The remote cluster deduplicates requests by number and origin, the id of this cluster's
+        // history. A request keeps its origin, so that a restore cannot make it take effect twice.
         let request = (self.origin(epoch), request);
         let bytes = encoded_size(&request) as u64;
         Limit::ItemBytes.check(bytes)?;
@@ -636,7 +664,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         Ok(self.open_requests.last())
     }
 
-    /// A one-way courier gets no acknowledgements, so it assumes that a full bundle arrives.
+    /// Returns whether an exported bundle counts as delivered without an acknowledgement. A one-way
+    /// courier gets no acknowledgements, so it assumes that a full bundle arrives.
     fn assumes_arrival(&self, manifest: &Manifest) -> bool {
         bug!(CourierAssumesArrival => return true);
         self.policy.one_way && manifest.is_full()
@@ -652,7 +681,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         }
     }
 
-    /// Returns this cluster's current [`Origin`], as exported bundles state it.
+    /// Returns the id of this cluster's current history, as exported bundles state it. A restore or
+    /// recovery changes `epoch`, and a new setup of the courier changes the nonce.
     fn origin(&self, mut epoch: u64) -> Origin {
         bug!(CourierIgnoresEpoch => epoch = 0);
         Origin { nonce: self.nonce, epoch }
@@ -698,6 +728,8 @@ struct Common<V, Q, A> {
 }
 
 impl<V: Payload, Q: Payload, A: Payload> From<Couriers<V, Q, A>> for StoredCouriers<V, Q, A> {
+    /// Chooses the snapshot format: `First`, which Holm 0.1.1 can read, until a newer command has
+    /// created `served.details`. `Second` appends the newer fields.
     fn from(Couriers { by_name, served, changes, .. }: Couriers<V, Q, A>) -> Self {
         let common = Common { by_name, served: served.highest, changes };
         let Some(details) = served.details else { return Self::First(common) };
@@ -711,6 +743,7 @@ impl<V: Payload, Q: Payload, A: Payload> From<Couriers<V, Q, A>> for StoredCouri
 }
 
 impl<V: Payload, Q: Payload, A: Payload> From<StoredCouriers<V, Q, A>> for Couriers<V, Q, A> {
+    /// Restores the couriers from either snapshot format.
     fn from(stored: StoredCouriers<V, Q, A>) -> Self {
         let (Common { mut by_name, served, changes }, details, skipped_fields) = match stored {
             StoredCouriers::First(common) => (common, None, Vec::new()),
@@ -719,6 +752,8 @@ impl<V: Payload, Q: Payload, A: Payload> From<StoredCouriers<V, Q, A>> for Couri
             }
         };
 
+        // The fields that a courier's own encoding skips are listed in the order of `by_name`. The
+        // first format has none, so they start empty.
         let mut skipped_fields = skipped_fields.into_iter();
         by_name.for_each_mut(|courier| {
             let (lineage, verification, activity) = skipped_fields.next().unwrap_or_default();

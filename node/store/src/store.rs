@@ -179,8 +179,8 @@ impl Store {
         courier.map_or(Ok(&self.keys), |name| Ok(self.couriers.get(name)?.imported_keys()))
     }
 
-    /// Returns the newest [`Extension`] that this store has used. Every member must support that
-    /// extension.
+    /// Returns the newest [`Extension`] (feature level) that this store has used. Every member must
+    /// support that level.
     #[doc(hidden)]
     pub fn extension(&self) -> Extension {
         // The couriers' change counter is 0 until the first courier is added. `has_changes` is set
@@ -419,6 +419,7 @@ impl Changed {
         match self {
             Self::Applied { revision } => Reply::Put { revision },
             Self::Conflict { revisions } => {
+                // The change has only one key, so there is exactly one conflicting revision.
                 Reply::Conflict { revision: revisions.into_values().next().unwrap_or_default() }
             }
         }

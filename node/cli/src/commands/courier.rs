@@ -222,8 +222,8 @@ fn table(couriers: &[Summary]) -> String {
 
 /// Formats one courier (the file-based link to an air-gapped remote cluster) as a row of the
 /// `holm courier list` table. The columns are the name, the exported and the writable prefixes, the
-/// imported keys and their age, the revision that the remote cluster has confirmed, and the
-/// unanswered requests.
+/// imported keys, the times since their export and since the last import, the revision that the
+/// remote cluster has confirmed, and the unanswered requests.
 fn row(courier: &Summary) -> Vec<String> {
     // `terms` is the courier's policy, with the exported (`gives`) and the writable (`accepts`)
     // prefixes. The `held_` fields describe the imported keys. All requests up to the number

@@ -102,6 +102,7 @@ impl<'de, R: Read + 'de> Flavor<'de> for Stream<'de, R> {
     {
         if count > self.temporary.len() {
             self.check_length(count)?;
+            // Free the old buffer first, so that its contents are not copied.
             self.temporary = Vec::new();
             self.temporary.try_reserve_exact(count).map_err(|_| self.out_of_memory(count))?;
             self.temporary.resize(count, 0);

@@ -134,8 +134,8 @@ impl<K: Ord, V> Table<K, V> {
             return None;
         }
 
-        // `None` sorts before every key, so the range starts at the first key of revision
-        // `since + 1`.
+        // Keys in the index are always `Some`. `None` is only a search bound that sorts before
+        // them, so the range starts at the first key of revision `since + 1`.
         let next = (since.saturating_add(1), None);
         let changes = self.changes.range(Excluded(&next));
         let changes = changes.filter_map(|((revision, key), ())| Some((*revision, key.as_ref()?)));
@@ -205,6 +205,8 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     pub fn raise_revision(&mut self, floor: u64) {
         self.revision = self.revision.max(floor);
 
+        // A reader may have seen changes that the restore has lost, so it must read everything
+        // again.
         let removed = std::mem::replace(&mut self.tombstones, Tombstones::empty_at(self.revision));
         for (revision, key) in removed.order().keys() {
             self.changes.remove_present(&(*revision, Some(key.clone())));
@@ -239,14 +241,17 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
             None => self.tombstones.remove(&key),
         };
 
+        // The index lists only a key's latest change. It wraps keys in `Some`, so that `None` can
+        // serve as a search bound before all keys of a revision.
         if let Some(previous) = previous {
             self.changes.remove_present(&(previous, Some(key.clone())));
         }
         self.changes.insert((revision, Some(key)), ()).is_none()
     }
 
-    /// Removes `key`, and leaves a tombstone that records `revision` as the revision of the
-    /// removal. Returns whether the key existed.
+    /// Removes `key`, and leaves a tombstone at `revision`, from which readers learn of the
+    /// removal. Moves the key to that revision in the index `changes`. Returns whether the key
+    /// existed.
     fn remove_row(&mut self, key: K, revision: u64) -> bool {
         let Some((_, previous)) = self.rows.remove(&key) else { return false };
         self.expiry.remove(&key);
@@ -254,6 +259,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
 
         bug!(RemovalForgotten => return true);
         self.changes.insert((revision, Some(key.clone())), ());
+
         // Adding a tombstone may evict the oldest ones. The closure removes those from the revision
         // index.
         self.tombstones.add(key, revision, |revision, key| {
@@ -312,7 +318,8 @@ pub trait TableView<V: Clone> {
     /// Returns the revision of the latest tombstone that was evicted.
     fn evicted_up_to(&self) -> u64;
 
-    /// Returns whether all changes after `revision` are known.
+    /// Returns whether all changes after `revision` are known: the table has reached that revision,
+    /// and has evicted no tombstone of a later removal.
     fn knows_changes_after(&self, revision: u64) -> bool {
         (self.evicted_up_to()..=self.revision()).contains(&revision)
     }
@@ -353,15 +360,17 @@ impl<K: Ord + Borrow<str>, V: Clone> TableView<V> for Table<K, V> {
         Box::new(rows.map(|(key, row)| (key.borrow(), row.revision, Cow::Borrowed(&row.value))))
     }
 
-    /// Iterates over the revision index, starting after `(revision, key)`. A `key` of `None` sorts
-    /// before all keys, and so includes the whole revision. The names in the index are always
-    /// `Some`.
+    /// Iterates over the latest change of each key, ordered by revision and then by key. Starts
+    /// after `(revision, key)`, or at the first key of `revision` if `key` is `None`.
     fn changes_after(&self, revision: u64, key: Option<&str>) -> Listing<'_, (u64, &str)> {
-        let changes = self.changes.skip(|(key_revision, name)| {
-            (*key_revision, name.as_ref().map(K::borrow)) <= (revision, key)
+        let later_changes = self.changes.skip(|(changed_at, changed_key)| {
+            (*changed_at, changed_key.as_ref().map(K::borrow)) <= (revision, key)
         });
-        Box::new(changes.filter_map(|((key_revision, name), ())| {
-            Some((*key_revision, name.as_ref()?.borrow()))
+
+        // This filter drops nothing. The index wraps its keys in `Some` only so that a search can
+        // use `None`, which sorts first, for the start of a revision.
+        Box::new(later_changes.filter_map(|((changed_at, changed_key), ())| {
+            Some((*changed_at, changed_key.as_ref()?.borrow()))
         }))
     }
 }
@@ -404,8 +413,8 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
         Self { bytes: keys.keys().map(encoded_size).sum(), keys: keys.into(), evicted_up_to }
     }
 
-    /// Adds a tombstone, and evicts the oldest tombstones beyond the limits. Calls `on_evict` for
-    /// each evicted tombstone.
+    /// Records that `key` was removed at `revision`, and evicts the oldest tombstones beyond the
+    /// limits. Calls `on_evict` with the revision and the key of each evicted tombstone.
     pub fn add(&mut self, key: K, revision: u64, mut on_evict: impl FnMut(u64, K)) {
         self.bytes += encoded_size(&key);
         self.keys.insert(key, revision);
@@ -413,11 +422,11 @@ impl<K: Ord + Clone + Serialize> Tombstones<K> {
         while limit::is_exceeded(Limit::Tombstones, self.keys.len(), TOMBSTONES_MAX)
             || limit::is_exceeded(Limit::TombstoneBytes, self.bytes, TOMBSTONE_BYTES_MAX)
         {
-            let (revision, key) =
+            let (evicted_revision, evicted_key) =
                 self.keys.pop_first().expect("a limit is exceeded, so a tombstone exists");
-            self.bytes -= encoded_size(&key);
-            self.evicted_up_to = revision;
-            on_evict(revision, key);
+            self.bytes -= encoded_size(&evicted_key);
+            self.evicted_up_to = evicted_revision;
+            on_evict(evicted_revision, evicted_key);
         }
     }
 
@@ -479,6 +488,7 @@ impl<K: Ord + Clone> NumberIndex<K> {
         self.order.insert((number, key), ());
     }
 
+    /// Removes a key from both maps, and returns its number (an expiry time or a revision).
     fn remove(&mut self, key: &K) -> Option<u64> {
         // In most tables this index is empty, so the lookup usually ends here.
         let (key, number) = self.numbers.remove(key)?;
@@ -507,6 +517,7 @@ impl<K> Default for NumberIndex<K> {
     }
 }
 
+/// The version of a table's snapshot format.
 const VERSION: u8 = 1;
 
 /// The tombstones and expiry times of a table's keys.
@@ -551,12 +562,14 @@ impl<K: Ord + Clone, V> Table<K, V> {
 impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
     /// Rebuilds a table, including its revision index, from the parts of a snapshot.
     fn from_snapshot(revision: u64, rows: Tree<K, Row<V>>, lifetimes: Lifetimes<K>) -> Self {
-        let changes = Self::index_changes(&rows, &lifetimes.removed);
-        let tombstones = Tombstones::from_snapshot(lifetimes.removed, lifetimes.forgotten);
-        Self { rows, changes, tombstones, expiry: NumberIndex::from(lifetimes.due), revision }
+        let Lifetimes { forgotten: evicted_up_to, removed, due: expiry_times } = lifetimes;
+        let changes = Self::index_changes(&rows, &removed);
+        let tombstones = Tombstones::from_snapshot(removed, evicted_up_to);
+        Self { rows, changes, tombstones, expiry: NumberIndex::from(expiry_times), revision }
     }
 
     /// Builds the index of all written and removed keys by the revision of their latest change.
+    /// Keys are wrapped in `Some`, because searches use `None` for the start of a revision.
     fn index_changes(rows: &Tree<K, Row<V>>, removed: &Tree<K, u64>) -> Tree<(u64, Option<K>), ()> {
         bug!(IndexNotRebuilt => return Tree::default());
         let written = rows.iter().map(|(key, row)| (row.revision, Some(key.clone())));
@@ -566,6 +579,7 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
 }
 
 impl<K: Ord + Clone + Serialize, V: Serialize> Serialize for Table<K, V> {
+    /// Writes the rows, tombstones and expiry times. The indexes are rebuilt on loading.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let stored = StoredTableRef {
             version: VERSION,
@@ -583,17 +597,18 @@ where
     V: Clone + Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let StoredTable { version, revision, rows, rest } = StoredTable::deserialize(deserializer)?;
+        let StoredTable { version, revision, rows, rest: lifetimes } =
+            StoredTable::deserialize(deserializer)?;
 
         if version != VERSION {
             let message = format!("a table of version {version}, and this build reads {VERSION}");
             return Err(D::Error::custom(message));
         }
-        if rest.removed.keys().any(|key| rows.contains_key(key)) {
+        if lifetimes.removed.keys().any(|key| rows.contains_key(key)) {
             return Err(D::Error::custom("a key of a table is both present and removed"));
         }
 
-        Ok(Self::from_snapshot(revision, rows, rest))
+        Ok(Self::from_snapshot(revision, rows, lifetimes))
     }
 }
 

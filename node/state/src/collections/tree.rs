@@ -470,6 +470,7 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Tree<K, V> {
             len += 1;
         }
 
+        // The last leaf is empty only if there were no rows. Pair each leaf with its lowest key.
         let Some((first, _)) = leaf.first() else { return Self::default() };
         let mut nodes: Vec<Child<K, V>> = Vec::with_capacity(leaves.len() + 1);
         let last = (first.clone(), Arc::new(Subtree::Leaf(leaf)));

@@ -21,6 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 const VERSION: u8 = 1;
+// The highest numbers that a stored receipt may have. Both leave room to count on.
+const KEY_MAX: u32 = u32::MAX / 2;
+const SERIAL_MAX: u64 = u64::MAX / 2;
 
 /// The member to which a database belongs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,6 +130,7 @@ impl Ledger {
             ));
         }
 
+        // New receipts may overwrite all except those whose replies a restart still needs.
         for (_, key) in &self.needed {
             self.free.remove(key);
         }
@@ -187,7 +191,8 @@ impl Ledger {
         self.free.first().copied().unwrap_or(self.key_count)
     }
 
-    /// Frees the keys of the receipts up to `index`, after which every restart begins.
+    /// Lets new receipts overwrite those up to `index`. Every restart must replay the log only
+    /// after `index`, so that their replies are no longer needed.
     pub fn release_through(&mut self, index: Index) {
         let later = self.needed.split_off(&(index.next(), 0));
         let obsolete = std::mem::replace(&mut self.needed, later);
@@ -195,15 +200,16 @@ impl Ledger {
     }
 }
 
+/// Decodes and validates the record that a database has stored with a transaction.
 fn decode(receipt: &[u8]) -> Result<Receipt, String> {
     let decoded = match receipt.split_first() {
         Some((&VERSION, rest)) => codec::decode(rest),
         _ => Err("unknown format".to_owned()),
     };
 
-    // Receipts have no checksum. Both numbers count up from 0, and must be able to grow.
+    // Receipts have no checksum, so reject corrupt counters that could overflow later.
     let decoded = decoded.and_then(|receipt: Receipt| {
-        let is_plausible = receipt.key <= u32::MAX / 2 && receipt.serial <= u64::MAX / 2;
+        let is_plausible = receipt.key <= KEY_MAX && receipt.serial <= SERIAL_MAX;
         if is_plausible { Ok(receipt) } else { Err("a number is too large".to_owned()) }
     });
 

@@ -77,6 +77,8 @@ impl Spool {
 }
 
 impl Write for Spool {
+    /// Appends as many bytes as fit into the current file. Files have a fixed size, so a full one
+    /// is followed by a new one, whose size grows with the stream.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (file, used) = match &mut self.current {
             Some(current) => current,
@@ -89,11 +91,12 @@ impl Write for Spool {
         let count = bytes.len().min(usize::try_from(file.len() - *used).unwrap_or(usize::MAX));
         file.write(*used, &[&bytes[..count]])?;
         self.hasher.update(&bytes[..count]);
-        let steps = self.length / SYNC_STEP_BYTES;
+        let syncs_before = self.length / SYNC_STEP_BYTES;
         *used += count as u64;
         self.length += count as u64;
 
-        if self.length / SYNC_STEP_BYTES > steps {
+        // A sync of the log waits for earlier writes to the device, so don't let them pile up.
+        if self.length / SYNC_STEP_BYTES > syncs_before {
             file.sync()?;
         }
         if *used == file.len() {

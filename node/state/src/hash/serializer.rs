@@ -1,10 +1,14 @@
 //! The serde `Serializer` of a [`StateHasher`]. As in postcard, names, units and the nesting of
 //! structs leave no trace, so two builds with the same encoding get the same hash.
 
-use super::{Digest, StateHasher, complexity, mix};
+use super::{Digest, ELEMENT_SEED, StateHasher, complexity, mix};
 use serde::ser::{self, Serialize, Serializer};
 use std::any::type_name;
 use xxhash_rust::xxh64::xxh64;
+
+// The variant numbers of an `Option`, as in postcard.
+const NONE_VARIANT: u32 = 0;
+const SOME_VARIANT: u32 = 1;
 
 /// The error of a value's own `Serialize`.
 #[derive(Debug, thiserror::Error)]
@@ -20,25 +24,29 @@ impl ser::Error for Error {
 type Done = Result<(), Error>;
 
 impl StateHasher {
-    /// Mixes in a value that counts `complexity`.
+    /// Mixes a scalar into both digests, and adds `weight` to the weighted count of hashed values.
     #[inline]
-    const fn word(&mut self, word: u64, complexity: u64) -> Done {
+    const fn word(&mut self, word: u64, weight: u64) -> Done {
         self.current = self.current.then(Digest { exact: word, unordered: word });
-        self.complexity += complexity;
+        self.complexity += weight;
         Ok(())
     }
 
-    /// Mixes in a string of bytes that counts `complexity`.
+    /// Mixes bytes into both digests, and adds `weight` to the weighted count of hashed values.
     #[inline]
-    fn bytes(&mut self, bytes: &[u8], complexity: u64) -> Done {
-        let add = |sum: u64, byte: &u8| sum.wrapping_add(mix(1, u64::from(*byte)));
+    fn bytes(&mut self, bytes: &[u8], weight: u64) -> Done {
+        // The bytes may have been written in the random order of a hash map, so the unordered
+        // digest sums the hashes of the single bytes.
+        let add = |sum: u64, byte: &u8| sum.wrapping_add(mix(ELEMENT_SEED, u64::from(*byte)));
         let digest = Digest { exact: xxh64(bytes, 0), unordered: bytes.iter().fold(0, add) };
+
         self.current = self.current.then(digest);
-        self.complexity += complexity;
+        self.complexity += weight;
         Ok(())
     }
 
-    /// Starts a collection whose elements are combined with `add`.
+    /// Counts a collection among the hashed values, and starts hashing it. `add` combines the
+    /// elements' digests, and so decides whether their order matters.
     #[inline]
     fn collection(&mut self, add: fn(Digest, Digest) -> Digest) -> Collection<'_> {
         self.complexity += complexity::COLLECTION;
@@ -114,11 +122,12 @@ impl<'a> Serializer for &'a mut StateHasher {
 
     #[inline]
     fn serialize_none(self) -> Done {
-        self.word(0, complexity::SCALAR)
+        self.word(NONE_VARIANT.into(), complexity::SCALAR)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Done {
-        self.serialize_newtype_variant("", 1, "", value)
+        // The names of the type and the variant are not hashed.
+        self.serialize_newtype_variant("", SOME_VARIANT, "", value)
     }
 
     #[inline]
@@ -156,7 +165,8 @@ impl<'a> Serializer for &'a mut StateHasher {
         Ok(self.collection(Digest::append))
     }
 
-    /// Serde passes a set as a sequence, so only the name of its type reveals a hash set.
+    /// Hashes a sequence in order, or a hash set regardless of its random order. Serde passes both
+    /// alike, so only the name of the type reveals a hash set.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Done {
         let type_path = type_name::<I>().split('<').next();
         let is_set = type_path.is_some_and(|path| path.ends_with("HashSet"));
@@ -170,7 +180,8 @@ impl<'a> Serializer for &'a mut StateHasher {
 
     #[inline]
     fn serialize_map(self, _: Option<usize>) -> Result<Collection<'a>, Error> {
-        // A map is never a mere run of bytes, so it counts twice.
+        // A state that counts as exactly one collection is taken for a run of opaque bytes. A map
+        // never is one, so count it both here and in `collection`.
         self.complexity += complexity::COLLECTION;
         Ok(self.collection(Digest::insert))
     }
@@ -187,6 +198,7 @@ impl<'a> Serializer for &'a mut StateHasher {
 
     #[inline]
     fn serialize_struct(self, name: &'static str, fields: usize) -> Result<Self, Error> {
+        // The name and the field count are not hashed. They only reveal differing builds.
         self.structs.insert((name, fields));
         Ok(self)
     }
@@ -251,6 +263,7 @@ pub struct Collection<'a> {
 }
 
 impl Collection<'_> {
+    /// Adds an element, with its key in a map. In a sequence or a set, `key` stays at its default.
     fn add<T: Serialize + ?Sized>(&mut self, element: &T) -> Done {
         let entry = self.key.then(self.hasher.digest_of(element)?);
         self.elements = (self.add)(self.elements, entry);

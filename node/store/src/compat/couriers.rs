@@ -10,6 +10,8 @@ const VERSION: u8 = 1;
 /// The most significant byte of a request number that carries history data. No real request has
 /// such a number.
 const MARKER: u8 = 0x80;
+/// The bytes of history data in one request number: all except the marker.
+const DATA_BYTES: usize = size_of::<u64>() - 1;
 
 /// Whether a member that runs Holm 0.1.1 may be applying the same steps.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,7 +36,7 @@ impl<V, Q, A> Step<V, Q, A> {
         }
     }
 
-    /// Returns the oldest format that has this step.
+    /// Returns `Released` if Holm 0.1.1 can decode this command, and `Extended` otherwise.
     pub(crate) const fn format(&self) -> Format {
         match self {
             Self::RequestWithId { .. }
@@ -47,7 +49,8 @@ impl<V, Q, A> Step<V, Q, A> {
 }
 
 impl History {
-    /// Encodes the history as replies.
+    /// Encodes the history in the request numbers of empty replies. Holm 0.1.1 ignores replies to
+    /// requests that it never made, so it can still import the bundle.
     pub(crate) fn encode<A>(&self) -> Vec<(u64, Option<A>)> {
         let bytes = postcard::to_extend(self, vec![VERSION]).expect("integers are serializable");
         let fake_reply = |chunk: &[u8]| {
@@ -55,10 +58,11 @@ impl History {
             number[..chunk.len()].copy_from_slice(chunk);
             (u64::from_le_bytes(number), None)
         };
-        bytes.chunks(7).map(fake_reply).collect()
+        bytes.chunks(DATA_BYTES).map(fake_reply).collect()
     }
 
-    /// Extracts the encoded history from a bundle's `replies`, and appends it to `bytes`.
+    /// Appends to `bytes` the encoded history in a bundle's `replies`. The history travels in the
+    /// request numbers whose highest byte is `MARKER`, which no real request has.
     pub(crate) fn collect<A>(replies: &[(u64, Option<A>)], bytes: &mut Vec<u8>) {
         for (number, _) in replies {
             // The size limit bounds the memory that a malformed bundle can take.

@@ -47,13 +47,15 @@ impl Directory {
         name
     }
 
-    /// Returns the path of a file. Reverses [`name_of`](Self::name_of).
+    /// Returns the path of a file. Reverses [`name_of`](Self::name_of), which escapes each byte
+    /// that is not valid UTF-8 as `BYTE_MARKER` and two hexadecimal digits.
     fn path(&self, name: &str) -> PathBuf {
         let mut segments = name.split(BYTE_MARKER);
         let mut bytes = Vec::from(segments.next().unwrap_or_default());
         for segment in segments {
             let (digits, text) = segment.split_at_checked(2).unwrap_or_default();
-            // The operating system rejects a path with a zero byte.
+            // A malformed escape becomes a zero byte, so that the operating system rejects the
+            // path.
             bytes.push(u8::from_str_radix(digits, 16).unwrap_or(0));
             bytes.extend(text.bytes());
         }

@@ -13,7 +13,8 @@ fn base_name(name: &str) -> String {
     name.rsplit('/').next().unwrap_or(name).to_lowercase()
 }
 
-/// Returns whether an export, or a program such as rsync, is about to rename the file.
+/// Returns whether an export, or a program such as rsync, is about to rename the file. Both put a
+/// dot before the bundle's name, which starts with `to-`.
 pub(super) fn is_temporary(name: &str) -> bool {
     base_name(name).starts_with(".to-")
 }
@@ -40,9 +41,9 @@ pub(super) fn parse(name: &str) -> Option<(u64, u64)> {
 
     // Search from the end, because the courier's name may contain hyphens and digits.
     let fields: Vec<_> = stem.split(['-', ' ']).collect();
-    fields
-        .windows(2)
-        .rev()
-        .filter(|pair| pair[1].len() == SHORT_ID_DIGITS)
-        .find_map(|pair| Some((pair[0].parse().ok()?, u64::from_str_radix(pair[1], 16).ok()?)))
+    fields.windows(2).rev().filter(|pair| pair[1].len() == SHORT_ID_DIGITS).find_map(|pair| {
+        let revision = pair[0].parse().ok()?;
+        let short_id = u64::from_str_radix(pair[1], 16).ok()?;
+        Some((revision, short_id))
+    })
 }

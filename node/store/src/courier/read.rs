@@ -60,6 +60,7 @@ pub fn find(medium: &dyn Medium) -> io::Result<(Vec<Bundle<'_>>, Vec<BundleError
         }
     }
 
+    // Attribute each invalid file to its bundle, so that callers can tell whether it is obsolete.
     let labels = bundles.values().map(|bundle| (bundle.label.short_id(), bundle.label)).collect();
     let errors = invalid.into_iter().map(|(error, start)| {
         let label = identify(&error, &start, &labels).map(Box::new);
@@ -101,6 +102,7 @@ fn is_reported(name: &str, start: &[u8], kind: &BundleErrorKind) -> bool {
 /// Returns the label of the bundle that an invalid file belongs to. No field of a corrupt header is
 /// reliable, so such a file is matched by its random id against the `labels` of the valid parts.
 fn identify(error: &BundleError, start: &[u8], labels: &BTreeMap<u64, Label>) -> Option<Label> {
+    // An unreadable file, or one in a newer format, may be intact, and its header is unknown.
     if matches!(error.flaw, BundleErrorKind::Io(_) | BundleErrorKind::Version(_)) {
         return None;
     }
@@ -246,7 +248,8 @@ impl<'a> Bundle<'a> {
     where
         F: Future<Output = Result<ImportStatus, E>>,
     {
-        // Collect the history while verifying the whole bundle.
+        // Verify the whole bundle first, so that a corrupt one changes nothing. The same pass
+        // collects the history, which is encoded as replies for compatibility with Holm 0.1.1.
         let mut history_bytes = Vec::new();
         self.check::<V, Q, A>(key_pair, |chunk| {
             if let Chunk::Answers(replies) = chunk {

@@ -41,6 +41,7 @@ pub(super) struct ImportRecord {
 }
 
 impl ImportRecord {
+    /// Describes the bundle with this `manifest`, imported at the local time `imported_at_ms`.
     pub(super) fn new(manifest: &Manifest, mut imported_at_ms: u64) -> Self {
         let Manifest { packed_at_ms, to, .. } = *manifest;
         bug!(CourierTrustsExportTime => imported_at_ms = packed_at_ms);
@@ -55,6 +56,7 @@ impl ImportRecord {
 
     /// Returns whether the export times show that this bundle is newer than the `last` one, which
     /// has the same revision. This comparison is the fallback for bundles without checkpoints.
+    /// Also takes over the highest export time so far from `last`.
     pub(super) fn follows(&mut self, last: &Self) -> bool {
         self.highest_ms = self.highest_ms.max(last.highest_ms);
 
@@ -63,34 +65,43 @@ impl ImportRecord {
             // The sender's clock was ahead, and has been corrected.
             (true, false) => true,
             (false, false) => self.packed_at_ms > last.packed_at_ms,
+            // The sender's clock is ahead. This may be an old bundle from before a correction, so
+            // it must be later than every bundle so far.
             (_, true) => self.packed_at_ms > last.highest_ms,
         }
     }
 }
 
 impl<Q: Payload> Activity<Q> {
-    /// Records that the remote cluster's key changes from `old` to `new`.
+    /// Records that the remote cluster's public key changes from `old` to `new`. Former keys are
+    /// kept so that their bundles are reported as possibly forged, and not as from an unknown
+    /// sender.
     pub(super) fn replace_key(&mut self, old: PublicKey, new: PublicKey) {
         bug!(CourierForgetsReplacedKey => return);
+
+        // An operator may return to an earlier key, which then no longer counts as replaced.
         self.replaced_keys.retain(|key| *key != new);
         self.replaced_keys.push(old);
+
         if self.replaced_keys.len() > REPLACED_KEYS_KEPT {
             self.replaced_keys.remove(0);
         }
     }
 
-    /// Keeps `outline`, a copy of the answered request `number` without its values, and evicts the
-    /// oldest outlines beyond the limits.
-    pub(super) fn push_outline(&mut self, number: u64, outline: Q) {
-        let outlines = &mut self.outlines;
-        if outlines.last() + 1 != number {
-            // The earlier requests were answered before outlines were kept.
-            outlines.drop_through(number - 1);
+    /// Keeps the answered request `number`, so that operators can still list the keys that it
+    /// changed. `request` has its values removed. Evicts the oldest requests beyond the limits.
+    pub(super) fn push_outline(&mut self, number: u64, request: Q) {
+        // The queue numbers its items consecutively. If the preceding requests were not kept,
+        // restart the queue at `number`.
+        let answered = &mut self.outlines;
+        if answered.last() + 1 != number {
+            answered.drop_through(number - 1);
         }
-        outlines.push(outline);
+        answered.push(request);
 
-        while outlines.len() > REPLIES_KEPT || outlines.bytes() > OUTLINE_BYTES_KEPT {
-            outlines.drop_through(outlines.dropped() + 1);
+        while answered.len() > REPLIES_KEPT || answered.bytes() > OUTLINE_BYTES_KEPT {
+            let oldest = answered.dropped() + 1;
+            answered.drop_through(oldest);
         }
     }
 }
@@ -124,6 +135,7 @@ impl Event {
 }
 
 impl PartialEq for Event {
+    /// A pending log message is local to a member, so it must not make two states differ.
     fn eq(&self, _: &Self) -> bool {
         true
     }

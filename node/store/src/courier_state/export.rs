@@ -124,6 +124,9 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
             revision,
             value: value.map(Cow::into_owned),
         });
+
+        // The data for rollback detection travels as replies to requests that were never made,
+        // because Holm 0.1.1 ignores those, but rejects an unknown type of chunk.
         let history = self.history.iter().flat_map(History::encode);
         let history = batches(history, self.chunk_bytes.max(HISTORY_CHUNK_BYTES_MIN));
 
@@ -215,13 +218,14 @@ impl<K: Ord + Borrow<str>, V: Payload, Q: Payload, A: Payload> Contents<K, V, Q,
         Box::new(exported.map(|(revision, key)| (key, revision, self.changed_value(key))))
     }
 
+    /// Returns whether a changed key is under one of the exported prefixes.
     fn exports_change(&self, key: &str) -> bool {
         bug!(CourierGivesEverything => return true);
         self.courier.policy.gives(key)
     }
 
-    /// Keys with a TTL are never exported. An earlier value without a TTL may have been exported,
-    /// so such a key is sent as a removal.
+    /// Returns the value to export for a changed key, or `None` for a removal. A key with a TTL is
+    /// never exported, but its earlier value may have been, so it is sent as a removal too.
     fn changed_value(&self, key: &str) -> Option<Cow<'_, V>> {
         let value = self.table().value(key);
         bug!(CourierGivesEverything => return value);

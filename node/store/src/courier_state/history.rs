@@ -130,6 +130,7 @@ pub(super) enum Ancestry {
 }
 
 impl Ancestry {
+    /// Returns the relation between two branches of a forked history.
     fn of_fork() -> Self {
         bug!(CourierIgnoresFork => return Self::Descendant);
         Self::Diverged
@@ -176,8 +177,9 @@ impl Lineage {
         self.imported.last_checkpoint()
     }
 
-    /// Determines how an incoming bundle relates to the last imported bundle. This method compares
-    /// the chain of checkpoints in the bundle's `history` with the checkpoints imported so far.
+    /// Determines how an incoming bundle relates to the last imported bundle, by the checkpoints in
+    /// its `history`. Each export adds a checkpoint with a random id, so one shared checkpoint
+    /// proves a shared history up to that point.
     pub(super) fn ancestry(&self, history: Option<&History>, policy: &Policy) -> Ancestry {
         let Some(chain) = history.map(|history| &history.checkpoints) else {
             return Ancestry::Unknown;
@@ -185,6 +187,7 @@ impl Lineage {
         let Some(last) = chain.last() else { return Ancestry::Unknown };
         let Some(last_imported) = self.imported.last_checkpoint() else { return Ancestry::Unknown };
 
+        // `replaced` has the checkpoints of the branches that a reset has discarded.
         let is_replaced = |id: u64| self.replaced.iter().any(|(_, replaced)| replaced == id);
         if self.imported.contains(last) {
             Ancestry::Ancestor
@@ -257,6 +260,8 @@ impl Lineage {
         let is_local = match remote_view {
             // The requester had imported nothing, so it cannot have seen a lost state.
             RemoteVersion::Nothing => true,
+            // Without a checkpoint, a restore or recovery shows as another epoch. A rollback shows
+            // as a revision that is too high, or has already made this cluster abandon that origin.
             RemoteVersion::Revision(origin, seen_revision) => {
                 origin.epoch == epoch && seen_revision <= revision && self.abandoned != Some(origin)
             }

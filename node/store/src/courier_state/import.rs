@@ -109,6 +109,9 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
     ///
     /// The chunks arrive in this order: the manifest; keys, which are staged in a copy; `Switch`,
     /// which makes the copy visible; replies; requests; `End`.
+    ///
+    /// `epoch` is this cluster's epoch, `checks` enables rollback detection, and `host` is the
+    /// state machine that executes the requests.
     pub(super) fn import_chunk(
         &mut self,
         epoch: u64,
@@ -135,7 +138,8 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
                 let status =
                     courier.begin_import(&incoming, admission, bundle, epoch, host.revision);
 
-                // A new bundle without new data is complete after its manifest.
+                // A bundle without new data is complete after its manifest. Log it only if it has
+                // changed the record of the last import, which a repeated bundle does not.
                 let after = (courier.activity.last_import.clone(), courier.imported.packed_at_ms);
                 if status.next.is_none() && before != after {
                     self.event.set_imported(&status, manifest.revision);
@@ -197,7 +201,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     /// copy of the imported keys if the bundle continues them, or in an empty table if the bundle
     /// replaces them. If the bundle has no new keys, requests or replies, only its acknowledgements
     /// are recorded and the import completes at once. `epoch` and `revision` are this cluster's
-    /// current values.
+    /// current values, and `bundle` is the bundle's random id.
     fn begin_import(
         &mut self,
         incoming: &IncomingBundle,
@@ -278,7 +282,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         receipt.is_some_and(|receipt| receipt.served > self.open_requests.dropped())
     }
 
-    /// Returns whether a completed import was more than a repetition.
+    /// Returns whether a completed import is worth a log line: it changed something, or its bundle
+    /// is not known to be an old one.
     fn has_news(&self, status: &ImportStatus) -> bool {
         status.reset
             || status.keys + status.requests + status.refused + status.answers > 0
@@ -304,6 +309,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             (None, _) => manifest
                 .receipt
                 .is_some_and(|receipt| Some(receipt.origin) == self.lineage.abandoned),
+            // The remote cluster has imported a checkpoint that this cluster no longer has.
             (_, RemoteVersion::Checkpoint(checkpoint)) if !self.lineage.confirm(checkpoint) => true,
             (Some(receipt), _) => {
                 let is_ahead =
@@ -373,6 +379,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             self.unconfirmed_replies = Queue::default();
         }
 
+        // Operators monitor the time of the last import, so an old bundle must not advance it.
         let is_new = self.verification.as_ref().is_none_or(|checks| checks.is_new);
         if is_new || import.status.reset {
             self.activity.last_import =
@@ -401,7 +408,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     ) -> Result<(), CourierError> {
         staged.finish(&import.manifest)?;
 
-        // Within one history, the same revision means the same keys.
+        // Within one history, the same revision means the same keys, so a change reveals a fork.
         if let Some(verification) = &mut self.verification
             && staged.changed > 0
             && import.manifest.revision == self.imported.keys.revision()
@@ -411,6 +418,9 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 
         import.status.keys = staged.changed;
         let previous_origin = std::mem::replace(&mut self.imported, staged.imported).origin;
+
+        // Revisions of different histories are not comparable, which readers learn from the
+        // generation. The first import replaces nothing, so it is not a reset.
         let is_fork = self.verification.as_ref().is_some_and(|checks| checks.is_fork);
         if is_fork || previous_origin != self.imported.origin {
             self.imported.generation = generation;
@@ -454,22 +464,26 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 
     /// Stores the remote cluster's replies to this cluster's unanswered requests, in order, and
     /// evicts the oldest replies beyond the limits. Returns the number of requests completed.
-    /// `outline` copies a request without its values, to be kept for operators.
+    /// If `strip_values` is set, each answered request is kept for operators, without its values.
     fn store_replies(
         &mut self,
         replies: Vec<(u64, Option<A>)>,
-        outline: Option<fn(&Q) -> Q>,
+        strip_values: Option<fn(&Q) -> Q>,
     ) -> u64 {
         let completed_before = self.open_requests.dropped();
 
-        // An import without verification may be in the released `Format`, which has no outlines.
-        let outline = outline.filter(|_| self.verification.is_some());
+        // A member with Holm 0.1.1 may be applying an import without rollback checks too. That
+        // release keeps no answered requests, and all members must reach the same state.
+        let strip_values = strip_values.filter(|_| self.verification.is_some());
+
         for (number, reply) in replies {
             // Accept only the reply to the oldest open request, whose number follows `dropped`.
             // Duplicates and replies to requests that were never made are skipped.
             if number == self.open_requests.dropped() + 1 && self.open_requests.len() > 0 {
-                if let Some((outline, (_, request))) = outline.zip(self.open_requests.get(number)) {
-                    self.activity.push_outline(number, outline(request));
+                if let Some(strip_values) = strip_values
+                    && let Some((_, request)) = self.open_requests.get(number)
+                {
+                    self.activity.push_outline(number, strip_values(request));
                 }
                 self.open_requests.drop_through(number);
                 self.lineage.requests.remove(&number);
@@ -496,6 +510,8 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
         status: &mut ImportStatus,
     ) -> Result<(), CourierError> {
         for (number, (origin, request)) in requests {
+            // `basis` tells the state machine whether the requester saw this cluster's current
+            // history. If not, the revisions that the request expects are meaningless.
             let (id, remote_version) = self.request_info(number);
             let basis = self.lineage.basis(remote_version, epoch, host.revision);
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Served {
     /// For each origin, the highest number among its served requests.
     pub(super) highest: Tree<Origin, u64>,
-    /// `None` in the released [`Format`](crate::compat::couriers::Format).
+    /// `None` while the state must stay compatible with Holm 0.1.1.
     pub(super) details: Option<Details>,
 }
 
@@ -76,7 +76,8 @@ impl Served {
         self.highest.get(&origin).copied()
     }
 
-    /// Whether a request is missing from the range in which all served requests are on record.
+    /// Returns whether the request with this random `id` has certainly not been served. Ids are on
+    /// record only for numbers above `complete_after`, so an older request may be a duplicate.
     fn is_new_id(&self, origin: Origin, number: u64, id: u64) -> bool {
         bug!(CourierIgnoresRequestIds => return false);
         let Some(details) = &self.details else { return false };
@@ -84,8 +85,9 @@ impl Served {
             && !details.requests.contains_key(&(origin, number, id))
     }
 
-    /// Counts a new origin of the remote cluster `sender` against [`Limit::Origins`]. Without
-    /// `details`, the limit applies to all senders together.
+    /// Counts a new origin (history id) of the remote cluster `sender` against [`Limit::Origins`],
+    /// because origins are never forgotten. In the state of Holm 0.1.1, which has no `details`, the
+    /// limit applies to all senders together.
     fn count_origin(&mut self, sender: PublicKey) -> Result<(), CourierError> {
         let Some(Details { origins, .. }) = &mut self.details else {
             return Limit::Origins.check(self.highest.len() as u64 + 1);

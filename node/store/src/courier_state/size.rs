@@ -37,6 +37,8 @@ impl<V: Payload, Q: Payload, A: Payload> Couriers<V, Q, A> {
 }
 
 impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
+    /// Returns the size of this courier's imported keys, requests and replies. `sum` selects the
+    /// running totals or a recount.
     fn bytes(&self, sum: Sum) -> u64 {
         // An import stages its keys in a copy that will replace the imported keys. Like the copy
         // for a snapshot, it does not count twice.
@@ -52,6 +54,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
     }
 }
 
+/// Estimates the memory of the keys imported from a remote cluster, including their tombstones.
 fn imported_bytes<V: Payload>(Imported { keys, bytes, .. }: &Imported<V>, sum: Sum) -> u64 {
     let bytes = match sum {
         Sum::Tracked => *bytes,

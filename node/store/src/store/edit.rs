@@ -1,8 +1,12 @@
-//! The store commands [`Transaction`] and [`Renewal`]. They belong to the newest extension, so a
-//! node proposes one only once all members support that extension.
+//! The store commands [`Transaction`] and [`Renewal`], and the deletion of counters. Older builds
+//! lack them, so a node proposes one only once all members support its extension (feature level).
 //!
 //! ```text
-//! │ TAG u8 │ 0: transaction, 1: renewal │ the command's fields │
+//! │ TAG u8 │ variant u8                   │ the command's fields │
+//!            0: transaction
+//!            1: renewal
+//!            2: delete one counter
+//!            3: delete counters by prefix
 //! ```
 
 use super::{Change, Changed, Store, upgrade};
@@ -133,7 +137,8 @@ impl Renewal {
 }
 
 impl Edit<'_> {
-    /// Returns the extension that every member needs for this command.
+    /// Returns the feature level that every member needs for this command. Transactions and
+    /// renewals share their level with courier checkpoints, after which it is named.
     pub const fn extension(&self) -> Extension {
         match self {
             Self::Transaction(_) | Self::Renewal(_) => Extension::Checkpoints,
@@ -146,7 +151,8 @@ impl Edit<'_> {
     }
 }
 
-/// Returns whether an encoded command may delete any number of keys or counters.
+/// Returns whether an encoded command may delete any number of keys or counters, and so take long
+/// enough to delay a heartbeat. An upgrade (a tag and a feature level) may precede the command.
 pub(super) const fn is_slow(command: &[u8]) -> bool {
     matches!(
         command,
@@ -183,6 +189,7 @@ impl Store {
 
     /// Deletes counters in name order from `first` on while they match, and returns their number.
     fn delete_counters(&mut self, first: &str, matches: impl Fn(&str) -> bool) -> u64 {
+        // This feature level begins with its first use. From now on, every member must support it.
         self.upgraded_to = self.upgraded_to.max(Extension::CounterDeletion);
 
         let mut deleted = 0;
@@ -216,10 +223,13 @@ impl Store {
         if !matches!(changed, Changed::Applied { .. }) {
             return changed.into();
         }
+
+        // Read the revision again, because the deletions by prefix may have been the only changes.
         TransactionReply { changed: Changed::Applied { revision: self.revision() }, deleted }
     }
 
-    /// Log time has whole milliseconds, so the remaining TTL yields the same expiry time.
+    /// Returns the remaining TTL of `key` in milliseconds, if it has one. Log time has whole
+    /// milliseconds, so a write with this TTL keeps exactly the same expiry time.
     fn ttl_to_keep(&self, key: &str) -> Option<u64> {
         bug!(StoreIgnoresKeepTtl => return None);
         Some(holm_state::time::millis(self.keys.expiry(key)?.saturating_sub(self.now)))
@@ -237,6 +247,9 @@ impl Store {
         if expect.is_some_and(|expect| expect != revision) {
             return RenewalReply::Conflict { revision };
         }
+
+        // A key's first TTL ends its export to remote clusters, so it needs a write with a new
+        // revision. A revision of 0 means that the key does not exist.
         if self.keys.expiry(key).is_none() {
             return if revision == 0 { RenewalReply::Missing } else { RenewalReply::Permanent };
         }

@@ -104,6 +104,7 @@ impl Keyspace {
         self.stamp(key)?.expiry_ms.map(Duration::from_millis)
     }
 
+    /// Returns the metadata stored before a key's value: revision, journal slot and expiry time.
     fn stamp(&self, key: &str) -> Option<Stamp> {
         Some(Stamp::read(self.rows.get(key.as_bytes())?.bytes))
     }
@@ -328,15 +329,16 @@ impl Stamp {
         buffer.extend_from_slice(value);
     }
 
-    /// Splits a row into its decoded stamp (journal slot and expiry time) and its value. This is
-    /// the inverse of `write`.
+    /// Splits a row into its decoded stamp (journal slot and expiry time) and its value. The first
+    /// varint is twice the slot's `nth`, plus 1 if the value expires. `write` has added the biases
+    /// to keep the encoded length stable as the numbers grow.
     #[inline]
     fn split(row: &[u8]) -> (Self, &[u8]) {
         let mut offset = 0;
         let tagged_nth = varint::read(row, &mut offset) - SHORT_BIAS;
         let revision = varint::read(row, &mut offset).wrapping_sub(LONG_BIAS);
-        let expiry_ms =
-            (tagged_nth % 2 == 1).then(|| varint::read(row, &mut offset).wrapping_sub(LONG_BIAS));
+        let has_expiry = tagged_nth % 2 == 1;
+        let expiry_ms = has_expiry.then(|| varint::read(row, &mut offset).wrapping_sub(LONG_BIAS));
         (Self { slot: Slot { revision, nth: tagged_nth / 2 }, expiry_ms }, &row[offset..])
     }
 
@@ -463,7 +465,8 @@ impl Keyspace {
     pub(crate) fn from_snapshot(revision: u64, Values(rows): Values, lifetimes: Lifetimes) -> Self {
         let Lifetimes { forgotten, removed, due } = lifetimes;
 
-        // Frees one copy of the names before the journal needs two more.
+        // Consuming the map of expiry times frees its copy of the keys, before `build_journal`
+        // makes two more copies.
         let times = due.into_positions(&rows);
         let (journal, slots_and_keys) = build_journal(&rows);
         let expiring_count = times.len();
@@ -503,7 +506,8 @@ impl Keyspace {
 }
 
 impl ExpiryTimes {
-    /// Replaces each key with its position in `rows`. Both maps are in key order.
+    /// Returns the expiry times, each with the position of its key in `rows`. Both maps are in key
+    /// order, so one pass finds all keys. A key that is not in `rows` is dropped.
     fn into_positions(self, rows: &PackedMap) -> Vec<(usize, u64)> {
         let mut keys = rows.iter().map(|(key, _)| key).enumerate().peekable();
         let locate = |(key, time): (&[u8], &[u8])| {

@@ -161,7 +161,9 @@ impl dyn KeyView {
     /// member has not reached the cursor's revision yet.
     #[must_use]
     pub fn page(&self, filter: &KeyFilter, cursor: Option<&Cursor>) -> Option<Page> {
-        self.page_from(std::slice::from_ref(filter), cursor, 0)
+        // Only the cursor itself restricts how old this member's state may be.
+        let min_revision = 0;
+        self.page_from(std::slice::from_ref(filter), cursor, min_revision)
     }
 
     /// Like `page`, but for the keys of several sorted, disjoint `filters`, and for a reader whose
@@ -301,6 +303,7 @@ impl Store {
         }
 
         let changes = self.keys.changes_after(since.saturating_add(1), None);
+        // One change beyond the limit shows that the limit is exceeded.
         let names: Vec<_> = changes.take(CHANGES_MAX + 1).map(|(_, key)| key.into()).collect();
         if limit::is_exceeded(Limit::Changes, names.len(), CHANGES_MAX) {
             ChangedKeys::TooMany

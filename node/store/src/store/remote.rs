@@ -116,10 +116,11 @@ impl Request {
         }
     }
 
-    /// Returns a copy of the request in which all values are empty.
+    /// Returns a copy of the request in which all values are empty. The copy is kept after the
+    /// reply arrives, so that operators can still list the request's keys.
     fn outline(&self) -> Self {
-        let mut outline = self.clone();
-        match &mut outline {
+        let mut stripped = self.clone();
+        match &mut stripped {
             Self::Write(write) => {
                 if let Some(value) = &mut write.value {
                     *value = Bytes::new();
@@ -131,7 +132,7 @@ impl Request {
                 }
             }
         }
-        outline
+        stripped
     }
 
     /// Returns the first key of a remote cluster's request that `policy` forbids. The request may
@@ -168,8 +169,9 @@ impl Store {
         self.couriers.contents_from(name, Source::Store(Box::new(self.keys.clone())), epoch)
     }
 
-    /// Applies a courier step at log index `index`. If the step imports requests from the remote
-    /// cluster, they are applied to this store.
+    /// Applies `step`, a command for the data exchange with air-gapped clusters, at log index
+    /// `index`. If the command imports requests from such a cluster, they are applied to this
+    /// store.
     pub(crate) fn apply_courier_step(
         &mut self,
         step: Step,

@@ -53,6 +53,7 @@ impl Store {
             }
             // A renewal only replaces an expiry time, and the other edits delete counters.
             [edit::TAG, edit::RENEWAL | edit::DELETE_COUNTER | edit::DELETE_COUNTERS, ..] => 0,
+            // A courier command is not decoded here, so its bound follows from its length.
             [remote::TAG, step @ ..] => step.len() as u64 * STEP_GROWTH_FACTOR,
             _ => match postcard::from_bytes(command) {
                 Ok(CommandRef::Put { key, value, .. }) => key_bytes(key.len(), value.len()),

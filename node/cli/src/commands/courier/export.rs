@@ -63,7 +63,7 @@ pub(super) async fn run(client_args: &ClientArgs, args: &ExportArgs) -> Result<(
 
         let from = format!("&from={}", key_pair.public());
         let written = match write_bundle(client_args, args, &key_pair, &from).await {
-            // The member runs an older version.
+            // An older member rejects the parameter `from`, which only records this cluster's key.
             Err(failure) if is_unknown_from_error(&failure.message) => {
                 write_bundle(client_args, args, &key_pair, "").await?
             }
@@ -135,7 +135,9 @@ fn clear_obsolete(
     earlier.retain(|(label, _)| {
         // A one-way recipient confirms nothing, and needs the full bundle that `new` builds on.
         let is_confirmed = !new.one_way && label.revision <= new.since;
-        label.to == new.to && (label.since >= new.since || is_confirmed)
+        // A bundle has all changes after its revision `since`.
+        let is_covered_by_new = label.since >= new.since;
+        label.to == new.to && (is_covered_by_new || is_confirmed)
     });
 
     let bundles = pluralize(earlier.len() as u64, "obsolete bundle");
@@ -192,7 +194,8 @@ async fn write_bundle(
             Ok(())
         });
 
-        if attempt.await? {
+        let is_complete = attempt.await?;
+        if is_complete {
             return Ok(writer.finish()?);
         }
     }

@@ -239,7 +239,8 @@ impl Importer<'_> {
             response.map_err(|failure| ImportError::NoResponse(failure.message))
         };
 
-        // `--force` is sent only with the bundle's first chunk.
+        // The member admits or rejects a bundle at its first chunk, so only that one needs
+        // `--force`.
         let checks = ImportChecks { history, force: self.args.force && chunk.number == 0 };
         let plain_request = postcard_request(PATH, &chunk);
         let with_checks =
@@ -333,6 +334,8 @@ impl Importer<'_> {
             .or_insert_with(|| Progress { deferred_summary: Some(line.clone()), responses: 0 });
         progress.responses += status.answers;
 
+        // A medium may hold many old bundles. They get one line per sender, or none beside new
+        // data.
         if status.reset || status.keys + status.requests + status.refused + status.answers > 0 {
             progress.deferred_summary = None;
             print(line.as_bytes())?;
@@ -366,20 +369,11 @@ impl Importer<'_> {
 
         for courier in couriers {
             let name = &courier.name;
-            let new_prefixes = self.new_prefixes.get(&courier.terms.key);
-            if let Some((new, old)) = new_prefixes.zip(courier.remote_gives.as_ref())
-                && new != old
-            {
-                let new = format_prefixes(new);
-                let old = format_prefixes(old);
-                print_error(&format!(
-                    "{name} now gives {new} instead of {old}; a reset removes all other keys \
-                     imported from {name}"
-                ));
-            }
+            self.warn_of_changed_prefixes(courier);
 
             let Some(progress) = self.couriers.get(name) else { continue };
             if progress.responses > 0 {
+                // Responses arrive in order, so the new ones belong to the last answered requests.
                 let after = courier.answered.saturating_sub(progress.responses);
                 if let Err(failure) = report_refusals(self.client_args, name, after).await {
                     print_error(&format!("can't check for refused requests: {}", failure.message));
@@ -398,6 +392,23 @@ impl Importer<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Warns that a reset would remove imported keys, if a rejected bundle shows that the remote
+    /// cluster now exports ("gives") other prefixes.
+    fn warn_of_changed_prefixes(&self, courier: &Summary) {
+        let new_prefixes = self.new_prefixes.get(&courier.terms.key);
+        if let Some((new, old)) = new_prefixes.zip(courier.remote_gives.as_ref())
+            && new != old
+        {
+            let name = &courier.name;
+            let new = format_prefixes(new);
+            let old = format_prefixes(old);
+            print_error(&format!(
+                "{name} now gives {new} instead of {old}; a reset removes all other keys \
+                 imported from {name}"
+            ));
+        }
     }
 
     /// Deletes or mentions each file that was not imported, or records an error for the file.
@@ -427,6 +438,8 @@ impl Importer<'_> {
             }
         }
 
+        // With the sender's key file, its bundles are skipped as this cluster's own, so explain
+        // that.
         if imported.is_empty()
             && let Some(Summary { name, .. }) = context.courier(own_key)
         {

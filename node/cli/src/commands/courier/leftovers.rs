@@ -49,6 +49,8 @@ pub(super) struct Context<'a> {
 }
 
 impl Leftover {
+    /// Describes `files` that were not imported because of `error`. `label` is the cleartext header
+    /// of their bundle, if known.
     pub(super) fn new(files: Vec<String>, label: Option<Label>, error: &BundleError) -> Self {
         use BundleErrorKind::{Altered, Cut, Missing, NotABundle};
         let is_corrupt = matches!(error.flaw, Altered | Cut | Missing { .. } | NotABundle);
@@ -67,11 +69,15 @@ impl Context<'_> {
     /// Decides whether files that were not imported can be deleted, or are a warning or an error.
     pub(super) fn judge(&self, leftover: &Leftover) -> Verdict {
         match (&leftover.cause, &leftover.label) {
+            // Another cluster may still need this bundle.
             (_, Some(label)) if label.to != self.own_key => Verdict::Skipped,
             (Cause::Corrupt(_), Some(label)) if self.is_obsolete(label) => Verdict::Obsolete,
+            // Only the file's name says that it is old, which is not enough to delete it.
             (Cause::Corrupt(Some(revision)), None) if self.is_older_than_all(*revision) => {
                 Verdict::Stale
             }
+            // The bundle predates a reset or a key replacement, and this run has imported a valid
+            // one.
             (Cause::Superseded(name), _) if self.has_imported_from(name) => Verdict::Obsolete,
             (Cause::Superseded(_), _) => Verdict::Skipped,
             _ => Verdict::Failed,

@@ -65,7 +65,7 @@ pub(super) async fn add(client_args: &ClientArgs, args: &AddArgs) -> Result<(), 
     Ok(())
 }
 
-/// Runs `holm courier rekey`.
+/// Runs `holm courier rekey`, which replaces the public key of the remote cluster `name`.
 pub(super) async fn rekey(
     client_args: &ClientArgs,
     name: &str,
@@ -90,6 +90,8 @@ fn replacement_warnings(before: &Summary, policy: &Policy) -> Vec<String> {
     let old = &before.terms;
     let mut warnings = Vec::new();
 
+    // `--replace` also drops the exported (`gives`) and writable (`accepts`) prefixes that the
+    // operator did not repeat. Suggest a command to restore them, if all can be quoted.
     let is_dropped = old.gives.iter().any(|prefix| !policy.gives(prefix))
         || old.accepts.iter().any(|prefix| !policy.accepts(prefix))
         || old.one_way && !policy.one_way;
@@ -110,6 +112,7 @@ fn replacement_warnings(before: &Summary, policy: &Policy) -> Vec<String> {
         }
     }
 
+    // After such a change, the next bundle cannot continue the remote cluster's copy of the keys.
     if old.exported_prefixes() != policy.exported_prefixes() || old.one_way != policy.one_way {
         warnings.push(format!(
             "{name} must import the next bundle with --reset, unless that bundle is its first"

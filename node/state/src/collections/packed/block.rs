@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 /// Allocation sizes are multiples of this step, so that most changes need no reallocation.
 const STEP_BYTES: usize = 128;
+/// A buffer with this many unused bytes is replaced by a smaller one.
+const SHRINK_GAP_BYTES: usize = 2 * STEP_BYTES;
 /// The number of a key's first bytes that are compared as one integer.
 const PREFIX_BYTES: usize = size_of::<u128>();
 
@@ -87,6 +89,7 @@ impl Block {
     #[inline]
     pub(super) fn prefetch(&self) -> &Self {
         const CACHE_LINE: usize = 64;
+        // A block with a single row has no size limit, and no later rows to stall on.
         if self.rows > 1 {
             std::hint::black_box(
                 self.bytes.iter().step_by(CACHE_LINE).fold(0, |bits, byte| bits | byte),
@@ -161,7 +164,8 @@ impl Block {
     /// slice is copied, so that it does not keep the whole block alive.
     #[inline]
     pub(super) fn share(&self, part: &[u8]) -> Bytes {
-        if part.len() > self.bytes.len() / 2 {
+        let is_most_of_block = part.len() > self.bytes.len() / 2;
+        if is_most_of_block {
             Bytes::from_owner(Arc::clone(&self.bytes)).slice_ref(part)
         } else {
             Bytes::copy_from_slice(part)
@@ -212,7 +216,7 @@ impl Block {
         let header_end = span.header.start + added - value.len();
         let keys_end = header_end + later_headers.len();
 
-        let fits = (used..used + 2 * STEP_BYTES).contains(&self.bytes.len());
+        let fits = (used..used + SHRINK_GAP_BYTES).contains(&self.bytes.len());
         let old_buffer = if !fits || Arc::strong_count(&self.bytes) > 1 {
             Some(std::mem::replace(&mut self.bytes, allocate(used)))
         } else {

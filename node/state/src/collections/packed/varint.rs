@@ -10,6 +10,7 @@ const CONTINUATION_BIT: u8 = 0x80;
 /// Returns the encoded length of `number`, in bytes.
 #[inline]
 pub const fn len(number: u64) -> usize {
+    // Setting the lowest bit changes no length, and avoids the logarithm of 0.
     (number | 1).ilog2() as usize / PAYLOAD_BITS + 1
 }
 

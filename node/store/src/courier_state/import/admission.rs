@@ -43,6 +43,17 @@ impl IncomingBundle<'_> {
         self.checks?.history.as_ref()
     }
 
+    /// Returns the version of this cluster's state that the sender had imported when it exported
+    /// the bundle. A checkpoint takes precedence, because revisions repeat after a rollback.
+    fn acknowledged_version(&self) -> RemoteVersion {
+        let checkpoint = self.history().and_then(|history| history.received);
+        match (checkpoint, self.manifest.receipt) {
+            (Some(checkpoint), _) => RemoteVersion::Checkpoint(checkpoint),
+            (None, Some(receipt)) => RemoteVersion::Revision(receipt.origin, receipt.revision),
+            (None, None) => RemoteVersion::Nothing,
+        }
+    }
+
     /// Returns whether the manifest or the history exceeds a bound that no correct sender reaches.
     fn is_malformed(&self) -> bool {
         let Manifest { revision, answered, requests, .. } = *self.manifest;
@@ -135,11 +146,13 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             Ancestry::Ancestor | Ancestry::Replaced => Err(CourierError::OldOrigin { name }),
             Ancestry::Descendant => Ok(()),
             _ if checks.force => Ok(()),
+            // Checkpoints cannot tell, but both the origin and the export time say that it is old.
             Ancestry::Unknown
                 if is_retired && manifest.packed_at_ms <= self.imported.packed_at_ms =>
             {
                 Err(CourierError::OldOrigin { name })
             }
+            // The bundle continues a branch that a reset has discarded; either branch may be newer.
             Ancestry::DescendantOfReplaced => Err(CourierError::MaybeOlder { name }),
             _ if is_retired || is_earlier => Err(CourierError::MaybeOlder { name }),
             _ => Ok(()),
@@ -181,14 +194,7 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
             if allows_reset(bundle) { Ok(()) } else { Err(CourierError::Forked { name }) }
         });
 
-        // The version of this cluster's state that the sender had imported when it exported the
-        // bundle.
-        let remote_view =
-            match (history.as_ref().and_then(|history| history.received), manifest.receipt) {
-                (Some(checkpoint), _) => RemoteVersion::Checkpoint(checkpoint),
-                (None, Some(receipt)) => RemoteVersion::Revision(receipt.origin, receipt.revision),
-                (None, None) => RemoteVersion::Nothing,
-            };
+        let remote_version = bundle.acknowledged_version();
 
         // A bundle that replaces the keys although the sender's origin is unchanged comes from a
         // fork, caused by a rollback.
@@ -197,29 +203,41 @@ impl<V: Payload, Q: Payload, A: Payload> Courier<V, Q, A> {
 
         let mut record = ImportRecord::new(manifest, bundle.checks?.now_ms);
         let is_new = admission == Admission::Replaces
-            || match manifest.revision.cmp(&self.imported.keys.revision()) {
-                Ordering::Equal if ancestry == Ancestry::Unknown => {
-                    match &self.activity.last_import {
-                        Some(last) => record.follows(last),
-                        None => manifest.packed_at_ms > self.imported.packed_at_ms,
-                    }
-                }
-                Ordering::Equal => ancestry == Ancestry::Descendant,
-                order => order.is_gt(),
-            };
+            || self.is_newer_than_imported(manifest, ancestry, &mut record);
 
         Some(Verification {
             history,
             ancestry,
-            remote_version: remote_view,
+            remote_version,
             on_difference,
             is_fork,
             record,
             is_new,
         })
     }
+
+    /// Returns whether a bundle is newer than all imported bundles of the same history. The
+    /// revision decides first, then the checkpoints (`ancestry`), and last the export time, as
+    /// clocks can be wrong. In that last case, the bundle's `record` takes over the highest export
+    /// time so far.
+    fn is_newer_than_imported(
+        &self,
+        manifest: &Manifest,
+        ancestry: Ancestry,
+        record: &mut ImportRecord,
+    ) -> bool {
+        match manifest.revision.cmp(&self.imported.keys.revision()) {
+            Ordering::Equal if ancestry == Ancestry::Unknown => match &self.activity.last_import {
+                Some(last) => record.follows(last),
+                None => manifest.packed_at_ms > self.imported.packed_at_ms,
+            },
+            Ordering::Equal => ancestry == Ancestry::Descendant,
+            order => order.is_gt(),
+        }
+    }
 }
 
+/// Returns whether the operator lets this bundle replace the imported keys with another history.
 fn allows_reset(bundle: &IncomingBundle) -> bool {
     bug!(CourierResetsUnasked => return true);
     bundle.new_origin == NewOrigin::Reset

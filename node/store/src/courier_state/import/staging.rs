@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use std::ops::Bound::{self, Excluded, Unbounded};
 
+/// The factor by which staged keys may exceed their size limit until the bundle's last key.
+const STAGING_SIZE_FACTOR: u64 = 2;
+
 /// The local copy of the keys that a remote cluster exports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "V: Payload")]
@@ -75,9 +78,9 @@ impl<V: Payload> Staged<V> {
             self.set(key.into(), revision, value);
         }
 
-        // Allow twice the size limit for now: new keys may precede the removals that free space
-        // for them.
-        Limit::GivenMebibytes.check(self.imported.bytes / 2 / MEBIBYTE)
+        // New keys may precede the removals that free space for them, so only `finish` enforces the
+        // exact size limit.
+        Limit::GivenMebibytes.check(self.imported.bytes / STAGING_SIZE_FACTOR / MEBIBYTE)
     }
 
     /// Compares a key from a bundle with the copy that was imported earlier. If the key's revision

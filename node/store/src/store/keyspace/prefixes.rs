@@ -20,6 +20,8 @@ impl Keyspace {
         // don't spend time on tombstones.
         let keeps_tombstones = !limit::is_exceeded(Limit::Tombstones, count, TOMBSTONES_MAX);
 
+        // Keys can't be removed while iterating, so copy their names first, in batches to bound
+        // memory.
         let batch_keys = limit::value(Limit::DeletionBatchKeys, BATCH_KEYS_MAX);
         limit::is_hit(Limit::DeletionBatchKeys, count > batch_keys);
         let mut start = Key::from(prefix);
