@@ -315,8 +315,9 @@ impl RunOptions {
 
     /// Rejects options that the selected simulator does not support.
     fn validate(&self) -> Result<(), String> {
-        let has_variant = self.mode() != Mode::Within || self.witness || self.topology.is_some();
-        if self.world == World::Couriers && has_variant {
+        let customizes_runs =
+            self.mode() != Mode::Within || self.witness || self.topology.is_some();
+        if self.world == World::Couriers && customizes_runs {
             return Err(
                 "the courier simulation has fixed clusters and faults; omit --beyond-drift, \
                 --beyond-disks, --witness and --topology"

@@ -153,6 +153,7 @@ impl Experiment {
                 let mut series = Series::new(name, subject.name, subjects.len(), scenario);
                 bar.set_message(series.label.clone());
 
+                // Batches bound the memory that raw measurements occupy.
                 let end = scenario.first_seed + scenario.seeds;
                 for first in (scenario.first_seed..end).step_by(BATCH_SEEDS.into()) {
                     let seeds = first..end.min(first + u64::from(BATCH_SEEDS));
@@ -170,7 +171,8 @@ impl Experiment {
     }
 }
 
-/// Returns the result of each seed, in order.
+/// Runs `scenario` with the protocol `subject` for each seed, on all processor cores. Returns the
+/// results in seed order, so that the report does not depend on the threads' timing.
 fn measure_in_parallel(
     subject: &Subject,
     scenario: &Scenario,

@@ -215,7 +215,7 @@ pub fn check<P: Protocol>(seeds: Range<u64>) -> Result<u64, Box<Failure>> {
             Some(Shrunk { plan, checker, says, .. }) => {
                 Failure { seed, violation: Violation { checker, says }, plan }
             }
-            // The protocol is not deterministic.
+            // The violation did not recur, so the protocol is not deterministic.
             None => Failure { seed, violation, plan },
         };
         return Err(Box::new(failure));

@@ -120,11 +120,13 @@ fn run_sweep(builds: &[&dyn AnyBuild], sweep: &Sweep) -> Result<Restarted, Faile
 fn generate(seed: u64) -> Vec<Step> {
     let mut random = Random::new(seed, PLAN_STREAM);
     let mut kinds = Vec::new();
-    for end in [[StepKind::UpgradeAll, StepKind::RaiseVersion], [StepKind::Compare; 2]] {
-        kinds.extend((0..STEPS_PER_PHASE).map(|_| random.pick(StepKind::RANDOM)));
-        kinds.extend(end);
-    }
+    kinds.extend((0..STEPS_PER_PHASE).map(|_| random.pick(StepKind::RANDOM)));
+    kinds.extend([StepKind::UpgradeAll, StepKind::RaiseVersion]);
 
+    kinds.extend((0..STEPS_PER_PHASE).map(|_| random.pick(StepKind::RANDOM)));
+    kinds.extend([StepKind::Compare; 2]);
+
+    // Each step has its own seed, so that it keeps its choices when shrinking removes others.
     kinds.into_iter().map(|kind| Step { kind, seed: random.next() }).collect()
 }
 
@@ -148,7 +150,8 @@ fn run(builds: &[&dyn AnyBuild], members: u64, steps: &[Step]) -> Result<Restart
     result.flatten().map_err(|violation| Failure { violation, history })
 }
 
-/// Removes ever shorter ranges of steps for as long as the same property is violated.
+/// Minimizes the failing run of `seed`: removes ever shorter ranges of its steps (proposals,
+/// crashes and so on) for as long as the same property is violated.
 fn shrink(
     builds: &[&dyn AnyBuild],
     members: u64,
@@ -157,6 +160,7 @@ fn shrink(
 ) -> FailedRestarts {
     let mut steps = generate(seed);
     for length in SHRINK_LENGTHS {
+        // Go backwards, so that a removal does not shift the ranges that are still to be tried.
         for start in (0..steps.len()).step_by(length).rev() {
             let mut fewer = steps.clone();
             fewer.drain(start..steps.len().min(start + length));

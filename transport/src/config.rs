@@ -323,11 +323,12 @@ impl Limits {
         let message = 1..=Self::MESSAGE_BYTES_MOST;
 
         // A queue must hold the largest Raft message or control message (note), with its framing.
-        let queue_bytes_min = self.message_bytes_max.max(self.note_bytes_max);
+        let payload_bytes_max = self.message_bytes_max.max(self.note_bytes_max);
         let queue_bytes_min =
-            queue_bytes_min.saturating_add(crate::wire::frame::OVERHEAD_BYTES_MAX);
+            payload_bytes_max.saturating_add(crate::wire::frame::OVERHEAD_BYTES_MAX);
 
-        // The upper bound of the limits that have no natural maximum.
+        // The upper bound of the limits that have no natural maximum. It stays below the largest
+        // capacity of a tokio channel, `usize::MAX >> 3`.
         let max = usize::MAX >> 4;
         let positive = 1..=max;
 

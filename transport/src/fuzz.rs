@@ -245,9 +245,9 @@ pub(crate) fn run_handshake(data: &[u8]) -> HandshakeOutcome {
     let [selector, raw @ ..] = data else { return HandshakeOutcome::TooShort };
     let [truncation, mask @ ..] = raw else { return HandshakeOutcome::TooShort };
 
-    // `selector % 3` selects the message, and bit 2 of `selector` selects a direct handshake.
-    let stage = Stage::ALL[usize::from(selector % 3)];
-    let channel = if selector & 4 == 0 {
+    const DIRECT_BIT: u8 = 1 << 2;
+    let stage = Stage::ALL[usize::from(*selector) % Stage::ALL.len()];
+    let channel = if selector & DIRECT_BIT == 0 {
         Channel::Relayed
     } else {
         Channel::Direct(Challenge([*selector; Challenge::BYTES]))

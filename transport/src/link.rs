@@ -203,6 +203,7 @@ impl Link {
     fn on_dial_failure(&mut self, error: &DialError) {
         self.record_dial_failure(error);
 
+        // Once a dial has reached the peer's new address, no further dial is needed to test it.
         // A connection that the peer has closed as a duplicate did reach the peer.
         if matches!(error, DialError::Duplicate) {
             self.is_address_unconfirmed = false;
@@ -285,13 +286,16 @@ impl Link {
             self.mark_down("the peer has restarted").await;
         }
 
+        // The connection makes slow dials unnecessary, and earlier measurements obsolete.
         self.dials.cancel_overdue();
         self.peer.reset_path(PathKind::Direct, new.round_trip);
+
         self.peer.set_link(process, reachability);
         self.peer.announce_reachability().await;
 
         self.peer_process = Some(process);
-        // Also when a connection is replaced, because it may have lost link-state records.
+        // `link_up` resends all link-state records. That is needed even if the link was up already,
+        // because the replaced connection may have lost some.
         self.shared.link_up(process.member.node);
 
         self.current = Some(self.activate(new, Mode::Live));
@@ -329,8 +333,9 @@ impl Link {
     }
 
     /// Records a failed dial in the peer's statistics. Consecutive failures are logged when their
-    /// count is a power of two.
+    /// count is a power of two, so that an unreachable peer does not flood the log.
     fn record_dial_failure(&self, error: &DialError) {
+        // The peer was reached, and merely prefers another connection.
         if let DialError::Duplicate = error {
             return self.peer.record_duplicate();
         }
@@ -365,6 +370,7 @@ impl Link {
         self.start_dialling();
     }
 
+    /// Dials now, unless this member waits for the peer to dial or a dial is in progress.
     fn start_dialling(&mut self) {
         self.redial_at = None;
         if self.peer.config().dial == Dial::Dial && !self.dials.is_dialling() {
@@ -393,7 +399,7 @@ fn preferred_dialler(me: NodeId, peer: NodeId) -> Dialler {
 
 /// Chooses between the `current` connection to a peer, if any, and a new one. The new connection
 /// wins if the peer has restarted, if the same side dialled both connections, or if the `preferred`
-/// side dialled the new one.
+/// side dialled the new one. Both ends apply these rules, and so keep the same connection.
 fn decide(
     current: Option<ConnectionOrigin>,
     new: ConnectionOrigin,

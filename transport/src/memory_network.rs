@@ -132,6 +132,7 @@ impl MemoryNetwork {
 }
 
 impl Faults {
+    /// Returns the current run of `host`. Each kill begins a new run.
     fn process(&self, host: u64) -> Process {
         Process { host, earlier_kills: self.kills.get(&host).copied().unwrap_or(0) }
     }
@@ -153,6 +154,7 @@ impl Interface {
     }
 
     /// Carries a connection that this host has dialled, until it is closed or a host is killed.
+    /// `near` is the pipe to this host's socket, and `far` the pipe to the socket of `peer`.
     async fn run_connection(self, near: DuplexStream, far: DuplexStream, peer: Process) {
         let me = self.process;
         let (near_reader, near_writer) = split(near);
@@ -187,6 +189,7 @@ impl Interface {
                 let packet_bytes = packet_bytes.min(buffer.len());
                 let bytes = source.read(&mut buffer[..packet_bytes]).await.unwrap_or(0);
 
+                // Packets are transmitted one after another, and then take half a round trip.
                 let Shape { round_trip, bytes_per_second: rate, .. } = self.shape();
                 idle_at = idle_at.max(Instant::now()) + Duration::from_secs(bytes as u64) / rate;
                 let _ = sender.send((idle_at + round_trip / 2, buffer[..bytes].to_vec()));

@@ -92,7 +92,8 @@ impl Path {
         let timestamp = self.next_timestamp(now);
         self.keepalive.on_ping(now);
 
-        // Relays forward the ping ahead of data, so its pong would acknowledge too much.
+        // The send window takes a pong to acknowledge all earlier data. Relays forward this ping
+        // ahead of data, so on their routes it counts only if next to no data is in flight.
         if self.kind == PathKind::Direct || self.window.is_unloaded() {
             self.window.on_ping(timestamp, now);
         }
@@ -111,7 +112,8 @@ impl Path {
     pub(crate) fn on_pong(&mut self, timestamp: u64, now: Duration) -> Option<Duration> {
         self.window.on_pong(timestamp, now);
 
-        // At a relay, a probe waits behind the data that urgent frames overtake.
+        // A probe is a ping that waits behind data at each relay, so its round-trip time says
+        // nothing about urgent frames.
         if self.kind == PathKind::Relayed && timestamp & PROBE_BIT != 0 {
             return None;
         }
@@ -122,7 +124,8 @@ impl Path {
         Some(round_trip)
     }
 
-    /// Returns a unique even number, close to the current time in microseconds.
+    /// Returns a unique timestamp for a ping, close to the current time in microseconds. The
+    /// timestamp is even, because its lowest bit is reserved for `PROBE_BIT`.
     fn next_timestamp(&mut self, now: Duration) -> u64 {
         let micros = u64::try_from(now.as_micros()).unwrap_or(u64::MAX) & !PROBE_BIT;
         self.last_timestamp = micros.max(self.last_timestamp.saturating_add(2));

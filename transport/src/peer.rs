@@ -243,7 +243,8 @@ impl PeerHandle {
         *self.path(kind) = Path::new(kind, round_trip, self.started_at.elapsed());
     }
 
-    /// Returns the measurements of the path that is in use.
+    /// Returns the measurements of the direct link if that is up, and otherwise of the route
+    /// through relays. Returns `None` without a path, or before its first round-trip time.
     pub(crate) fn path_estimate(&self, limits: &Limits) -> Option<PathEstimate> {
         let (kind, is_queued, bytes_max) = if self.queue.member().is_some() {
             (PathKind::Direct, self.queue.has_data_for(None), WINDOW_BYTES_MAX)
@@ -383,6 +384,7 @@ impl PeerHandle {
     /// Counts dropped frames by reason. Logs the first drop for each reason, and again whenever the
     /// count has doubled.
     pub(crate) fn record_dropped(&self, reason: DropReason, frames: usize) {
+        // Tell the simulator which limits a run has reached.
         limit::is_hit(Limit::QueueFrames, reason == DropReason::QueueFull);
         limit::is_hit(Limit::InboundFrames, reason == DropReason::InboundFull);
 

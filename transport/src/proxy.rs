@@ -241,7 +241,8 @@ struct LoginBackoff {
 
 impl ProxiedNetwork {
     /// Opens a tunnel to `target`. Starts a backoff if the proxy rejects the credentials, and ends
-    /// the backoff if the proxy accepts them.
+    /// the backoff if the proxy accepts them: repeated failures could lock the account. `failures`
+    /// counts the earlier dials, and selects which of the proxy's addresses is tried first.
     async fn dial_through_proxy(&self, target: &Target, failures: u64) -> io::Result<Stream> {
         let delay = self.begin_login()?;
 
@@ -268,6 +269,7 @@ impl ProxiedNetwork {
             Ok(_) | Err(TunnelError::HttpStatus(500..=599) | TunnelError::SocksReply(_)) => {
                 *backoff = None;
             }
+            // Other errors say nothing about the credentials.
             Err(_) => {}
         }
 

@@ -157,6 +157,7 @@ impl Shared {
     /// reachable only through relays. Sends the reply back through `link`, the neighbour from which
     /// the message arrived.
     pub(crate) fn receive_relay_handshake(&self, link: &PeerHandle, header: Header, body: &[u8]) {
+        // Insecure links have no credentials, and no correct peer starts a key exchange on them.
         let Some(credentials) = self.credentials() else {
             return link.record_dropped(DropReason::Misaddressed, 1);
         };
@@ -266,11 +267,15 @@ fn poll_relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRou
     // Without credentials, links are unencrypted and need no session.
     let Some(credentials) = shared.credentials() else { return keep_alive(route) };
 
+    // The recorded silence belongs to the previous route, if the route has changed.
     let introduction = shared.introduction();
     let is_silent =
         is_same_route && now >= peer.path(PathKind::Relayed).keepalive.deadline(&policy);
+
     let (has_session, due_at) = peer.relay_channel.with_sessions(|sessions| {
+        // A peer that has restarted has lost the keys of its earlier sessions.
         sessions.drop_stale(route.process);
+
         let has_session = sessions.is_established_with(route.process);
         let needs_handshake = if has_session {
             sessions.needs_new_key() || is_silent
@@ -282,10 +287,8 @@ fn poll_relay_route(shared: &Shared, peer: &Arc<PeerHandle>) -> (Option<RelayRou
         }
 
         let body = shared.with_random(|random| {
-            sessions.handshakes.next_attempt(
-                LocalSide { credentials: &credentials, introduction, random, now },
-                peer.node,
-            )
+            let local = LocalSide { credentials: &credentials, introduction, random, now };
+            sessions.handshakes.next_attempt(local, peer.node)
         });
         if let Some(body) = body {
             shared.send_relay_handshake(&route.next_hop.queue, peer.node, body);

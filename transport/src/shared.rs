@@ -304,7 +304,8 @@ impl Shared {
         lock(&self.routing)
     }
 
-    /// Returns the hop limit for the frames that this member sends through relays.
+    /// Returns the hop limit for the frames that this member sends through relays. The default is
+    /// the number of peers, which no loop-free route exceeds.
     pub(crate) fn hops_max(&self) -> u8 {
         let peers = || u8::try_from(self.peer_count.load(Ordering::Relaxed)).unwrap_or(u8::MAX);
         self.limits.hops_max.unwrap_or_else(peers)

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Runs the experiment in `file` on Holm's core, prints the summary and writes the report. With
-/// a seed to `view`, writes the trace of that run instead.
+/// a seed to `view`, writes the trace of that seed in `scenario` (a name or a number) instead.
+/// `out` is the output directory, by default named after `file`.
 pub(super) fn run(
     file: &Path,
     out: Option<PathBuf>,

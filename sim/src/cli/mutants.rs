@@ -67,7 +67,8 @@ pub(super) struct Columns {
 }
 
 /// Runs up to `starts` independent searches for a run that fails with the mutation `bug` enabled.
-/// Each search tries up to `seeds` runs. Stops at the first search that finds no failure.
+/// Each search tries up to `seeds` runs. Stops at the first search that finds no failure. With
+/// `should_shrink`, also measures how far the first failing seed's schedule shrinks.
 fn search_mutation(
     bug: Mutant,
     strategy: Strategy,
@@ -76,14 +77,16 @@ fn search_mutation(
 ) -> SearchResult {
     let mut result = SearchResult::default();
     for start in 0..starts {
-        let mut search = (strategy == Strategy::Guided).then(|| Search::new(start * SEED_SPACING));
+        let first_seed = start * SEED_SPACING;
+        let mut search = (strategy == Strategy::Guided).then(|| Search::new(first_seed));
         let caught = (0..seeds).find_map(|run_index| {
             let (violation, reached) = match &mut search {
                 Some(search) => bug.run_next(search),
-                None => bug.run(start * SEED_SPACING + run_index),
+                None => bug.run(first_seed + run_index),
             };
             result.reached += reached;
 
+            // With `--specification-only`, only trace validation may catch the mutation.
             let counts = |violation: &Violation| {
                 SPECIFICATION_ONLY.get().is_none() || violation.checker == SPECIFICATION
             };
@@ -91,12 +94,13 @@ fn search_mutation(
         });
         let Some((runs, Violation { checker, says })) = caught else { break };
 
+        let last_seed = first_seed + runs - 1;
+        // A guided search alters its schedules, so they can't be regenerated from a seed.
         if should_shrink && start == 0 && strategy == Strategy::Seeds {
-            // The first search starts at seed 0, so the failing seed is the number of runs minus 1.
-            result.events = bug.shrink(runs - 1);
+            result.events = bug.shrink(last_seed);
         }
         result.seeds.push(runs);
-        result.messages.push((start * SEED_SPACING + runs - 1, says));
+        result.messages.push((last_seed, says));
         *result.checkers.entry(checker).or_default() += 1;
     }
 
@@ -124,6 +128,7 @@ pub(super) enum Scope {
 
 /// Tests all selected mutations and prints a Markdown table with one row each. Fails if a search
 /// misses its mutation, if a seed fails without any mutation, or if a violation has `Debug` output.
+/// `only` restricts the table to the mutations whose names contain that text.
 pub(super) fn print_table(
     world: World,
     selection: Scope,
@@ -165,12 +170,7 @@ pub(super) fn print_table(
         // The results end only when all senders are gone.
         drop(sender);
         for (bug, result) in results {
-            let (name, component) = bug.name();
-            let row = if bug.is_none() && result.seeds.is_empty() {
-                format!("nothing in {seeds} seeds | - | -")
-            } else {
-                format_row(&result, starts, seeds)
-            };
+            print_row(bug, &result, Budget { seeds, starts }, columns);
 
             // The control case must never fail, and a mutation must be caught by every search.
             if !bug.is_none() && (result.seeds.len() as u64) < starts {
@@ -179,19 +179,13 @@ pub(super) fn print_table(
             if bug.is_none() && !result.seeds.is_empty() {
                 problems.push("a seed failed without any mutation".to_owned());
             }
-
-            println!("| {name} | {component} | {row} |{}", format_columns(&result, columns));
-            for (seed, message) in &result.messages {
-                if let Some(word) = find_debug_output(message) {
-                    let problem =
-                        format!("{name}, seed {seed}: `Debug` output at `{word}` in: {message}");
-                    problems.push(problem);
-                    break;
-                }
+            if let Some(problem) = find_unreadable_message(bug, &result) {
+                problems.push(problem);
             }
         }
     });
 
+    // Trace validation alone is not expected to catch every mutation, so misses are only counted.
     if SPECIFICATION_ONLY.get().is_some() {
         let total = bugs.iter().filter(|bug| !bug.is_none()).count();
         println!("\ntrace validation alone catches {} of {total} mutations", total - missed);
@@ -199,6 +193,26 @@ pub(super) fn print_table(
         problems.push(format!("a mutation was not caught within {seeds} seeds"));
     }
     if problems.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(problems.join("\n")) }
+}
+
+/// Prints the table row of one mutation, or of the control case without a mutation.
+fn print_row(bug: Mutant, result: &SearchResult, budget: Budget, columns: Columns) {
+    let (name, component) = bug.name();
+    let cells = if bug.is_none() && result.seeds.is_empty() {
+        format!("nothing in {} seeds | - | -", budget.seeds)
+    } else {
+        format_row(result, budget.starts, budget.seeds)
+    };
+    println!("| {name} | {component} | {cells} |{}", format_columns(result, columns));
+}
+
+/// Describes the first violation whose message contains `Debug` output instead of prose, if any.
+fn find_unreadable_message(bug: Mutant, result: &SearchResult) -> Option<String> {
+    result.messages.iter().find_map(|(seed, message)| {
+        let word = find_debug_output(message)?;
+        let (name, _) = bug.name();
+        Some(format!("{name}, seed {seed}: `Debug` output at `{word}` in: {message}"))
+    })
 }
 
 /// Prints the titles and the alignments of the Markdown table's columns.
@@ -228,8 +242,8 @@ fn format_columns(result: &SearchResult, columns: Columns) -> String {
     }
 }
 
-/// Formats the last three cells of a table row: the checkers that caught the mutation, and the
-/// median and maximum number of seeds needed.
+/// Formats three cells of a table row: the checkers that caught the mutation, and the median and
+/// maximum number of seeds needed. The budget was `starts` searches of up to `seeds` runs each.
 fn format_row(result: &SearchResult, starts: u64, seeds: u64) -> String {
     let checkers: Vec<String> =
         result.checkers.iter().map(|(name, count)| format!("{name} {count}")).collect();
@@ -277,7 +291,8 @@ fn all(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
 }
 
 /// Lists the mutations of the transport and the node. With `Scope::All`, adds those of the log and
-/// the Raft core. The courier simulation has only the mutations that need it.
+/// the Raft core. `World::Couriers` (two clusters that exchange files) gets only the mutations that
+/// need such an exchange.
 #[cfg(madsim)]
 #[expect(clippy::unnecessary_wraps, reason = "without madsim there are none")]
 fn node_mutants(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {

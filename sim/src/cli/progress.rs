@@ -20,6 +20,7 @@ impl ShrinkDisplay {
         Self { bar: ProgressBar::no_length().with_style(style), tries_max, last_line: None }
     }
 
+    /// Updates the line on a terminal. Elsewhere the bar is hidden, so prints occasional lines.
     pub(super) fn update(&mut self, progress: ShrinkProgress) {
         let ShrinkProgress { tried, actions, .. } = progress;
         let tries_max = self.tries_max;

@@ -55,6 +55,7 @@ impl AnySchedule {
     /// Parses a schedule for the simulator that its first line names. `path` is used in error
     /// messages.
     pub(super) fn parse(text: &str, path: &Path) -> Result<Self, String> {
+        // Strip the byte-order mark that some editors write.
         let text = text.trim_start_matches('\u{feff}');
         let parsed = if text.starts_with(node_sim::text::NAME) {
             node_sim::plan::Plan::parse(text).map(Self::Node)
@@ -124,7 +125,7 @@ impl AnySchedule {
         tries_max: u64,
         options: &RunOptions,
     ) -> Result<Shrunk<Self>, String> {
-        // An error does not depend on the schedule's contents, so no later run has one.
+        // This run also reveals a missing simulator or mutation, so later runs can't return errors.
         if self.run(Tracing::Off, options)?.violation.is_none() {
             return Err(format!("seed {} violates no invariant: {}", self.seed(), self.summary()));
         }

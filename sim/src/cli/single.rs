@@ -87,6 +87,7 @@ pub(super) fn regress(
     let name = format!("{}-{}.schedule", shrunk.checker.replace(' ', "-"), original.seed());
     let path = directory.join(original.subdirectory()).join(name);
 
+    // The header must stay first, because it identifies the simulator.
     let text = shrunk.plan.text();
     let (header, rest) = text.split_once('\n').unwrap_or((&text, ""));
     let message = shrunk.says.lines().next().unwrap_or_default();
@@ -153,6 +154,7 @@ fn load_trace(path: &Path, options: &RunOptions) -> Result<String, String> {
         format!("reading {} failed: {error}; name a schedule or a trace", path.display())
     })?;
 
+    // A schedule begins with the name of its format, possibly after a byte-order mark.
     let first_line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
     if first_line.starts_with("holm-") && first_line.contains("schedule") {
         return json_trace(&AnySchedule::parse(&text, path)?, options);

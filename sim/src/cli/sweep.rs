@@ -71,11 +71,40 @@ pub(super) fn sweep(
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {per_sec}, {eta} {msg}");
     bar.set_style(style.map_err(|error| error.to_string())?);
 
-    let seed_at = |position: u64| seeds.start + shard.first + position * shard.count;
-    let next = AtomicU64::new(0);
-    let (sender, outcomes) = mpsc::channel::<(u64, Result<Outcome, String>)>();
+    // With a fixed kind of cluster, some events can't occur, so full coverage is not required.
     let is_restricted = options.witness || options.world == super::World::Couriers;
     let mut totals = Totals { is_restricted, ..Totals::default() };
+
+    let seed_at = |position: u64| seeds.start + shard.first + position * shard.count;
+    run_in_parallel(
+        count,
+        jobs,
+        &|position| run_seed(seed_at(position), options),
+        |position, outcome| totals.record(seed_at(position), outcome, format, options.mode(), &bar),
+    );
+    bar.finish_and_clear();
+
+    // The courier simulation (two clusters that exchange files) has its own coverage events.
+    #[cfg(madsim)]
+    if options.world == super::World::Couriers
+        && format == Format::Table
+        && totals.failing.is_empty()
+    {
+        return super::couriers::report(&totals.coverage.others, count);
+    }
+    totals.report(count, format, options.mode())
+}
+
+/// Calls `run` for each position in `0..count`, on `jobs` threads. Passes each position and its
+/// outcome to `report`, in ascending order.
+fn run_in_parallel(
+    count: u64,
+    jobs: usize,
+    run: &(impl Fn(u64) -> Result<Outcome, String> + Sync),
+    mut report: impl FnMut(u64, Result<Outcome, String>),
+) {
+    let next = AtomicU64::new(0);
+    let (sender, outcomes) = mpsc::channel::<(u64, Result<Outcome, String>)>();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             let sender = sender.clone();
@@ -86,12 +115,14 @@ pub(super) fn sweep(
                     if position >= count {
                         return;
                     }
-                    if sender.send((position, run_seed(seed_at(position), options))).is_err() {
+                    if sender.send((position, run(position))).is_err() {
                         return;
                     }
                 }
             });
         }
+
+        // The outcomes end only when all senders are gone.
         drop(sender);
 
         // Seeds finish out of order, so buffer the outcomes and report them in seed order.
@@ -100,21 +131,11 @@ pub(super) fn sweep(
         for (position, outcome) in outcomes {
             buffered.insert(position, outcome);
             while let Some(outcome) = buffered.remove(&next_to_report) {
-                totals.record(seed_at(next_to_report), outcome, format, options.mode(), &bar);
+                report(next_to_report, outcome);
                 next_to_report += 1;
             }
         }
     });
-    bar.finish_and_clear();
-
-    #[cfg(madsim)]
-    if options.world == super::World::Couriers
-        && format == Format::Table
-        && totals.failing.is_empty()
-    {
-        return super::couriers::report(&totals.coverage.others, count);
-    }
-    totals.report(count, format, options.mode())
 }
 
 /// Runs one seed. With `--twice`, runs it twice and fails if the traces differ.
@@ -204,6 +225,7 @@ impl Totals {
             bar.set_message(format!("{} failing", self.failing.len()));
         }
 
+        // Going through the JSON makes a sweep count exactly what `merge` counts.
         let parsed = serde_json::from_str(&json).map_err(|error| error.to_string());
         let added = parsed.and_then(|json| self.add(&json));
         debug_assert_eq!(added, Ok(()), "an outcome's JSON is readable");

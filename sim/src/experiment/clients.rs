@@ -71,7 +71,8 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Runs the cluster until the time `end`, and offers the requests that become due.
+    /// Runs the cluster until the time `end`, in microseconds. Issues commands and reads at their
+    /// fixed rates, whether or not earlier requests have completed.
     pub(super) fn advance(
         &mut self,
         cluster: &mut Cluster<impl Protocol>,
@@ -93,7 +94,8 @@ impl<'a> Clients<'a> {
 
             let Some((offered_at, kind)) = next else { return Ok(()) };
             self.counts[kind as usize] += 1;
-            // A backlog from the first election would distort the measurements.
+            // Skip the warm-up's requests until a leader exists, because their backlog would
+            // distort the measurements.
             if self.term.is_some() || offered_at >= warmup.0 {
                 self.requests.push(Request { kind, offered_at, completed_at: None, attempts: 0 });
                 self.poll(cluster)?;
@@ -148,6 +150,7 @@ impl<'a> Clients<'a> {
                 continue;
             }
 
+            // The requests are opaque, so the trace's key and value are placeholders.
             cluster.trace.record(now, || TraceEvent::Asks {
                 op: index as u64 + 1,
                 client: request.kind.client(),

@@ -33,6 +33,8 @@ struct Combination {
 /// The path of a key, and its values.
 type VariedKey = (Vec<String>, Vec<Value>);
 
+/// Parses an experiment file into one scenario for each combination of a `[[variants]]` entry and
+/// a value of each `[vary]` key. Both override the keys in the rest of the file.
 pub(super) fn parse(text: &str) -> Result<Experiment, FileError> {
     let head: Head = toml::from_str(text).map_err(|error| FileError::toml(text, &error))?;
 
@@ -87,7 +89,8 @@ pub(super) fn without_controls(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// Returns the lists below `[vary]`.
+/// Flattens the `[vary]` table into the path of each key and its list of values. `prefix` is the
+/// path of `table` below `[vary]`.
 fn varied_keys(table: Table, prefix: &[String]) -> Result<Vec<VariedKey>, FileError> {
     let mut keys = Vec::new();
     for (key, value) in table {
@@ -105,7 +108,8 @@ fn varied_keys(table: Table, prefix: &[String]) -> Result<Vec<VariedKey>, FileEr
     Ok(keys)
 }
 
-/// Combines each combination with each named choice.
+/// Returns the Cartesian product of the scenarios so far and `choices`, each of which is a name
+/// and the TOML keys that it overrides. The error for too large a product names `key`.
 fn multiply(
     combinations: Vec<Combination>,
     choices: &[(Choice, Table)],

@@ -16,6 +16,7 @@ pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
+/// Renders the page: the description, a section per metric, the seeds and the experiment file.
 pub(super) fn render(report: &Report) -> String {
     let paragraphs = report.description.replace("\r\n", "\n");
     let paragraphs = paragraphs.split("\n\n").filter(|text| !text.trim().is_empty());
@@ -55,6 +56,8 @@ fn section(report: &Report, metric: &Metric) -> String {
     let title = format!("{name} ({unit})");
     let heading = title[..1].to_uppercase() + &escape(&title[1..]);
 
+    // A metric that is always zero needs no plots. A report lists only metrics that some series
+    // has, so `all` is not empty.
     let (_, first) = all[0];
     let is_zero = |Distribution { values, unrecovered, .. }: &Distribution| {
         values.count() > 0 && values.mean() == 0.0 && *unrecovered == 0
@@ -125,7 +128,8 @@ fn against_each_setting(all: &[(&Series, &Distribution)], title: &str) -> String
         &[(Statistic::Mean, "mean")]
     };
 
-    // The variants form the axis only if no setting varies.
+    // Each varied setting gets a turn as the x axis. The named variants (`[[variants]]`, or the
+    // protocols) form the axis only if no setting varies.
     let has_settings = choices.iter().any(|choice| choice.key != Choice::VARIANT);
     let is_axis =
         |at: &usize| if has_settings { choices[*at].key != Choice::VARIANT } else { *at == 0 };
@@ -139,8 +143,9 @@ fn against_each_setting(all: &[(&Series, &Distribution)], title: &str) -> String
     plots
 }
 
-/// Plots a statistic of the runs against the choice at the index `axis`, with one line for each
-/// combination of the other choices.
+/// Plots a statistic of the runs against one varied setting, whose index in each series' `choices`
+/// is `axis`. Draws one line for each combination of the other settings, and nothing if the setting
+/// has only one value.
 fn against_setting(
     all: &[(&Series, &Distribution)],
     axis: usize,

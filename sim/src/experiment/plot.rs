@@ -21,7 +21,8 @@ const BASELINE_OFFSET: f64 = 4.0;
 /// The distance from the x axis to the baseline of its labels.
 const TICK_LABEL_OFFSET: f64 = 15.0;
 
-/// Formats a number with four significant digits, and all digits before the point.
+/// Formats a number with up to four significant digits and three decimals. Keeps all digits before
+/// the point, and drops trailing zeros after it.
 pub(super) fn figure(value: f64) -> String {
     let decimals = [10.0, 100.0, 1_000.0].into_iter().filter(|limit| value < *limit).count();
     let text = format!("{value:.decimals$}");
@@ -35,32 +36,50 @@ struct Axis {
 }
 
 impl Axis {
+    /// Returns an axis that covers `values`. It is logarithmic if they span over two decades.
     fn new(values: &[f64]) -> Self {
         let min = values.iter().copied().fold(f64::MAX, f64::min);
         let max = values.iter().copied().fold(0.0, f64::max);
 
-        let decades = || std::iter::successors(Some(DECADE_MIN), |decade| Some(decade * 10.0));
-        let mut ticks: Vec<f64> = if min > 0.0 && max > min * LINEAR_RATIO_MAX {
-            decades()
-                .skip_while(|tick| tick * 10.0 <= min)
-                .take_while(|tick| tick / 10.0 < max)
-                .collect()
+        let is_logarithmic = min > 0.0 && max > min * LINEAR_RATIO_MAX;
+        let mut ticks = if is_logarithmic {
+            Self::logarithmic_ticks(min, max)
         } else {
-            let mut steps = decades().flat_map(|decade| [decade, 2.0 * decade, 5.0 * decade]);
-            let is_large_enough = |step: &f64| {
-                if max > 0.0 { step * f64::from(LINEAR_STEPS_MAX) >= max } else { *step >= 1.0 }
-            };
-            let step = steps.find(is_large_enough).expect("the steps have no end");
-            (0..=LINEAR_STEPS_MAX)
-                .map(|number| f64::from(number) * step)
-                .take_while(|tick| tick - step < max)
-                .collect()
+            Self::linear_ticks(max)
         };
 
+        // An axis needs two ends, even if all values are zero.
         if ticks.len() < 2 {
             ticks.push(1.0);
         }
         Self { ticks }
+    }
+
+    fn powers_of_ten() -> impl Iterator<Item = f64> {
+        std::iter::successors(Some(DECADE_MIN), |power| Some(power * 10.0))
+    }
+
+    /// Returns the consecutive powers of ten that enclose `min` and `max`.
+    fn logarithmic_ticks(min: f64, max: f64) -> Vec<f64> {
+        Self::powers_of_ten()
+            .skip_while(|tick| tick * 10.0 <= min)
+            .take_while(|tick| tick / 10.0 < max)
+            .collect()
+    }
+
+    /// Returns ticks from zero to at least `max`. Their distance is the smallest round number (1, 2
+    /// or 5 times a power of ten) that needs at most `LINEAR_STEPS_MAX` steps.
+    fn linear_ticks(max: f64) -> Vec<f64> {
+        let mut steps = Self::powers_of_ten().flat_map(|power| [power, 2.0 * power, 5.0 * power]);
+        let is_large_enough = |step: &f64| {
+            if max > 0.0 { step * f64::from(LINEAR_STEPS_MAX) >= max } else { *step >= 1.0 }
+        };
+        let step = steps.find(is_large_enough).expect("the steps have no end");
+
+        (0..=LINEAR_STEPS_MAX)
+            .map(|number| f64::from(number) * step)
+            .take_while(|tick| tick - step < max)
+            .collect()
     }
 
     /// Returns the position of a value, from 0 to 1.
@@ -151,7 +170,10 @@ pub(super) fn percentiles(metric: &Metric, rows: &[Summary]) -> String {
 fn failure_remark(row: &Summary) -> Option<String> {
     match (row.unrecovered, row.failed) {
         (0, 0) => None,
-        (0, failed) => Some(format!("{}% failed", figure(1e2 * failed as f64 / row.count as f64))),
+        (0, failed) => {
+            let percent = 100.0 * failed as f64 / row.count as f64;
+            Some(format!("{}% failed", figure(percent)))
+        }
         (never, _) => Some(format!("never in {never} of {}", never + row.count)),
     }
 }
@@ -190,8 +212,11 @@ pub(super) fn lines(x_title: &str, y_title: &str, categories: &[&str], lines: &[
 
     let grid = area.draw_grid(x_title, y_title);
     let title = format!("{y_title} against {x_title}");
-    let plots = lines.len().div_ceil(LINES_MAX);
-    lines.chunks(lines.len().div_ceil(plots)).map(|lines| area.draw(&title, &grid, lines)).collect()
+
+    // Spread the lines evenly over as few plots as possible.
+    let plot_count = lines.len().div_ceil(LINES_MAX);
+    let lines_per_plot = lines.len().div_ceil(plot_count);
+    lines.chunks(lines_per_plot).map(|lines| area.draw(&title, &grid, lines)).collect()
 }
 
 /// The rectangle in which lines are drawn, with its axes.
@@ -260,6 +285,7 @@ impl PlotArea<'_> {
         const LEGEND_OFFSET: f64 = 48.0;
         const LEGEND_LABEL_X: f64 = PlotArea::LEFT + 24.0;
         const LEGEND_ROW_HEIGHT: f64 = 16.0;
+        const LEGEND_SAMPLE_WIDTH: u32 = 18;
         const NUMERIC_MARK_OPACITY: f64 = 0.35;
 
         let opacity = if self.categories.is_empty() { NUMERIC_MARK_OPACITY } else { 1.0 };
@@ -268,7 +294,7 @@ impl PlotArea<'_> {
         for (line, color) in lines.iter().zip(COLORS) {
             let (mut path, marks) = self.draw_points(&line.points);
             if !line.label.is_empty() {
-                path += &format!("M{} {legend_y}h18", Self::LEFT);
+                path += &format!("M{} {legend_y}h{LEGEND_SAMPLE_WIDTH}", Self::LEFT);
                 content += &text(LEGEND_LABEL_X, legend_y + BASELINE_OFFSET, "start", &line.label);
                 legend_y += LEGEND_ROW_HEIGHT;
             }
@@ -297,6 +323,7 @@ impl PlotArea<'_> {
                 let low = self.y(point.y - point.margin);
                 let high = self.y(point.y + point.margin);
                 if low - high >= ERROR_BAR_HEIGHT_MIN {
+                    // A vertical line, with a cap of 4 pixels at each end.
                     marks += &format!("<path d='M{x:.1} {low:.1}h2h-4h2V{high:.1}h2h-4'/>");
                 }
 

@@ -5,7 +5,7 @@ use super::file::without_controls;
 use super::run::Measurements;
 use super::scenario::{Choice, Scenario};
 use super::statistics::{Estimate, Histogram};
-use super::units::MICROS_PER_SECOND;
+use super::units::{MICROS_PER_MILLI, MICROS_PER_SECOND};
 use super::{Experiment, html, plot};
 use std::fmt;
 use std::io;
@@ -17,7 +17,9 @@ const INTERVALS: usize = 50;
 /// The factor from a metric's unit to its stored values.
 const THOUSANDTHS_PER_UNIT: u64 = 1_000;
 const P50_PERMILLE: u64 = 500;
+const P90_PERMILLE: u64 = 900;
 const P99_PERMILLE: u64 = 990;
+const MAX_PERMILLE: u64 = 1_000;
 /// The first columns of each metric's table. Columns of counts follow.
 const FIGURE_COLUMNS: [&str; 7] = ["", "mean", "min", "p50", "p90", "p99", "max"];
 
@@ -116,6 +118,8 @@ struct RequestTally {
 }
 
 impl RequestTally {
+    /// Sorts the requests of one `kind` into the intervals of the measured time, which follows the
+    /// warm-up. A response counts where it arrived, and a latency where its request was issued.
     fn new(scenario: &Scenario, kind: Kind, requests: &[Request]) -> Self {
         let timeout = scenario.workload.timeout.0;
         let interval_of = |time: u64| {
@@ -146,10 +150,14 @@ impl RequestTally {
 
             // A failure counts as the timeout, so that it can't improve any figure.
             tally.latencies.push(latency.min(timeout));
-            tally.latencies_ms[interval].add(latency.min(timeout) as f64 / 1e3);
+            tally.latencies_ms[interval].add(to_millis(latency.min(timeout)));
         }
         tally
     }
+}
+
+fn to_millis(micros: u64) -> f64 {
+    micros as f64 / MICROS_PER_MILLI as f64
 }
 
 impl Distribution {
@@ -175,6 +183,7 @@ impl Distribution {
         Some(figures)
     }
 
+    /// Adds one run's value in each time interval, if it has one, to the means across the seeds.
     fn add_timeline(&mut self, run: [Option<f64>; INTERVALS]) {
         self.timeline.resize(INTERVALS, Estimate::default());
         for (estimate, value) in self.timeline.iter_mut().zip(run) {
@@ -191,13 +200,15 @@ impl Distribution {
             failed: self.failed,
             unrecovered: self.unrecovered,
             mean: self.values.mean(),
-            percentiles: [0, 500, 900, 990, 1_000].map(|permille| self.values.quantile(permille)),
+            percentiles: [0, P50_PERMILLE, P90_PERMILLE, P99_PERMILLE, MAX_PERMILLE]
+                .map(|permille| self.values.quantile(permille)),
         }
     }
 }
 
 impl Series {
-    /// Creates an empty series. `subjects` is the number of protocols in the experiment.
+    /// Creates the empty results of the scenario `name` with one `protocol`. `subjects` is the
+    /// number of protocols in the experiment; plots treat several of them like variants.
     pub(super) fn new(name: &str, protocol: &str, subjects: usize, scenario: &Scenario) -> Self {
         let label = match name {
             "" => protocol.to_owned(),
@@ -213,7 +224,7 @@ impl Series {
             csv_prefix: format!("{},{}", csv_field(name), csv_field(protocol)),
             choices: scenario.choices.iter().cloned().chain(subject).collect(),
             seeds: scenario.first_seed..=scenario.first_seed + scenario.seeds - 1,
-            interval: scenario.duration.0 as f64 / 1e6 / INTERVALS as f64,
+            interval: scenario.duration.0 as f64 / MICROS_PER_SECOND as f64 / INTERVALS as f64,
             distributions: Vec::new(),
             rows: String::new(),
         }
@@ -235,7 +246,8 @@ impl Series {
         &mut self.distributions[position].1
     }
 
-    /// Adds the measurements of one run.
+    /// Adds the measurements of one run to each metric, and appends the run's row of `runs.csv`.
+    /// Metrics take thousandths of their unit: microseconds for `ms`, and bytes for `kB`.
     pub(super) fn add(&mut self, scenario: &Scenario, seed: u64, run: &Measurements) {
         let failovers = run.failovers.iter().flatten().copied();
         let unrecovered = run.failovers.iter().filter(|failover| failover.is_none()).count();
@@ -257,18 +269,10 @@ impl Series {
         self.distribution("elections", "leaders", meaning)
             .add([run.elections * THOUSANDTHS_PER_UNIT]);
 
-        let bytes = run.bytes_to_sites.iter().sum();
-        let meaning = "Per run: the commands, and 64 bytes per message. Relaying counts once.";
-        self.distribution("bytes sent", "kB", meaning).add([bytes]);
-        if scenario.sites.len() > 1 {
-            let sites = scenario.sites.keys().map(|name| without_controls(name));
-            for (site, bytes) in sites.zip(&run.bytes_to_sites) {
-                let meaning = "The part of the bytes that is addressed to the site's members.";
-                self.distribution(&format!("bytes sent to {site}"), "kB", meaning).add([*bytes]);
-            }
-        }
+        let bytes = self.add_traffic(scenario, &run.bytes_to_sites);
 
-        let millis = |micros: u64| (micros as f64 / 1e3).to_string();
+        // The order is that of `RUN_COLUMNS`.
+        let millis = |micros: u64| to_millis(micros).to_string();
         let [completed, p50, p99, offered, failed, throughput] = commands;
         let columns = [
             self.csv_prefix.clone(),
@@ -290,39 +294,58 @@ impl Series {
         self.rows += &(columns.join(",") + "\n");
     }
 
+    /// Adds the bytes that one run has sent, in total and to each site. Returns the total.
+    fn add_traffic(&mut self, scenario: &Scenario, bytes_to_sites: &[u64]) -> u64 {
+        let total: u64 = bytes_to_sites.iter().sum();
+        let meaning = "Per run: the commands, and 64 bytes per message. Relaying counts once.";
+        self.distribution("bytes sent", "kB", meaning).add([total]);
+
+        if scenario.sites.len() > 1 {
+            let sites = scenario.sites.keys().map(|name| without_controls(name));
+            for (site, bytes) in sites.zip(bytes_to_sites) {
+                let meaning = "The part of the bytes that is addressed to the site's members.";
+                self.distribution(&format!("bytes sent to {site}"), "kB", meaning).add([*bytes]);
+            }
+        }
+        total
+    }
+
     /// Adds one run's requests of one kind. Returns their columns of `runs.csv`: completed, p50,
     /// p99, offered, failed and throughput.
     fn add_requests(&mut self, scenario: &Scenario, kind: Kind, all: &[Request]) -> [String; 6] {
         let RequestTally { latencies, failed, responses, latencies_ms, failure_percentages } =
             RequestTally::new(scenario, kind, all);
         let offered = latencies.len() as u64;
-        let seconds = self.interval;
+        let interval_seconds = self.interval;
+
+        // Distributions store integers, in thousandths of their unit.
         let total_responses: u64 = responses.iter().sum();
         let rate_thousandths =
             total_responses * THOUSANDTHS_PER_UNIT * MICROS_PER_SECOND / scenario.duration.0;
         let rate = rate_thousandths as f64 / THOUSANDTHS_PER_UNIT as f64;
 
-        let [latency, throughput, failures] = match kind {
+        let [latency_name, throughput_name, failures_name] = match kind {
             Kind::Command => ["commit latency", "throughput", "failed commands"],
             Kind::Read => ["read latency", "read throughput", "failed reads"],
         };
 
         let meaning = "From the time a request is due to its response, including elections and \
                        retries. A failed request counts as the timeout, and ≥ marks a lower bound.";
-        let latency = self.distribution(latency, "ms", meaning);
+        let latency = self.distribution(latency_name, "ms", meaning);
         let figures = latency.add(latencies);
         latency.add_timeline(latencies_ms.map(Estimate::mean));
         latency.failed += failed;
         latency.throughput.get_or_insert_default().add(rate);
 
         let meaning = "The responses per second of the measured time, including late ones.";
-        let throughput = self.distribution(throughput, "1/s", meaning);
+        let throughput = self.distribution(throughput_name, "1/s", meaning);
         throughput.add([rate_thousandths]);
-        throughput.add_timeline(responses.map(|count| Some(count as f64 / seconds)));
+        throughput.add_timeline(responses.map(|count| Some(count as f64 / interval_seconds)));
 
         let meaning = "The share of a run's requests that got no response within the timeout.";
-        let failures = self.distribution(failures, "%", meaning);
+        let failures = self.distribution(failures_name, "%", meaning);
         if offered > 0 {
+            // Round the percentage up, so that a single failure never shows as zero.
             failures.add([(failed * 100 * THOUSANDTHS_PER_UNIT).div_ceil(offered)]);
         }
         failures.add_timeline(failure_percentages.map(Estimate::mean));
@@ -342,7 +365,7 @@ impl Report {
                 metrics.push(metric.clone());
             }
         }
-        // The first scenario may have no faults.
+        // List the failover first, even if the first scenario has no faults and so lacks it.
         metrics.sort_by_key(|metric| metric.name != "failover");
 
         let Experiment { title, description, text, .. } = experiment;
@@ -395,17 +418,7 @@ impl Report {
 
         let rows = self.distributions(metric).into_iter().map(|(series, distribution)| {
             let row = distribution.summary(series);
-            let mut cells = [vec![series.label.clone()], row.figures()].concat();
-
-            // Failed requests count as the timeout, which is then the maximum. That makes the mean,
-            // and each percentile that has reached the maximum, a lower bound.
-            let [.., max] = row.percentiles;
-            let is_timeout = row.percentiles.map(|value| value >= max);
-            for (cell, is_bound) in cells[1..].iter_mut().zip([true].iter().chain(&is_timeout)) {
-                if row.failed > 0 && *is_bound {
-                    cell.insert(0, '≥');
-                }
-            }
+            let mut cells = [vec![series.label.clone()], row.figures_with_bounds()].concat();
 
             cells.push(row.count.to_string());
             if let Some(throughput) = distribution.throughput.and_then(Estimate::mean) {
@@ -466,6 +479,27 @@ impl Summary {
         values
             .map(|value| if self.count == 0 { String::new() } else { plot::figure(value) })
             .collect()
+    }
+
+    /// Formats the mean and the percentiles, and marks each lower bound with `≥`.
+    fn figures_with_bounds(&self) -> Vec<String> {
+        let mut figures = self.figures();
+        if self.failed == 0 {
+            return figures;
+        }
+
+        // Failed requests count as the timeout, which is then the maximum. That makes the mean,
+        // and each percentile that has reached the maximum, a lower bound.
+        let (mean, percentiles) = figures.split_first_mut().expect("the mean comes first");
+        mean.insert(0, '≥');
+
+        let [.., max] = self.percentiles;
+        for (figure, value) in percentiles.iter_mut().zip(self.percentiles) {
+            if value >= max {
+                figure.insert(0, '≥');
+            }
+        }
+        figures
     }
 }
 

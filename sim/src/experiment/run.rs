@@ -88,12 +88,14 @@ fn trace_header(scenario: &Scenario, plan: &Plan, trace: &mut Trace) {
 }
 
 impl<P: Protocol> Run<'_, P> {
+    /// Runs the warm-up, then the measured time with its faults, and then the pending requests.
     fn measure(&mut self) -> Result<Measurements, Violation> {
         let Scenario { warmup, duration, .. } = self.scenario;
         let start = warmup.0;
         let end = start + duration.0;
         self.clients.advance(&mut self.cluster, start)?;
 
+        // The warm-up's traffic does not count.
         self.cluster.observer.bytes_to.fill(0);
         self.cluster.trace.record(start, || TraceEvent::Phase { phase: "measurement" });
         let fault_times = self.inject_faults(start, end)?;
@@ -106,8 +108,9 @@ impl<P: Protocol> Run<'_, P> {
         Ok(Measurements { requests: std::mem::take(&mut self.clients.requests), ..measurements })
     }
 
-    /// Injects the scenario's faults, and returns the times of the measured ones. A fault with `at`
-    /// waits until there is a leader, and is skipped with its successors if none emerges.
+    /// Injects the scenario's faults between `start` and `end`, and returns the times of those
+    /// whose failover is measured. Targets are named relative to the leader, so a fault with a
+    /// fixed time (`at`) waits for one, and is skipped with its successors if none emerges.
     fn inject_faults(&mut self, start: u64, end: u64) -> Result<BTreeSet<u64>, Violation> {
         // Each fault with `at` begins a chain, which the faults with `after` continue.
         // An entry has the time, the fault's index, and the leader when the chain began.
@@ -145,6 +148,8 @@ impl<P: Protocol> Run<'_, P> {
             names.0.iter().flat_map(|name| self.scenario.members_named(name, leader)).collect()
         };
         let targets = resolve(&fault.target);
+
+        // By default, a cut separates the targets from all other members.
         let mut others = resolve(&fault.from);
         if others.is_empty() {
             let members = 1..=self.scenario.member_sites().len() as u64;
@@ -171,7 +176,8 @@ impl<P: Protocol> Run<'_, P> {
         Ok(())
     }
 
-    /// Returns the measurements that end with the measured time: all but the requests.
+    /// Returns the measurements of the period from `start` to `end`, with a failover time for each
+    /// of `fault_times`. The caller adds the requests, some of which are still pending.
     fn extract(&self, start: u64, end: u64, fault_times: &BTreeSet<u64>) -> Measurements {
         let scenario = self.scenario;
         let observer = &self.cluster.observer;

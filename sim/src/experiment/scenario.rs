@@ -57,7 +57,7 @@ pub(super) struct Choice {
 impl Choice {
     pub(super) const VARIANT: &str = "variant";
 
-    /// Returns the name of a combination of choices.
+    /// Names a scenario after its variant and its varied settings, as in `slow, tick = 5ms`.
     pub(super) fn name(choices: &[Self]) -> String {
         let part = |Self { key, value }: &Self| match key.rsplit('.').next() {
             Some(last) if key != Self::VARIANT => format!("{last} = {value}"),
@@ -227,6 +227,7 @@ impl Scenario {
         Ok(scenario)
     }
 
+    /// Validates the numbers of members and witnesses, and the links between the sites.
     fn check_sites(&self) -> Result<(), FileError> {
         let members = self.sites.values().fold(0_u64, |sum, site| sum.saturating_add(site.members));
         let problem = format!("there are {members} members; list sites with 1 to {MEMBERS_MAX}");
@@ -253,6 +254,7 @@ impl Scenario {
 
         for (name, site) in &self.sites {
             let has_link = self.links.values().any(|link| link.between.contains(name));
+            // A site needs no link if it is empty, or holds the whole cluster.
             let needs_link = site.members > 0 && site.members < members;
             let problem = "has no link to another site; add one under [links]";
             require(has_link || !needs_link, &format!("sites.{name}"), problem)?;
@@ -260,6 +262,7 @@ impl Scenario {
         Ok(())
     }
 
+    /// Validates the seeds, the duration and the timers, which must be whole numbers of ticks.
     fn check_settings(&self) -> Result<(), FileError> {
         let problem = format!("expected 1 to {SEEDS_MAX}");
         require((1..=SEEDS_MAX).contains(&self.seeds), "seeds", &problem)?;
@@ -286,11 +289,14 @@ impl Scenario {
         require(heartbeat_ticks < election_ticks, "settings.election_timeout", problem)
     }
 
+    /// Validates the workload, and rejects one whose run would need too much memory.
     fn check_workload(&self) -> Result<(), FileError> {
         let Workload { rate, bytes, read_rate, timeout } = self.workload;
         require(timeout.0 > 0, "workload.timeout", "expected more than 0s")?;
         let problem = "expected at most 1000000 commands a second";
         require(rate <= COMMANDS_PER_SECOND_MAX, "workload.rate", problem)?;
+
+        // The first bytes of a command hold its number, by which the checkers identify it.
         require(bytes >= COMMAND_BYTES_MIN, "workload.bytes", "a command has at least 8 bytes")?;
 
         let seconds = (self.warmup.0 + self.duration.0).div_ceil(MICROS_PER_SECOND);
@@ -304,14 +310,19 @@ impl Scenario {
         require(log_bytes <= LOG_BYTES_MAX, "workload", problem)
     }
 
+    /// Validates the time and the targets of each fault. A fault is due either `at` a time since
+    /// the warm-up, or `after` a delay since the previous fault.
     fn check_faults(&self) -> Result<(), FileError> {
         // The latest time at which the current fault can be due.
         let mut latest = 0;
         for (number, fault) in (1..).zip(&self.faults) {
             let key = format!("faults {number}");
-            let has_time = fault.at.is_some() != (fault.after.is_some() && number > 1);
-            let is_exclusive = fault.at.is_none() || fault.after.is_none();
-            require(has_time && is_exclusive, &key, "needs `at`, or `after` an earlier fault")?;
+            let has_valid_time = match (fault.at, fault.after) {
+                (Some(_), None) => true,
+                (None, Some(_)) => number > 1,
+                _ => false,
+            };
+            require(has_valid_time, &key, "needs `at`, or `after` an earlier fault")?;
 
             latest = fault.at.map_or(latest + fault.after.unwrap_or_default().high, |at| at.high);
             require(latest < self.duration.0, &key, "may begin after the end; raise `duration`")?;
@@ -323,6 +334,7 @@ impl Scenario {
             require(fault.from.0.is_empty() || fault.kind == FaultKind::Cut, &key, problem)?;
 
             for name in fault.target.0.iter().chain(&fault.from.0) {
+                // Whether a name resolves does not depend on who leads, so assume any data member.
                 let leader = (1..).find(|id| Some(*id) != self.witness()).unwrap_or(1);
                 let problem = format!(
                     "{name:?} is no member; write an id, a site, \"leader\", \"leader-site\" or \
@@ -353,7 +365,8 @@ impl Scenario {
         Options { witness: self.witness(), lease_reads, transport }
     }
 
-    /// Returns the island number of a site that has members.
+    /// Returns the number of the simulator's island (network location) for a site with members.
+    /// Such sites count from 1 in alphabetical order, but a witness's has a reserved number.
     pub(super) fn island(&self, site: &str) -> u64 {
         let earlier =
             self.sites.iter().filter(|(name, other)| name.as_str() < site && other.members > 0);
@@ -366,7 +379,9 @@ impl Scenario {
         members.find(|(_, site)| self.sites[*site].witness).map(|(id, _)| id)
     }
 
-    /// Returns the ids of the members that `name` stands for while `leader` leads.
+    /// Returns the ids of the members that `name` stands for while `leader` leads: a site,
+    /// `leader`, `leader-site`, `follower-N` (from 1, skipping the witness) or an id. The result is
+    /// empty for an unknown name.
     pub(super) fn members_named(&self, name: &str, leader: u64) -> Vec<u64> {
         let sites: BTreeMap<u64, &str> = (1..).zip(self.member_sites()).collect();
         let at_site =
@@ -385,7 +400,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the plan of a seed, without the faults and the workload.
+    /// Returns the simulator's settings and links for a seed. Faults and requests are added while
+    /// it runs, because they depend on the leader.
     pub(super) fn plan(&self, seed: u64) -> Plan {
         let sites = self.member_sites();
         let mut plan = Plan {
@@ -434,7 +450,7 @@ impl Scenario {
         let (election_ticks, heartbeat_ticks) = self.ticks();
         let variation = if settings.adaptive { Variation::Adaptive } else { Variation::None };
 
-        let mut settings = plan::Settings {
+        let mut converted = plan::Settings {
             seed,
             members,
             voters: members,
@@ -447,7 +463,7 @@ impl Scenario {
             disk_high: settings.disk.high,
             ..plan::Settings::default()
         };
-        settings.set_variation(variation);
-        settings
+        converted.set_variation(variation);
+        converted
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 const SIGNIFICANT_DIGITS: u32 = 4;
+const THOUSANDTHS_PER_UNIT: f64 = 1e3;
 
 /// A histogram whose memory does not grow with the number of values. Values are added in
 /// thousandths of the unit in which they are returned.
@@ -14,6 +15,7 @@ pub(super) struct Histogram {
 }
 
 impl Histogram {
+    /// Counts a value. Rounding it to `SIGNIFICANT_DIGITS` bounds the number of buckets.
     pub(super) fn add(&mut self, value: u64) {
         let digits = value.checked_ilog10().unwrap_or(0) + 1;
         let step = 10_u64.pow(digits.saturating_sub(SIGNIFICANT_DIGITS));
@@ -28,7 +30,7 @@ impl Histogram {
     }
 
     pub(super) fn mean(&self) -> f64 {
-        self.sum as f64 / self.count().max(1) as f64 / 1e3
+        self.sum as f64 / self.count().max(1) as f64 / THOUSANDTHS_PER_UNIT
     }
 
     /// Returns the lowest value that at least `permille` thousandths of the values do not exceed.
@@ -37,7 +39,7 @@ impl Histogram {
         for (value, count) in &self.counts {
             missing = missing.saturating_sub(*count);
             if missing == 0 {
-                return *value as f64 / 1e3;
+                return *value as f64 / THOUSANDTHS_PER_UNIT;
             }
         }
         0.0
@@ -53,6 +55,7 @@ pub(super) struct Estimate {
 }
 
 impl Estimate {
+    /// Updates the mean and the variance with one sample, by Welford's algorithm.
     pub(super) fn add(&mut self, sample: f64) {
         let deviation = sample - self.mean;
         self.count += 1;
@@ -70,6 +73,7 @@ impl Estimate {
         const T_ONE_DEGREE: f64 = 12.706;
         const T_TWO_DEGREES: f64 = 4.303;
         // The Cornish-Fisher expansion, whose error is below 0.2% from three degrees on.
+        // It is a polynomial in `1 / degrees`, listed from the highest power down.
         const COEFFICIENTS: [f64; 5] = [1.59, 2.556, 2.822, 2.372, 1.96];
 
         let degrees = f64::from(self.count) - 1.0;

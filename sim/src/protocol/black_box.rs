@@ -32,6 +32,8 @@ const PROBE_MICROS: u64 = 100_000;
 const RESTART_MICROS: u64 = 1_000;
 /// More events than this at one instant mean that the members exchange messages without end.
 const INSTANT_EVENTS_MAX: u64 = 1_000_000;
+/// The action number of the event that first starts a member. Real actions count from 1.
+const FIRST_START: u64 = 0;
 
 /// An event in the queue. Members are identified by their index.
 enum Event<M> {
@@ -44,7 +46,7 @@ enum Event<M> {
     /// A connection has room for more data, or its segment with this number is due.
     Poll(Hop, Option<u64>),
     Begin(Action),
-    /// The first value is the action's number in the trace, or 0 for the first start of a member.
+    /// The first value is the action's number in the trace, or `FIRST_START`.
     End(u64, Action),
 }
 
@@ -156,7 +158,7 @@ impl<P: Protocol> Cluster<P> {
 
         // Each machine begins as held down, so the end of a power cut starts it.
         for member in 1..=count as u64 {
-            cluster.schedule(0, Event::End(0, Action::PowerCut { member, lasting: 0 }));
+            cluster.schedule(0, Event::End(FIRST_START, Action::PowerCut { member, lasting: 0 }));
         }
         for (time, action) in std::mem::take(&mut cluster.plan.happenings) {
             cluster.schedule(time, Event::Begin(action));
@@ -173,6 +175,7 @@ impl<P: Protocol> Cluster<P> {
             cluster.check_liveness()
         });
 
+        // The shrinker needs an `Outcome`, but most of its counters are not collected here.
         Outcome {
             seed: cluster.plan.settings.run_seed(),
             commits: cluster.observer.commits(),
@@ -191,18 +194,20 @@ impl<P: Protocol> Cluster<P> {
         }
     }
 
-    /// Proposes commands until all members have committed one of them.
+    /// Proposes commands until all members have committed a new one. Fails if that takes longer
+    /// than the plan's liveness timeout, `patience`.
     fn check_liveness(&mut self) -> Result<(), Violation> {
-        let known = self.observer.commits();
+        let commits_before = self.observer.commits();
         let start = self.now;
 
-        while let Some(member) = self.observer.member_without_more_than(known) {
+        while let Some(member) = self.observer.member_without_more_than(commits_before) {
             if self.now - start > self.plan.settings.patience {
                 let seconds = self.plan.settings.patience / SECOND;
                 let says = format!("member {member} has committed no new command in {seconds} s");
                 return Err(self.observer.violation("liveness", &says));
             }
 
+            // A command of the minimum size, for whichever member leads.
             self.propose(None, 0)?;
             self.run_until(self.now + PROBE_MICROS)?;
         }
@@ -225,6 +230,8 @@ impl<P: Protocol> Cluster<P> {
         };
 
         let ((time, _), event) = first.remove_entry();
+
+        // A livelock without delays would never advance the time, and so never reach `end`.
         self.instant_events = if time == self.now { self.instant_events + 1 } else { 0 };
         if self.instant_events > INSTANT_EVENTS_MAX {
             let says = format!("the members exchange messages without end at {}", seconds(time));
@@ -263,6 +270,7 @@ impl<P: Protocol> Cluster<P> {
         self.step(leader, |protocol, out| protocol.propose(command, out))
     }
 
+    /// Queues an event. The counter keeps simultaneous events in the order of their scheduling.
     fn schedule(&mut self, time: u64, event: Event<P::Message>) {
         self.scheduled += 1;
         self.queue.insert((time, self.scheduled), event);
@@ -272,7 +280,7 @@ impl<P: Protocol> Cluster<P> {
     fn dispatch(&mut self, event: Event<P::Message>) -> Result<(), Violation> {
         let member = match event {
             Event::Begin(action) => return self.begin(action),
-            Event::End(0, action) => return self.end(&action),
+            Event::End(FIRST_START, action) => return self.end(&action),
             Event::End(n, action) => {
                 self.trace.record(self.now, || TraceEvent::End { n, what: action.keyword() });
                 return self.end(&action);
@@ -326,7 +334,7 @@ impl<P: Protocol> Cluster<P> {
         }
     }
 
-    /// Starts a process on the member's machine.
+    /// Starts a process from the disk of the machine with the index `member`, whose id is one more.
     fn start(&mut self, member: usize) -> Result<(), Violation> {
         let _scope = active_member::enter(member);
 
@@ -345,6 +353,8 @@ impl<P: Protocol> Cluster<P> {
             adaptive: settings.variation() >= Variation::Adaptive,
             lease_reads: self.options.lease_reads,
         };
+
+        // A random phase keeps the members from ticking in lockstep.
         let first_tick = self.now + random.between(1, settings.tick);
 
         let machine = &mut self.machines[member];
@@ -391,7 +401,8 @@ impl<P: Protocol> Cluster<P> {
         })
     }
 
-    /// Calls a running member, and executes the effects.
+    /// Runs `call` on a running member's protocol, checks election safety, and executes the effects
+    /// that need not wait for the disk.
     fn step(
         &mut self,
         member: usize,
@@ -420,7 +431,8 @@ impl<P: Protocol> Cluster<P> {
                 _ if awaited_writes > machine.disk.len() => {
                     process.held.push_back((awaited_writes, effect));
                 }
-                // Commits keep their order, and reads follow them.
+                // Commits keep their order, and reads follow them. These effects await no
+                // write (0), only their turn.
                 Effect::Commit(_) | Effect::FinishRead(_)
                     if process.held.iter().any(|(_, held)| is_commit(held)) =>
                 {
@@ -448,6 +460,7 @@ impl<P: Protocol> Cluster<P> {
                 let bytes = HEADER_BYTES + payload_bytes;
                 self.observer.bytes_to[to] += bytes;
 
+                // The message's id is the index that its `Sent` event gets in the trace.
                 let line = self.trace.lines().len();
                 self.send(Envelope {
                     line,

@@ -34,6 +34,7 @@ fn end_of(index: Index) -> usize {
     usize::try_from(index.0).expect("the log is in memory")
 }
 
+/// Applies a write's truncation and new entries to the in-memory log.
 fn apply(write: &Persist, entries: &mut Vec<Entry>) {
     if let Some(first_removed) = write.truncate {
         entries.truncate(end_of(first_removed.prev()));
@@ -78,6 +79,7 @@ impl Holm {
             }
         }
 
+        // The messages in `then` may be sent only once the write is durable.
         if let Some(mut write) = ready.persist {
             apply(&write, &mut self.entries);
             self.writes.push_back((write.number, std::mem::take(&mut write.then)));
@@ -96,7 +98,8 @@ impl Holm {
         }
     }
 
-    /// Reads the entries of an append from the log.
+    /// Turns the core's request to send into a message. The core holds no entries, so those of an
+    /// append are read from the log. A witness stores no commands, and so receives none.
     fn fill(&self, outbound: Outbound) -> Message {
         match outbound {
             Outbound::Message(message) => message,
@@ -219,6 +222,7 @@ impl Protocol for Holm {
     }
 
     fn trace_state(&self) -> (State, Vec<(u64, u64)>) {
+        // Collect the first index of each term in the log.
         let mut terms = Vec::new();
         let mut rest = &self.entries[..];
         while let Some(Entry { id, .. }) = rest.first() {

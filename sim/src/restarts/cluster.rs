@@ -28,6 +28,8 @@ const ENTRY_GAP_MILLIS: u64 = 20;
 const IDLE_GAP_MILLIS: u64 = 2_000;
 /// A retry repeats one of this many latest commands that have an idempotency key.
 const RETRY_CANDIDATES: usize = 8;
+/// One in this many commands has no idempotency key.
+const UNKEYED_ONE_IN: u64 = 4;
 
 /// One step of a run. Its choices come from its own seed, so removing other steps keeps them.
 #[derive(Clone, Copy)]
@@ -89,7 +91,8 @@ impl Member {
         active_member::enter(usize::try_from(self.id - 1).expect("small value"))
     }
 
-    /// Runs a step of the replica. An error is one with which a real member would stop.
+    /// Calls `step` on the member's state machine. An error would stop a real member, and is
+    /// therefore a violation.
     fn run<T>(
         &mut self,
         step: impl FnOnce(&mut dyn AnyHarness) -> Result<T, String>,
@@ -183,6 +186,7 @@ impl<'a> Cluster<'a> {
             version: 0,
             replies: BTreeMap::new(),
             states: BTreeMap::new(),
+            // A placeholder: each step reseeds the generator.
             random: Random::new(0, 0),
             history,
             counts: Restarted::default(),
@@ -232,12 +236,7 @@ impl<'a> Cluster<'a> {
                 Ok(())
             }
             StepKind::RaiseVersion => {
-                let versions =
-                    self.members.iter().map(|member| self.builds[member.build].version());
-                if let Some(version) = versions.min().filter(|version| *version > self.version) {
-                    self.version = version;
-                    self.append(Payload::RaiseVersion(version), &format!("version {version}"));
-                }
+                self.raise_version();
                 Ok(())
             }
             StepKind::Compare => {
@@ -249,6 +248,16 @@ impl<'a> Cluster<'a> {
         }
     }
 
+    /// Raises the cluster's state version to the highest one that all members' builds support.
+    fn raise_version(&mut self) {
+        let versions = self.members.iter().map(|member| self.builds[member.build].version());
+        if let Some(version) = versions.min().filter(|version| *version > self.version) {
+            self.version = version;
+            self.append(Payload::RaiseVersion(version), &format!("version {version}"));
+        }
+    }
+
+    /// Returns a random index below `count`.
     fn pick(&mut self, count: usize) -> usize {
         usize::try_from(self.random.below(count as u64)).expect("below a usize")
     }
@@ -273,12 +282,14 @@ impl<'a> Cluster<'a> {
         let mut proposed = Vec::new();
         for client in 1..=self.random.between(1, CLIENTS) {
             let (command, version) = self.clients[build].next(client, &mut self.random)?;
+            // Skip a command that needs a later version: an old build could not apply it.
             if version <= self.version {
                 self.counts.commands += 1;
                 self.counts.new_commands += u64::from(version > self.builds[0].version());
 
-                // Most commands have an idempotency key, so that they can be retried.
-                let key = (!self.random.one_in(4)).then_some(self.last.index.0);
+                // Most commands have an idempotency key, so that they can be retried. The log's
+                // last index is a unique one.
+                let key = (!self.random.one_in(UNKEYED_ONE_IN)).then_some(self.last.index.0);
                 let description = self.clients[build].describe_command(&command);
                 let at = self.append(Payload::Command(command.clone(), key), &description);
                 proposed.push((client, command, at));
@@ -292,7 +303,8 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Lets the model and the client check the reply to a command that `member` has applied.
+    /// Lets the reference model and the client check the reply to a command that `member` has
+    /// applied at the log position `at`.
     fn check_reply(&mut self, member: usize, client: u64, command: &[u8], at: Position) -> Check {
         let (_, Applied { reply, .. }) = &self.replies[&at.index];
 
@@ -344,8 +356,9 @@ impl<'a> Cluster<'a> {
             self.note(member, &format!("applies entries {} to {}", first.index, self.last.index));
         }
 
-        let length = self.random.between(1, BATCH_ENTRIES_MAX);
-        for batch in entries.chunks(usize::try_from(length).expect("small value")) {
+        // Members use different batch sizes, on which their states must not depend.
+        let batch_entries = self.random.between(1, BATCH_ENTRIES_MAX);
+        for batch in entries.chunks(usize::try_from(batch_entries).expect("small value")) {
             self.apply(member, batch)?;
             let member = &mut self.members[member];
             let (last, _) = batch[batch.len() - 1];
@@ -361,7 +374,8 @@ impl<'a> Cluster<'a> {
         self.compare(member)
     }
 
-    /// Applies entries without ending the batch, and compares each reply with the first one.
+    /// Applies entries on `member` without committing its transaction. Each reply must equal the
+    /// first one that any member gave for that entry.
     fn apply(&mut self, member: usize, entries: &[(Position, Payload)]) -> Check {
         let member = &mut self.members[member];
         for (at, payload) in entries {
@@ -382,7 +396,8 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Compares the state of `member` with all that the same build had at the same index.
+    /// Checks that the state hash and the next expiry (`due`) of `member` equal all those seen at
+    /// the same index. Other builds are skipped, because they may represent the state differently.
     fn compare(&mut self, member: usize) -> Check {
         let member = &mut self.members[member];
         let id = member.id;
@@ -493,7 +508,8 @@ impl<'a> Cluster<'a> {
         self.catch_up(member)
     }
 
-    /// Takes a view of `source`, and saves the view after `source` has applied further commands.
+    /// Returns a snapshot of `source`. Further commands are applied between taking the
+    /// point-in-time view and serializing it, to expose a view that sees later changes.
     fn export(&mut self, source: usize) -> Result<SnapshotAt, Violation> {
         self.catch_up(source)?;
         let at = self.last;
@@ -509,8 +525,10 @@ impl<'a> Cluster<'a> {
     /// Sends a snapshot from another member to `member`, which may be wiped first, and may crash
     /// while it loads the snapshot.
     fn transfer(&mut self, member: usize) -> Check {
+        // A new entry ensures that the snapshot is ahead of `member`.
         self.append(Payload::AdvanceClock, "a clock entry");
-        let source = (member + 1 + self.pick(self.members.len() - 1)) % self.members.len();
+        let distance = 1 + self.pick(self.members.len() - 1);
+        let source = (member + distance) % self.members.len();
         let snapshot = self.export(source)?;
 
         if self.random.one_in(2) {
@@ -522,6 +540,7 @@ impl<'a> Cluster<'a> {
         self.counts.snapshots += 1;
         self.members[member].snapshot = Some(snapshot.clone());
 
+        // A snapshot that becomes unreadable part of the way simulates a crash during the load.
         let (bytes, at) = &snapshot;
         let readable_percent = self.pick(100);
         let interrupted = interrupted_snapshot(bytes, readable_percent);
@@ -541,16 +560,22 @@ impl<'a> Cluster<'a> {
 
     /// Replaces all members with new ones that start from a backup of `source`.
     fn restore(&mut self, source: usize) -> Check {
-        // A new epoch may change the state in ways that a model cannot know.
+        // A restore starts a new recovery epoch, which may change the state in ways that the
+        // workload's reference model cannot know.
         if self.clients.iter().any(|clients| clients.has_model()) {
             return Ok(());
         }
 
         self.append(Payload::AdvanceClock, "a clock entry");
         self.catch_up(source)?;
-        let backup = (self.members[source].run(|replica| replica.export()())?, self.last);
+        let bytes = self.members[source].run(|replica| {
+            let save = replica.export();
+            save()
+        })?;
+        let backup = (bytes, self.last);
         self.note(source, "takes a backup, from which all members are restored");
 
+        // As after a real restore, the log continues well beyond the backup's index.
         self.last.index.0 += RESTORE_JUMP;
         for member in 0..self.members.len() {
             self.members[member].wipe();

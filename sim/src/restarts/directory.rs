@@ -12,6 +12,7 @@ pub(super) struct Directory(PathBuf);
 pub(super) struct Contents(Vec<(PathBuf, Option<Vec<u8>>)>);
 
 impl Directory {
+    /// Creates an empty temporary directory, under the first name that no other run has taken.
     pub(super) fn new() -> Self {
         let mut number = 0_u64;
         loop {
@@ -33,7 +34,7 @@ impl Directory {
         loop {
             let mut contents = Contents::default();
             match contents.add_below(self.path()) {
-                // A background thread of the database has removed a file.
+                // A background thread of the database has removed a file, so start again.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && self.path().exists() => {}
                 result => return result.map(|()| contents).expect("the directory is readable"),
             }

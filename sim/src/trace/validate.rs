@@ -225,27 +225,30 @@ impl Validator {
             return if optional { Ok(()) } else { Err(format!("`{key}` is missing; add it")) };
         };
 
-        let all = |is_valid_item: &dyn Fn(&Value) -> bool| {
+        let is_list_of = |is_valid_item: &dyn Fn(&Value) -> bool| {
             value.as_array().is_some_and(|values| values.iter().all(is_valid_item))
         };
-        let pair = |is_valid_item: &dyn Fn(&Value) -> bool, value: &Value| {
+        let is_pair_of = |is_valid_item: &dyn Fn(&Value) -> bool, value: &Value| {
             value.as_array().is_some_and(|pair| pair.len() == 2 && pair.iter().all(is_valid_item))
         };
-        let place = |value: &Value| value["node"].is_u64() && value["island"].is_u64();
+        let is_place = |value: &Value| value["node"].is_u64() && value["island"].is_u64();
 
         let (is_valid, expected) = match value_type {
             Number => (value.is_u64(), "a whole number"),
             Text => (value.is_string(), "a string"),
             Member => (self.is_member(value), "one of the first line's members"),
             Members | Relays => {
-                (all(&|item| self.is_member(item)), "a list of the first line's members")
+                (is_list_of(&|item| self.is_member(item)), "a list of the first line's members")
             }
-            Runs => (all(&|item| pair(&Value::is_u64, item)), "a list of pairs of whole numbers"),
+            Runs => {
+                let are_pairs = is_list_of(&|item| is_pair_of(&Value::is_u64, item));
+                (are_pairs, "a list of pairs of whole numbers")
+            }
             Links => {
-                let links = all(&|item| pair(&|end| self.is_member(end), item));
-                (links, "a list of pairs of members")
+                let are_links = is_list_of(&|item| is_pair_of(&|end| self.is_member(end), item));
+                (are_links, "a list of pairs of members")
             }
-            Places => (all(&place), "a list with `node` and `island` for each member"),
+            Places => (is_list_of(&is_place), "a list with `node` and `island` for each member"),
             Keys => {
                 let numbers = |keys: &Map<String, Value>| keys.values().all(Value::is_u64);
                 (value.as_object().is_some_and(numbers), "whole numbers by name")

@@ -298,6 +298,7 @@ fn verify(established: &Established) -> Result<ProcessId, crate::status::Handsha
     Ok(ProcessId::new(MemberId::new(node, incarnation), start_id))
 }
 
+/// Wraps a handshake message of the remote member in a frame for the member under test.
 fn handshake_frame(body: &[u8]) -> Frame {
     let header =
         Header::new(FrameKind::RelayHandshake, REMOTE.node, ME.node).with_flags(Flags::URGENT);
@@ -307,6 +308,8 @@ fn handshake_frame(body: &[u8]) -> Frame {
 /// Returns a copy of `genuine` with one part altered. `part` selects a header field, the body's
 /// length or a body byte, and `value` determines the alteration.
 pub(super) fn tamper(genuine: &Frame, part: u8, value: u8) -> Frame {
+    const FIRST_BODY_PART: u8 = 8;
+
     let mut frame = genuine.clone();
     let Frame { header, body } = &mut frame;
     match part {
@@ -318,8 +321,8 @@ pub(super) fn tamper(genuine: &Frame, part: u8, value: u8) -> Frame {
         5 => header.kind = FrameKind::ALL[usize::from(value) % FrameKind::ALL.len()],
         6 => body.truncate(body.len().saturating_sub(usize::from(value))),
         7 => body.extend_from_slice(&[value; 3]),
-        _ => {
-            let offset = usize::from(part - 8) % body.len().max(1);
+        FIRST_BODY_PART.. => {
+            let offset = usize::from(part - FIRST_BODY_PART) % body.len().max(1);
             if let Some(byte) = body.get_mut(offset) {
                 *byte ^= value;
             }

@@ -166,8 +166,8 @@ impl PendingHandshakes {
     }
 }
 
-/// Runs the accepting side of the handshake, and fails it after a timeout. The link is unknown, so
-/// the timeout is the longest that a dialler may use.
+/// Runs the accepting side of the handshake, and fails it after a timeout. The link's latency is
+/// still unknown, so the timeout is the longest that a dialler may use.
 async fn handshake_with_timeout(stream: Stream, shared: Arc<Shared>) -> HandshakeResult {
     let limit = shared.timeout_max(shared.timing.hello_timeout);
     let on_timeout = |_| {

@@ -178,8 +178,8 @@ impl<'a> ConnectionIo<'a> {
             };
             let incomplete_at = frame_deadline.get(length, idle_timeout, now);
 
-            // `silent_at` comes closer if the writer sends something, but then stays at least
-            // `idle_timeout` away. Both deadlines are checked again after each wait.
+            // While the reader waits, a send can bring `silent_at` forward, but to no less than
+            // `idle_timeout` after that send. Waking that often therefore misses no deadline.
             let wait = silent_at.min(incomplete_at).saturating_sub(now).min(idle_timeout);
             match timeout(wait, reader.read_buf(decoder.buffer())).await {
                 Ok(Ok(0)) => return CloseReason::Failed("the peer closed the connection".into()),
@@ -191,6 +191,7 @@ impl<'a> ConnectionIo<'a> {
                 Err(_) if now >= incomplete_at => {
                     return CloseReason::Failed(slow_frame_message(length, idle_timeout));
                 }
+                // `now` precedes the wait. The next iteration checks the current deadlines.
                 Err(_) => (),
             }
         }

@@ -68,7 +68,8 @@ impl Dials {
         }
     }
 
-    /// Returns whether a handshake, or an attempt that is not overdue, is in progress.
+    /// Returns whether a dial is in progress. An overdue attempt (one that has exceeded
+    /// `connect_timeout`) does not count, because it was already reported as failed.
     pub(crate) fn is_dialling(&self) -> bool {
         self.handshake.is_some() || self.attempts.iter().any(|attempt| !attempt.is_overdue)
     }
@@ -103,7 +104,7 @@ impl Dials {
         });
     }
 
-    /// Cancels the overdue attempts, because the link is up.
+    /// Cancels the attempts that still run after `connect_timeout`, because the link is up.
     pub(crate) fn cancel_overdue(&mut self) {
         self.attempts.retain(|attempt| !attempt.is_overdue);
     }
@@ -118,6 +119,9 @@ impl Dials {
     }
 
     /// Waits until an attempt has failed or has completed its handshake. Cancel-safe.
+    ///
+    /// An attempt that exceeds `connect_timeout` is reported as failed, so that the next one can
+    /// start. It may keep running as "overdue", in case the link is merely slow.
     pub(crate) async fn next(&mut self) -> Result<Connection, DialError> {
         loop {
             if let Some((started_at, handshake)) = &mut self.handshake {
@@ -145,8 +149,8 @@ impl Dials {
         }
     }
 
-    /// Marks the newest attempt as overdue, or cancels it if an older attempt has the same address.
-    /// Returns the address.
+    /// Lets the newest attempt, which has timed out, keep running in case the link is merely slow.
+    /// Cancels it instead if an older attempt already does so for its address. Returns the address.
     fn mark_overdue(&mut self) -> String {
         let newest = self.attempts.pop().expect("an attempt has timed out");
         let address = newest.address.clone();
@@ -163,10 +167,11 @@ impl Dials {
         let shared = Arc::clone(&self.shared);
         let node = self.peer.node;
 
-        // Connecting took at least one round trip.
+        // Connecting took at least one round trip, so its duration shows how slow the link may be.
+        // Earlier handshakes may have called for an even longer timeout.
         let policy = shared.keepalive_policy();
-        let limit = policy.scale(shared.timing.hello_timeout, Some(started_at.elapsed()));
-        let limit = limit.max(self.handshake_timeout);
+        let scaled = policy.scale(shared.timing.hello_timeout, Some(started_at.elapsed()));
+        let limit = scaled.max(self.handshake_timeout);
 
         let handshake = Box::pin(async move {
             let result = timeout(limit, dial_handshake(&shared, stream, node)).await;
@@ -175,11 +180,13 @@ impl Dials {
         self.handshake = Some((Instant::now(), handshake));
     }
 
-    /// Adapts the timeouts to a handshake that has ended after `duration`.
+    /// Adapts to a handshake that has ended after `duration`. The next handshake gets twice that
+    /// time, so that one eventually completes on a slow link. The duration of a refused handshake
+    /// only scales the delay before the next dial.
     fn end_handshake(&mut self, result: &Result<Connection, DialError>, duration: Duration) {
         self.handshake = None;
 
-        let duration = match result {
+        let time_used = match result {
             Err(DialError::Timeout { limit, .. }) => *limit,
             Err(DialError::Refused(_)) => {
                 self.refused_after = duration;
@@ -190,7 +197,7 @@ impl Dials {
 
         let configured = self.shared.timing.hello_timeout;
         self.handshake_timeout =
-            duration.saturating_mul(2).clamp(configured, self.shared.timeout_max(configured));
+            time_used.saturating_mul(2).clamp(configured, self.shared.timeout_max(configured));
     }
 }
 
@@ -248,6 +255,8 @@ impl Backoff {
     pub(crate) fn next_delay(&mut self, timing: &Timing) -> Duration {
         let ceiling = exponential_delay(timing.backoff_min, self.failures).min(timing.backoff_max);
         self.failures = self.failures.saturating_add(1);
+
+        // The jitter keeps members that were disconnected together from redialling in lockstep.
         ceiling / 2 + (ceiling / 2).mul_f64(self.random_fraction())
     }
 

@@ -155,6 +155,7 @@ impl<'a> Handshake<'a> {
         let destination = responder.destination();
         let established = responder.finish(&third)?;
 
+        // A non-member addresses no particular member, and has no known key to verify.
         if destination == ANY_MEMBER {
             let Introduction { node, incarnation, .. } = established.introduction;
             let from = MemberId::new(node, incarnation);
@@ -364,6 +365,7 @@ impl FrameStream {
     pub(crate) async fn receive(&mut self) -> Result<Frame, HandshakeError> {
         loop {
             if let Some(frame) = self.decoder.next_frame()? {
+                // The frame responds to the last one sent, which gives a round-trip time.
                 if let Some(sent_at) = self.sent_at.take() {
                     let elapsed = sent_at.elapsed();
                     self.round_trip = Some(self.round_trip.unwrap_or(elapsed).min(elapsed));

@@ -90,6 +90,7 @@ impl Payload {
     /// Returns the payload's lane (priority class), and the bytes that the payload counts against
     /// that lane's limit. Fails if the payload exceeds its size limit.
     fn classify(&self, limits: &Limits) -> Result<(Lane, usize), DropReason> {
+        // Urgent items are never fragmented, so a larger control message loses its priority.
         let urgent_bytes_max =
             URGENT_CONTROL_BYTES_MAX.min(limits.frame_bytes_max - FRAMING_BYTES_MAX);
 
@@ -192,7 +193,8 @@ impl Queue {
         items.count += 1;
         items.bytes += bytes;
 
-        // Urgent items share one queue, whatever their destination.
+        // Data is queued per destination, so that a slow one does not hold up the others. Urgent
+        // items never wait for a send window, and so share one queue.
         let destination = item.destination.as_ref().filter(|_| lane != Lane::Urgent);
         items.items.entry(destination.map(|peer| peer.node)).or_default().push_back((item, bytes));
 
@@ -246,7 +248,8 @@ impl Queue {
         self.lock().lane(lane).pop(destination)
     }
 
-    /// Returns whether data of this member is queued for `destination`.
+    /// Returns whether this member's own non-urgent data is queued for `destination`: a member
+    /// behind a relay, or `None` for the peer at the other end of the link.
     pub(crate) fn has_data_for(&self, destination: Option<NodeId>) -> bool {
         let mut state = self.lock();
         Lane::DATA.into_iter().any(|lane| {
@@ -254,7 +257,8 @@ impl Queue {
         })
     }
 
-    /// Calls `visit` with each destination for which data of this member is queued.
+    /// Calls `visit`, possibly twice, with each destination for which this member's own non-urgent
+    /// data is queued. `None` stands for the peer at the other end of the link.
     pub(crate) fn visit_destinations(&self, mut visit: impl FnMut(Option<&Arc<PeerHandle>>)) {
         let mut state = self.lock();
         for lane in Lane::DATA {

@@ -132,8 +132,9 @@ impl<'a> Scheduler<'a> {
         }
 
         // More items may be waiting behind a full batch, so the writer must not sleep.
-        limit::is_hit(Limit::WriteBatchBytes, out.pending_bytes() >= batch_bytes);
-        if out.pending_bytes() >= batch_bytes {
+        let is_full = out.pending_bytes() >= batch_bytes;
+        limit::is_hit(Limit::WriteBatchBytes, is_full);
+        if is_full {
             self.wake_by(self.now);
         }
 
@@ -182,7 +183,7 @@ impl<'a> Scheduler<'a> {
         pop(Lane::Urgent).or_else(|| pop(Lane::UrgentRelayed))
     }
 
-    /// Adds a flow for each destination that has queued data and no flow yet.
+    /// Adds each destination that has queued data to the round robin, unless it is there already.
     fn add_flows(&mut self) {
         self.peer.queue.visit_destinations(|destination| {
             let node = destination.map(|peer| peer.node);
@@ -194,6 +195,7 @@ impl<'a> Scheduler<'a> {
 
     /// Encodes the next frame that is not urgent. Returns false if none is queued or may be sent.
     fn encode_data(&mut self, out: &mut FrameEncoder) -> bool {
+        // All data counts against the send window of the link itself (the destination `None`).
         let Some(bytes_max) = self.permit(out, None) else { return false };
         let bytes_before = out.pending_bytes();
 
@@ -243,16 +245,26 @@ impl<'a> Scheduler<'a> {
         false
     }
 
-    /// Encodes the next message or fragment of `flow`. Returns false if the flow has to wait.
-    fn encode_flow(&mut self, out: &mut FrameEncoder, flow: &mut Flow, bytes_max: usize) -> bool {
-        // Data whose route has disappeared gets no pongs, and must not stay queued.
+    /// Encodes the next message or fragment of `flow`, this member's data for one destination.
+    /// `link_bytes_max` is the size that the link's send window allows. Returns false if the flow
+    /// has no data or has to wait.
+    fn encode_flow(
+        &mut self,
+        out: &mut FrameEncoder,
+        flow: &mut Flow,
+        link_bytes_max: usize,
+    ) -> bool {
+        // A route through relays has a send window too. Ignore that window if the route has
+        // disappeared: no pong would reopen it, and the data would stay queued.
         let routed = flow.destination.clone().filter(|peer| peer.has_relay_route());
-        let permit = match &routed {
+        let route_bytes_max = match &routed {
             Some(peer) => self.permit(out, Some(peer)),
-            None => Some(bytes_max),
+            None => Some(link_bytes_max),
         };
-        let Some(bytes_max) = permit.map(|bytes| bytes.min(bytes_max)) else { return false };
+        let Some(route_bytes_max) = route_bytes_max else { return false };
+        let bytes_max = route_bytes_max.min(link_bytes_max);
 
+        // Fragments of two messages must not interleave, so a partly sent message goes first.
         let bytes_before = out.pending_bytes();
         if flow.partial.is_none() {
             let item = self.peer.queue.pop(Lane::Bulk, flow.node());
@@ -279,6 +291,7 @@ impl<'a> Scheduler<'a> {
 
     /// Returns the size of the next frame's data if the send window of the path to `destination` is
     /// open. Otherwise arranges for the writer to be woken when the window may have opened.
+    /// Encodes into `out` any probe (a ping that measures queueing delay) that the window needs.
     fn permit(&mut self, out: &mut FrameEncoder, destination: Destination<'_>) -> Option<usize> {
         if self.shared.adaptation() == Adaptation::Off {
             return Some(usize::MAX);
@@ -306,7 +319,7 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Charges the data in `out` after the offset `start` to the send window of the path to
-    /// `destination`, and encodes a probe if one is due.
+    /// `destination`. If one is due, encodes a probe: a ping whose pong acknowledges that data.
     fn record_data(&mut self, out: &mut FrameEncoder, destination: Destination<'_>, start: usize) {
         let (peer, kind) = self.path_to(destination);
         if self.shared.adaptation() == Adaptation::On
@@ -393,6 +406,7 @@ impl<'a> Scheduler<'a> {
             kind,
             rope: Rope::from_writer(write_body),
             header: FragmentHeader { number: self.fragmented_number, offset: 0, total },
+            // While this clone exists, the receiver's path estimate reports data as being sent.
             _marker: Arc::clone(&receiver.partly_sent),
         })
     }

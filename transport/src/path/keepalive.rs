@@ -30,6 +30,8 @@ const TIMESTAMP_TOLERANCE: Duration = Duration::from_millis(1);
 const UNSCALED_PEERS_MAX: u32 = 2;
 /// The number of configured intervals between the pings on an idle path, per further peer.
 const INTERVALS_PER_PEER: u32 = 2;
+/// The maximum number of configured intervals between the pings on a path that is in use.
+const ACTIVE_INTERVALS_MAX: u32 = 2;
 
 /// The settings from which ping intervals and timeouts are derived.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +71,7 @@ impl KeepalivePolicy {
 
         match (self.adaptation, kind) {
             (Adaptation::Off, _) => interval,
+            // NAT gateways and load balancers forget a connection that is idle for too long.
             (Adaptation::On, PathKind::Direct) => scaled.min(CONNECTION_INTERVAL_MAX).max(interval),
             (Adaptation::On, PathKind::Relayed) => scaled,
         }
@@ -76,7 +79,8 @@ impl KeepalivePolicy {
 
     /// Returns the interval between pings on a path that is in use.
     pub(crate) fn active_interval(&self) -> Duration {
-        self.idle_interval(PathKind::Direct).min(self.timing.keepalive_interval.saturating_mul(2))
+        let interval_max = self.timing.keepalive_interval.saturating_mul(ACTIVE_INTERVALS_MAX);
+        self.idle_interval(PathKind::Direct).min(interval_max)
     }
 
     /// Returns `timeout`, raised to the time that a response may take on a path with this
@@ -142,8 +146,10 @@ impl Keepalive {
 
         let round_trip = now.saturating_sub(sent_at);
         match self.samples.back() {
+            // The frequent pings of a transfer must not displace all earlier samples.
             Some(_) if gap < SAMPLE_INTERVAL_MIN => return,
-            // After a stall, the delayed pongs arrive together. They count as one sample.
+            // After a stall, the delayed pongs arrive together: here, less than half as far apart
+            // as their pings. They count as one sample.
             Some(previous) if round_trip + gap / 2 < *previous => {
                 self.samples.pop_back();
             }
@@ -155,6 +161,7 @@ impl Keepalive {
         self.samples.push_back(round_trip);
         self.sampled_at = sent_at;
 
+        // Ignore the highest samples, which TCP's retransmissions may have delayed.
         let mut sorted = Vec::from(self.samples.clone());
         sorted.sort_unstable();
         self.round_trip = Some(sorted[sorted.len().saturating_sub(OUTLIERS_MAX + 1)]);
@@ -193,6 +200,8 @@ impl Keepalive {
         policy.timing.keepalive_interval.saturating_add(self.pong_timeout(policy))
     }
 
+    /// Returns the time that a pong may take. The configured keepalive timeout also covers the wait
+    /// for the next ping, which is therefore subtracted.
     fn pong_timeout(&self, policy: &KeepalivePolicy) -> Duration {
         let Timing { keepalive_interval, keepalive_timeout, .. } = policy.timing;
         policy.scale(keepalive_timeout.saturating_sub(keepalive_interval), self.round_trip())

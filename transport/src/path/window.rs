@@ -22,6 +22,7 @@ use std::time::Duration;
 /// The target of the queueing delay on a connection. On a long path, whose jitter is higher, the
 /// target is an eighth of the round-trip time.
 const TARGET_DELAY: Duration = Duration::from_millis(50);
+const ROUND_TRIP_TARGET_DIVISOR: u32 = 8;
 /// The factor by which the target is higher on a route through relays. Relays forward urgent frames
 /// first, and each link of the route has a window of its own.
 const RELAYED_TARGET_FACTOR: u32 = 6;
@@ -32,6 +33,7 @@ const RELAYED_FRAGMENT_TIME: Duration = Duration::from_millis(65);
 const FRAGMENT_BYTES_MIN: usize = 768;
 /// The minimum window. A path with at most this much data in flight counts as unloaded.
 const WINDOW_BYTES_MIN: usize = 1 << 10;
+const INITIAL_WINDOW_BYTES_MIN: usize = 2 * WINDOW_BYTES_MIN;
 pub(crate) const WINDOW_BYTES_MAX: usize = 64 << 20;
 /// The rate that is assumed before the first measurement: 128 kbit/s.
 const INITIAL_BYTES_PER_SECOND: u64 = 16_000;
@@ -41,10 +43,21 @@ const BURST_TIME: Duration = Duration::from_millis(25);
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// The data between two probes, unless the window is very small or very large.
 const PROBE_SPACING_BYTES: usize = 4 << 10;
+/// The usual number of probes per window.
+const PROBES_PER_WINDOW: usize = 8;
+/// The same within `PROBE_INTERVAL_MIN` of the previous probe.
+const PROBES_PER_FAST_WINDOW: usize = 2;
+/// The same on a low-bandwidth path.
+const PROBES_PER_SMALL_WINDOW: usize = 4;
+/// The minimum spacing of probes shrinks if a window would not hold this many.
+const SPACINGS_PER_WINDOW_MIN: usize = 3;
+/// A slowly growing window gains a quarter per round trip.
+const SLOW_GROWTH_DIVISOR: usize = 4;
 /// The number of round trips after a delayed probe in which the window grows slowly.
 const SLOW_GROWTH_ROUND_TRIPS: u32 = 4;
 /// The delivery rate counts as rising for this many round trips after it has grown by a quarter.
 const RISING_ROUND_TRIPS: u32 = 2;
+const RATE_RISE_DIVISOR: u64 = 4;
 /// The maximum number of pings that are remembered until their pongs arrive.
 const PINGS_MAX: usize = 256;
 /// The minimum time for which a measured delivery rate is remembered.
@@ -79,9 +92,9 @@ pub(crate) struct SendWindow {
     /// Whether the window or the pacing has held the sender back since the latest probe.
     is_limited: bool,
     /// The latest three round-trip times of the unloaded path, if any is known.
-    unloaded: Option<[Duration; 3]>,
+    unloaded_samples: Option<[Duration; 3]>,
     /// The round-trip time of the unloaded path: the median of those samples.
-    base: Duration,
+    unloaded_round_trip: Duration,
     /// The highest delivery rates of the previous and the current period, in bytes per second.
     rates: [u64; 2],
     rate_period_start: Duration,
@@ -117,6 +130,8 @@ pub(crate) enum Permit {
 }
 
 impl SendWindow {
+    /// Returns the window of a new path. `round_trip` is the handshake's round-trip time. Without
+    /// it, the window has its minimum size until the first pong.
     pub(super) fn new(kind: PathKind, round_trip: Option<Duration>, now: Duration) -> Self {
         let mut window = Self {
             kind,
@@ -128,8 +143,8 @@ impl SendWindow {
             probed_at: now,
             paced_until: now,
             is_limited: false,
-            unloaded: None,
-            base: Duration::ZERO,
+            unloaded_samples: None,
+            unloaded_round_trip: Duration::ZERO,
             rates: [0; 2],
             rate_period_start: now,
             delayed_since: None,
@@ -172,7 +187,8 @@ impl SendWindow {
 
         // A lasting delay may stem from a longer route or from other traffic. Let the data in
         // flight drain, so that the next probe measures the unloaded path again.
-        let drain_interval = || (self.cycle() * DRAIN_ROUND_TRIPS).max(DRAIN_INTERVAL_MIN);
+        let drain_interval =
+            || (self.saturated_round_trip() * DRAIN_ROUND_TRIPS).max(DRAIN_INTERVAL_MIN);
         let is_draining = self.delayed_since.is_some_and(|since| now >= since + drain_interval());
         if is_draining && self.in_flight() == 0 {
             self.delayed_since = None;
@@ -180,25 +196,31 @@ impl SendWindow {
         }
 
         if is_draining || self.in_flight() >= self.window_bytes {
-            // A relay may have dropped the last probe or its pong.
+            // Only a pong frees the window, so one must be on its way. Probe again after a timeout,
+            // because a relay may have dropped the last probe or its pong.
             let retry_at = self.probed_at + self.probe_timeout();
             let needs_probe = self.acknowledged >= self.probed || now >= retry_at;
             return if needs_probe { Permit::Probe } else { Permit::Wait(retry_at) };
         }
 
+        // Pacing spreads the window over the round trip, apart from a short burst.
         if self.paced_until > now + BURST_TIME {
             return Permit::Wait(self.paced_until - BURST_TIME);
         }
         Permit::Send(self.fragment_bytes())
     }
 
-    /// Records that `bytes` of data were sent. Returns whether a probe must follow.
+    /// Records that `bytes` of data were sent. Returns whether a probe (a ping whose pong
+    /// acknowledges that data) must follow.
     pub(crate) fn on_sent(&mut self, bytes: usize, now: Duration) -> bool {
         self.sent += bytes as u64;
 
+        // Pacing: a share of the window occupies a proportional share of the round trip.
         let share = bytes as f64 / self.window_bytes as f64;
-        self.paced_until =
-            self.paced_until.max(now) + self.base.mul_f64(share.min(1.0) * PACING_SHARE);
+        self.paced_until = self.paced_until.max(now)
+            + self.unloaded_round_trip.mul_f64(share.min(1.0) * PACING_SHARE);
+
+        // A sender that is held back has used its whole window, which `on_probe` may then grow.
         self.is_limited |=
             self.paced_until > now + BURST_TIME || self.in_flight() >= self.window_bytes;
 
@@ -211,12 +233,15 @@ impl SendWindow {
     fn bytes_between_probes(&self, now: Duration) -> usize {
         // With little bandwidth, a probe behind several fragments would measure their transmission
         // time as queueing delay, and keep the window small while the link is idle.
-        if self.window_bytes < SMALL_WINDOW_BYTES && self.base > PROBE_INTERVAL_MIN {
-            return (self.window_bytes / 4).max(FRAGMENT_BYTES_MIN);
+        if self.window_bytes < SMALL_WINDOW_BYTES && self.unloaded_round_trip > PROBE_INTERVAL_MIN {
+            return (self.window_bytes / PROBES_PER_SMALL_WINDOW).max(FRAGMENT_BYTES_MIN);
         }
 
-        let probes_per_window = if now >= self.probed_at + PROBE_INTERVAL_MIN { 8 } else { 2 };
-        let bytes_min = (self.window_bytes / 3).clamp(WINDOW_BYTES_MIN, PROBE_SPACING_BYTES);
+        let has_probed_recently = now < self.probed_at + PROBE_INTERVAL_MIN;
+        let probes_per_window =
+            if has_probed_recently { PROBES_PER_FAST_WINDOW } else { PROBES_PER_WINDOW };
+        let bytes_min = (self.window_bytes / SPACINGS_PER_WINDOW_MIN)
+            .clamp(WINDOW_BYTES_MIN, PROBE_SPACING_BYTES);
         (self.window_bytes / probes_per_window).max(bytes_min)
     }
 
@@ -234,7 +259,9 @@ impl SendWindow {
         } else {
             self.in_flight()
         };
-        let growth = if now < self.slow_growth_until { used_bytes / 4 } else { used_bytes };
+        let was_saturated_recently = now < self.slow_growth_until;
+        let growth =
+            if was_saturated_recently { used_bytes / SLOW_GROWTH_DIVISOR } else { used_bytes };
         let follows_data = self.sent > self.probed.max(self.acknowledged);
         self.remember(timestamp, follows_data.then_some(used_bytes + growth), now);
 
@@ -254,16 +281,18 @@ impl SendWindow {
         let next_window = self.pings.drain(..=index).filter_map(|ping| ping.next_window).max();
         self.acknowledged = ping.sent;
 
-        // A ping that met no queue gives the baseline against which delays are measured.
+        // Queueing delay is measured against the round-trip time of the unloaded path. A ping
+        // samples that time if it followed little data, or was much faster than the estimate.
         let round_trip = now.saturating_sub(ping.sent_at);
         let is_unloaded = ping.in_flight <= WINDOW_BYTES_MIN
             || self.window_bytes <= WINDOW_BYTES_MIN
-            || round_trip + self.target() < self.base;
-        if is_unloaded || self.unloaded.is_none() {
+            || round_trip + self.target_delay() < self.unloaded_round_trip;
+        if is_unloaded || self.unloaded_samples.is_none() {
             self.sample_unloaded(round_trip);
             self.delayed_since = None;
         }
 
+        // Only a ping that directly followed data measures the delivery rate.
         let Some(next_window) = next_window else { return };
         let rate = self.sample_rate(ping.in_flight, round_trip, now);
         self.resize(next_window, rate, round_trip, now);
@@ -273,30 +302,32 @@ impl SendWindow {
     /// The window grows to `next_window` if the data met little queueing delay, and otherwise
     /// follows the rate.
     fn resize(&mut self, next_window: usize, rate: u64, round_trip: Duration, now: Duration) {
-        let is_undelayed = round_trip < self.base + self.target() / 2;
-        let is_long_path = self.base > self.target() * 2;
+        let is_undelayed = round_trip < self.unloaded_round_trip + self.target_delay() / 2;
+        let is_long_path = self.unloaded_round_trip > self.target_delay() * 2;
 
         let window_bytes = if is_undelayed {
             self.delayed_since = None;
             self.window_bytes.max(next_window)
         } else if now < self.rising_until && is_long_path {
             // While the rate keeps rising, the delay stems from TCP's slow start, so keep doubling.
-            let bytes = u128::from(rate) * 2 * self.base.as_micros() / MICROS_PER_SECOND;
+            let bytes =
+                u128::from(rate) * 2 * self.unloaded_round_trip.as_micros() / MICROS_PER_SECOND;
             self.window_bytes.max(to_usize(bytes))
         } else {
             self.delayed_since.get_or_insert(now);
-            self.slow_growth_until = now + self.cycle() * SLOW_GROWTH_ROUND_TRIPS;
+            self.slow_growth_until = now + self.saturated_round_trip() * SLOW_GROWTH_ROUND_TRIPS;
 
             // One delayed probe does not shrink the window, and an old rate does not enlarge it.
-            let low = self.per_cycle(rate);
-            let high = self.per_cycle(self.rate().unwrap_or(0));
-            self.window_bytes.max(low).min(high)
+            let at_latest_rate = self.window_for_rate(rate);
+            let at_highest_rate = self.window_for_rate(self.rate().unwrap_or(0));
+            self.window_bytes.max(at_latest_rate).min(at_highest_rate)
         };
 
         self.window_bytes = window_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }
 
     /// Stores a ping until its pong arrives, and forgets the oldest ping if there are too many.
+    /// `next_window` is the size to which the window may grow if that pong is not delayed.
     fn remember(&mut self, timestamp: u64, next_window: Option<usize>, sent_at: Duration) {
         if self.pings.len() == PINGS_MAX {
             self.pings.pop_front();
@@ -306,25 +337,27 @@ impl SendWindow {
         self.pings.push_back(Ping { timestamp, sent_at, sent: self.sent, in_flight, next_window });
     }
 
-    /// Records a round-trip time of the unloaded path. The first one sets the initial window.
+    /// Records a round-trip time without queueing delay. The first one sets the initial window.
     fn sample_unloaded(&mut self, round_trip: Duration) {
-        if let Some([_, older, newer]) = self.unloaded {
-            self.unloaded = Some([older, newer, round_trip]);
+        if let Some([_, older, newer]) = self.unloaded_samples {
+            self.unloaded_samples = Some([older, newer, round_trip]);
             // The median of the three samples.
-            self.base = round_trip.clamp(older.min(newer), older.max(newer));
+            self.unloaded_round_trip = round_trip.clamp(older.min(newer), older.max(newer));
         } else {
-            self.unloaded = Some([round_trip; 3]);
-            self.base = round_trip;
-            self.window_bytes = self.per_cycle(INITIAL_BYTES_PER_SECOND).max(2 * WINDOW_BYTES_MIN);
+            self.unloaded_samples = Some([round_trip; 3]);
+            self.unloaded_round_trip = round_trip;
+            self.window_bytes =
+                self.window_for_rate(INITIAL_BYTES_PER_SECOND).max(INITIAL_WINDOW_BYTES_MIN);
         }
     }
 
-    /// Records that `bytes` were delivered in `time`, and returns that rate.
+    /// Records that `bytes` were delivered in `time`, and returns that rate in bytes per second.
     fn sample_rate(&mut self, bytes: usize, time: Duration, now: Duration) -> u64 {
         let rate = bytes as u128 * MICROS_PER_SECOND / time.as_micros().max(1);
         let rate = u64::try_from(rate).unwrap_or(u64::MAX);
 
-        let period = self.cycle().max(RATE_PERIOD_MIN);
+        // Keep only the maxima of the last two periods, so that an old peak expires.
+        let period = self.saturated_round_trip().max(RATE_PERIOD_MIN);
         let [previous_max, current_max] = &mut self.rates;
         if now >= self.rate_period_start + period {
             *previous_max = std::mem::take(current_max);
@@ -332,9 +365,10 @@ impl SendWindow {
         }
         *current_max = rate.max(*current_max);
 
-        if rate > self.record_rate.saturating_add(self.record_rate / 4) {
+        // A clear new high suggests TCP's slow start, whose delays must not shrink the window.
+        if rate > self.record_rate.saturating_add(self.record_rate / RATE_RISE_DIVISOR) {
             self.record_rate = rate;
-            self.rising_until = now + self.cycle() * RISING_ROUND_TRIPS;
+            self.rising_until = now + self.saturated_round_trip() * RISING_ROUND_TRIPS;
         }
         rate
     }
@@ -344,37 +378,38 @@ impl SendWindow {
     }
 
     /// Returns the target of the queueing delay.
-    fn target(&self) -> Duration {
+    fn target_delay(&self) -> Duration {
         let target = match self.kind {
             PathKind::Direct => TARGET_DELAY,
             PathKind::Relayed => TARGET_DELAY * RELAYED_TARGET_FACTOR,
         };
         // A long path has more jitter, and so needs a higher target.
-        target.max(self.base / 8)
+        target.max(self.unloaded_round_trip / ROUND_TRIP_TARGET_DIVISOR)
     }
 
     /// Returns the round-trip time of the saturated path, in which it delivers one window.
-    fn cycle(&self) -> Duration {
-        self.base + self.target()
+    fn saturated_round_trip(&self) -> Duration {
+        self.unloaded_round_trip + self.target_delay()
     }
 
-    /// Returns the bytes that a path with this `rate` delivers in one `cycle`.
-    fn per_cycle(&self, rate: u64) -> usize {
-        to_usize(u128::from(rate) * self.cycle().as_micros() / MICROS_PER_SECOND)
+    /// Returns the bytes that a saturated path delivers per round trip, at `rate` bytes per second.
+    fn window_for_rate(&self, rate: u64) -> usize {
+        to_usize(u128::from(rate) * self.saturated_round_trip().as_micros() / MICROS_PER_SECOND)
     }
 
     fn probe_timeout(&self) -> Duration {
-        self.cycle() * PROBE_TIMEOUT_ROUND_TRIPS
+        self.saturated_round_trip() * PROBE_TIMEOUT_ROUND_TRIPS
     }
 
     /// Returns the size of a fragment: the data that the path transmits in a fixed, short time.
+    /// That time bounds how long an urgent frame waits behind one fragment.
     fn fragment_bytes(&self) -> usize {
         let time = match self.kind {
             PathKind::Direct => FRAGMENT_TIME,
             PathKind::Relayed => RELAYED_FRAGMENT_TIME,
         };
         let bytes = self.window_bytes as u128 * time.as_micros();
-        to_usize(bytes / self.cycle().as_micros()).max(FRAGMENT_BYTES_MIN)
+        to_usize(bytes / self.saturated_round_trip().as_micros()).max(FRAGMENT_BYTES_MIN)
     }
 }
 

@@ -17,6 +17,8 @@ pub(super) enum Exception {
 }
 
 impl Exception {
+    /// Parses one `NO_PROXY` entry: `*`, a CIDR range, or an IP address or a domain with an
+    /// optional port. Returns `None` if the entry is invalid.
     pub(super) fn parse(entry: &str) -> Option<Self> {
         if entry == "*" {
             return Some(Self::All);
@@ -33,10 +35,12 @@ impl Exception {
             return Some(Self::Range(ip, width_in_bits(ip)));
         }
 
+        // A domain always includes its subdomains, so a leading `*.` or `.` changes nothing.
         let host = entry.strip_prefix("*.").or_else(|| entry.strip_prefix('.'));
         Target::parse(host.unwrap_or(entry), Some(ANY_PORT)).map(Self::Host)
     }
 
+    /// Returns whether this entry exempts `target` from the proxy. Names are not resolved.
     pub(super) fn matches(&self, target: &Target) -> bool {
         match (self, &target.host) {
             (Self::All, _) => true,
@@ -48,6 +52,7 @@ impl Exception {
             (Self::Range(..), Host::Name(_)) => false,
             (Self::Host(entry), _) if entry.port != ANY_PORT && entry.port != target.port => false,
             (Self::Host(Target { host: Host::Name(domain), .. }), Host::Name(name)) => {
+                // Match whole labels: `example.com` covers `a.example.com`, not `myexample.com`.
                 let labels = name.trim_end_matches('.').strip_suffix(domain.trim_end_matches('.'));
                 labels.is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))
             }

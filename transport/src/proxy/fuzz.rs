@@ -31,7 +31,9 @@ pub fn fuzz_proxy_socks(data: &[u8]) {
     check_response("socks5", data);
 }
 
-/// Checks the invariants with and without credentials. Returns whether a tunnel was opened.
+/// Feeds `data` to the client for `scheme` as a proxy's response, with and without credentials.
+/// Asserts that the outcome is independent of segmentation, that the client consumes exactly the
+/// response, and that errors are safe to print. Returns whether a tunnel was opened.
 pub(crate) fn check_response(scheme: &str, data: &[u8]) -> bool {
     let mut has_opened = false;
     for login in [String::new(), format!("user:{PASSWORD}@")] {

@@ -36,6 +36,7 @@ pub(super) async fn connect(
     }
 }
 
+/// Encodes the CONNECT request. Every buffer that holds the password is zeroized when dropped.
 fn request(target: &Target, credentials: Option<&Credentials>) -> Zeroizing<Vec<u8>> {
     let start = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: holm\r\n");
     let Some(Credentials { user, password }) = credentials else {

@@ -76,6 +76,7 @@ async fn exchange(
     Ok(reader.read_u16().await?.to_be_bytes())
 }
 
+/// Encodes the CONNECT request (RFC 1928 §4).
 fn request(target: &Target) -> Vec<u8> {
     let address = match &target.host {
         Host::Ip(IpAddr::V4(ip)) => [&[ADDRESS_IPV4][..], &ip.octets()].concat(),

@@ -182,12 +182,16 @@ impl RelayHandshakes {
         self.retry_at = self.retry_at.max(now + self.response_timeout());
     }
 
-    /// Gives the third message a backoff of its own. A peer that has refused this member's key
-    /// ignores the retransmissions, so they must not delay the next handshake.
+    /// Schedules the retransmission of the third (last) Noise message, while the peer has not
+    /// confirmed it. The backoff restarts at its minimum: a peer that has refused this member's key
+    /// ignores the retransmissions, so they must not delay the next handshake for long.
     fn schedule_retransmission(&mut self, now: Duration) {
-        let sent = self.unconfirmed.as_ref().map(|unconfirmed| unconfirmed.send_count);
-        if let Some(sent) = sent.filter(|sent| *sent < THIRD_MESSAGE_ATTEMPTS_MAX) {
-            let delay = exponential_delay(RETRY_DELAY_MIN, sent - 1).max(self.response_timeout());
+        if let Some(unconfirmed) = &self.unconfirmed
+            && unconfirmed.send_count < THIRD_MESSAGE_ATTEMPTS_MAX
+        {
+            let retransmissions = unconfirmed.send_count - 1;
+            let delay =
+                exponential_delay(RETRY_DELAY_MIN, retransmissions).max(self.response_timeout());
             self.retry_at = self.retry_at.min(now + delay);
         }
     }
@@ -392,7 +396,7 @@ fn recreate_responder(
     Some(IncomingHandshake { exchange, responder, first_message: message })
 }
 
-/// Encodes the frame body for the handshake message number `stage` (1 to 3).
+/// Encodes the frame body for message number `stage` (1 to 3) of the handshake with id `exchange`.
 fn encode_body(exchange: u64, stage: u8, message: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(HEADER_BYTES + message.len());
     out.put_u64_le(exchange);

@@ -55,6 +55,8 @@ impl RelayQuotas {
         }
         let next = next_hop(table, from, header).ok_or(DropReason::NoWay)?;
 
+        // Each source and destination have their own quota, so that no pair can starve the others.
+        // The burst is one second's worth of bytes.
         let rate = self.limits.relay_bytes_per_second;
         let quota = self.pairs.entry((source, destination)).or_insert_with(|| Quota {
             bucket: TokenBucket::new(rate, rate.get()),
@@ -88,7 +90,7 @@ impl RelayQuotas {
 }
 
 /// Returns the next hop for a relayed frame. The next hop is never the frame's source, nor the
-/// neighbour `from` that the frame came from.
+/// neighbour `from` that the frame came from, because the frame could then loop.
 fn next_hop(table: &mut RoutingTable, from: NodeId, header: Header) -> Option<NodeId> {
     let Header { source, destination, .. } = header;
     bug!(RelaySendsBack => return Some(table.next_hop(destination, None)?.0));
@@ -135,6 +137,9 @@ impl TokenBucket {
     pub(crate) fn ready_at(&self, bytes: u64, now: Duration) -> Duration {
         // An item larger than the burst only needs a full bucket.
         let cost = transfer_time(bytes, self.bytes_per_second).min(self.refill_time);
+
+        // The bucket counts in time: it was empty at `full_at - refill_time`, and holds enough
+        // tokens `cost` later.
         self.full_at.saturating_add(cost).saturating_sub(self.refill_time).max(now)
     }
 }

@@ -216,7 +216,8 @@ impl PeerSessions {
         self.previous = previous;
     }
 
-    /// Drops all sessions from before the peer's latest restart.
+    /// Drops all sessions from before the peer's latest restart, in which the peer lost their keys.
+    /// `process` identifies the peer's current run.
     pub(crate) fn drop_stale(&mut self, process: ProcessId) {
         if self.process().is_some_and(|current| current != process) {
             bug!(SessionKeptOverARestart => return);

@@ -151,7 +151,9 @@ impl RoutingTable {
         self.invalidate_routes();
     }
 
-    /// Keeps the record of a non-member, if the record is long-lived and the newest of its node.
+    /// Keeps the newest link-state record of a node that is not a peer, because the node may become
+    /// one minutes before it refreshes a long-lived record. A short-lived record is refreshed every
+    /// second, and is not worth keeping.
     fn set_aside(&mut self, stored: StoredRecord) {
         let is_wanted = match self.non_members.get(&stored.record.node) {
             Some(other) => other.record.rank() < stored.record.rank(),
@@ -162,7 +164,8 @@ impl RoutingTable {
         }
     }
 
-    /// Prepares a record that arrives at `now` for storage.
+    /// Adds the expiry time to a link-state record that arrives at `now`. The record is long-lived
+    /// only if both this member and the publisher support that, which their start ids announce.
     fn to_stored(&self, record: LinkStateRecord, now: Duration) -> StoredRecord {
         let lifetime = Lifetime::supported_by([self.start_id, record.start_id]);
         let age_max = if lifetime == Lifetime::Long { LONG_LIVED_AGE_MAX } else { AGE_MAX };
@@ -246,7 +249,8 @@ impl RoutingTable {
 
     /// Stores a link-state record that is newer than its publisher's stored one, and forwards the
     /// record, either now or once `PUBLISH_INTERVAL_MIN` has passed. Returns `Changed` if the
-    /// record's content has changed or its forwarding was delayed.
+    /// record's content has changed, or if its forwarding was delayed and needs an earlier `tick`.
+    /// `from` is the neighbour that sent the record.
     fn store(&mut self, from: NodeId, mut stored: StoredRecord, now: Duration) -> Update {
         let node = stored.record.node;
         let content = |stored: &StoredRecord| {
@@ -283,6 +287,8 @@ impl RoutingTable {
         self.forwarding.insert(node, ForwardState { forwarded_at: now, pending_from: None });
         let Some(stored) = self.records.get(&node) else { return };
 
+        // A record that replaced one of another run may predate the publisher's restart. It must
+        // then reach the publisher, which supersedes it with a higher sequence number.
         let has_record = |to: &NodeId| {
             !stored.has_replaced_process && (*to == node || stored.record.neighbours.contains(to))
         };
@@ -312,6 +318,7 @@ impl RoutingTable {
         self.expire_records(now);
         self.forward_delayed_records(now);
 
+        // Refreshes repair lost records, and back off for as long as no link changes.
         let interval = self.refresh_interval();
         if self.published_at.is_none_or(|published| now >= published + interval) {
             self.is_unpublished = true;
@@ -325,6 +332,7 @@ impl RoutingTable {
         let added = self.non_members.extract_if(.., |node, _| self.peers.contains(node));
         for (node, stored) in added.collect::<Vec<_>>() {
             if !self.records.contains_key(&node) {
+                // Naming this member as the sender excludes no neighbour from the forwarding.
                 self.store(self.me.node, StoredRecord { disconnected_at: None, ..stored }, now);
             }
         }
@@ -360,7 +368,9 @@ impl RoutingTable {
         }
     }
 
-    /// Returns the time from this member's latest record to its refresh.
+    /// Returns the time from this member's latest link-state record to its refresh. The interval
+    /// backs off only if all start ids announce support for long-lived records, because earlier
+    /// releases expire every record after `AGE_MAX`.
     fn refresh_interval(&self) -> Duration {
         let start_ids = self.records.values().map(|stored| stored.record.start_id);
         let lifetime = Lifetime::supported_by(start_ids.chain([self.start_id]));
@@ -371,8 +381,8 @@ impl RoutingTable {
         if are_long_lived { self.refresh_interval } else { REFRESH_INTERVAL }
     }
 
-    /// Updates `disconnected_at` of all records. Unlike routes, records also pass through members
-    /// that do not relay.
+    /// Notes in each link-state record since when no chain of links has led to its publisher, so
+    /// that the record expires early. Members that do not relay count too: they forward records.
     fn mark_disconnected(&mut self, now: Duration) {
         let neighbours = |node| self.records.get(&node).map(|stored| &stored.record.neighbours);
 

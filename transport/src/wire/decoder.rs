@@ -130,6 +130,7 @@ impl FrameDecoder {
             return;
         }
 
+        // While large frames arrive, a larger buffer lets fewer of them straddle two buffers.
         let default_size =
             if self.last_frame_length < LARGE_FRAME_BYTES { READ_BYTES } else { LARGE_READ_BYTES };
         let size = default_size.max(self.buffer.len() + bytes);

@@ -156,10 +156,11 @@ impl FrameEncoder {
         header.encode(&mut self.buffer);
         body(&mut self.buffer);
 
-        let length = self.buffer.len() - start + crate::wire::frame::TAG_BYTES;
-        let length = length_field(length);
+        let frame_bytes = self.buffer.len() - start + crate::wire::frame::TAG_BYTES;
+        let length = length_field(frame_bytes);
         self.buffer[start..start + LENGTH_BYTES].copy_from_slice(&length);
 
+        // The frame's sequence number is its nonce, so a replayed or reordered frame is rejected.
         let plaintext = &mut self.buffer[start + LENGTH_BYTES..];
         let tag = encryptor.encrypt_in_place(*number, &length, plaintext);
         *number += 1;
@@ -178,13 +179,18 @@ impl FrameEncoder {
     /// (even segments) and the large data in `shared` (odd segments), each of which is stored with
     /// the offset in `buffer` at which it is inserted.
     fn segment(&self, number: usize) -> &[u8] {
-        let end =
-            |index: usize| self.shared.get(index).map_or(self.buffer.len(), |(offset, _)| *offset);
         let index = number / 2;
-        match self.shared.get(index) {
-            Some((_, data)) if number % 2 == 1 => data,
-            _ => &self.buffer[index.checked_sub(1).map_or(0, end)..end(index)],
+        if number % 2 == 1
+            && let Some((_, data)) = self.shared.get(index)
+        {
+            return data;
         }
+
+        // A range of `buffer` lies between two insertions, or reaches an end of the buffer.
+        let insertion_offset =
+            |index: usize| self.shared.get(index).map_or(self.buffer.len(), |(offset, _)| *offset);
+        let start = index.checked_sub(1).map_or(0, insertion_offset);
+        &self.buffer[start..insertion_offset(index)]
     }
 }
 

@@ -119,6 +119,7 @@ pub(crate) fn encoded_len(message: &Message) -> usize {
         Body::Snapshot(chunk) => {
             let configuration_bytes = LENGTH_BYTES + chunk.meta.configuration.encode().len();
             let data_bytes = LENGTH_BYTES + chunk.data.len();
+            // The integers are the log time, the configuration's index and the chunk's offset.
             SNAPSHOT_ID_BYTES + 3 * INTEGER_BYTES + configuration_bytes + data_bytes
         }
         Body::Received { .. } => SNAPSHOT_ID_BYTES + INTEGER_BYTES,
@@ -379,6 +380,7 @@ fn decode_ballot(bytes: &mut Bytes) -> Result<Ballot, Malformed> {
     }
 }
 
+/// Encodes the id of a forwarded request: the requester's run, and a number within that run.
 fn encode_request_id(boot: Boot, number: RequestNumber, out: &mut BytesMut) {
     out.put_u64_le(boot.0);
     out.put_u64_le(number.0);

@@ -32,6 +32,8 @@ pub(crate) fn generate(seed: u64) -> Plan {
     let variation = if seed % 2 == 1 { Variation::Adaptive } else { Variation::None };
     plan.settings.set_variation(variation);
 
+    // Every member votes, and none stays down. Only writes and faults that keep the disk's durable
+    // data remain, because a `Protocol` has no way to replace a member.
     plan.settings = Settings { voters: members, keep_down: 0, ..plan.settings };
     plan.happenings.retain(|(_, action)| match action {
         Action::Put { .. } | Action::AddTo { .. } | Action::Stall { .. } => true,
@@ -60,9 +62,11 @@ impl<P: Protocol> Cluster<P> {
             }
             Action::Flap { a, b, period, lasting } => {
                 let period = period.max(RESTART_MICROS);
+                // The link is cut for one period, and works for the next.
+                let cycle = 2 * period;
                 self.repeat(
-                    lasting.div_ceil(2 * period),
-                    2 * period,
+                    lasting.div_ceil(cycle),
+                    cycle,
                     &Action::Part { a, b, lasting: period },
                 );
                 return Ok(());
@@ -71,6 +75,8 @@ impl<P: Protocol> Cluster<P> {
                 self.repeat(times, period, &Action::Kill { member, lasting: RESTART_MICROS });
                 return Ok(());
             }
+            // These power cuts aim at particular writes. Writes are opaque here, so the cuts
+            // interrupt the next syncs instead.
             Action::LightsOut { member, cuts, .. }
             | Action::CutAtFiles { member, cuts, .. }
             | Action::CutAtTerm { member, cuts } => {
@@ -101,6 +107,7 @@ impl<P: Protocol> Cluster<P> {
     pub(super) fn end(&mut self, action: &Action) -> Result<(), Violation> {
         match *action {
             Action::Kill { member, .. } | Action::PowerCut { member, .. } => {
+                // Faults may overlap, and the member restarts only when the last one ends.
                 let member = index_of_member(member);
                 self.machines[member].held_down -= 1;
                 if self.machines[member].held_down == 0 {
@@ -170,6 +177,7 @@ impl<P: Protocol> Cluster<P> {
         self.close_broken_connections();
     }
 
+    /// Begins or ends a network fault on each link that it affects.
     fn change_links(&mut self, action: &Action, phase: Phase) {
         for (from, to) in affected_links(action, &self.plan.islands) {
             apply_link_fault(self.network.direction(from, to), action, phase);

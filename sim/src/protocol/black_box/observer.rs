@@ -82,7 +82,7 @@ impl Observer {
         Violation { checker, says }
     }
 
-    /// Returns a new command for `member`, of at least `bytes` bytes.
+    /// Returns a new command for `member`: a unique number, padded with zeros to `bytes` bytes.
     pub(super) fn new_command(&mut self, member: usize, bytes: u64) -> Vec<u8> {
         let mut command = (self.attempts.len() as u64).to_le_bytes().to_vec();
         let bytes = usize::try_from(bytes).expect("the size is limited").max(command.len());
@@ -101,6 +101,7 @@ impl Observer {
     /// Checks that a read observes every command that was acknowledged before the read began.
     pub(super) fn on_read(&mut self, member: usize, number: u64) -> Result<(), Violation> {
         let number = usize::try_from(number).unwrap_or(usize::MAX);
+        // Commands and reads share one numbering, and only a read has no bytes.
         let read = self.attempts.get(number).filter(|attempt| attempt.bytes == 0);
         let required = read.expect("the number belongs to a read").acknowledged;
 
@@ -178,7 +179,8 @@ impl Observer {
         Ok(())
     }
 
-    /// Records that a member's process has ended.
+    /// Records that a member's process has ended. Its next process commits the log again from the
+    /// start, and owes no response to earlier requests.
     pub(super) fn on_stop(&mut self, now: u64, member: usize) {
         self.positions[member] = 0;
         self.claims[member] = None;

@@ -90,7 +90,8 @@ impl<M> Connection<M> {
         }
     }
 
-    /// Takes the next segment from the queues, unless the send window is full.
+    /// Takes the next TCP segment from the queues, urgent messages first. Returns `None` while the
+    /// link's backlog exceeds `OVERTAKING_MICROS`, which models a full send window.
     fn next_segment(&mut self, now: u64) -> Option<Segment<M>> {
         let queue = self.queues.iter_mut().find(|queue| !queue.is_empty());
         let queue = queue.filter(|_| self.busy_until <= now + OVERTAKING_MICROS)?;
@@ -149,6 +150,7 @@ impl<P: Protocol> Cluster<P> {
 
     /// Queues a message for the next hop of its route.
     pub(super) fn enqueue(&mut self, mut envelope: Envelope<P::Message>) {
+        // The route begins with the member that holds the message, followed by the next hop.
         let hop = envelope.route.first_chunk().map(|&[from, to]| Hop { from, to });
         let Some(hop) = hop.filter(|hop| self.is_connected(*hop)) else {
             return self.trace_loss(&envelope, Loss::NoRoute.name());
@@ -186,11 +188,13 @@ impl<P: Protocol> Cluster<P> {
         }
 
         while let Some(segment) = self.connections[from][to].next_segment(now) {
-            // Each transmission schedules an event, so the numbers increase.
+            // The count of scheduled events serves as the segment's number. It increases, because
+            // each transmission schedules an event.
             self.connections[from][to].segments.insert(self.scheduled, segment);
             self.transmit(hop, self.scheduled);
         }
 
+        // TCP delivers in order, so a lost segment blocks those behind it.
         while let Some(first) = self.connections[from][to].segments.first_entry()
             && (!first.get().is_lost && first.get().due <= now)
         {
@@ -216,6 +220,7 @@ impl<P: Protocol> Cluster<P> {
         let sent_at = connection.busy_until.max(self.now) + duration;
         connection.busy_until = sent_at;
 
+        // TCP's retransmission timeout doubles with each expiry.
         let timeout = (round_trip + TIMEOUT_MICROS_MIN) << segment.timeouts;
         let due = sent_at + if is_lost { timeout } else { latency };
         segment.is_lost = is_lost;
@@ -263,7 +268,8 @@ impl<P: Protocol> Cluster<P> {
         }
     }
 
-    /// Drops the messages that are queued or behind a lost segment. The others still arrive.
+    /// Closes one direction of a connection, and drops the messages that are queued or behind a
+    /// lost segment. The others still arrive.
     fn close(&mut self, hop: Hop) {
         let Connection { queues, segments, undetected, .. } =
             &mut self.connections[hop.from][hop.to];
@@ -285,6 +291,7 @@ impl<P: Protocol> Cluster<P> {
         let unloaded = self.network.measure(self.now, from, to).filter(|_| self.network.up[to])?;
         let mut link = PeerLink::default();
         link.round_trip_millis = unloaded.round_trip_millis;
+        // Datagrams arrive whole, so nothing but a message shows that the peer is alive.
         link.silence_millis = u64::MAX;
 
         if self.options.transport == Transport::Tcp {
