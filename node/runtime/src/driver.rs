@@ -382,8 +382,8 @@ impl Driver {
 
     /// Passes a peer's Raft message to the core, unless this member must not act on it.
     fn on_message(&mut self, message: Message) -> Result<(), Stop> {
-        // The core checks this too, but knows only the witness of its own log, which may be
-        // outdated.
+        // A witness is not trusted, and may only send responses. The core checks this too, but
+        // knows only the witness of its own log, which may be outdated.
         if !message.body.is_allowed_from_witness()
             && self.access.is_witness(&self.cx, message.from.node)
         {
@@ -396,6 +396,7 @@ impl Driver {
             return Ok(());
         }
 
+        // If this member is a witness, it stops rather than store commands or state.
         witness::check_for_data(&self.cx, &message.body)?;
 
         // A new member drops log entries until it has stored the proofs of its membership. The
@@ -482,10 +483,14 @@ impl Driver {
             self.log.start_sync(&self.cx, self.applier.committed());
         }
 
+        // A copy of the database for a follower should end at a later index than the previous one.
         if self.snapshots.needs_entry(&self.applier) {
             self.clock_entries.request();
         }
+
+        // Query the features that the peers' builds support.
         self.negotiation.advance(&mut self.cx)?;
+
         // On the leader, propose housekeeping entries, such as a timestamp that lets keys expire.
         self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
 
@@ -531,6 +536,7 @@ impl Driver {
     fn monitor_state(&mut self) -> Result<(), Stop> {
         self.identity.advance(&self.cx, &self.applier)?;
 
+        // The exporter saves copies of the database for other members.
         let exporter = self.snapshots.exporter.as_mut();
         let save_error = exporter.and_then(|exporter| exporter.advance(&self.cx));
         self.state_monitor.advance(&mut self.cx, &self.applier, save_error);
@@ -539,7 +545,9 @@ impl Driver {
         let has_log = self.cx.raft.status_summary().committed.0 > 0;
         if self.applier.is_database_lost() && has_log {
             let (status, _) = self.status.channels();
-            self.fetcher.start(&self.cx, status.subscribe(), self.snapshots.index().max(1));
+            // The copy must reach the local snapshot, behind which the log may be compacted.
+            let index_min = self.snapshots.index().max(1);
+            self.fetcher.start(&self.cx, status.subscribe(), index_min);
         } else {
             self.fetcher.cancel();
         }
@@ -551,6 +559,8 @@ impl Driver {
     async fn process_ready(&mut self) -> Result<(), Stop> {
         // The state machine's readers must know the cluster's epoch before any entry is applied.
         self.cx.publish_first_epoch();
+
+        // A new database gets no entries until it was compared with the cluster's initial state.
         if self.identity.check_new_database(&self.cx, &self.formation, &mut self.applier)? {
             self.applier.apply_committed(&self.cx, &mut self.log, &mut self.pending)?;
         }
@@ -634,6 +644,7 @@ impl Driver {
     /// message that only announces a new commit index is queued instead, because entries that
     /// follow soon may make it unnecessary, unless the follower's callers are waiting for it.
     fn send_outbound(&mut self, outbound: Outbound) -> Result<(), Stop> {
+        // Send nothing that the peer's build may be too old to apply.
         if !self.negotiation.allows(&mut self.cx, &outbound) {
             return Ok(());
         }
@@ -663,8 +674,9 @@ impl Driver {
         Ok(())
     }
 
-    /// Handles a report from the applier, the task that runs the state machine. The report is
-    /// progress, a point-in-time copy of the state to save as a snapshot, or a fatal error.
+    /// Handles a report from the applier, the task that runs the state machine: progress, a copy of
+    /// the state for a snapshot (`Frozen`) or of the database for a follower (`Exported`), or a
+    /// fatal error.
     fn on_report(&mut self, report: Report) -> Result<(), Stop> {
         match report {
             Report::Applied { to, bytes, receipt_bytes } => {
@@ -684,8 +696,8 @@ impl Driver {
         }
     }
 
-    /// Handles the completion of a background disk job: an fsync, or a job that saves, verifies or
-    /// receives a snapshot.
+    /// Handles the completion of a background job: an fsync, or a job that saves, verifies or
+    /// receives a snapshot. An export is a snapshot of the whole database for another member.
     fn on_disk_event(&mut self, event: DiskEvent) -> Result<(), Stop> {
         match event {
             DiskEvent::Synced(result) => {
@@ -732,7 +744,8 @@ impl Driver {
         self.pending.fail_covered_by_snapshot(last);
         self.pending.release_reads(&self.applier);
 
-        // A checkpoint at the same index replaces the image of a database at once.
+        // A snapshot that contains a whole database is replaced at once by one without it, which
+        // saves disk space.
         self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)
     }
 

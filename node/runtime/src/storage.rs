@@ -55,6 +55,7 @@ async fn save_epoch_start(
     meta: SnapshotMeta,
     start: EpochStart,
 ) -> Result<(), holm_wal::Error> {
+    // The lost history may have consumed any of the one-time tickets, so none may stay valid.
     let start = start.without_tickets(&meta);
     let length = start.encoded_len();
     save_snapshot(disk, snapshots, meta, length, move |writer| start.write(writer)).await

@@ -133,12 +133,14 @@ impl ApplierHandle {
         self.state_kind
     }
 
-    /// Withholds entries from a database, or ends that with `None`. No entry may have been sent.
+    /// Stops sending committed entries to the application's database for the reason `hold`, or
+    /// resumes with `None`. Panics if an entry was already sent.
     pub(super) fn set_hold(&mut self, hold: Option<Hold>) {
         assert_eq!(self.sent, Index(0), "only an unused database is held");
         self.hold = hold;
         if self.is_database_lost() {
-            // Reads wait for the snapshot.
+            // Reads must wait for the snapshot that replaces the database. Until then, nothing is
+            // applied, so any index above 0 holds them back.
             self.read_floor = self.read_floor.max(Index(1));
         }
     }
@@ -173,7 +175,8 @@ impl ApplierHandle {
         self.send(Work::Export(meta));
     }
 
-    /// Lets a database replace its receipts up to `index`, where the oldest snapshot ends.
+    /// Lets a database overwrite its receipts (its records of applied entries and their replies)
+    /// up to `index`. The oldest snapshot ends there, so those entries are never replayed.
     pub(super) fn release_receipts(&self, index: Index) {
         if self.state_kind == StateKind::Database {
             self.send(Work::ReleaseReceipts(index));
@@ -287,7 +290,8 @@ impl ApplierHandle {
     }
 
     /// Records that the applier has applied a batch of `bytes` bytes that ends at the index `to`.
-    /// Receipts count like log entries towards the next snapshot, which makes them obsolete.
+    /// `receipt_bytes` is the size of the records that a database has stored about the batch. They
+    /// count like log entries towards the next snapshot, which makes them obsolete.
     pub(super) fn record_applied(&mut self, to: Index, bytes: u64, receipt_bytes: u64) {
         self.bytes_since_snapshot += receipt_bytes;
         self.applied = self.applied.max(to);

@@ -82,9 +82,12 @@ impl CapabilityTable {
         Some(format!("it runs {other}, not {own}; run the same program on all data members"))
     }
 
-    /// Records the identity from a response, after [`confirm`](Self::confirm). A peer with a new
-    /// database or another state machine is queried until it is established, which means that it
-    /// has applied the cluster's log.
+    /// Records the state machine and initial data (`identity`) that `node` has stated in response
+    /// to the query sent at `sent_ms`, unless that was on an earlier connection. Call it after
+    /// [`confirm`](Self::confirm).
+    ///
+    /// A peer with a new database or another state machine is queried again until it has applied
+    /// the cluster's log (is established), because only then is its identity final.
     pub(super) fn set_identity(&mut self, node: NodeId, identity: Identity, sent_ms: u64) {
         if let Some(connection) = self.connections.get_mut(&node)
             && connection.since_ms <= sent_ms
@@ -105,7 +108,9 @@ impl CapabilityTable {
         bug!(CapabilitiesForgotten => self.confirmations.retain(|id, _| id.node != node));
     }
 
-    /// Returns the peers to contact now: those that owe a response, and those that lack `version`.
+    /// Returns the peers to contact now: those that have yet to state their capabilities, and
+    /// those whose build lacks `version` of the application's state. Schedules the next contact
+    /// with a backoff that starts at `pause_ms_min`. `now` is in milliseconds.
     pub(super) fn take_due(&mut self, version: u32, now: u64, pause_ms_min: u64) -> Vec<NodeId> {
         let mut due = Vec::new();
         for (node, connection) in &mut self.connections {
@@ -141,8 +146,9 @@ impl CapabilityTable {
         self.confirmations.insert(from, Confirmation { capabilities, at_ms: Some(sent_ms.into()) });
     }
 
-    /// Adds the confirmations that are newer than the known ones. Their ages count back from
-    /// `sent_ms`, so that the time in transit never makes one look newer.
+    /// Adds second-hand reports of the `voters`' capabilities, where they are newer than the known
+    /// ones. Their ages count back from `sent_ms`, the time of this member's query, so that the
+    /// time in transit never makes one look newer. A report without an age is the oldest.
     pub(super) fn merge(&mut self, voters: &[AgedConfirmation], sent_ms: u64) {
         bug!(CapabilitiesForgotten => return);
         for &((node, incarnation), capabilities, age_ms) in voters {
@@ -161,7 +167,8 @@ impl CapabilityTable {
         }
     }
 
-    /// Returns the confirmations of the voters and the joining members, with their ages at `now`.
+    /// Returns the capabilities that each voter and joining member has last confirmed, with the age
+    /// of that confirmation at `now`. The age is `None` if either time is unknown.
     pub(super) fn of_voters(
         &self,
         configuration: &Configuration,
@@ -177,8 +184,12 @@ impl CapabilityTable {
         voters.filter_map(|(member, _)| confirmation(member.id)).collect()
     }
 
-    /// Describes the data members of `configuration`. If a voter is absent, also queries the other
-    /// voters again, because they may have seen it more recently.
+    /// Lists the capabilities and the reachability of all members except the witness, from which a
+    /// caller decides whether a feature may be used. `links` are each member's direct connections,
+    /// and `in_use` the capabilities that the cluster already requires.
+    ///
+    /// If a voter is absent, also queries the other voters again, because they may have seen it
+    /// more recently.
     pub(super) fn survey(
         &mut self,
         me: MemberId,
@@ -204,9 +215,10 @@ impl CapabilityTable {
             MemberSupport { node: id.node.0, is_learner, presence, capabilities }
         };
 
-        let ids = configuration.members().map(|(member, _)| member.id).filter(|id| *id != me);
-        let ids = [me].into_iter().chain(ids).filter(|id| !configuration.is_witness(*id));
-        let members: Vec<_> = ids.map(support).collect();
+        let others = configuration.members().map(|(member, _)| member.id).filter(|id| *id != me);
+        let data_members =
+            [me].into_iter().chain(others).filter(|id| !configuration.is_witness(*id));
+        let members: Vec<_> = data_members.map(support).collect();
 
         let is_absent_voter =
             |member: &MemberSupport| !member.is_learner && member.presence != Presence::Confirmed;

@@ -17,6 +17,7 @@ impl Driver {
         from: MemberId,
         message: ControlMessage,
     ) -> Result<(), Stop> {
+        // A witness is not trusted, so it may send only a few kinds of message.
         if !message.is_allowed_from_witness() && self.access.is_witness(&self.cx, from.node) {
             self.witness.refuse(&self.cx, from);
             return Ok(());
@@ -24,7 +25,8 @@ impl Driver {
 
         let call_id = |number| CallId { member: from, number };
         match message {
-            // The bootstrap of a new cluster.
+            // The bootstrap of a new cluster. A peer is ignored unless its state machine and its
+            // initial data are acceptable.
             ControlMessage::Ready(_) | ControlMessage::Formed(_)
                 if !self.identity.may_form_with(&self.cx, from.node) => {}
             ControlMessage::Ready(storage) => {
@@ -69,6 +71,7 @@ impl Driver {
             // Only a member that repairs its log during startup handles repair offers.
             ControlMessage::RepairOffer(_) => {}
 
+            // The cluster's state has this version. Stop if this build is too old for it.
             ControlMessage::Version(version) => {
                 ReplicaError::check_version(version, self.cx.capabilities.own.version)?
             }
@@ -121,7 +124,8 @@ impl Driver {
                 self.rpc.serve_call(&self.cx, Service::NonMembers, id, request)
             }
 
-            // This call is a fallback for older versions. This member sends a rollback report.
+            // The caller checks for a disk rollback, and needs the status only from older
+            // versions. This version sends a `ControlMessage::Report` instead.
             Call::Status if rollbacks::is_substitute(id.number) => {}
             Call::Status => {
                 // The caller may compare logs, and the last tick's status lacks newer entries.

@@ -39,6 +39,7 @@ pub(crate) struct Export {
 impl Export {
     /// Writes a view of the database to temporary files. This function blocks.
     fn encode(StateCopy { meta, encode }: StateCopy, control: &JobControl) -> Result<Self, String> {
+        // A database is never buffered in memory, hence the buffer size of 0.
         let encoded = encode(0, control).map_err(|error| error.to_string())?;
         let length = encoded.len();
         let Encoded::Spooled(parts) = encoded else { unreachable!("a database is spooled") };
@@ -126,13 +127,17 @@ enum ExportState {
 }
 
 impl Exporter {
-    /// Returns the export for the follower `to`, or requests one.
+    /// Returns the saved copy of the database (the export) for the follower `to`. If there is none,
+    /// requests one and returns `None`.
     pub(super) fn get_or_request(&mut self, cx: &Context, to: NodeId) -> Option<Arc<Export>> {
         match &self.state {
             ExportState::Ready(export) => return Some(Arc::clone(export)),
-            // The core also offers snapshots to a follower that is down.
+            // The core also offers snapshots to a follower that is down, which needs no export.
             ExportState::Idle if cx.connected_nodes().contains(&to) => {
                 self.state = ExportState::Requested;
+
+                // A follower of an older version may ignore a second snapshot with the same index,
+                // so wait for a new entry, but only until this tick.
                 let election_ticks = u64::from(cx.raft.effective_election_ticks());
                 self.same_index_at = cx.ticks + NEW_INDEX_TIMEOUTS * election_ticks;
             }
@@ -141,8 +146,9 @@ impl Exporter {
         None
     }
 
-    /// Returns an export that reaches `index_min` for the member `to`, which has lost its database.
-    /// Fails with `Busy` until the export is ready.
+    /// Returns a saved copy of the database that reaches `index_min` for the member `to`, which has
+    /// lost its own. An older copy is discarded, so that the next call requests a new one. Until a
+    /// copy is ready, fails with `Busy`, or with `Unserved` if the state machine has a problem.
     pub(super) fn get_for_fetch(
         &mut self,
         cx: &Context,
@@ -163,7 +169,8 @@ impl Exporter {
         self.fetched_at.is_some()
     }
 
-    /// Returns the reason why the database can't be saved, if any. Called on each tick.
+    /// Monitors the copies of the database for other members (exports). Returns a reason if the
+    /// running export hangs or the last one has failed recently. Called on each tick.
     pub(super) fn advance(&mut self, cx: &Context) -> Option<&str> {
         let elapsed_ms = |since: u64| (cx.ticks - since) * millis(cx.config.tick);
 
@@ -195,8 +202,9 @@ impl Exporter {
         matches!(self.state, ExportState::Requested) && applier.sent() <= self.last_index
     }
 
-    /// Whether a requested export can start. After a restart, Holm's own state must first have
-    /// caught up with the database.
+    /// Whether a requested copy of the database can start. The copy waits a bounded time for a
+    /// later index than the previous one, because an older follower may ignore a repeated index.
+    /// After a restart, the log's replay must also have caught up with the database (`read_floor`).
     pub(super) fn is_due(&self, cx: &Context, applier: &ApplierHandle) -> bool {
         matches!(self.state, ExportState::Requested)
             && (applier.sent() > self.last_index || cx.ticks >= self.same_index_at)
@@ -254,8 +262,9 @@ impl Exporter {
         };
     }
 
-    /// Whether the log must keep the entries up to `index` for a follower that will load an export.
-    /// The log, which has `log_bytes`, may grow to the size of the export.
+    /// Whether the log must keep the entries up to `index`, because a follower needs them after it
+    /// has loaded the copy of the database, which ends at `last_index`. The log, which has
+    /// `log_bytes`, may grow to the size of that copy.
     pub(super) fn needs_entries_through(&self, index: Index, log_bytes: u64) -> bool {
         index > self.last_index
             && match &self.state {

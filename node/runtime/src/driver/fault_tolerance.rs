@@ -29,6 +29,7 @@ impl SituationMonitor {
             return;
         }
 
+        // Assume that any membership change is complete (`settled`) and all are up (`planned`).
         let warnings = Layout::clone(&self.layout).settled().planned().warnings();
         for warning in warnings.iter().filter(|warning| !self.logged.contains(warning)) {
             tracing::warn!(node = cx.config.node, "{warning}");
@@ -80,21 +81,26 @@ pub(super) fn is_connected(cx: &Context, peers: &[PeerStatus], id: MemberId) -> 
         || peers.iter().any(|peer| peer.member == Some(id) && peer.reached != Reachability::Not)
 }
 
-/// Returns an upper bound for the commit index at the time of an overview. Until a quorum has an
-/// entry of the leader's term and configuration, any entry may have been committed earlier.
+/// Returns an upper bound for the commit index at the time of `overview`, the leader's list of all
+/// match indexes. Until a quorum has an entry of the leader's term and configuration, any entry may
+/// have been committed earlier, so the bound is then the leader's last index.
 fn acknowledged_index(cx: &Context, overview: &Overview) -> u64 {
     bug!(LaggingVoterCountsAsCopy => return 0);
-    let (since, configuration) = cx.newest_configuration();
+    let (configuration_index, configuration) = cx.newest_configuration();
     let matched = |node| Index(overview.matched.get(&node).copied().unwrap_or(0));
-    let index = quorum::committed(configuration, matched);
+    let quorum_index = quorum::committed(configuration, matched);
 
+    // The term comes from the local log, which may end before the quorum's index.
     let own = cx.raft.status_summary();
-    let entry = View(&cx.raft).entry(index.max(own.committed).min(own.last.index));
-    let is_exact = index >= since && entry.is_some_and(|entry| entry.term.0 == overview.term);
+    let entry = View(&cx.raft).entry(quorum_index.max(own.committed).min(own.last.index));
+    let is_of_leader_term = entry.is_some_and(|entry| entry.term.0 == overview.term);
+    if quorum_index < configuration_index || !is_of_leader_term {
+        return overview.last;
+    }
 
     // A member that repairs its log lowers its match index below the commit index. A follower's
-    // commit index is newer than the overview, so it counts only without redundancy.
+    // commit index is newer than the overview, so it counts only while writes may depend on the
+    // witness (no redundancy).
     let uses_commit = cx.is_leader() || overview.witness.is_some_and(|flags| !flags.is_redundant);
-    let index = if uses_commit { index.max(own.committed) } else { index };
-    if is_exact { index.0 } else { overview.last }
+    if uses_commit { quorum_index.max(own.committed).0 } else { quorum_index.0 }
 }

@@ -64,7 +64,8 @@ pub(super) struct Fetcher {
 }
 
 impl Fetcher {
-    /// Starts the task, unless it has run before. It reports a snapshot that reaches `index_min`.
+    /// Starts the task that downloads another member's database, unless it has run before. The copy
+    /// must reach the log index `index_min`. `status` supplies the members to try.
     pub(super) fn start(&mut self, cx: &Context, status: watch::Receiver<Status>, index_min: u64) {
         bug!(LostDatabaseNotFetched => return);
         let Some(requests) = self.requests.take() else { return };
@@ -112,7 +113,8 @@ struct Fetch {
 }
 
 impl Fetch {
-    /// Tries the members in turn, beginning with the leader.
+    /// Tries to download the database from each other member in turn, beginning with the leader,
+    /// until one succeeds or the task is cancelled. Sends the snapshot to the driver on `events`.
     async fn run(
         mut self,
         status: watch::Receiver<Status>,
@@ -140,37 +142,33 @@ impl Fetch {
         }
     }
 
-    /// Downloads the snapshot into temporary files. Returns `None` if `source` fails to provide it.
+    /// Downloads the snapshot of the member `source` into temporary files (a spool). Returns `None`
+    /// if `source` fails to provide it or the task is cancelled, and an error if the disk fails.
     async fn download(&mut self, source: NodeId) -> Option<io::Result<DiskEvent>> {
         let id = self.wait_for_export(source).await?;
 
         let mut spool = Spool::new(Arc::clone(&self.env.disk), self.system.views.next_number());
-        let began_at = Instant::now();
-        let mut received_at = began_at;
+        let download_started_at = Instant::now();
+        let mut received_at = download_started_at;
         let mut offset = 0;
         let mut window = 1;
         while offset < id.length {
-            let started_at = Instant::now();
+            let requested_at = Instant::now();
             let data = self.read_window(source, id, offset, window).await?;
             let bytes = data.len() as u64;
-
-            // The window is the number of chunks in flight. It adapts to the link.
-            let is_quick =
-                bytes == window * self.chunk_bytes && started_at.elapsed() < WINDOW_TIME_MAX;
-            window = if is_quick { window * 2 } else { window / 2 }.clamp(1, WINDOW_CHUNKS_MAX);
-            window = window.min(self.bytes_per_second / CHUNK_BYTES_MAX);
+            window = self.next_window(window, bytes, requested_at);
 
             // The pause enforces the rate limit.
             let mut pause =
                 Duration::from_micros(bytes * MICROS_PER_SECOND / self.bytes_per_second);
 
             // Another source must start again, so wait for this one as long as that would take.
-            let idle_timeout = (received_at - began_at)
+            let idle_timeout = (received_at - download_started_at)
                 .clamp(PAUSE_MIN, Duration::from_millis(FETCH_PAUSE_MS_MAX));
             if bytes > 0 {
                 offset += bytes;
                 received_at = Instant::now();
-            } else if started_at - received_at < idle_timeout {
+            } else if requested_at - received_at < idle_timeout {
                 pause = RETRY_PAUSE;
             } else {
                 return None;
@@ -180,13 +178,25 @@ impl Fetch {
                 Ok(spool) => spool,
                 Err(error) => return Some(Err(error)),
             };
-            self.wait(sleep_until(started_at + pause)).await?;
+            self.wait(sleep_until(requested_at + pause)).await?;
         }
 
         let verify = move |parts: Vec<Bytes>| {
             (checksum(&parts) == id.checksum).then_some(DiskEvent::Fetched(id.last, parts))
         };
         run_blocking(move || spool.finish().map(verify).transpose()).await
+    }
+
+    /// Returns the number of chunks to request at once, after a request for `window` chunks has
+    /// yielded `bytes`. The number doubles if all chunks arrived in time, and halves otherwise.
+    fn next_window(&self, window: u64, bytes: u64, requested_at: Instant) -> u64 {
+        let is_quick =
+            bytes == window * self.chunk_bytes && requested_at.elapsed() < WINDOW_TIME_MAX;
+        let adapted = if is_quick { window * 2 } else { window / 2 };
+
+        // One burst must not exceed what the rate limit allows in a second.
+        let chunks_per_second = self.bytes_per_second / CHUNK_BYTES_MAX;
+        adapted.clamp(1, WINDOW_CHUNKS_MAX).min(chunks_per_second)
     }
 
     /// Polls `source` with requests for zero bytes until it has saved its database, and returns the
@@ -233,7 +243,8 @@ impl Fetch {
         Some(data)
     }
 
-    /// Sends a call. The returned channel is closed if the driver's inbox is full.
+    /// Asks the member `to`, through the driver, for `bytes` bytes of its snapshot at `offset`. The
+    /// returned channel is closed if the driver's inbox is full or the task is cancelled.
     fn request(
         &self,
         to: NodeId,
@@ -251,7 +262,8 @@ impl Fetch {
         response
     }
 
-    /// Waits for the response to a call. A relay can drop either without breaking a connection.
+    /// Waits for the response to a call, or returns `None` if the task is cancelled. The wait has a
+    /// timeout, because a relay can drop a message without breaking the connection.
     async fn response(
         &mut self,
         call: oneshot::Receiver<Result<Bytes, CallError>>,
@@ -260,12 +272,12 @@ impl Fetch {
         let response = self.wait(timeout(self.timeout, call)).await?;
 
         // The timeout follows the response time, and doubles whenever it has expired.
-        let next = match response {
+        let next_timeout = match response {
             Ok(Ok(Ok(_))) => TIMEOUT_FACTOR * sent_at.elapsed(),
             Ok(_) => self.timeout,
             Err(_) => 2 * self.timeout,
         };
-        self.timeout = next.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        self.timeout = next_timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
 
         Some(response.ok().and_then(Result::ok).unwrap_or(Err(CallError::Broken)))
     }

@@ -149,7 +149,8 @@ impl Formation {
     }
 
     /// Writes the first configuration if this member is the founder: the member with the lowest id
-    /// that is not a witness. `announcement_of` returns the announcement of each member by its id.
+    /// that is not a witness. Two founders might write different configurations, and a witness is
+    /// not trusted to write one. `announcement_of` returns each member's announcement by its id.
     fn form_if_founder<'a>(
         cx: &mut Context,
         announcement_of: impl Fn(u64) -> &'a Announcement,

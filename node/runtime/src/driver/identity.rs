@@ -45,7 +45,9 @@ pub(super) enum History {
 }
 
 impl History {
-    /// Classifies the log by its last index and by whether the cluster has a witness.
+    /// Determines whether the log ties the storage to one state machine (`Bound`). The entry at
+    /// index 1 is only the first configuration, and does so only in a cluster with a witness, which
+    /// would vote for any program.
     pub(super) fn of(raft: &Raft) -> Self {
         match (raft.status_summary().last.index.0, raft.configuration().witness()) {
             (0, _) => Self::Empty,
@@ -67,7 +69,10 @@ pub(super) struct IdentityCheck {
 }
 
 impl IdentityCheck {
-    /// Compares a replica that is not open yet with the identity that its storage has recorded.
+    /// Checks at startup that `replica`, which is not open yet, runs the state machine that the
+    /// storage has `recorded`. `history` tells whether the log depends on that state machine, and
+    /// `policy` what happens to a new database with data that the cluster never had.
+    ///
     /// Also returns the reason, if any, why the replica's database must not get entries yet.
     pub(super) fn open(
         replica: &mut dyn AnyReplica,
@@ -93,10 +98,11 @@ impl IdentityCheck {
 
         // A member that has applied the cluster's log (is established) keeps its recorded initial
         // state, whatever the database contains now.
-        let contents = own.initial;
+        let new_database = own.initial;
         let initial = recorded.as_ref().and_then(|recorded| recorded.initial);
         let mut writer = FileWriter::default();
         if let Some(Identity { machine, is_established: true, .. }) = recorded {
+            // An unnamed state machine can match a named one, so the record may need an update.
             if machine != own.machine {
                 writer.request();
             }
@@ -112,7 +118,7 @@ impl IdentityCheck {
             has_recorded_founder: false,
             is_unclaimed,
         };
-        let Some(contents) = contents else { return Ok((check, None)) };
+        let Some(contents) = new_database else { return Ok((check, None)) };
         let hold = check.check_against_record(replica, disk, contents, initial, snapshot)?;
         Ok((check, hold))
     }
@@ -140,15 +146,16 @@ impl IdentityCheck {
             return Ok(Some(Hold::Unchecked));
         }
 
-        // The contents may be replaced, and may exist nowhere else.
+        // Save a copy of the contents, which may be replaced and may exist nowhere else.
         if comparison != Comparison::Same {
             replica.preserve(disk, contents)?;
         }
 
-        // Any snapshot replaces the database or reveals its loss, except that of an early recovery.
+        // Loading a snapshot replaces the database or reveals its loss, so no hold is needed. The
+        // exception is a recovery before the first snapshot, which writes one without a state.
         let has_state = snapshot.is_some_and(|snapshot| uncompressed_bytes(&snapshot.data) > 0);
         if hold.is_some() || (has_state && contents.size > 0) {
-            // The log never applied to these contents, so they explain no later database.
+            // The log was never applied to these contents, so they are not its initial state.
             self.own.initial = initial;
         }
         Ok(hold.filter(|_| !has_state))
@@ -171,7 +178,8 @@ impl IdentityCheck {
     }
 
     /// Decides from its comparison with the cluster's initial state whether a new database is used
-    /// (`None`), is replaced by another member's (`Hold::Lost`), or is refused.
+    /// (`None`), is replaced by another member's (`Hold::Lost`), or is refused. `Unexplained` means
+    /// that the database has data that the cluster never had, and `Smaller` that it lacks data.
     fn hold_for(&self, comparison: Comparison) -> Result<Option<Hold>, String> {
         match (comparison, self.policy) {
             (Comparison::Same | Comparison::Unknown, _) => Ok(None),
@@ -186,7 +194,10 @@ impl IdentityCheck {
         postcard::to_extend(&identity, response.to_vec()).expect("it is serializable").into()
     }
 
-    /// Whether the core may see a message from `peer`, which retransmits what is dropped.
+    /// Whether the Raft core may see a message from `peer`, which retransmits what is dropped. A
+    /// peer with another state machine is refused. Until this member has applied the cluster's log
+    /// (is established), the peer must first have responded to the query that would reveal that.
+    /// A witness has no state machine to compare.
     pub(super) fn admits(&self, cx: &Context, peer: MemberId) -> bool {
         let is_checked = self.own.is_established
             || cx.capabilities.of_peer(peer.node).is_some()
@@ -195,8 +206,9 @@ impl IdentityCheck {
         is_checked && cx.capabilities.other_state_machine(peer.node).is_none()
     }
 
-    /// Records the new database of a founder, and returns whether the formation must wait for that.
-    /// After a restart, the founder may be elected before it meets another database.
+    /// If this member is forming a cluster with a new database, saves a summary of that database's
+    /// contents, and returns `true` until the summary is durable. After a restart, the member may
+    /// be elected before it can compare its database with a peer's.
     pub(super) fn delays_formation(&mut self, cx: &Context, formation: &Formation) -> bool {
         let is_founder = self.unchecked.is_some()
             && formation.is_forming()
@@ -212,6 +224,8 @@ impl IdentityCheck {
     /// Whether `peer` would start a new cluster with the same data as this member. A witness would
     /// elect either of two programs, so it also rules out another state machine.
     pub(super) fn may_form_with(&self, cx: &Context, peer: NodeId) -> bool {
+        // With a witness, any two data members are compared. Without one, only a member with a new
+        // database (`unchecked`) has something to compare.
         let witness = cx.config.topology.witness();
         let needs_check = match witness {
             Some(witness) => witness.id != peer.0 && !cx.is_witness,
@@ -232,7 +246,9 @@ impl IdentityCheck {
             && !matches!(comparison, Some(Comparison::Smaller | Comparison::Unexplained))
     }
 
-    /// Compares a new database with the leader's initial state. Returns `true` when that is done.
+    /// Compares a new database with the data that the cluster started with, as soon as a leader is
+    /// known. The database is then used, replaced, or refused with an error. Returns `true` only
+    /// from the call that makes this decision.
     pub(super) fn check_new_database(
         &mut self,
         cx: &Context,
@@ -246,7 +262,8 @@ impl IdentityCheck {
         let peers = || identities().filter(|peer| peer.machine.matches(&self.own.machine));
         let established = peers().find(|peer| peer.is_established);
 
-        // A founder may have got another database between the formation and its election.
+        // Refuse to start a cluster with data that a peer lacks. The first leader checks again,
+        // because its database may have been exchanged between the formation and its election.
         let is_first_leader = cx.is_leader() && established.is_none();
         let lacks_data =
             |peer: &Identity| contents.compare(peer.initial) == Comparison::Unexplained;
@@ -266,10 +283,13 @@ impl IdentityCheck {
         let initial = reference.and_then(|identity| identity.initial);
         let comparison = contents.compare(initial);
         applier.set_hold(match comparison {
-            // Older builds have no identity, and no image to fetch.
+            // If the comparison is inconclusive, fetch another member's database. Without a
+            // reference, the leader runs an older build, which cannot supply one.
             Comparison::Unknown if reference.is_some() => Some(Hold::Lost),
             _ => self.hold_for(comparison).map_err(Stop::Refused)?,
         });
+
+        // Save a copy of contents that may exist nowhere else.
         if comparison != Comparison::Same {
             applier.preserve(contents);
         }

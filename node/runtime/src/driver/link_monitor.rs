@@ -81,6 +81,7 @@ impl LinkMonitor {
         self.links = cx.transport.path_estimates().into_iter().map(link).collect();
         cx.raft.set_links(self.links.iter().map(|(node, link)| (*node, *link)));
 
+        // Note when data was last in transit on a responsive link, which `publish` reports.
         let timeout_ms = cx.election_timeout_ms();
         let is_transmitting = |link: &PeerLink| {
             (link.is_sending || link.is_receiving) && link.silence_millis < timeout_ms
@@ -120,8 +121,9 @@ impl LinkMonitor {
         cx.raft.set_announcement(peer, None);
     }
 
-    /// Sends this member's announcement to the leader, and to the voters, one of which may be the
-    /// next leader. To keep idle links quiet, a learner that has a leader tells only the leader.
+    /// Sends this member's timeouts, priority and health (its announcement) to the leader, and to
+    /// the voters, one of which may be the next leader. To keep idle links quiet, a learner that
+    /// has a leader tells only the leader.
     fn announce(&mut self, cx: &Context) {
         let announcement = cx.announcement();
         let configuration = cx.raft.configuration();

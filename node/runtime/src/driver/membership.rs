@@ -249,6 +249,8 @@ fn begin_transfer(cx: &mut Context, to: Option<u64>) -> Result<LeaderResponse, R
 
     let current = cx.raft.configuration();
     let member = current.member(NodeId(to)).ok_or(Refusal::Unknown { node: to })?;
+
+    // A witness has no data, so it cannot lead.
     if current.is_witness(member.id) {
         return Err(Refusal::Witness { node: to });
     }
@@ -260,6 +262,7 @@ fn begin_transfer(cx: &mut Context, to: Option<u64>) -> Result<LeaderResponse, R
         return Err(Refusal::NoVoter { node: to, standing: role.into() });
     }
 
+    // Otherwise the chosen leader would pass leadership on to a member with a higher priority.
     cx.raft.suspend_priorities(NodeId(to));
     if to != from {
         tracing::info!(node = from, "transferring leadership to member {to}, as requested");
@@ -283,6 +286,7 @@ fn plan_change(
     let (config_index, current) = cx.newest_configuration();
     let is_committed = config_index <= cx.raft.status_summary().committed;
 
+    // If the configuration has changed before a retry, the first attempt may be the cause.
     let is_started = attempt == Attempt::Retry
         && config_index != expected_index
         && (current.is_joint() || is_already_applied(cx, change, current));
@@ -411,8 +415,9 @@ fn change_steps(
     Ok(vec![step])
 }
 
-/// Demotes the witness together with a lost member that is one of two data voters, because neither
-/// change is possible alone. As a learner, the witness still relays for a rebuilt site.
+/// Returns a step that also demotes the witness, if `steps` take away the vote of a disconnected
+/// member that is one of only two data voters. Neither change is possible alone. As a learner, the
+/// witness still relays for a rebuilt site.
 fn witness_demotion(
     cx: &Context,
     change: &Change,
@@ -511,6 +516,7 @@ fn check_quorum_reachable(
     let peers = cx.transport.peers();
     let running = cx.connected_nodes();
     let check = |configuration: &Configuration| {
+        // Start with all members and links up, and then mark those that are not.
         let mut situation = Layout::new(&cx.config.topology, configuration).planned();
         let mut down = Vec::new();
         for (position, (member, _)) in configuration.members().enumerate() {
@@ -545,10 +551,11 @@ fn check_memory_majority(
     let before = Layout::new(&cx.config.topology, current).settled();
     let after = Layout::new(&cx.config.topology, next).settled();
 
-    let (memory_before, _) = before.diskless_voters();
-    let (memory, voters) = after.diskless_voters();
-    if after.has_diskless_quorum() && memory > memory_before {
-        return Err(Refusal::MemoryMajority { memory, voters });
+    // `settled` counts joining members as the voters that they will become.
+    let (diskless_before, _) = before.diskless_voters();
+    let (diskless_after, voters) = after.diskless_voters();
+    if after.has_diskless_quorum() && diskless_after > diskless_before {
+        return Err(Refusal::MemoryMajority { memory: diskless_after, voters });
     }
     Ok(())
 }

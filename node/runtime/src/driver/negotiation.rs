@@ -37,7 +37,8 @@ pub(super) struct Negotiation {
 }
 
 impl Negotiation {
-    /// Loads the table. A file of an unknown version counts as empty.
+    /// Loads the voters' last known capabilities (the features of their builds) from disk, and
+    /// records this build's as `own`. A file of an unknown version counts as empty.
     pub(super) fn open(cx: &mut Context, own: Capabilities) -> Result<Self, Error> {
         let failure = |source| Error::Io { doing: "reading", name: FILE.into(), source };
         let body = record_file::load(&*cx.env.disk, FILE, cx.me).map_err(failure)?;
@@ -47,16 +48,18 @@ impl Negotiation {
         };
 
         cx.capabilities.own = own;
+        // Saved entries have no age, so the time argument has no effect.
         cx.capabilities.merge(&saved, 0);
 
-        // A repair of the log has consumed the events of its connections.
+        // Peers that connected during a repair of the log cause no further connection event.
         for node in cx.connected_nodes() {
             on_connect(cx, node);
         }
         Ok(Self { saved, ..Self::default() })
     }
 
-    /// Repeats queries, ends refusals, and saves the table if it has changed. Called on each tick.
+    /// Repeats the queries for the peers' capabilities, accepts refused peers that were upgraded,
+    /// and saves the voters' capabilities if they have changed. Called on each tick.
     pub(super) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
         send_queries(cx);
 
@@ -82,7 +85,8 @@ impl Negotiation {
         })
     }
 
-    /// Returns whether `outbound` may be sent. The core retransmits what is dropped.
+    /// Returns whether `outbound` may be sent. A peer whose build lacks a feature that the cluster
+    /// uses gets nothing, and is logged once. The core retransmits what is dropped.
     pub(super) fn allows(&mut self, cx: &mut Context, outbound: &Outbound) -> bool {
         let (to, is_data) = match outbound {
             Outbound::Message(message) => (message.to.node, false),
@@ -102,10 +106,11 @@ impl Negotiation {
             return true;
         }
 
-        // A peer that lacks the version is told so, and stops if it understands the message.
-        let stops =
+        // `send_queries` tells a peer that it lacks the state's version. A build that is as new as
+        // `MaintenanceCalls` understands that message and stops, so it needs no warning here.
+        let stops_itself =
             peer.version < cx.system.version() && peer.includes(Capability::MaintenanceCalls);
-        if !stops && cx.capabilities.outdated.insert(to) && self.warned.insert(to) {
+        if !stops_itself && cx.capabilities.outdated.insert(to) && self.warned.insert(to) {
             let node = cx.config.node;
             let refusal = describe_outdated();
             tracing::warn!(node, "member {to} is refused: {refusal}");
@@ -116,6 +121,7 @@ impl Negotiation {
 
 /// Whether a peer can apply the log. The first condition is the common case, and takes no lock.
 fn is_sufficient(cx: &Context, peer: Capabilities) -> bool {
+    // The peer only has to support a version, even if it would not upgrade to it automatically.
     let peer = Capabilities { automatic_version: peer.version, ..peer };
     peer.includes(cx.capabilities.own) || peer.includes(in_use(cx))
 }
@@ -163,7 +169,8 @@ pub(super) fn on_response(cx: &mut Context, access: &PeerAccess, id: CallId, res
 
     let is_witness = access.is_witness(cx, node);
     if is_witness {
-        // A witness runs no state machine, and is not trusted to speak for other members.
+        // A witness runs no state machine, so it counts as supporting every version. It is not
+        // trusted to report the capabilities of other voters.
         peer = peer.union(Capability::AutomaticVersion(u32::MAX));
     } else {
         cx.capabilities.merge(&voters, sent_ms);

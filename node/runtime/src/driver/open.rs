@@ -119,7 +119,8 @@ pub(crate) fn start(
 }
 
 /// Recovers the storage, restores the Raft core and the state machine, starts the transport, and
-/// assembles the driver without running it.
+/// assembles the driver without running it. `progress` receives the status during a log repair.
+/// `stopped` is passed on to the returned handle.
 pub(super) async fn open(
     mut config: Config,
     env: Environment,
@@ -265,7 +266,8 @@ fn restore_core(
 
 /// Restores the replicated state from the newest snapshot, and starts the applier, the task that
 /// runs the state machine. Also determines how far this member may have applied the log before the
-/// restart, so that reads never return an older state.
+/// restart, so that reads never return an older state. `policy` applies to a new database with
+/// data that the cluster never had.
 async fn start_applier(
     replica: Box<dyn AnyReplica>,
     policy: UnknownDatabase,
@@ -275,21 +277,16 @@ async fn start_applier(
     raft: &mut Raft,
     metrics: &Arc<MetricsRecorder>,
 ) -> Result<StateMachineParts, OpenError> {
-    // The commit hint (the commit index that was saved to disk) may be beyond the end of a log that
-    // has lost entries to corruption. Those entries may have been applied before the restart.
-    let lost_commit = storage
-        .commit_hint
-        .committed_entries()
-        .first()
-        .filter(|committed| **committed > raft.status_summary().last);
-    let lost_commit = lost_commit.map_or(Index(0), |committed| committed.index);
+    // Entries that were lost to corruption may have been applied before the restart.
+    let lost_commit = lost_commit_index(storage, raft);
 
-    // After a power loss the commit hint may be too low, so a lost entry may have been applied even
-    // if the hint does not cover it.
+    // After a power loss the saved commit index may be too low, so any entry that the log has or
+    // has lost may have been applied.
     let lost_last = storage.lost_entries().map_or(Index(0), |(_, lost)| lost.index);
-    // Record the highest index that may have been applied before the restart.
     system.set_last_index_at_start(durable_state(storage)?.last.max(lost_commit).max(lost_last));
 
+    // `stored` is the last entry in the application's database, if there is a database. With a
+    // `hold`, that database must get no entries yet, and has not loaded the snapshot.
     let OpenedReplica { replica, identity, hold, stored } =
         open_replica(replica, policy, system, env, storage, raft).await?;
     let snapshot = storage.snapshot.as_ref().filter(|_| hold.is_none());
@@ -316,6 +313,17 @@ async fn start_applier(
     Ok(StateMachineParts { applier, identity })
 }
 
+/// Returns the commit index that was saved to disk (the commit hint) if it is beyond the end of the
+/// log, which happens after a loss of entries to corruption. Otherwise returns 0.
+fn lost_commit_index(storage: &OpenedStorage, raft: &Raft) -> Index {
+    storage
+        .commit_hint
+        .committed_entries()
+        .first()
+        .filter(|committed| **committed > raft.status_summary().last)
+        .map_or(Index(0), |committed| committed.index)
+}
+
 /// A replica that is ready for the applier task.
 struct OpenedReplica {
     replica: Box<dyn AnyReplica>,
@@ -340,7 +348,8 @@ async fn open_replica(
     let snapshot = storage.snapshot.clone();
     let me = storage.wal.identity().member;
 
-    // With an empty log, the record counts only if the member has applied entries before.
+    // The storage records which state machine it belongs to. With an empty log, that record counts
+    // only if the member has applied entries before.
     let recorded = identity::load(&*env.disk, me)?;
     let history = History::of(raft);
     let recorded = recorded.filter(|record| record.is_established || history != History::Empty);
@@ -353,6 +362,7 @@ async fn open_replica(
         let (identity, hold) =
             IdentityCheck::open(&mut *replica, &home.disk, recorded, history, snapshot, policy)?;
 
+        // A hold is a reason why the database must not get any data yet.
         let mut result = replica.open(home, snapshot.filter(|_| hold.is_none()));
         if result.is_ok() && hold == Some(Hold::Lost) {
             result =

@@ -60,14 +60,16 @@ impl OverviewSchedule {
         self.recipients.entry(node).or_default().burst_until = slot + BURST_SLOTS;
     }
 
-    /// Returns whether `node` gets the overview of this slot, and if so records that.
+    /// Returns whether `node` is due for the leader's list of match indexes (the overview), and if
+    /// so records it as sent. `slot` is the current time, in units of `SLOT_TICKS`.
     pub(super) fn take_turn(&mut self, node: NodeId, role: MemberRole, slot: u64) -> bool {
         let recipient = self.recipients.entry(node).or_default();
 
         // The shortest pause keeps the average traffic within the recipient's budget.
         let budget =
             if role == MemberRole::Learner { LEARNER_BYTES_PER_SLOT } else { VOTER_BYTES_PER_SLOT };
-        let bytes = ROW_BYTES * (1 + self.latest.matched.len() as u64);
+        let rows_with_header = 1 + self.latest.matched.len() as u64;
+        let bytes = ROW_BYTES * rows_with_header;
 
         // An unchanged overview is repeated with exponential backoff.
         let has_changed = recipient.sent_at.is_none_or(|sent_at| sent_at < self.changed_at);
@@ -75,6 +77,7 @@ impl OverviewSchedule {
         let doublings = if has_changed { 0 } else { (recipient.doublings + 1).min(doublings_max) };
         let pause = bytes.div_ceil(budget) << doublings;
 
+        // A member that has just connected gets every overview, until `burst_until`.
         let is_due = slot < recipient.burst_until
             || recipient.sent_at.is_none_or(|sent_at| slot >= sent_at + pause);
         if is_due {

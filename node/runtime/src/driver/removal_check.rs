@@ -94,19 +94,7 @@ impl RemovalCheck {
             return;
         };
 
-        let connected = cx.transport.peers();
-        let is_connected = |node: NodeId| {
-            connected.iter().any(|peer| peer.node == node && peer.reached != Reachability::Not)
-        };
-        let is_candidate = |peer: &&Peer| peer.dial == Dial::Dial && !is_connected(peer.node);
-        let file_addresses = addresses_from_file(&cx.config);
-        let targets = configured.iter().filter(is_candidate).flat_map(|peer| {
-            // Try the address in the replicated configuration and the one in the topology file.
-            let addresses = peer.address.iter().chain(file_addresses.get(&peer.node));
-            addresses.map(|address| (peer.node, address.clone()))
-        });
-        let targets: BTreeSet<_> = targets.collect();
-
+        let targets = disconnected_addresses(cx, &configured);
         let previous = self.last_query.as_ref().map(|(_, target)| target);
         let next = targets.iter().find(|target| Some(*target) > previous).or(targets.first());
         let Some((node, address)) = next.cloned() else { return };
@@ -123,7 +111,8 @@ impl RemovalCheck {
         self.last_query = Some((cx.ticks, (node, address.clone())));
         self.in_flight = Some(response);
 
-        // The request asks which incarnation occupies this member's id in the configuration.
+        // The request asks which incarnation occupies this member's id in the configuration. A
+        // witness is not trusted to answer, so it relays the request to a data member.
         let request = if access.is_witness(cx, node) {
             let responders = data_members(cx, access).map(|party| party.node).collect();
             let nonce = [cx.env.entropy.draw(), cx.env.entropy.draw()];
@@ -145,6 +134,23 @@ impl RemovalCheck {
             }
         });
     }
+}
+
+/// Returns the addresses of the `configured` peers that are disconnected and that this member may
+/// dial. A peer may have two: one in the replicated configuration, and one in the topology file.
+fn disconnected_addresses(cx: &Context, configured: &[Peer]) -> BTreeSet<(NodeId, String)> {
+    let statuses = cx.transport.peers();
+    let is_connected = |node: NodeId| {
+        statuses.iter().any(|peer| peer.node == node && peer.reached != Reachability::Not)
+    };
+    let is_candidate = |peer: &&Peer| peer.dial == Dial::Dial && !is_connected(peer.node);
+
+    let file_addresses = addresses_from_file(&cx.config);
+    let targets = configured.iter().filter(is_candidate).flat_map(|peer| {
+        let addresses = peer.address.iter().chain(file_addresses.get(&peer.node));
+        addresses.map(|address| (peer.node, address.clone()))
+    });
+    targets.collect()
 }
 
 /// Returns the other data members of the newest configuration.

@@ -90,7 +90,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Returns the result of a call that must not or need not be sent.
+    /// Returns the result of a call that must not or need not be sent to the member `to`. Returns
+    /// `None` if the call should be sent.
     fn local_response(&self, to: NodeId, call: &Call) -> Option<Result<Bytes, CallError>> {
         let has_maintenance = self.cx.capabilities.supports(to, Capability::MaintenanceCalls);
         match call {
@@ -98,6 +99,8 @@ impl Driver {
             Call::Service(_) if self.access.is_witness(&self.cx, to) => {
                 Some(Err(CallError::Unserved))
             }
+            // Only a data member with the same state machine and a recent build can supply a copy
+            // of the database.
             Call::Fetch(_)
                 if self.access.is_witness(&self.cx, to)
                     || self.cx.capabilities.other_state_machine(to).is_some()

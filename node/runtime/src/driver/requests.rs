@@ -218,7 +218,8 @@ impl PendingRequests {
     pub(super) fn retry_lost(&mut self, link: &PeerLink, now: u64) {
         bug!(LostProposalNotRetried => return);
         if link.is_sending {
-            // Proposals travel in order, so only those after the last confirmed one can be queued.
+            // Time in the send queue does not count towards the timeout. Proposals travel in
+            // order, so only those after the last confirmed one can be queued.
             let newest_first = self.proposals.iter_mut().rev();
             let queued = newest_first.take_while(|(number, _)| Some(**number) > self.last_appended);
             for (_, pending) in queued {
@@ -264,6 +265,7 @@ impl PendingRequests {
     fn expire(&mut self, now: u64) -> Vec<RequestNumber> {
         let is_expired =
             |pending: &PendingProposal| pending.deadline_ms < now || pending.reply.is_abandoned();
+        // `overtaken` are the proposals that already ended without the leader's response.
         let mut expired = std::mem::take(&mut self.overtaken);
         for (number, pending) in self.proposals.extract_if(.., |_, pending| is_expired(pending)) {
             pending.reply.fail(RequestError::Unknown);

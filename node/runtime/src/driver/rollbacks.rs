@@ -63,7 +63,9 @@ struct StatusHead {
 }
 
 impl RollbackDetector {
-    /// Passes the stored history and alarm to a new core.
+    /// Turns on a new Raft core's detection of rolled-back disks and diverged logs. Passes it the
+    /// stored record of past leaderships (the history), and any divergence that a marker file (the
+    /// alarm) has recorded before the restart.
     pub(super) fn open(disk: &dyn Disk, me: MemberId, raft: &mut Raft) -> Result<Self, Error> {
         bug!(ReportsNotExchanged => return Ok(Self::default()));
         let failure = |source| Error::Io { doing: "reading", name: HISTORY_FILE.into(), source };
@@ -78,8 +80,10 @@ impl RollbackDetector {
         Ok(Self { alarm, ..Self::default() })
     }
 
-    /// Executes the core's work: saves its history and its alarm, and sends its reports. Called
-    /// before the core's messages are sent. Fails if this member has to stop.
+    /// Performs the I/O for the Raft core's detection of rolled-back disks: saves its record of
+    /// past leaderships (the history), handles detected faults, and sends the reports in which
+    /// members compare their logs. Called before the core's messages are sent. Fails if this member
+    /// has to stop.
     pub(super) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
         if let Some(history) = cx.raft.take_history() {
             self.history = history;
@@ -185,7 +189,9 @@ impl RollbackDetector {
     }
 }
 
-/// Passes a peer's report to the core. A connection may predate the epoch of either end.
+/// Passes a peer's report on its log to the core, which checks it for a disk rollback. A report
+/// from another cluster `epoch` is ignored: the connection may predate the epoch of either end, so
+/// the handshake does not rule that out.
 pub(super) fn on_report(cx: &mut Context, from: MemberId, epoch: Epoch, report: &Report) {
     if epoch.is_compatible_with(epoch_of(cx.raft.configuration())) {
         // The report may release a vote, with which this member timestamps its first entry.
@@ -199,11 +205,13 @@ pub(super) const fn is_substitute(call: CallNumber) -> bool {
     call.number & SUBSTITUTE != 0
 }
 
-/// Passes the encoded status of a peer that exchanges no reports to the core.
+/// Converts the encoded `status` of a peer into the report with which the core checks for a disk
+/// rollback. Older versions send no such reports. `call` identifies the core's request.
 pub(super) fn on_substitute(cx: &mut Context, from: MemberId, call: CallNumber, status: &[u8]) {
     let Ok((status, _)) = postcard::take_from_bytes::<StatusHead>(status) else { return };
 
-    // The status omits the entries that a repairing member has lost, and its vote may be needed.
+    // The status omits the entries that a repairing member has lost, which would look like a
+    // rollback. Its vote may be needed, so assume the longest possible log.
     let last = if status.role == Role::Repairing.name() { u64::MAX } else { status.last };
     let request = (call.boot, call.number & !SUBSTITUTE);
     let sender = Incarnation(status.incarnation.0);
@@ -211,13 +219,15 @@ pub(super) fn on_substitute(cx: &mut Context, from: MemberId, call: CallNumber, 
     on_report(cx, from, Epoch::UNASSIGNED, &report);
 }
 
-/// Passes the match indexes in the current leader's overview to the core.
+/// Passes the match indexes that the current leader has broadcast (`overview`) to the core, so that
+/// this member can detect a peer's disk rollback even after that leader has failed.
 pub(super) fn on_overview(cx: &mut Context, leader: MemberId, overview: &Overview) {
     let summary = cx.raft.status_summary();
-    let (index, newest) = cx.newest_configuration();
-    // An overview names no incarnations, so it must not predate a replacement.
-    if summary.leader != Some(leader) || summary.term.0 != overview.term || overview.last < index.0
-    {
+    let (configuration_index, newest) = cx.newest_configuration();
+    let is_from_leader = summary.leader == Some(leader) && summary.term.0 == overview.term;
+
+    // An overview has only node ids, so an older one may describe a member's replaced storage.
+    if !is_from_leader || overview.last < configuration_index.0 {
         return;
     }
 

@@ -218,6 +218,7 @@ impl SnapshotManager {
             return Some(outgoing.chunk(offset, bytes_max));
         }
 
+        // The snapshot files of a database usually omit its data, so a separate copy is exported.
         let source = match &mut self.exporter {
             Some(exporter) => Source::Export(exporter.get_or_request(cx, to)?),
             None => {
@@ -238,7 +239,8 @@ impl SnapshotManager {
         Some(chunk)
     }
 
-    /// Whether the newest snapshot holds a whole database, and should give way to a checkpoint.
+    /// Whether the newest snapshot holds a whole database (an image), and should give way to one
+    /// with only Holm's own state (a checkpoint).
     fn newest_has_image(&self) -> bool {
         self.exporter.is_some()
             && self.newest.as_ref().is_some_and(|newest| !is_checkpoint(&newest.data))
@@ -261,8 +263,9 @@ impl SnapshotManager {
         self.exporter.as_ref().is_some_and(|exporter| exporter.needs_entry(applier))
     }
 
-    /// Handles the completion of an export, and returns the offers that have waited for it. The
-    /// core would repeat them only after a timeout, which takes seconds on a long link.
+    /// Handles the completion of an export, a copy of the database for followers. Returns the
+    /// snapshot transfers that have waited for it. The core would repeat them only after a timeout,
+    /// which takes seconds on a long link.
     pub(super) fn on_exported(
         &mut self,
         cx: &Context,
@@ -289,6 +292,8 @@ impl SnapshotManager {
         log: &LogWriter,
         applier: &mut ApplierHandle,
     ) -> Result<(), Stop> {
+        // A lost database has nothing to save. It is replaced by a copy that is fetched from
+        // another member. Afterwards, that copy is no longer needed.
         if applier.is_database_lost() {
             return self.save_fetched(cx, log, applier);
         }
@@ -337,8 +342,9 @@ impl SnapshotManager {
         ((new_entries > 0 && is_needed) || self.newest_has_image()) && cx.ticks >= self.retry_at
     }
 
-    /// Saves a fetched snapshot like one of this member's own, once the local log has committed its
-    /// last entry. A load that a crash interrupts is then repeated from that file.
+    /// Saves the snapshot that was fetched to replace a lost database like one of this member's
+    /// own, once the local log has committed its last entry. A load that a crash interrupts is then
+    /// repeated from that file.
     fn save_fetched(
         &mut self,
         cx: &Context,
@@ -363,7 +369,8 @@ impl SnapshotManager {
         Ok(())
     }
 
-    /// Responds to the member `to`, which has lost its database.
+    /// Returns the requested chunk of a copy of the database (an export) for the member `to`, which
+    /// has lost its own. Fails if the copy is not ready, or this member is behind or has diverged.
     pub(super) fn serve_fetch(
         &mut self,
         cx: &Context,
@@ -462,7 +469,8 @@ impl SnapshotManager {
         self.corrupt_index = self.files.newest_corrupt();
 
         if applier.is_database_lost() {
-            // The database will have no receipts for a replay from an older snapshot.
+            // This snapshot was fetched to replace the database. Compact the log up to it, because
+            // the database will lack the stored replies for a replay from an older snapshot.
             cx.raft.handle(Event::Compact(saved.meta.log_start()));
             cx.metrics.record_snapshot_install();
             cx.drop_in_background(self.newest.replace(saved.clone()));
@@ -484,17 +492,31 @@ impl SnapshotManager {
         probe::emit(|| Probe::SnapshotTaken);
 
         if let Some(older) = self.newest.replace(saved) {
-            let start = older.meta.log_start();
-            let log_bytes = log.wal().bytes();
-            let is_needed =
-                |exporter: &Exporter| exporter.needs_entries_through(start.id.index, log_bytes);
-            if !self.exporter.as_ref().is_some_and(is_needed) {
-                cx.raft.handle(Event::Compact(start));
-            }
-            applier.release_receipts(start.id.index);
+            self.compact_through(cx, log, applier, &older.meta);
             cx.drop_in_background(older);
         }
         Ok(())
+    }
+
+    /// Discards what only a replay from before `snapshot` would need: the log entries, and a
+    /// database's records of them (receipts). The entries stay if a follower needs them after
+    /// loading a copy of the database.
+    fn compact_through(
+        &self,
+        cx: &mut Context,
+        log: &LogWriter,
+        applier: &ApplierHandle,
+        snapshot: &SnapshotMeta,
+    ) {
+        let start = snapshot.log_start();
+        let log_bytes = log.wal().bytes();
+        let is_needed =
+            |exporter: &Exporter| exporter.needs_entries_through(start.id.index, log_bytes);
+        if !self.exporter.as_ref().is_some_and(is_needed) {
+            cx.raft.handle(Event::Compact(start));
+        }
+
+        applier.release_receipts(start.id.index);
     }
 
     /// Handles a failed save, which leaves the older snapshots and the log unchanged. A lack of
@@ -510,6 +532,8 @@ impl SnapshotManager {
             }
             _ => return Err(save_failure(error)),
         };
+
+        // A lost database stays unusable until its fetched replacement is saved, so retry soon.
         self.retry_at = cx.ticks + if self.fetched.is_some() { RETRY_TICKS } else { ticks };
 
         for (_, reply) in self.requests.drain(..) {

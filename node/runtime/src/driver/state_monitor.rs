@@ -36,7 +36,7 @@ impl StateMonitor {
         save_error: Option<&str>,
     ) {
         let node = cx.config.node;
-        let timeout = u64::from(cx.raft.effective_election_ticks());
+        let election_ticks = u64::from(cx.raft.effective_election_ticks());
 
         let problem = self.detect(cx, applier);
         let problem = problem.or(save_error.map(|reason| StateProblem::CannotSave(reason.into())));
@@ -46,7 +46,9 @@ impl StateMonitor {
                 Some(StateProblem::Loading) => {}
                 Some(problem) => tracing::warn!(node, "{problem}"),
             }
-            self.transfer_at = cx.ticks + TRANSFER_DELAY_TIMEOUTS * timeout;
+
+            // A slow command stalls all members, so wait for the peers to announce their health.
+            self.transfer_at = cx.ticks + TRANSFER_DELAY_TIMEOUTS * election_ticks;
             cx.system.problem().clone_from(&problem);
             cx.problem = problem;
         }
@@ -58,7 +60,7 @@ impl StateMonitor {
             && cx.raft.is_healthy_follower(to)
         {
             tracing::info!(node, "transferring leadership to member {to}, which is healthy");
-            self.transfer_at = cx.ticks + TRANSFER_PAUSE_TIMEOUTS * timeout;
+            self.transfer_at = cx.ticks + TRANSFER_PAUSE_TIMEOUTS * election_ticks;
             cx.raft.handle(Event::Transfer { to });
         }
     }
@@ -85,7 +87,9 @@ impl StateMonitor {
         if elapsed_ms(self.progressed_at) >= STALL_MS {
             self.stalled_at = cx.ticks;
         }
-        // One finished step does not end a stall, or a very slow leader would keep leading.
+
+        // A stall ends when the applier is idle, or `STALL_MS` after it was last observed. If one
+        // finished command ended it, a very slow leader would keep leading.
         let is_stalled = self.stalled_at > self.idle_at && elapsed_ms(self.stalled_at) <= STALL_MS;
 
         if applier.is_database_lost() {

@@ -140,8 +140,9 @@ impl StatusPublisher {
 
     /// Encodes the last published status as the response to a peer's status call.
     pub(super) fn encode_for_peer(&self, cx: &Context, peer: NodeId) -> Bytes {
-        // The causes would hide the page's URL from an older version. The witness does not know
-        // the versions of its peers, but they ignore its URL.
+        // An older version could not decode the URL of this member's web page if the response also
+        // had the causes of errors. The witness does not know the versions of its peers, but they
+        // ignore its URL.
         let sends_causes =
             cx.is_witness || cx.capabilities.supports(peer, Capability::ErrorCauses) == Some(true);
 
@@ -222,7 +223,8 @@ impl StatusPublisher {
         self.send_status(cx, status, causes);
     }
 
-    /// Replaces the published status, and wakes the callers that wait for a change of leader.
+    /// Replaces the published status and the `causes` of its members' errors under one lock, so
+    /// that they match. Wakes the callers that wait for a change of leader.
     fn send_status(&self, cx: &Context, status: Status, causes: Vec<MemberCause>) {
         // A member may be elected again between two statuses, so a leader's term counts too.
         let leadership = |status: &Status| {
@@ -396,7 +398,8 @@ impl StatusPublisher {
             let rollback = cx.raft.rollbacks().find(|(id, _)| *id == member.id);
             if node != cx.me.node && (schedule.take_turn(node, *role, slot) || rollback.is_some()) {
                 let mut overview = overview.clone();
-                // An older version learns of its rollback only from its match index.
+                // A member of an older version notices that its disk was rolled back only if its
+                // match index exceeds its log, so report the index that it once had.
                 if let Some((_, rollback)) = rollback
                     && let Some(matched) = overview.matched.get_mut(&node)
                 {

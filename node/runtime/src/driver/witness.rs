@@ -80,9 +80,12 @@ impl WitnessMonitor {
     /// quorum, and logs when the data voters hold all writes again.
     fn log_redundancy(&mut self, cx: &Context, status: Option<WitnessStatus>) {
         let node = cx.config.node;
-        // The log already has the warnings about a configuration that can't be redundant.
-        let own = cx.raft.witness_status().map(|status| status.is_redundant);
-        match own.or(status.and_then(|status| status.redundant)) {
+
+        // Prefer the core's flag. `status` is also negative for a configuration that can never be
+        // redundant, about which a warning was already logged.
+        let core_flag = cx.raft.witness_status().map(|status| status.is_redundant);
+        let is_redundant = core_flag.or(status.and_then(|status| status.redundant));
+        match is_redundant {
             Some(false) if cx.raft.leader() == Some(cx.me) => {
                 self.exposed_ticks += 1;
                 if self.exposed_ticks == WARNING_TICKS {
@@ -97,6 +100,7 @@ impl WitnessMonitor {
                 self.exposed_ticks = 0;
                 tracing::info!(node, "a quorum of data voters holds all writes again");
             }
+            // After a warning, keep the count, so that the end of the problem is still logged.
             _ if self.exposed_ticks < WARNING_TICKS => self.exposed_ticks = 0,
             _ => {}
         }
@@ -111,6 +115,7 @@ fn current_status(cx: &Context, publisher: &StatusPublisher) -> Option<WitnessSt
         witness => witness?.node.0,
     };
 
+    // Only the leader knows whether commits need the witness, and broadcasts that in its overview.
     let overview = publisher.current_overview(cx, &cx.raft.status());
     let flags = overview.and_then(|overview| overview.witness);
     let state = match flags {
@@ -119,6 +124,7 @@ fn current_status(cx: &Context, publisher: &StatusPublisher) -> Option<WitnessSt
         None => WitnessState::Unknown,
     };
 
+    // The cluster is redundant if, in addition, two sites hold every committed write.
     let situation = publisher.monitor.situation.borrow();
     let redundant =
         flags.map(|flags| flags.is_redundant && situation.iter().any(Situation::is_redundant));
@@ -132,6 +138,7 @@ pub(super) fn check_for_data(cx: &Context, body: &Body) -> Result<(), Stop> {
         Body::Append { entries, .. } => {
             entries.iter().any(|entry| entry.kind == EntryKind::Command)
         }
+        // A snapshot for a witness contains only the placeholder `SNAPSHOT_DATA`.
         Body::Snapshot(chunk) => chunk.length != SNAPSHOT_DATA.len() as u64,
         _ => false,
     };

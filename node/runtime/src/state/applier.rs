@@ -286,8 +286,8 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Executes one work item, and returns whether the item was quick or slow. A decoding error
-    /// stops the applier and is reported to the driver.
+    /// Executes one work item, and returns whether the item was quick or slow. Any error stops the
+    /// applier and is reported to the driver.
     fn execute(&mut self, work: Work) -> Pace {
         if self.channels.shared.stopping.load(Ordering::Relaxed) {
             return Pace::Quick;
@@ -343,11 +343,13 @@ impl<S: StateMachine> Applier<S> {
                 self.report(Report::Frozen(StateCopy { meta, encode }));
                 Ok(())
             }
+            // Copy the database for a follower.
             Work::Export(meta) => {
                 let encode = self.replica.copy_whole();
                 self.report(Report::Exported(StateCopy { meta, encode }));
                 Ok(())
             }
+            // The database may overwrite its records of the entries up to this index.
             Work::ReleaseReceipts(index) => {
                 self.replica.release_receipts(index);
                 Ok(())
@@ -371,6 +373,7 @@ impl<S: StateMachine> Applier<S> {
 
         let mut commands = batch.commands.into_iter();
         while commands.len() > 0 {
+            // Work in groups, so that the state machine can prefetch the memory of each group.
             let count = limit::value(Limit::PrefetchCommands, PREFETCH_COMMANDS);
             limit::is_hit(Limit::PrefetchCommands, commands.len() > count);
             let upcoming = commands.as_slice().iter().take(count);
@@ -393,7 +396,8 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    /// Ends a batch at the entry `last`, and sends the results that waited for its commit.
+    /// Commits the database's transaction, if any, up to the entry `last` with the log time `time`.
+    /// Then sends the results that waited for that commit.
     fn end_batch(&mut self, last: EntryId, time: LogTime) -> Result<(), ReplicaError> {
         self.replica.end_batch(last, time)?;
         self.applied = last.index;
@@ -414,7 +418,8 @@ impl<S: StateMachine> Applier<S> {
         self.replica.publish_size();
 
         match reply {
-            // The caller may query the database through another connection.
+            // Reply only after the transaction has committed, because the caller may then query
+            // the database through another connection.
             Some(reply) if self.replica.is_durable() => self.uncommitted.push((reply, outcome)),
             Some(reply) => {
                 self.release_caller();
@@ -423,12 +428,24 @@ impl<S: StateMachine> Applier<S> {
             None => {}
         }
 
-        // A verification has all members hash their states at the same entry.
+        self.hash_if_requested(&envelope, id, time)
+    }
+
+    /// Hashes the state in the background if the entry `id`, which was just applied, is the marker
+    /// of a verification. All members hash at that entry, so that their states can be compared.
+    fn hash_if_requested(
+        &mut self,
+        envelope: &Envelope,
+        id: EntryId,
+        time: LogTime,
+    ) -> Result<(), ReplicaError> {
         let views = &self.replica.system.views;
         if let Some((sender, control)) =
-            marker(&envelope).and_then(|marker| views.begin_hash(marker))
+            marker(envelope).and_then(|marker| views.begin_hash(marker))
         {
+            // A database can only be hashed while no transaction is open.
             self.end_batch(id, time)?;
+
             let job = self.replica.hash_job(control);
             let hash_and_send = move || {
                 // Sending fails if the verification has been abandoned.

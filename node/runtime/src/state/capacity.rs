@@ -26,8 +26,11 @@ struct LimitTable {
 }
 
 impl LimitTable {
-    /// Returns the limits that count. An offline voter must be able to return, so its setting still
-    /// counts. Neither its last shortage nor an offline learner may stop the cluster's growth.
+    /// Returns each member's limit on the store's size, or `None` if it has none that counts.
+    ///
+    /// An offline voter must be able to return, so its configured limit (`StoreBytesMax`) still
+    /// counts. Neither a shortage of resources that it last reported nor an offline learner may
+    /// stop the cluster's growth.
     fn of_members(&self) -> impl Iterator<Item = (u64, Option<Limit>)> {
         let is_member = |node: &u64| self.members.as_ref().is_none_or(|ids| ids.contains(node));
         let limits = self.reported.iter().map(|(node, limit)| match self.offline.get(node) {
@@ -88,6 +91,7 @@ impl Capacity {
         self.limit.load(Relaxed) != 0
     }
 
+    /// Returns the store's size, and the lowest of the members' limits with its member and cause.
     pub(crate) fn usage(&self) -> StoreUsage {
         let (limit, limit_node) = self.limits().lowest().unzip();
         let (limit_bytes, cause) = limit.unzip();
@@ -116,7 +120,8 @@ impl Capacity {
         self.publish_limit(&limits);
     }
 
-    /// Ignores the limits of all nodes other than `members`, which must include this member.
+    /// Ignores the size limits of all nodes other than `members`, which must include this member.
+    /// `offline` has the roles of the unreachable members, whose limits count only in part.
     pub(crate) fn set_members(&self, members: BTreeSet<u64>, offline: BTreeMap<u64, MemberRole>) {
         let mut limits = self.limits();
         self.member_count.store(members.len() as u64, Relaxed);
@@ -139,8 +144,9 @@ impl Capacity {
         Charge { capacity: self, bytes: 0 }
     }
 
-    /// Charges a write that grows the store by `bytes`, if the write fits. The writes in flight
-    /// count once for each member, because the other members may have admitted as much.
+    /// Reserves `bytes` of the store's size limit for a write, or returns `None` if the write does
+    /// not fit. The writes in flight count once for each member, because the other members may
+    /// have admitted as much.
     pub(crate) fn try_charge(&self, bytes: u64) -> Option<Charge<'_>> {
         let add = |in_flight: u64| {
             let expected = in_flight.saturating_mul(self.member_count.load(Relaxed).max(1));
@@ -157,7 +163,8 @@ impl Capacity {
         self.unsettled.load(Relaxed) > 0
     }
 
-    /// Takes the charges of failed writes. Settle the result after a linearizable read.
+    /// Takes the bytes that are still reserved for failed writes, which may have been committed.
+    /// Release them with `settle` after a linearizable read, when the store's size is up to date.
     pub(crate) fn take_unsettled(&self) -> Charge<'_> {
         Charge { capacity: self, bytes: self.unsettled.swap(0, Relaxed) }
     }

@@ -177,7 +177,8 @@ impl<S: StateMachine> Replica<S> {
         self.apply_new(envelope, index, now)
     }
 
-    /// Applies a committed command that is not a retry, and caches its reply.
+    /// Applies a committed command that is not a retry, and caches its reply. The inner error goes
+    /// to the caller, and the outer error stops the member.
     fn apply_new(
         &mut self,
         envelope: &Envelope,
@@ -187,6 +188,7 @@ impl<S: StateMachine> Replica<S> {
         // An extension is a command of the built-in store that is outside its `Command` enum.
         let is_extension = S::HOLM_HOOKS.is_extension;
         match &envelope.body {
+            // A fenced command depends on a lease, which has ended.
             Body::Fenced(fence, _) if !self.is_fence_valid(fence, now) => {
                 Ok(Err(RequestError::Fenced))
             }
@@ -280,8 +282,8 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Handles bytes that were left over after decoding, which usually means that another build
-    /// has written them. At version 0, programs may rely on ignoring such bytes, so the error is
-    /// only logged, once.
+    /// has written them. `version` is that of the application's state. At version 0, programs may
+    /// rely on ignoring such bytes, so the error is only logged, once.
     fn on_leftover(&mut self, error: ReplicaError, version: u32) -> Result<(), ReplicaError> {
         if version > 0 {
             return Err(error);
@@ -424,7 +426,8 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Like [`cache_reply`](Self::cache_reply), and also adds the reply to a database's receipt.
+    /// Like [`cache_reply`](Self::cache_reply), and also stores the reply in the database's open
+    /// transaction. After a restart, the command is not applied again to reproduce the reply.
     fn keep_reply<R: Serialize + DeserializeOwned>(
         &mut self,
         dedup: &Dedup,
@@ -438,6 +441,7 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
+    /// Inserts an encoded reply into the retry cache, under its idempotency key or its session.
     fn store_reply(&self, dedup: &Dedup, now: LogTime, index: Index, reply: Vec<u8>) {
         match dedup {
             Dedup::Keyed(key) => self.system.retries().insert(key, now, reply, index),

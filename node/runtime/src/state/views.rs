@@ -151,7 +151,8 @@ impl Views {
         Some((request.sender.take()?, request.guard.0.clone()))
     }
 
-    /// Cancels the hashes whose caller has gone before it asked for the result.
+    /// Cancels the hashes of the state whose result no caller has asked for in time. `elapsed_ms`
+    /// is the time since the previous call. Dropping a request cancels its job.
     pub(crate) fn expire_hashes(&self, elapsed_ms: u64) {
         lock(&self.hash_requests).retain_mut(|request| {
             // The applier takes the sender when it starts the hash.

@@ -52,7 +52,9 @@ pub async fn import_into<S: StateMachine>(
     }
     check_storages(members)?;
 
+    // Treat the state like a backup that was taken at the first entry of a log.
     let meta = SnapshotMeta { last: EntryId::new(Term(1), Index(1)), ..SnapshotMeta::default() };
+
     // Not even temporary files may reach the disk of a witness.
     let (config, env) =
         members.iter().find(|(config, _)| !config.is_witness()).expect("checked above");

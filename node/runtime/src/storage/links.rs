@@ -86,6 +86,7 @@ fn transport_timing(config: &Config) -> transport::Timing {
     let ticks = config.heartbeat_ticks.saturating_mul(HEARTBEATS_PER_PING);
     let interval = config.tick.saturating_mul(ticks).min(PING_INTERVAL_MAX);
 
+    // The timeout grows as much as the interval, so that the margin for a response stays the same.
     let extension = interval.saturating_sub(timing.keepalive_interval);
     timing.keepalive_interval += extension;
     timing.keepalive_timeout += extension;

@@ -91,7 +91,8 @@ pub(crate) struct OpenedStorage {
 }
 
 impl OpenedStorage {
-    /// Describes this storage, which is on `disk`, to the replica.
+    /// Returns what the state machine's database needs to know about this storage: the cluster and
+    /// member that own it, and the `disk` for temporary files.
     pub(crate) fn home(&self, cluster: &str, disk: &Arc<dyn Disk>) -> Home {
         Home { owner: Owner::new(cluster, self.wal.identity().member), disk: Arc::clone(disk) }
     }
@@ -154,6 +155,8 @@ pub(crate) fn initial_system_state(
     Arc::new(system)
 }
 
+/// Converts a failure to load the state. An undecodable command or snapshot counts as a problem of
+/// the storage, and any other failure as a problem of the state machine.
 pub(crate) fn replica_error(error: ReplicaError) -> OpenError {
     match error {
         ReplicaError::Command { .. } | ReplicaError::Snapshot { .. } => {
@@ -307,7 +310,8 @@ pub(crate) fn create_raft(
     seed: u64,
     storage: &OpenedStorage,
 ) -> Result<Raft, OpenError> {
-    let real = raft::Config::new(member, boot_id, seed);
+    // `limit::value` returns the default, unless the simulator has lowered that limit.
+    let defaults = raft::Config::new(member, boot_id, seed);
     let settings = raft::Config {
         election_ticks: config.election_ticks,
         heartbeat_ticks: config.heartbeat_ticks,
@@ -317,12 +321,18 @@ pub(crate) fn create_raft(
             .snapshot_chunk_bytes
             .saturating_mul(INFLIGHT_CHUNKS_MAX),
         tick_millis: u64::try_from(config.tick.as_millis()).unwrap_or(u64::MAX),
-        append_entries_max: limit::value(Limit::AppendEntries, real.append_entries_max),
-        inflight_appends_max: limit::value(Limit::InflightAppends, real.inflight_appends_max),
-        inflight_bytes_max: limit::value(Limit::InflightBytes, real.inflight_bytes_max),
-        uncommitted_bytes_max: limit::value(Limit::UncommittedBytes, real.uncommitted_bytes_max),
-        forwarded_requests_max: limit::value(Limit::ForwardedRequests, real.forwarded_requests_max),
-        ..real
+        append_entries_max: limit::value(Limit::AppendEntries, defaults.append_entries_max),
+        inflight_appends_max: limit::value(Limit::InflightAppends, defaults.inflight_appends_max),
+        inflight_bytes_max: limit::value(Limit::InflightBytes, defaults.inflight_bytes_max),
+        uncommitted_bytes_max: limit::value(
+            Limit::UncommittedBytes,
+            defaults.uncommitted_bytes_max,
+        ),
+        forwarded_requests_max: limit::value(
+            Limit::ForwardedRequests,
+            defaults.forwarded_requests_max,
+        ),
+        ..defaults
     };
 
     Raft::new(settings, durable_state(storage)?)
@@ -377,6 +387,7 @@ pub fn check_storage<S: StateMachine>(
         storage => storage?,
     };
 
+    // An alarm is a file that marks the storage as rolled back or diverged.
     let alarm = Alarm::load(&*env.disk).map_err(|error| OpenError::Storage(error.to_string()))?;
     if let Some(alarm) = alarm {
         return Err(OpenError::Corrupt(alarm.describe(config.node, None)));
@@ -386,35 +397,15 @@ pub fn check_storage<S: StateMachine>(
     // This Raft core never runs, so its boot id and seed are arbitrary.
     let raft = create_raft(config, me, Boot(1), 1, &storage)?;
     let configuration = raft.configuration();
+
+    // A witness's log has no commands, so a data member must not use it. For a witness,
+    // `check_marker` would only create the file that marks its storage.
     check_kind(config, me, configuration).map_err(OpenError::Config)?;
-    // For a witness, the call would only write the marker.
     if !config.is_witness() {
         check_marker(config, &*env.disk)?;
     }
 
-    // The snapshot is decoded only if it may be of the built-in key-value store.
-    let system = initial_system_state(config, env, configuration);
-    let home = storage.home(&config.cluster, &env.disk);
-    let recorded = super::identity::load(&*env.disk, me);
-    let mut other_program = match &recorded {
-        Ok(Some(identity))
-            if identity.machine.is_database || identity.machine.name != STORE_NAME =>
-        {
-            Some(identity.machine.to_string())
-        }
-        _ => None,
-    };
-    if other_program.is_none()
-        && !config.is_witness()
-        && let Err(error) =
-            AnyReplica::open(&mut Replica::new(state, system), home, storage.snapshot.as_ref())
-    {
-        if recorded?.is_some() {
-            return Err(replica_error(error));
-        }
-        // The checksums match, and this build reads the store of every release without a record.
-        other_program = Some("another state machine than this build's key-value store".into());
-    }
+    let other_program = check_state(config, env, &storage, configuration, state)?;
 
     if configuration.contains(me) {
         // Only validate the members and their keys.
@@ -434,6 +425,43 @@ pub fn check_storage<S: StateMachine>(
     Ok(StorageReport { last, corrupt_snapshots, other_program, warnings })
 }
 
+/// Checks that `state` can be restored from the newest snapshot. Only a snapshot that may belong to
+/// the built-in key-value store is decoded. Returns a description of any other state machine.
+fn check_state<S: StateMachine>(
+    config: &Config,
+    env: &Environment,
+    storage: &OpenedStorage,
+    configuration: &Configuration,
+    state: S,
+) -> Result<Option<String>, OpenError> {
+    let system = initial_system_state(config, env, configuration);
+    let home = storage.home(&config.cluster, &env.disk);
+
+    // A file in the storage may record the name of its state machine.
+    let recorded = super::identity::load(&*env.disk, storage.wal.identity().member);
+    if let Ok(Some(identity)) = &recorded
+        && (identity.machine.is_database || identity.machine.name != STORE_NAME)
+    {
+        return Ok(Some(identity.machine.to_string()));
+    }
+
+    // A witness has no state.
+    if config.is_witness() {
+        return Ok(None);
+    }
+
+    let mut replica = Replica::new(state, system);
+    let Err(error) = AnyReplica::open(&mut replica, home, storage.snapshot.as_ref()) else {
+        return Ok(None);
+    };
+    if recorded?.is_some() {
+        return Err(replica_error(error));
+    }
+
+    // The checksums match, and this build reads the store of every release that recorded no name.
+    Ok(Some("another state machine than this build's key-value store".into()))
+}
+
 /// Describes the losses that the cluster would not survive even with all members up. Until there is
 /// a replicated configuration, the members are those of the topology file.
 fn fault_tolerance_warnings(config: &Config, configuration: &Configuration) -> Vec<String> {
@@ -442,6 +470,7 @@ fn fault_tolerance_warnings(config: &Config, configuration: &Configuration) -> V
         let storage = |id| if is_in_memory(id) { StorageKind::Memory } else { StorageKind::Disk };
         Layout::of_topology(&config.topology, storage)
     } else {
+        // Judge the members by the roles that they will have once any change is complete.
         Layout::new(&config.topology, configuration).settled()
     };
     layout.planned().warnings()

@@ -30,6 +30,7 @@ use holm_raft_core::{
 };
 use holm_transport::Epoch;
 use holm_wal::{Batch, Disk, Error, Options, Salvage, Snapshot, Snapshots, Wal};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -197,58 +198,32 @@ impl Recovery {
         config.verify_log = VerifyLog::All;
         let survivor = Survivor::read(&config, &env)?.ok_or(RecoverError::Empty { node })?;
         let Survivor { me, configuration, term, end, state, lost, log } = survivor;
+
+        // A witness's log has no commands, so no state can be recovered from it.
         if configuration.is_witness(me) || config.is_witness() {
             return Err(RecoverError::Witness { node });
         }
-
-        let member_ids = || configuration.members().map(|(member, _)| member.id.node.0);
-        if let Some(unknown_id) =
-            members.iter().find(|id| !member_ids().any(|member_id| member_id == **id))
-        {
-            let known = NodeIds(member_ids().collect());
-            return Err(RecoverError::NoSuchMember { node: *unknown_id, known });
-        }
-        if !members.contains(&node) {
-            return Err(RecoverError::WithoutItself { node });
-        }
+        check_members_to_keep(&configuration, members, node)?;
 
         // Check whether a quorum is still available. This member does not count towards it if it
         // has lost entries to corruption, because it may then be unable to help elect a leader.
-        let own_last = lost.is_none().then_some(end.id);
+        let last = end.id;
+        let own_last = lost.is_none().then_some(last);
         let available =
             find_available_members(&mut config, &env, me, own_last, &configuration, timeout)
                 .await?;
-        let voters: Vec<u64> = configuration.voters().map(|member| member.id.node.0).collect();
-        let is_voter = |id: &&MemberId| configuration.is_voter(**id);
-        let available_voters: Vec<u64> =
-            available.iter().filter(is_voter).map(|id| id.node.0).collect();
-        if is_quorum(&configuration, &available) {
-            return Err(RecoverError::Quorum {
-                voters: NodeIds(voters),
-                there: NodeIds(available_voters),
-            });
-        }
+        let voters = check_quorum_lost(&configuration, &available)?;
 
-        let last = end.id;
+        // A snapshot becomes durable before the log records its term. After a crash in between,
+        // the last entry has a higher term than the stored one.
         let term = term.max(last.term);
+
         // The recovered cluster starts in a new epoch. Members of the old epoch are refused.
         let epoch = next_epoch(epoch_of(&configuration), env.entropy.draw());
         let recovered =
             recovered_configuration(&configuration, me, epoch, members, || env.entropy.draw());
 
-        let others = || member_ids().filter(|id| *id != node);
-        let summary = RecoverySummary {
-            cluster: config.cluster.clone(),
-            member: node,
-            last: last.index,
-            term: last.term.0,
-            voters,
-            // `reached` are the other voters that were reachable, `waits_for` the kept members that
-            // must rejoin with empty storage, and `drops` the members that are removed.
-            reached: available_voters.into_iter().filter(|id| *id != node).collect(),
-            waits_for: others().filter(|id| members.contains(id)).collect(),
-            drops: others().filter(|id| !members.contains(id)).collect(),
-        };
+        let summary = summarize(&config, &configuration, members, last, voters);
         Ok(Self { env, log, lost, term, end, state, configuration: recovered, me, summary })
     }
 
@@ -316,7 +291,8 @@ impl Recovery {
         let compact = Some(meta.log_start());
         save_epoch_start(disk, &snapshots, meta, state).await?;
 
-        // Not before the commit point: a salvage may drop the newest configuration entry.
+        // Opening a corrupt log cuts it off at the corruption, which may drop the newest
+        // configuration entry. That must not happen before the snapshot is saved.
         let mut wal = log.open(disk)?;
         append_and_sync(disk, &mut wal, &Batch { hard_state, compact, ..Batch::default() }).await?;
 
@@ -324,10 +300,88 @@ impl Recovery {
         // corrupt.
         snapshots.remove_older()?;
 
-        // The operator has chosen this member's history.
+        // Alarms are the files that mark the storage as rolled back or diverged. They no longer
+        // apply, because the operator has chosen this member's history.
         let doing = "removing the alarms of";
         let name = "the storage".into();
         Alarm::clear(&**disk).map_err(|source| holm_wal::Error::Io { doing, name, source })
+    }
+}
+
+fn node_ids(configuration: &Configuration) -> impl Iterator<Item = u64> {
+    configuration.members().map(|(member, _)| member.id.node.0)
+}
+
+/// Checks that all `kept` ids are in the configuration, and include `node`, the surviving member.
+fn check_members_to_keep(
+    configuration: &Configuration,
+    kept: &[u64],
+    node: u64,
+) -> Result<(), RecoverError> {
+    for &id in kept {
+        if !node_ids(configuration).any(|known| known == id) {
+            let known = NodeIds(node_ids(configuration).collect());
+            return Err(RecoverError::NoSuchMember { node: id, known });
+        }
+    }
+
+    if !kept.contains(&node) {
+        return Err(RecoverError::WithoutItself { node });
+    }
+    Ok(())
+}
+
+/// The ids of the voters before a recovery.
+struct Voters {
+    all: Vec<u64>,
+    /// The voters that could help to elect a leader.
+    available: Vec<u64>,
+}
+
+/// Fails if the `available` members form a quorum, because the cluster can then continue without
+/// losing entries. Otherwise returns the voters' ids.
+fn check_quorum_lost(
+    configuration: &Configuration,
+    available: &BTreeSet<MemberId>,
+) -> Result<Voters, RecoverError> {
+    let is_voter = |id: &&MemberId| configuration.is_voter(**id);
+    let voters = Voters {
+        all: configuration.voters().map(|member| member.id.node.0).collect(),
+        available: available.iter().filter(is_voter).map(|id| id.node.0).collect(),
+    };
+
+    if is_quorum(configuration, available) {
+        return Err(RecoverError::Quorum {
+            voters: NodeIds(voters.all),
+            there: NodeIds(voters.available),
+        });
+    }
+    Ok(voters)
+}
+
+/// Describes a recovery from a log that ends at `last`. Of the members of the `previous`
+/// configuration, only those in `kept` remain.
+fn summarize(
+    config: &Config,
+    previous: &Configuration,
+    kept: &[u64],
+    last: EntryId,
+    voters: Voters,
+) -> RecoverySummary {
+    let node = config.node;
+    let others = || node_ids(previous).filter(move |id| *id != node);
+
+    RecoverySummary {
+        cluster: config.cluster.clone(),
+        member: node,
+        last: last.index,
+        term: last.term.0,
+        voters: voters.all,
+        // `reached` are the other voters that were reachable, `waits_for` the kept members that
+        // must rejoin with empty storage, and `drops` the members that are removed.
+        reached: voters.available.into_iter().filter(|id| *id != node).collect(),
+        waits_for: others().filter(|id| kept.contains(id)).collect(),
+        drops: others().filter(|id| !kept.contains(id)).collect(),
     }
 }
 

@@ -183,6 +183,8 @@ pub(super) async fn restore_members(
             .member(NodeId(config.node))
             .expect("the configuration was built from these members")
             .id;
+
+        // A witness stores no data.
         let state = (!config.is_witness()).then(state).transpose().map_err(|source| {
             storage_error(holm_wal::Error::Io {
                 doing: "reading",
@@ -238,7 +240,8 @@ fn check_members(members: &[(Config, Environment)]) -> Result<&Config, RestoreEr
     // A member that is left out may be the only relay between the others.
     let mut restored = first.topology.clone();
     restored.members.retain(|member| ids.contains(&member.id));
-    if Layout::of_topology(&restored, |_| StorageKind::Disk).planned().check_quorum(&[]).is_err() {
+    let all_running = Layout::of_topology(&restored, |_| StorageKind::Disk).planned();
+    if all_running.check_quorum(&[]).is_err() {
         let problem = "no quorum of these members can reach each other";
         return invalid(format!(
             "{problem}; also name the member that relays for them (a witness gets no data)"

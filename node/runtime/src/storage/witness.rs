@@ -11,7 +11,8 @@ use holm_wal::Disk;
 
 const MARKER: &str = "witness";
 
-/// Durably marks the storage of a witness, and refuses marked storage for any other member.
+/// Durably marks the storage of a witness with a file, of which only the name matters. Refuses
+/// marked storage for any other member, because a witness's log has no commands.
 pub(crate) fn check_marker(config: &Config, disk: &dyn Disk) -> Result<(), OpenError> {
     let failure = |error| OpenError::Storage(format!("marking the witness's storage: {error}"));
     let is_marked = disk.list().map_err(failure)?.iter().any(|name| name == MARKER);

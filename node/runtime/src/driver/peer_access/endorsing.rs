@@ -145,6 +145,7 @@ impl Endorsements {
     ) -> bool {
         let is_new = formation.may_join() && cx.raft.configuration().is_empty();
         let is_replication = matches!(message.body, Body::Append { .. } | Body::Snapshot { .. });
+        // Insecure links have no keys to authenticate a chain, and a witness receives none.
         if !is_new || !is_replication || cx.key_pair().is_none() || cx.is_witness {
             return false;
         }
@@ -220,6 +221,7 @@ impl Endorsements {
             return;
         }
 
+        // Any other connected member can issue chains, except the witness.
         let peers =
             cx.transport.peers().into_iter().filter(|peer| peer.reached != Reachability::Not);
         let mut peers: Vec<NodeId> = peers.map(|peer| peer.node).collect();

@@ -117,8 +117,9 @@ impl PeerAccess {
         self.is_isolated(cx) || has_changed && !self.endorsements.is_known_to(node)
     }
 
-    /// Sends this member's credential through the witness to each disconnected member that may
-    /// need it, and that has a link to some other member.
+    /// Sends this member's proof of membership through the witness to each disconnected member
+    /// whose log may lack this member, and that has a link to some other member. The witness only
+    /// forwards the proof, because it is not trusted to report the membership itself.
     fn introduce_through_witness(&self, cx: &Context) {
         bug!(WitnessForwardsNoIntroductions => return);
         let forwards = |node: &NodeId| {
@@ -143,8 +144,9 @@ impl PeerAccess {
         }
     }
 
-    /// On the witness, forwards an introduction. On its recipient, admits the sender under the same
-    /// conditions as on a direct connection.
+    /// Handles an introduction: a member's proof of membership for a peer with an older log. The
+    /// witness forwards it. The recipient admits the sender under the same conditions as on a
+    /// direct connection.
     pub(in crate::driver) fn on_relayed(&mut self, cx: &Context, introduction: Box<Introduction>) {
         let sender = introduction.sender;
         let recipient = NodeId(introduction.recipient);
@@ -185,6 +187,12 @@ impl PeerAccess {
             self.send_confirmed_configuration(cx, |node| connected_nodes.contains(&node));
         }
 
+        self.send_credentials(cx, targets);
+    }
+
+    /// Sends this member's proof of membership to each of the `targets`, a member id and an
+    /// address, in background tasks. A later tick collects the responses.
+    fn send_credentials(&mut self, cx: &Context, targets: BTreeSet<(NodeId, String)>) {
         // Earlier rounds may have failed because a link or the name lookup is slow.
         let rounds = &mut self.introductions.rounds;
         let timing = Timing::default().after_failures(*rounds);
@@ -359,6 +367,7 @@ impl PeerAccess {
         let is_proven = match cx.key_pair() {
             Some(pair) => {
                 let id = MemberId::new(node, Incarnation(credential.incarnation));
+                // A witness is not trusted to endorse a member.
                 let endorsers = || peers.iter().filter(|peer| !self.is_witness(cx, peer.node));
                 let is_known = |key| endorsers().any(|peer| peer.key == Some(key));
                 let chain = credential.chain.as_ref()?;

@@ -56,8 +56,9 @@ impl<S: StateMachine> Replica<S> {
         self.database.is_some()
     }
 
-    /// Opens the replica at startup, from the newest snapshot if there is one. If the state is in a
-    /// database, returns the last entry that the database contains.
+    /// Opens the replica at startup. `home` is the member's storage, and `snapshot` the data, last
+    /// index and log time of its newest snapshot. If the state is in a database, returns the last
+    /// entry that the database contains.
     pub(crate) fn open(
         &mut self,
         home: Home,
@@ -73,13 +74,16 @@ impl<S: StateMachine> Replica<S> {
             (None, Some(_)) => {}
         }
 
+        // A crash has left the database partly loaded, and no snapshot could repeat the load.
         if self.database.as_ref().is_some_and(|state| state.is_loading) {
             return Err(ReplicaError::Lost(INTERRUPTED_LOAD.into()));
         }
         Ok(self.database.as_ref().map(|state| state.ledger.stored))
     }
 
-    /// If the state is in a database, finds out which entries the database contains.
+    /// If the state is in a database, finds out which entries the database contains. It reads the
+    /// receipts, the records of the log position that Holm stores with each transaction. Also
+    /// removes the temporary files of the previous run.
     fn read_receipts(&mut self, Home { owner, disk }: Home) -> Result<(), ReplicaError> {
         let Some(database) = self.state.holm_database() else { return Ok(()) };
         let names = disk.list().map_err(storage_error)?;
@@ -118,7 +122,8 @@ impl<S: StateMachine> Replica<S> {
         self.database.as_ref().map_or(0, |state| state.ledger.version)
     }
 
-    /// Caches the original reply to a command that the database already contains.
+    /// Refills the retry cache during the replay of a command that the database already contains.
+    /// The original reply comes from the receipt, the record stored with the command's transaction.
     pub(super) fn recall_reply(
         &mut self,
         dedup: &Dedup,
@@ -170,6 +175,7 @@ impl<S: StateMachine> Replica<S> {
     /// Commits a transaction with a receipt: Holm's record, inside the database, that the database
     /// contains the entries up to `last` and has this state version.
     fn commit_as(&mut self, last: EntryId, version: u32) -> Result<(), ReplicaError> {
+        // Begin a transaction if no command has done so.
         self.transaction()?;
 
         let (database, state) = self.database_parts();
@@ -202,8 +208,9 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Replaces the state with a snapshot from the leader. A database always loads the image,
-    /// because it may be ahead of a corrupt log without having the receipts to replay that log.
+    /// Replaces the state with a snapshot from another member. A database is treated as empty, so
+    /// that it always loads the snapshot: it may be ahead of a corrupt log, without having the
+    /// stored replies that a replay of that log needs.
     pub(crate) fn install(
         &mut self,
         bytes: &[u8],
@@ -216,7 +223,8 @@ impl<S: StateMachine> Replica<S> {
         self.restore(bytes, index, time)
     }
 
-    /// Syncs the database, and returns the encoder of a checkpoint.
+    /// Returns the encoder of a checkpoint, a snapshot with only Holm's own state. The database is
+    /// synced first, because the log that could rebuild it will be compacted.
     pub(super) fn checkpoint(&mut self) -> Result<EncodeFn, ReplicaError> {
         self.sync_before_checkpoint()?;
         let own = self.own_state();
@@ -232,7 +240,9 @@ impl<S: StateMachine> Replica<S> {
         database.0.sync().map_err(ReplicaError::database("sync"))
     }
 
-    /// Takes a view of the database, and returns the encoder of a full snapshot.
+    /// Takes a point-in-time view of the database, and returns the encoder of a full snapshot:
+    /// Holm's own state (the checkpoint), followed by the saved database (the image). The encoder
+    /// writes the image to temporary files on `disk`.
     pub(super) fn export(&mut self, disk: &Arc<dyn Disk>) -> EncodeFn {
         let own = self.own_state();
         let shared = Arc::clone(&self.system);
@@ -261,10 +271,12 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
     ) -> Result<OwnState, ReplicaError> {
         let to_error = |reason: String| ReplicaError::Snapshot { reason };
-        let (own, image) = split(bytes).ok_or_else(|| to_error("it is truncated".to_owned()))?;
+        let (compressed, image) =
+            split(bytes).ok_or_else(|| to_error("it is truncated".to_owned()))?;
         let length = frozen::uncompressed_bytes(bytes);
-        let own: OwnState = compression::read(own, length, |reader| frozen::read(reader, length))
-            .map_err(to_error)?;
+        let own: OwnState =
+            compression::read(compressed, length, |reader| frozen::read(reader, length))
+                .map_err(to_error)?;
         ReplicaError::check_version(own.system.version, S::STATE_VERSION)?;
 
         // The image (the saved database) ends with its uncompressed length. A snapshot without an
@@ -290,7 +302,8 @@ impl<S: StateMachine> Replica<S> {
         Ok(own)
     }
 
-    /// Replaces the database's contents with a compressed image of `length` plain bytes.
+    /// Replaces the database's contents with `image`, the compressed output of a database's `save`.
+    /// `length` is its uncompressed size, `index` its last entry, and `version` its state version.
     fn load(
         &mut self,
         image: &[u8],
@@ -321,6 +334,8 @@ impl<S: StateMachine> Replica<S> {
                 Ok(result)
             })
         };
+
+        // The outer error is from the decompression, and the inner one from the database.
         let loaded = loaded.map_err(|reason| ReplicaError::Snapshot { reason })?;
         loaded.map_err(ReplicaError::database("load"))?;
 
@@ -376,7 +391,8 @@ fn encode_checkpoint(own: &OwnState) -> Result<Bytes, String> {
     Ok(bytes.into())
 }
 
-/// Saves the view into the spool, and returns the compressed image followed by its plain length.
+/// Saves a point-in-time `view` of the database into temporary files (`spool`). Returns their
+/// contents: the compressed data, followed by its uncompressed length. `control` can cancel this.
 fn spool_image(view: AnyView, spool: Spool, control: &JobControl) -> StateResult<Vec<Bytes>> {
     let mut compressor = Compressor::new(spool)?;
     view(ViewUse::Save(&mut Cancellable(&mut compressor, control)))?;

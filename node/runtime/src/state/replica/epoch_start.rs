@@ -88,8 +88,8 @@ impl EpochStart {
         Self { base_rest: Some((length, write)), ..self }
     }
 
-    /// Drops all tickets, because the lost history may have consumed them. `start` describes this
-    /// snapshot.
+    /// Appends commands that drop all one-time tickets, because the history that a restore or
+    /// recovery has lost may have consumed them. `start` is the metadata of this snapshot.
     ///
     /// Members of all versions must load the same state, so this uses an existing command. Any
     /// ticket command drops the tickets that have expired by its time. The first one has the
@@ -174,23 +174,30 @@ impl<S: StateMachine> Replica<S> {
         Ok(())
     }
 
-    /// Replays the command records in `epoch`, and raises revisions and fencing tokens to its
-    /// index.
+    /// Completes one restore or recovery. `epoch` holds the last commands of the old history, and
+    /// the index and time at which the new one starts. Replays the commands, and raises revisions
+    /// and fencing tokens to that index, so that no number from the lost history repeats.
     fn enter_epoch(&mut self, epoch: Record<&[u8]>) -> Result<(), ReplicaError> {
         let Record { index, time, data: mut rest } = epoch;
         while !rest.is_empty() {
-            let Record { index, time, data } = read_record(&mut rest)?;
-            let envelope = Envelope::decode(Bytes::copy_from_slice(data)).ok_or_else(|| {
-                ReplicaError::Command { index, reason: "unknown format".to_owned() }
-            })?;
+            let command = read_record(&mut rest)?;
+            let envelope =
+                Envelope::decode(Bytes::copy_from_slice(command.data)).ok_or_else(|| {
+                    ReplicaError::Command {
+                        index: command.index,
+                        reason: "unknown format".to_owned(),
+                    }
+                })?;
             // No caller waits for the reply.
-            let _ = self.apply(&envelope, index, time)?;
+            let _ = self.apply(&envelope, command.index, command.time)?;
         }
 
         #[allow(unused_mut, reason = "an injected bug modifies it")]
         let mut floor = index.0;
         probe::emit(|| Probe::EpochStarted { cluster: self.system.name(), floor: index });
         bug!(RevisionsNotRaised => floor = 0);
+
+        // A database may have entered the epoch before a restart.
         if !self.is_stored(index) {
             match self.transaction()? {
                 Some(database) => {

@@ -150,8 +150,8 @@ pub(crate) fn uncompressed_bytes(frozen: &[u8]) -> u64 {
 
 impl<S: StateMachine> Replica<S> {
     /// Returns a point-in-time copy of a state in memory: the retry cache, Holm's system state and
-    /// the state machine. If the built-in store has used a feature level above
-    /// `Extension::Couriers`, the snapshot gets a format version that older releases reject.
+    /// the state machine. If the built-in store has used features that older releases lack (any
+    /// level above `Extension::Couriers`), the snapshot gets a format version that they reject.
     pub(crate) fn freeze(&self) -> Frozen<S::Snapshot> {
         let own = self.own_state();
         let state = self.state.snapshot();
@@ -252,6 +252,7 @@ impl<S: StateMachine> Replica<S> {
         // An undecodable snapshot stops the member, so the old state is not needed in any case.
         (S::HOLM_HOOKS.clear)(&mut self.state);
 
+        // `version` is that of the application's state, and is independent of the `format`.
         let length = uncompressed_bytes(bytes);
         let mut version = 0;
         let decoded = compression::read(compressed, length, |reader| {

@@ -17,7 +17,8 @@ use std::io::{BufWriter, Write};
 use std::sync::Arc;
 
 impl<S: StateMachine> Replica<S> {
-    /// Names the state machine, and summarizes its database if that is new.
+    /// Returns what members compare before they share a log: the name of the state machine, and the
+    /// hash and size of its database if that is new.
     pub(crate) fn identify(&mut self, disk: &Arc<dyn Disk>) -> Result<Identity, ReplicaError> {
         let database = self.state.holm_database();
         let machine =
@@ -42,8 +43,8 @@ impl<S: StateMachine> Replica<S> {
 
             if let Err(error) = result {
                 tracing::warn!("the new database can't be checked, as `hash_state` fails: {error}");
-                // Any size above 0 forces the copy. If the database's tables don't exist yet,
-                // `save` fails too.
+                // Keep a copy of the unknown contents, which any size above 0 forces. Ignore a
+                // failure: if the database's tables don't exist yet, `save` fails too.
                 let _ = self.preserve(disk, Contents { size: 1, ..Contents::UNHASHABLE });
                 identity.initial = Some(Contents::UNHASHABLE);
             }
@@ -51,7 +52,9 @@ impl<S: StateMachine> Replica<S> {
         Ok(identity)
     }
 
-    /// Writes the output of `save` to a file in the storage, unless the database is empty.
+    /// Keeps a copy of a new database whose data the cluster may overwrite: writes the output of
+    /// its `save` to a file on `disk`. `contents` has the hash that names the file, and the size.
+    /// An empty database needs no copy.
     pub(crate) fn preserve(
         &mut self,
         disk: &Arc<dyn Disk>,
@@ -98,6 +101,7 @@ impl<S: StateMachine> Replica<S> {
             None => self.copy_whole(),
         };
 
+        // `u64::MAX` lets a state in memory be buffered whole. A database goes to temporary files.
         match encode(u64::MAX, &JobControl::default())? {
             Encoded::Spooled(parts) => Ok(parts),
             encoded => Ok(vec![encoded.into_bytes()]),

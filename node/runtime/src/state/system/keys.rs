@@ -127,6 +127,8 @@ impl KeyTable {
             return;
         }
 
+        // The previous key stays for the grace period, so that its tokens can still be opened. A
+        // revoked key keeps the expiry time that it already has.
         let expires = now.0.saturating_add(self.policy.map_or(0, |policy| policy.grace));
         if let Some(old) = self.keys.get_mut(&self.last) {
             old.expires = Some(old.expires.unwrap_or(expires));

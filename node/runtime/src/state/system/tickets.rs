@@ -182,24 +182,8 @@ impl TicketTable {
             Command::Consume { name, purpose, consumer } => {
                 self.consume(name, &purpose, consumer, now)
             }
-            // Spending a consumed ticket ends its consumer's right to retry.
-            Command::Spend { name, purpose, consumer } => match self.tickets.get(&name) {
-                Some(ticket) if ticket.purpose == purpose && ticket.consumer == Some(consumer) => {
-                    self.tickets.insert(name, TicketRecord { spent: true, ..ticket.clone() });
-                    Reply::Spent
-                }
-                _ => Reply::Refused(RejectReason::Unknown),
-            },
-            Command::Withdraw { name, purpose } => match self.tickets.get(&name) {
-                Some(ticket) if ticket.purpose == purpose && ticket.consumer.is_none() => {
-                    // Mark the ticket as expired (`expires: 0`), but keep it in the table, so that
-                    // a late duplicate cannot issue it again.
-                    self.tickets.insert(name, TicketRecord { expires: 0, ..ticket.clone() });
-                    Reply::Withdrawn
-                }
-                Some(ticket) if ticket.purpose == purpose => Reply::Refused(RejectReason::Used),
-                _ => Reply::Refused(RejectReason::Unknown),
-            },
+            Command::Spend { name, purpose, consumer } => self.spend(name, &purpose, consumer),
+            Command::Withdraw { name, purpose } => self.withdraw(name, &purpose),
         }
     }
 
@@ -238,6 +222,32 @@ impl TicketTable {
         let consumer = Some(consumer);
         self.tickets.insert(name, TicketRecord { consumer, drop_at, ..ticket.clone() });
         Reply::Consumed { payload }
+    }
+
+    /// Marks a one-time ticket that `consumer` has consumed as spent, which ends the consumer's
+    /// right to retry.
+    fn spend(&mut self, name: TicketHash, purpose: &[u8], consumer: Vec<u8>) -> Reply {
+        match self.tickets.get(&name) {
+            Some(ticket) if ticket.purpose == purpose && ticket.consumer == Some(consumer) => {
+                self.tickets.insert(name, TicketRecord { spent: true, ..ticket.clone() });
+                Reply::Spent
+            }
+            _ => Reply::Refused(RejectReason::Unknown),
+        }
+    }
+
+    /// Invalidates a one-time ticket, unless it was already consumed.
+    fn withdraw(&mut self, name: TicketHash, purpose: &[u8]) -> Reply {
+        match self.tickets.get(&name) {
+            Some(ticket) if ticket.purpose == purpose && ticket.consumer.is_none() => {
+                // Mark the ticket as expired (`expires: 0`), but keep it in the table, so that a
+                // late duplicate cannot issue it again.
+                self.tickets.insert(name, TicketRecord { expires: 0, ..ticket.clone() });
+                Reply::Withdrawn
+            }
+            Some(ticket) if ticket.purpose == purpose => Reply::Refused(RejectReason::Used),
+            _ => Reply::Refused(RejectReason::Unknown),
+        }
     }
 
     /// Returns a ticket's payload.

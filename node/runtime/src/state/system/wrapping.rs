@@ -93,8 +93,8 @@ impl KeyWrapper<'_> {
         WrappedKey { secret: secret.id().0, nonce, ciphertext }
     }
 
-    /// Decrypts a session key. Returns `None` if this member lacks the cluster secret that wraps
-    /// the key, or if authentication fails.
+    /// Decrypts the session key with number `key`. Returns `None` if this member lacks the cluster
+    /// secret that wraps the key, or if authentication fails.
     pub(crate) fn unwrap(
         &self,
         key: u32,
@@ -111,9 +111,15 @@ impl KeyWrapper<'_> {
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
         let nonce = Nonce::from(wrapped.nonce);
         let associated_data = self.associated_data(key);
-        let key = wrapping_key(secret);
-        XChaCha20Poly1305::open(&key, &nonce, ciphertext, Some(&associated_data), &mut bytes[..])
-            .ok()?;
+        let aead_key = wrapping_key(secret);
+        XChaCha20Poly1305::open(
+            &aead_key,
+            &nonce,
+            ciphertext,
+            Some(&associated_data),
+            &mut bytes[..],
+        )
+        .ok()?;
         Some(bytes)
     }
 

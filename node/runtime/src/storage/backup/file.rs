@@ -46,8 +46,10 @@ impl BackupFile {
         &self.header
     }
 
-    /// Describes the state of the backup, which is read again while the result is written.
+    /// Returns the backup's state as the starting point of a restored cluster. The data stays in
+    /// the file until the result is written, which fails if the file has changed since `open`.
     pub(crate) fn epoch_start(&self) -> io::Result<EpochStart> {
+        // The data consists of a short head, and the rest at the file offsets `start..end`.
         let end = self.header.bytes() - DIGEST_BYTES as u64;
         let start = end.min(self.data_offset + DATA_HEAD_BYTES);
 

@@ -36,6 +36,7 @@ pub(super) async fn find_available_members(
     configuration: &Configuration,
     timeout: Duration,
 ) -> Result<BTreeSet<MemberId>, OpenError> {
+    // `reached` maps each reachable member to the last entry of its log, once that is known.
     let mut reached = Reached::new();
     if own_last.is_some() {
         reached.insert(me, own_last);
@@ -63,6 +64,9 @@ pub(super) async fn find_available_members(
         match event {
             Some(Inbound::Up { peer }) => {
                 reached.insert(peer, None);
+
+                // A witness votes only for a log that is as up to date as its own, and cannot
+                // lead. Whether it helps therefore depends on the members' last entries.
                 if configuration.witness().is_some() {
                     let request = ControlMessage::Call(CallNumber::default(), Call::LastEntry);
                     // Without a response, the witness does not count.
@@ -72,6 +76,7 @@ pub(super) async fn find_available_members(
             Some(Inbound::Down { peer }) => {
                 reached.remove(&peer);
             }
+            // A note is a control message.
             Some(Inbound::Note { from, note }) => {
                 if let Some(last) = reached.get_mut(&from) {
                     *last = last_entry(note).or(*last);
