@@ -286,7 +286,7 @@ impl Sweep {
     }
 
     /// Sets the simulated time during which faults are injected: at least one second, by default 2
-    /// to 8. Afterwards all members must recover.
+    /// to 6. Afterwards all members must recover.
     #[must_use]
     pub fn fault_duration(mut self, duration: Duration) -> Self {
         const MICROS_MIN: u64 = 1_000_000;

@@ -32,7 +32,8 @@ pub const SPECIFICATION: &str = "specification";
 /// Has an effect only with the feature `mutations`.
 pub static SPECIFICATION_ONLY: std::sync::OnceLock<()> = std::sync::OnceLock::new();
 
-/// Whether violations of `checker` are ignored. A run can't continue without progress.
+/// Whether violations of `checker` are ignored, to measure what trace validation catches alone.
+/// The liveness checker stays on, because it ends a run that makes no progress.
 pub(crate) fn is_off(checker: &str) -> bool {
     cfg!(feature = "mutations")
         && SPECIFICATION_ONLY.get().is_some()

@@ -309,8 +309,8 @@ impl Simulation {
         outcome
     }
 
-    /// Runs the simulation to its end. Returns the outcome, and the situation coverage if it was
-    /// recorded.
+    /// Runs the simulation to its end. Returns the outcome and, in a coverage-guided search, the
+    /// situations (summaries of a member's state at each message) that the run reached.
     fn run_observed(mut self) -> (Outcome, Option<Situations>) {
         excuse::reset();
 
@@ -382,7 +382,7 @@ impl Simulation {
             SimEvent::ClientRetry(client, request) => self.retry(client, request),
             SimEvent::OperatorTick => self.run_operator(),
             SimEvent::CheckOutage => self.check_outage(),
-            // The last outage ends the phase.
+            // Persistent faults prolong the phase. `check_outage` ends it after the last one.
             SimEvent::EndFaults if !self.outages.are_over() => {}
             SimEvent::EndFaults => self.end_faults(),
             SimEvent::CheckConvergence => self.check_convergence(),
@@ -404,6 +404,8 @@ impl Simulation {
             self.record_violation(violation);
         }
 
+        // The first entry is only the initial configuration. No progress is required if the witness
+        // is ahead of all remaining data voters, because none of them can be elected.
         let has_committed = self.checkers.committed.last().0 >= 2;
         if self.violation.is_none() && !has_committed && !self.is_beyond_witness_limit() {
             let message = "nothing was committed in the whole run".to_owned();

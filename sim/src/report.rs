@@ -123,6 +123,7 @@ impl Coverage {
             out.push_str(&format!("{keyword:<28} {count:>7}\n"));
         }
 
+        // The uses of documented limits of the guarantees (excuses) are listed last.
         let (excuses, events): (Vec<_>, Vec<_>) =
             self.others.iter().partition(|(name, _)| name.starts_with(excuse::PREFIX));
         for (name, count) in events.into_iter().chain(excuses) {

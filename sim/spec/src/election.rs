@@ -17,11 +17,13 @@ pub struct Candidacy {
 }
 
 impl Cluster {
+    /// Lets `me` adopt a higher term, as a follower that has not voted (§5.1).
     pub(crate) fn enter_term(&mut self, me: Id, term: Term) -> Check {
         let member = &mut self.members[me];
         require(term > member.state.term, "terms never decrease")?;
         require(term <= self.latest_term, "only a campaign begins a term")?;
 
+        // Rollback detection needs the member's state at the end of each term.
         member.past.push((term, member.position()));
         member.state.term = term;
         member.state.vote = None;
@@ -29,7 +31,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A pre-vote has the guards of a vote, but does not bind the voter (thesis §9.6).
+    /// Lets `me` grant a pre-vote to the member `to`, whose log is `log`. A pre-vote has the guards
+    /// of a vote, but does not bind the voter (thesis §9.6).
     pub(crate) fn pre_vote(&mut self, me: Id, to: Id, log: Entry) -> Check {
         self.may_elect(me, &Candidacy { log, ..Candidacy::default() }, Guard::VoteCoversLoss)?;
 
@@ -41,7 +44,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A member need not be a voter to campaign, but then its own vote does not count.
+    /// Lets `me` enter the next term as a candidate that votes for itself (§5.2). A member need not
+    /// be a voter to campaign, but then its own vote does not count.
     pub(crate) fn campaign(&mut self, me: Id) -> Check {
         let Member { state: Record { term, log, .. }, is_witness, .. } = self.members[me];
         let is_transfer = self.progress(term, me).is_successor;
@@ -49,7 +53,8 @@ impl Cluster {
         let candidacy = Candidacy { log, is_transfer, ..Candidacy::default() };
         self.may_elect(me, &candidacy, Guard::CampaignCoversLoss)?;
 
-        // A reverted member could otherwise repeat its vote, and lead the same term twice.
+        // A member whose disk was rolled back could repeat its vote, and lead the same term twice.
+        // So its peers must first report what they remember of it, and grant pre-votes.
         let has_reports = is_transfer || !self.members[me].awaits_new_peer();
         self.guard(Guard::ElectionAwaitsReports, has_reports, "a campaign waits for new peers")?;
 
@@ -72,6 +77,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets `me` vote for `candidate` in its current term. The vote is only in memory so far.
     pub(crate) fn grant(&mut self, me: Id, candidate: Id) -> Check {
         let Record { term, vote, .. } = self.members[me].state;
         require(vote.is_none(), "a member votes once per term")?;
@@ -83,6 +89,8 @@ impl Cluster {
 
         self.members[me].state.vote = Some(candidate);
         self.members[me].granted.insert(term, candidate);
+
+        // Remember the candidate's vote for itself, to detect a later rollback of its disk.
         self.raise_bound(
             me,
             candidate,
@@ -91,7 +99,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The guards that a voter and a candidate share.
+    /// Checks the rules that a voter and a candidate share. `covers_loss` is the switch for the
+    /// rule that entries lost to corruption still count in the comparison of logs.
     fn may_elect(&self, me: Id, candidacy: &Candidacy, covers_loss: Guard) -> Check {
         let member = &self.members[me];
         let log = candidacy.log;
@@ -105,10 +114,12 @@ impl Cluster {
         self.guard(Guard::PromiseIsKept, is_free, "a member keeps its promise not to vote")
     }
 
+    /// Lets `me` send its vote of `term`. A candidate's vote for itself is its vote request.
     pub(crate) fn send_vote(&mut self, me: Id, term: Term, candidate: Id) -> Check {
         let Member { disk, granted, .. } = &self.members[me];
         require(granted.get(&term) == Some(&candidate), "a member votes once per term")?;
 
+        // A durable later term also prevents a second vote in `term`.
         let is_durable = disk.term > term || (disk.term, disk.vote) == (term, Some(candidate));
         require(is_durable, "a vote is durable before it is sent")?;
 
@@ -116,6 +127,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets the candidate `me` count the vote of `voter`.
     pub(crate) fn count_vote(&mut self, me: Id, voter: Id) -> Check {
         let term = self.members[me].state.term;
         require(self.has_voted(term, voter, me), "only sent votes count")?;
@@ -123,11 +135,13 @@ impl Cluster {
 
         let Role::Candidate(votes) = &mut self.members[me].role else { return Err(CANDIDATE) };
         votes.insert(voter);
+
+        // Remember the vote, to detect a later rollback of the voter's disk.
         self.raise_bound(me, voter, Bound { vote: Some((term, me)), ..Bound::default() });
         Ok(())
     }
 
-    /// A new leader appends a no-op (§8).
+    /// Makes the candidate `me` the leader of its term. A new leader appends a no-op (§8).
     pub(crate) fn lead(&mut self, me: Id) -> Check {
         let Member { state: Record { term, log: inherited, .. }, commit, .. } = self.members[me];
         let Role::Candidate(votes) = &self.members[me].role else { return Err(CANDIDATE) };
@@ -154,6 +168,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets the leader `me` tell the member `to` to campaign at once (thesis §3.10).
     pub(crate) fn transfer(&mut self, me: Id, to: Id) -> Check {
         let log = self.leading(me)?.log;
         let is_data_voter = self.is_voter(log, to) && !self.members[to].is_witness;

@@ -3,8 +3,8 @@
 use crate::{Check, Cluster, Entry, Id, Role, require};
 
 impl Cluster {
-    /// Figure 3 of the paper, and the absence of false alarms. These invariants hold unless a
-    /// rollback goes undetected.
+    /// Checks the properties in figure 3 of the paper, and that no member is falsely suspected of a
+    /// disk rollback. These invariants hold unless a rollback goes undetected.
     pub fn check_safety(&self) -> Check {
         require(!self.has_second_leader, "election safety")?;
 
@@ -20,6 +20,7 @@ impl Cluster {
             require(agrees, "state machine safety")?;
             require(!(member.is_witness && member.role == Role::Leader), "a leader has data")?;
 
+            // A bound holds the votes and acknowledgements that `member` remembers of a peer.
             for (&id, &bound) in &member.bounds {
                 let is_true = self.members[id].is_reverted || !self.is_behind(id, bound);
                 require(is_true, "only a reverted member is behind a bound")?;

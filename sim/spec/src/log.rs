@@ -37,6 +37,7 @@ impl Cluster {
     /// Returns `log` without the entries after `index`.
     #[must_use]
     pub fn prefix(&self, mut log: Entry, index: Index) -> Entry {
+        // Each iteration drops the entries of one term, or those of them after `index`.
         while index < log.index {
             let inherited = self.inherited(log.term);
             log = if index > inherited.index { Entry { index, ..log } } else { inherited };

@@ -6,13 +6,16 @@
 use crate::{Check, Cluster, Guard, Id, Index, Leadership, Time, require};
 
 impl Cluster {
+    /// Lets the leader `me` start a heartbeat round when its own clock shows `clock`.
     pub(crate) fn heartbeat(&mut self, me: Id, clock: Time) -> Check {
         let term = self.leading(me)?.log.term;
         self.leadership_mut(term).rounds.push(clock);
         Ok(())
     }
 
-    /// The follower counts its promise from now, and the leader from the start of the round.
+    /// Lets the follower `me` acknowledge a heartbeat `round` (from 1), and promise not to help
+    /// elect another leader for `duration`. The follower counts its promise from now, and the
+    /// leader from the start of the round, so the lease never outlasts the promise.
     pub(crate) fn promise(&mut self, me: Id, round: usize, duration: Time) -> Check {
         let Leadership { log, rounds, .. } = self.following(me)?;
         require((1..=rounds.len()).contains(&round), "a response names a round of its term")?;
@@ -27,6 +30,8 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets `me` record durably for how long it must refuse to vote after a restart, so that a
+    /// crash breaks no promise on which a lease relies.
     pub(crate) fn record_promise(&mut self, me: Id, duration: Time) -> Check {
         let covers = self.now + duration >= self.members[me].promised_until;
         self.guard(Guard::RecordCoversPromises, covers, "the record covers all earlier promises")?;
@@ -34,11 +39,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// `arrival` holds the leader's latest round and its commit index when the read arrived.
+    /// Checks that the leader `me` may confirm a read at `index` (thesis §6.4). `arrival` holds the
+    /// leader's latest heartbeat round and its commit index when the read arrived.
     pub(crate) fn read(&self, me: Id, arrival: (usize, Index), index: Index) -> Check {
-        let (round, floor) = arrival;
+        let (round, commit_at_arrival) = arrival;
         let Leadership { log, commit, inherited, .. } = *self.established(me)?;
-        require((floor.max(inherited.index + 1)..=commit).contains(&index), READ_INDEX)?;
+
+        // The leader's no-op follows everything that earlier leaders have committed.
+        let noop_index = inherited.index + 1;
+        require((commit_at_arrival.max(noop_index)..=commit).contains(&index), READ_INDEX)?;
 
         let confirms = |id| id == me || self.progress(log.term, id).round > round;
         require(self.is_quorum(log, confirms), "a quorum confirms a round that follows the read")

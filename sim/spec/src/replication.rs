@@ -54,6 +54,7 @@ pub enum WitnessMode {
 
 /// The leader's actions.
 impl Cluster {
+    /// Lets the leader `me` append one entry to its log in memory.
     pub(crate) fn append(&mut self, me: Id) -> Check {
         let term = self.leading(me)?.log.term;
         self.leadership_mut(term).log.index += 1;
@@ -61,11 +62,13 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets the leader `me` append the configuration `next`, which takes effect at once (§6).
     pub(crate) fn reconfigure(&mut self, me: Id, next: Configuration) -> Check {
         let Leadership { log, commit, .. } = *self.established(me)?;
         let (entry, current) = self.configuration(log).expect("a quorum has elected the leader");
         require(entry.index <= commit, "a change waits until the previous one is committed")?;
 
+        // Every quorum of the current configuration must overlap every quorum of the next.
         let added = || next.new.iter().filter(|id| !current.new.contains(id));
         let removed = current.new.iter().filter(|id| !next.new.contains(id));
         let is_joint = |voters: &Configuration| voters.old != voters.new;
@@ -84,12 +87,16 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets the leader `me` send its entries up to `index` to the member `to`.
+    ///
     /// The entries need not be durable on the leader (thesis §10.2.1). A leader may send fewer than
     /// these rules allow, which is how Holm paces the commits beside an active witness.
     pub(crate) fn send(&mut self, me: Id, to: Id, index: Index) -> Check {
         let Leadership { log, commit, witness_mode, .. } = *self.leading(me)?;
         require(index <= log.index, "a leader sends only its own log")?;
 
+        // A witness stores no commands and can't lead, so it could block an election if its log
+        // were ahead of the data voters' logs.
         if self.members[to].is_witness && index > commit {
             let rule = "on standby, the witness receives only committed entries";
             self.guard(Guard::WitnessStandby, witness_mode == WitnessMode::Active, rule)?;
@@ -104,6 +111,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets the leader `me` advance its commit index to `index` (§5.3, §5.4.2).
     pub(crate) fn commit(&mut self, me: Id, index: Index) -> Check {
         let Leadership { log, commit, inherited, .. } = *self.leading(me)?;
         require(commit < index && index <= log.index, COMMIT_ADVANCES)?;
@@ -117,7 +125,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A message without a consistency check, such as a heartbeat. `learn_commit` receives it.
+    /// Checks that `me`, as the leader of `term`, may send the commit index `index` to `to` in a
+    /// message without a consistency check, such as a heartbeat. `learn_commit` receives it.
     pub(crate) fn send_commit(&self, me: Id, term: Term, to: Id, index: Index) -> Check {
         let leadership =
             self.leaderships.get(&term).filter(|leadership| leadership.leader == Some(me));
@@ -125,7 +134,8 @@ impl Cluster {
         require(index <= limit, "a heartbeat commits only committed and acknowledged entries")
     }
 
-    /// Holm chooses the mode by timeouts, on which safety does not depend.
+    /// Lets the leader `me` activate the witness or put it on standby. Holm chooses the mode by
+    /// timeouts, on which safety does not depend.
     pub(crate) fn set_witness_mode(&mut self, me: Id, mode: WitnessMode) -> Check {
         let log = self.leading(me)?.log;
         let leadership = self.leadership_mut(log.term);
@@ -134,6 +144,8 @@ impl Cluster {
         Ok(())
     }
 
+    /// Checks that the leader `me` may report redundancy: that any quorum can elect a leader,
+    /// because a quorum without the witness has every entry that the witness may have.
     pub(crate) fn report_redundancy(&self, me: Id) -> Check {
         let Leadership { log, commit, witness_mode, witness_end, .. } = *self.leading(me)?;
         let data_quorum_has = |index| {
@@ -149,7 +161,8 @@ impl Cluster {
 
 /// The actions of the other members.
 impl Cluster {
-    /// The first entry is 1@1, or the end of the snapshot from which a cluster is restored.
+    /// Lets `me` begin its empty log with the entry `log`, which holds the initial `voters`. That
+    /// entry has index 1 and term 1, or ends the snapshot from which a cluster is restored.
     pub(crate) fn bootstrap(&mut self, me: Id, log: Entry, voters: Configuration) -> Check {
         let root = Leadership { log, configurations: vec![(log, voters)], ..Leadership::default() };
         require(self.members[me].state.log.index == 0, "only an empty log is bootstrapped")?;
@@ -166,7 +179,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Only a conflict truncates the log. Committed entries match without a comparison.
+    /// Lets the follower `me` accept its leader's entries up to `last` (§5.3). Only a conflict
+    /// truncates the log. Committed entries match without a comparison.
     pub(crate) fn accept(&mut self, me: Id, last: Entry) -> Check {
         let leader = self.following(me)?;
         let Member { state, commit, .. } = &self.members[me];
@@ -185,12 +199,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// A later leader may have replaced the entries while the response waited for the disk.
+    /// Lets `me` acknowledge the entries up to `index` to the leader of `term`.
     pub(crate) fn acknowledge(&mut self, me: Id, term: Term, index: Index) -> Check {
         let Member { disk, verified, commit, .. } = &self.members[me];
         require(verified.get(&term) >= Some(&index), "only accepted entries are acknowledged")?;
         require(disk.term >= term, "the term is durable before an acknowledgement")?;
 
+        // A later leader may have replaced the entries while the response waited for the disk.
         let entry = self.prefix(self.leaderships[&term].log, index);
         let is_durable = self.contains(disk.log, entry) || index <= self.durable(me).min(*commit);
         let is_final = is_durable || self.is_superseded(entry, term, disk.term);
@@ -201,13 +216,16 @@ impl Cluster {
         Ok(())
     }
 
-    /// A corruption can undo a truncation, so a salvaged log may differ from the acknowledged one.
+    /// Lets the follower `me` advance its commit index to `index`.
     pub(crate) fn learn_commit(&mut self, me: Id, index: Index) -> Check {
         let leader = self.following(me)?;
         let member = &self.members[me];
         require(member.commit < index && index <= member.state.log.index, COMMIT_ADVANCES)?;
         require(index <= leader.commit, "a follower commits only what its leader has committed")?;
 
+        // Beyond the entries compared since the start, the follower relies on its earlier
+        // acknowledgement. That is unsafe during a repair: a corruption can undo a truncation, so
+        // the salvaged log may differ from the acknowledged one.
         if index > member.verified_index() {
             let acknowledged = self.progress(member.state.term, me).acknowledged;
             require(index <= acknowledged, "a follower commits only matching entries")?;
@@ -219,7 +237,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A snapshot is a committed prefix, which an earlier leader may have sent.
+    /// Lets the follower `me` install a snapshot that ends with `last` (§7). A snapshot is a
+    /// committed prefix, which an earlier leader may have sent.
     pub(crate) fn install(&mut self, me: Id, last: Entry) -> Check {
         self.following(me)?;
         let Member { state, commit, .. } = self.members[me];
@@ -234,6 +253,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Checks that `me` may apply the entries up to `index`.
     pub(crate) fn apply(&self, me: Id, index: Index) -> Check {
         let limit = self.members[me].commit.min(self.durable(me));
         require(index <= limit, "applied entries are committed and locally durable")

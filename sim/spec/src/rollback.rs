@@ -46,8 +46,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// The evidence comes from the peer's own messages, from the leader or from a report.
+    /// Lets `me` remember `bound`: a vote and acknowledgements that `peer` has sent, and so must
+    /// still have. The evidence comes from the peer's own messages, the leader or a report.
     pub(crate) fn remember(&mut self, me: Id, peer: Id, bound: Bound) -> Check {
+        // A leader acknowledges nothing, so its own log counts instead.
         let (term, index) = bound.acknowledged;
         let led = self.leaderships.get(&term).filter(|leadership| leadership.leader == Some(peer));
         let held =
@@ -63,6 +65,8 @@ impl Cluster {
         Ok(())
     }
 
+    /// Connects `me` to `peer`. Either may have restarted from an older disk, so `me` requests
+    /// reports of the votes and acknowledgements (bounds) that others remember of both.
     pub(crate) fn connect(&mut self, me: Id, peer: Id) -> Check {
         self.disconnect(me, peer)?;
 
@@ -83,6 +87,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Closes the connection to `peer`, and stops waiting for any report from that peer.
     pub(crate) fn disconnect(&mut self, me: Id, peer: Id) -> Check {
         self.members[me].connections.remove(&peer);
         for connection in self.members[me].connections.values_mut() {
@@ -91,6 +96,8 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets `me` receive the report that it requested of `from` when `peer` connected: the votes
+    /// and acknowledgements (bounds) that `from` remembers of `me` and of `peer`.
     pub(crate) fn receive_report(&mut self, me: Id, from: Id, peer: Id) -> Check {
         let connections = &mut self.members[me].connections;
         let connection = connections.get_mut(&peer).ok_or(POLL)?;
@@ -106,13 +113,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// A peer that does not respond in time does not count as connected.
+    /// Lets `me` stop waiting for the report that it requested of `from` when `peer` connected.
+    /// A member that does not respond in time does not count as connected.
     pub(crate) fn poll_timeout(&mut self, me: Id, from: Id, peer: Id) -> Check {
         let connection = self.members[me].connections.get_mut(&peer).ok_or(POLL)?;
         require(connection.awaited.remove(&from).is_some(), POLL)
     }
 
-    /// A reverted member may have forgotten that its leader is deposed.
+    /// Lets `me` begin to accept the messages of leaders after its start. Its peers must report
+    /// first, because after a disk rollback it may have forgotten that its leader is deposed.
     pub(crate) fn follow(&mut self, me: Id) -> Check {
         let rule = "after a start, a follower waits for the reports of its new peers";
         self.guard(Guard::FollowerAwaitsReports, !self.members[me].awaits_new_peer(), rule)?;
@@ -120,12 +129,14 @@ impl Cluster {
         Ok(())
     }
 
+    /// Requires that `me` has not stopped because it detected a rollback of its own disk.
     pub(crate) fn is_running(&self, me: Id) -> Check {
         let rule = "a member that is behind its own bound stops";
         self.guard(Guard::RollbackStopsMember, !self.members[me].is_stopped, rule)
     }
 
-    /// The guards for a peer's vote or vote request.
+    /// Checks that `me` may act on a vote or a vote request of `peer`: the requested reports on
+    /// past votes and acknowledgements have arrived, and show no rollback of the peer's disk.
     pub(crate) fn counts_in_elections(&self, me: Id, peer: Id) -> Check {
         let connection = self.members[me].connections.get(&peer);
         let is_polled = connection.is_some_and(|connection| connection.awaited.is_empty());
@@ -136,6 +147,7 @@ impl Cluster {
         self.guard(Guard::PeerIsChecked, passes, "a peer that is behind its bound is ignored")
     }
 
+    /// Checks that a candidate's `log` is as up to date as each commit that peers report to `me`.
     pub(crate) fn covers_peer_commits(&self, me: Id, log: Entry) -> Check {
         let covers = self.members[me].connections.values().all(|peer| log >= peer.committed);
         let rule = "a candidate has every entry that a peer has reported as committed";
@@ -158,8 +170,10 @@ impl Cluster {
             state.term < term || (state.term == term && state.vote != Some(candidate))
         });
 
-        let state = at_end_of(bound.acknowledged.0);
-        has_lost_vote || (state.term, state.log.index) < bound.acknowledged || log < bound.committed
+        let (acknowledged_term, _) = bound.acknowledged;
+        let state = at_end_of(acknowledged_term);
+        let has_lost_entries = (state.term, state.log.index) < bound.acknowledged;
+        has_lost_vote || has_lost_entries || log < bound.committed
     }
 
     /// Raises the bound that `me` remembers for `peer`. A member stops if it is behind its own.
@@ -169,7 +183,7 @@ impl Cluster {
         *known = known.join(bound);
     }
 
-    /// A restarted member may report less than it knew before.
+    /// Empties the reports from the member `id`, which after a restart may know less than before.
     pub(crate) fn drop_reports_of(&mut self, id: Id) {
         for Member { connections, .. } in &mut self.members {
             if let Some(connection) = connections.get_mut(&id) {
@@ -207,6 +221,7 @@ impl Member {
 }
 
 impl Bound {
+    /// Returns the lowest bound that implies both bounds.
     fn join(self, other: Self) -> Self {
         Self {
             acknowledged: self.acknowledged.max(other.acknowledged),

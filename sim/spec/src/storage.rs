@@ -16,7 +16,8 @@ pub struct Record {
 }
 
 impl Cluster {
-    /// A write may omit the newest entries, as it does on a full disk.
+    /// Lets `me` issue a write that leaves `record` on its disk once it is synced. A write may omit
+    /// the newest entries, as it does on a full disk.
     pub(crate) fn write(&mut self, me: Id, record: Record) -> Check {
         let state = self.members[me].state;
         let previous = self.members[me].written();
@@ -35,6 +36,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Makes the oldest `count` writes in flight durable.
     pub(crate) fn sync(&mut self, me: Id, count: usize) -> Check {
         let member = &mut self.members[me];
         require(count <= member.writes.len(), "only writes in flight become durable")?;
@@ -42,22 +44,28 @@ impl Cluster {
         Ok(())
     }
 
-    /// A crash and the next start. The crash may tear any write in flight, which stores the term
-    /// and the vote first. A received snapshot has its own file, and may be ahead of every write.
+    /// Lets `me` crash, and start with the recovered `state` and commit index. The crash may tear
+    /// any write in flight, which stores the term and the vote first. A received snapshot has its
+    /// own file, and may be ahead of every write.
     pub(crate) fn restart(&mut self, me: Id, state: Record, commit: Index) -> Check {
         let member = &self.members[me];
         let log = state.log;
 
         // Whether a crash during the write from `before` to `after` can leave `state`.
         let is_possible = |before: &Record, after: &Record| {
+            // A member's term is at least that of any entry that it has or had. A vote is valid
+            // only in the term in which it was written.
             let term = after.term.max(log.term).max(member.lost.term);
+            let vote = after.vote.filter(|_| term == after.term);
+
             let kept = self.common(before.log, after.log);
             let is_torn = self.contains(after.log, log) && self.contains(log, kept);
             let is_snapshot = log.index == commit && !self.contains(kept, log);
-            (state.term, state.vote) == (term, after.vote.filter(|_| term == after.term))
+            (state.term, state.vote) == (term, vote)
                 && (log == before.log || is_torn || is_snapshot)
         };
 
+        // The first transition, from the disk to itself, stands for the loss of all writes.
         let records = || iter::once(&member.disk).chain(&member.writes);
         let mut transitions = iter::once(&member.disk).chain(records()).zip(records());
         let is_recovered = transitions.any(|(before, after)| is_possible(before, after));
@@ -88,7 +96,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A corruption keeps the term and the vote, and leaves any log. A restart follows.
+    /// Corrupts the disk of `me`, which keeps its term and vote and is left with `log`. `lost` is
+    /// the last entry that the member knows it had. A restart follows.
     pub(crate) fn corrupt(&mut self, me: Id, log: Entry, lost: Entry) -> Check {
         let rule = "a salvaged log records the last entry that was durable";
         self.guard(Guard::LossIsRecorded, lost.max(log) >= self.durable_log(me), rule)?;
@@ -102,6 +111,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Checks that `me`, after a corruption, may withdraw its acknowledgements beyond `index`.
     /// The leader then sends the entries again. Safety can't depend on the withdrawal, because a
     /// delayed acknowledgement may arrive after it.
     pub(crate) fn withdraw(&self, me: Id, index: Index) -> Check {
@@ -110,6 +120,7 @@ impl Cluster {
         require(is_verified, "a withdrawal includes all unverified entries")
     }
 
+    /// Ends the repair of a corrupt log, once a leader's entries have made up for the lost ones.
     pub(crate) fn finish_repair(&mut self, me: Id) -> Check {
         let member = &self.members[me];
         let is_replaced = self.prefix(member.state.log, member.verified_index()) >= member.lost;
@@ -126,6 +137,7 @@ impl Cluster {
         self.common(self.durable_log(me), self.members[me].state.log).index
     }
 
+    /// Returns the prefix of the log on disk that no write in flight truncates.
     fn durable_log(&self, me: Id) -> Entry {
         let Member { disk, writes, .. } = &self.members[me];
         writes.iter().fold(disk.log, |log, write| self.common(log, write.log))

@@ -77,7 +77,7 @@ impl Contact {
     const LEADER: &str = "leader has an active quorum";
     const VOTER: &str = "voter without leader campaigns";
 
-    /// Records that the member sends vote or pre-vote requests at tick `now`.
+    /// Restarts the member's election timer at tick `now`, as when it requests votes or pre-votes.
     pub const fn record_campaign(&mut self, now: u64) {
         self.timer_reset = now;
     }
@@ -143,7 +143,8 @@ impl Contact {
     ) -> Check {
         self.record_status(status, now);
 
-        // A reset of the election timer may be noticed late.
+        // A randomized election timer runs for up to two timeouts. Both its reset and its expiry
+        // may be noticed late.
         let limit_ticks = 2 * election_ticks + 2 * TOLERANCE_TICKS;
         if status.role == "leader" {
             self.check_leader(me, now, limit_ticks, entry_index, configuration)

@@ -104,6 +104,7 @@ pub fn find_debug_output(message: &str) -> Option<&str> {
             || ["{", "[", "..="].iter().any(|mark| word.contains(mark))
     };
 
+    // Every second part is outside the backticks.
     message.split('`').step_by(2).flat_map(str::split_whitespace).find(is_debug_output)
 }
 

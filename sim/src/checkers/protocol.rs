@@ -25,8 +25,8 @@ use std::collections::BTreeMap;
 pub(crate) use validator::Assumptions;
 use validator::Validator;
 
-/// The actions of the specification that a sweep of the core simulator must reach. Its members
-/// exchange no reports.
+/// Returns the actions of the specification that a sweep of the core simulator must reach. Its
+/// members detect no disk rollbacks, whose actions are listed last, from `Remember` on.
 pub(crate) fn core_actions() -> impl Iterator<Item = &'static str> {
     Action::NAMES.iter().copied().take_while(|name| *name != "step Remember")
 }
@@ -84,6 +84,7 @@ impl Process {
         /// A timeout stays recent for this multiple of its own duration.
         const RETENTION_FACTOR: u64 = 3;
 
+        // Dropping the timeouts that are no longer than the new one keeps the longest first.
         self.recent_timeouts.retain(|old| {
             old.duration_ticks > duration_ticks
                 && now - old.last_tick <= RETENTION_FACTOR * old.duration_ticks
@@ -277,7 +278,7 @@ impl Protocol {
             process.contact.record_message(message, &status, process.ticks);
         }
 
-        // A heartbeat of the current term binds the member once it has responded.
+        // Leader stickiness applies once the member has responded to a heartbeat of its term.
         let (queued, _) = View(raft).outbox();
         if let Some(heartbeat) = process.heartbeat.take()
             && heartbeat.term == status.term
@@ -335,9 +336,12 @@ impl Protocol {
         contact.check_tick((member, now), longest_timeout, &status, (index, voters), may_campaign)
     }
 
-    /// The specification compares only the ids of entries. Log Matching also covers their contents.
+    /// Checks that an entry that `me` writes equals the first one written with that id. Log
+    /// Matching covers the contents, whereas the specification compares only ids.
     fn check_content(&mut self, me: Id, entry: &Entry) -> Check {
         let content = (entry.time, PrefixHash::default().extended_by(entry));
+
+        // A witness stores no commands, so only its timestamps can be compared.
         let is_same = if self.validator.spec.members[me].is_witness {
             self.contents.get(&entry.id).is_none_or(|(time, _)| *time == entry.time)
         } else {
@@ -351,7 +355,8 @@ impl Protocol {
     }
 }
 
-/// The response to a vote or pre-vote request is the same with the lowest and the highest priority.
+/// Checks that the response to a vote or pre-vote `request` does not depend on the voter's election
+/// priority, by passing the request to copies of the core with the lowest and the highest one.
 fn check_priority_is_ignored(raft: &Raft, request: &Message) -> Check {
     if View(raft).links().is_empty() {
         return Ok(());

@@ -43,6 +43,7 @@ pub(crate) fn corrupt_newest_segment(disk: &SimDisk, random: &mut Random) {
 /// Applies one random kind of corruption to the newest log segment. Fails if the segment or the
 /// commit hint is missing.
 fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
+    // `committed` is the commit hint, without which recovery would take the loss for a torn write.
     let files = disk.attach();
     files.open("committed")?;
 
@@ -104,20 +105,29 @@ pub(crate) fn scenarios<H>(
     kill: fn(u64, u64) -> H,
 ) -> Vec<(u64, H)> {
     const DOWNTIMES: [u64; 3] = [MILLISECOND, 500 * MILLISECOND, 1_500 * MILLISECOND];
+    const SELECTED_ONE_IN: u64 = 3;
+    const SCENARIOS_MAX: u64 = 3;
 
     let mut random = Random::new(seed, SCENARIO_STREAM);
-    let count = if random.one_in(3) { random.between(1, 3) } else { 0 };
+    let count = if random.one_in(SELECTED_ONE_IN) { random.between(1, SCENARIOS_MAX) } else { 0 };
+
+    // The longest isolation fits before the earliest corruption.
+    let earliest_corruption = faults_end / 3;
+    let latest_corruption = faults_end * 9 / 10;
+    let isolation_max = faults_end / 4;
 
     let mut actions = Vec::new();
     for _ in 0..count {
         let first = random.below(voters);
         let voter = |nth: u64| 1 + (first + nth) % voters;
-        let time = random.between(faults_end / 3, faults_end * 9 / 10);
-        let lag = random.below(faults_end / 4 + 1);
+        let corrupted_at = random.between(earliest_corruption, latest_corruption);
+        let isolated_at = corrupted_at - random.between(0, isolation_max);
 
-        actions.push((time - lag, isolate(voter(0), lag + 1)));
-        actions.push((time, corrupt(voter(1))));
-        actions.push((time + 1, kill(voter(2), random.pick(&DOWNTIMES))));
+        // Right after the corruption, the isolated member returns and the third one is killed.
+        let killed_at = corrupted_at + 1;
+        actions.push((isolated_at, isolate(voter(0), killed_at - isolated_at)));
+        actions.push((corrupted_at, corrupt(voter(1))));
+        actions.push((killed_at, kill(voter(2), random.pick(&DOWNTIMES))));
     }
     actions
 }

@@ -41,7 +41,9 @@ pub(crate) enum Target {
 /// Builds a simulator's action from its keyword and the value of each key.
 pub(crate) type Build<A> = fn(&str, &dyn Fn(&str) -> u64) -> A;
 
-/// Generates the faults of one outage. `own_kinds` are the link faults of only one simulator.
+/// Generates the faults of one outage, which persist until the cluster has made progress.
+/// `islands` holds each member's network. `own_kinds` lists, separated by spaces, the keywords of
+/// further link faults that only the calling simulator has.
 pub(crate) fn generate<A>(
     islands: &[u64],
     own_kinds: &str,
@@ -51,12 +53,13 @@ pub(crate) fn generate<A>(
     let kinds: Vec<_> = KINDS.split(' ').chain(own_kinds.split(' ')).collect();
     let members = islands.len() as u64;
 
+    // With `Target::Leader`, member 1 stands for whichever member leads when the outage begins.
     let target = random.pick(&[Target::Member, Target::Leader]);
     let mut member = if target == Target::Leader { 1 } else { random.between(1, members) };
     let island = random.pick(islands);
     let permille = random.pick(&CLOCK_RATES_PERMILLE);
 
-    // Adds a fault of the member `from`, or of its link to `to`.
+    // Adds a fault of the link from `from` to `to`, or of the member `from` if `to` is 0.
     let mut faults = Vec::new();
     let mut add = |kind, from, to| {
         faults.push(build(kind, &|key| match key {
@@ -76,11 +79,13 @@ pub(crate) fn generate<A>(
 
     let minority = (members - 1) / 2;
     for _ in 0..random.between(1, minority) {
+        // A random member other than `member`, which is also the target of the next fault.
         let other = 1 + (member + random.below(members - 1)) % members;
         let hits_all_links = random.one_in(2);
         let is_outbound = random.one_in(2);
 
         match random.pick(&kinds) {
+            // A whole island loses power.
             "power-cut" if target == Target::Member => {
                 for (member, member_island) in (1..).zip(islands) {
                     if *member_island == island {
@@ -118,7 +123,8 @@ pub(crate) struct Survivor {
     pub(crate) lost: (u64, u64),
 }
 
-/// Returns the limit under which the survivors need not make progress, if one applies.
+/// Returns the documented limit of the guarantees under which `survivors`, the healthy running
+/// members, need not make progress. Returns `None` if a connected quorum can elect a leader.
 pub(crate) fn find_excuse(
     survivors: &[Survivor],
     are_connected: impl Fn(u64, u64) -> bool,
@@ -137,6 +143,7 @@ pub(crate) fn find_excuse(
             continue;
         }
 
+        // A member can lead only if it stores commands, and misses no entry lost to corruption.
         let candidates = group
             .iter()
             .filter(|member| member.is_voter && !member.is_witness && member.last >= member.lost);

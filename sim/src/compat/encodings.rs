@@ -60,7 +60,8 @@ impl core_sim::plan::Settings {
         None, SnapshotBytes, Settings, Adaptive, WideArea
     ]);
 
-    /// Returns whether disks, timers and the driver use all the freedom of their contracts.
+    /// Returns whether disks, timers and the driver use all the freedom of their contracts. The
+    /// released settings can't take a new field, so a `disk_low` of 1 marks such a run.
     pub(crate) const fn is_adversarial(&self) -> bool {
         self.disk_low == 1
     }
@@ -119,16 +120,19 @@ impl node_sim::plan::Plan {
 impl node_sim::courier_plan::Settings {
     /// Returns whether a cluster's bundles have checkpoints, which those of version 0.1.1 lack.
     pub(crate) const fn has_checkpoints(&self, cluster: u64) -> bool {
+        // `legacy` holds the number of the cluster that runs that version.
         self.legacy != cluster
     }
 }
 
 /// A fault with a duration of 1 or 2 microseconds is persistent.
 impl Target {
+    /// Returns the reserved duration, 1 or 2 µs, that marks a persistent fault with this target.
     pub(crate) const fn duration(self) -> u64 {
         self as u64 + 1
     }
 
+    /// Returns the target if `micros` is a reserved duration, which marks a fault as persistent.
     pub(crate) fn of_duration(micros: u64) -> Option<Self> {
         [Self::Member, Self::Leader].into_iter().find(|target| target.duration() == micros)
     }
@@ -140,13 +144,15 @@ macro_rules! durations {
     ($($action:ty),*) => {$(
         #[cfg_attr(not(madsim), allow(dead_code, reason = "only a run decodes actions"))]
         impl $action {
-            /// Returns the target of a persistent fault.
+            /// Returns the target if this fault persists until the cluster has made progress.
+            /// Faults that destroy data never persist, whatever their duration.
             pub(crate) fn persistence(&self) -> Option<Target> {
                 let is_timed = ["rot", "misdirect", "wipe", "lie"].contains(&self.keyword());
                 Target::of_duration(self.duration().filter(|_| self.is_fault() && !is_timed)?)
             }
 
-            /// Exchanges the numbers of member 1 and `leader`.
+            /// Exchanges the numbers of member 1 and `leader`. A plan can't know the leader in
+            /// advance, so a fault that targets the leader names member 1.
             pub(crate) fn aimed_at(&self, leader: u64) -> Self {
                 MEMBER_KEYS.iter().fold(self.clone(), |action, key| match self.field(key) {
                     Some(1) => action.with(key, leader),
@@ -160,6 +166,7 @@ macro_rules! durations {
                 action.and_then(Result::ok).expect("the keyword is known")
             }
 
+            /// Returns the fault that corrupts the newest log segment: `Rot` with a duration of 0.
             pub(crate) const fn corrupt_newest_segment(member: u64) -> Self {
                 Self::Rot { member, lasting: 0 }
             }
@@ -182,8 +189,10 @@ durations!(core_sim::action::Action, Action);
 const KEY_BITS: u32 = Call::KEY_MAX.count_ones();
 
 impl Step {
-    /// Recognizes the steps that are stored as special values of an action's fields.
+    /// Returns the step that `action` stands for. The released `Action` can't take new variants, so
+    /// further kinds of steps are stored as special values of existing fields.
     pub(crate) fn decode(action: &Action) -> Self {
+        // The high bits of a key hold a call's kind, counted from 1, or 0 for an ordinary `Put`.
         let kind = |key: u64| KINDS.get(usize::try_from(key >> KEY_BITS).ok()?.checked_sub(1)?);
         match *action {
             Action::Put { client, key, value, at } if let Some(&(kind, _)) = kind(key) => {
@@ -200,10 +209,13 @@ impl Step {
         }
     }
 
+    /// Returns the action that stores this step in a plan. The released `Action` can't take new
+    /// variants, so further kinds of steps become special values of existing fields.
     pub(crate) fn encode(&self) -> Action {
         match *self {
             Self::Action(ref action) => action.clone(),
             Self::Call(Call { kind, client, key, value, at }) => {
+                // Kinds count from 1, because high bits of 0 mean an ordinary `Put`.
                 Action::Put { client, key: (kind as u64 + 1) << KEY_BITS | key, value, at }
             }
             Self::StateFault { fault, member } => {

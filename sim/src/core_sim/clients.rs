@@ -229,7 +229,7 @@ impl Simulation {
         current.boot = member.boots;
         current.clock = member.clock.millis(self.now);
 
-        // Simplified runs number requests globally instead of per process.
+        // Simplified runs (version 2 schedules) number requests globally instead of per process.
         if self.plan.settings.is_simplified() {
             current.number = RequestNumber(clients.attempts);
         }
@@ -258,6 +258,7 @@ impl Simulation {
             again: retries,
         });
 
+        // Back off, because retries alone can overload a leader with small replication windows.
         let doublings = (request.timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
         let timeout = TIMEOUT_MICROS << doublings;
         self.schedule_for_client(timeout, SimEvent::ClientTimeout(client, attempt));
@@ -266,6 +267,7 @@ impl Simulation {
     }
 
     /// Passes an attempt to its member's core. The attempt is lost if the member is down or paused.
+    /// A write also carries `guest_command`, the command for the application under test, if any.
     fn deliver_request(
         &mut self,
         client: u64,
@@ -277,7 +279,8 @@ impl Simulation {
             return;
         }
 
-        // A witness's driver refuses requests, because the core may not know its kind yet.
+        // A witness has no state machine. Its driver refuses requests, because the core may not
+        // know yet that it is a witness.
         if self.members[member_idx].is_witness {
             return self
                 .schedule_for_client(BACKOFF_MICROS, SimEvent::ClientRetry(client, attempt));
@@ -286,7 +289,7 @@ impl Simulation {
         let _scope = active_member::enter(member_idx);
         let event = match kind {
             Request::Write(command) => {
-                // Update the core's clock before the proposal, except in a simplified run.
+                // Give the entry a current timestamp, except when replaying a version 2 schedule.
                 if !self.plan.settings.is_simplified() {
                     self.members[member_idx].handle(Event::Clock { now: clock });
                 }
@@ -308,6 +311,7 @@ impl Simulation {
         TIMEOUT_MICROS * if self.plan.settings.is_wide_area() { WIDE_AREA_FACTOR } else { 1 }
     }
 
+    /// Schedules a client's timeout or retry after `delay` microseconds, or later on slow links.
     fn schedule_for_client(&mut self, delay: u64, event: SimEvent) {
         let factor = if self.plan.settings.is_wide_area() { WIDE_AREA_FACTOR } else { 1 };
         self.schedule_after(delay * factor, event);
@@ -322,7 +326,7 @@ impl Simulation {
         let InFlightRequest { member_idx, number, boot, .. } = *current;
 
         // A restarted member reuses request numbers, so cancel only if the member has not
-        // restarted. Simplified runs never reuse a number.
+        // restarted. Simplified runs (version 2 schedules) never reuse a number.
         let is_simplified = self.plan.settings.is_simplified();
         if self.members[member_idx].is_up()
             && (is_simplified || self.members[member_idx].boots == boot)
@@ -337,7 +341,9 @@ impl Simulation {
     /// attempt.
     pub(super) fn retry(&mut self, client: u64, attempt: u64) {
         let count = self.members.len();
-        // During an outage, each member must serve its own probe.
+
+        // During an outage, the client `PROBE_CLIENT + n` tests whether member `n` serves requests,
+        // so that client must not move on.
         let is_pinned = client > PROBE_CLIENT && !self.outages.active.is_empty();
 
         let Some(current) = self.current_attempt(client, attempt) else { return };
@@ -473,8 +479,8 @@ impl Simulation {
         }
     }
 
-    /// Reports a completed request to the clients of the guest, if the run has a guest. The clients
-    /// check the reply to a write, or the state that a read observed.
+    /// Reports a completed request to the clients of the application under test (the guest), if
+    /// any. The clients check the reply to a write, or the state that a read observed.
     fn notify_guest_client(&mut self, client: u64, current: &InFlightRequest) -> Check {
         let Some(guest_clients) = &mut self.clients.guest_clients else { return Ok(()) };
         let _scope = active_member::leave();

@@ -234,7 +234,7 @@ impl Simulation {
 
     /// Toggles the link of the plan's `Flap` fault with the index `action_idx`, if that fault is
     /// still active: `Phase::Begin` cuts the link, and `Phase::End` restores it. Schedules the next
-    /// toggle after `period` microseconds, but at least 1 ms.
+    /// toggle after the fault's period, but at least 1 ms.
     pub(super) fn repeat_action(&mut self, action_idx: usize) {
         if self.active_faults.contains(&action_idx)
             && let (_, action @ Action::Flap { period, .. }) =
@@ -406,7 +406,8 @@ impl Simulation {
         self.schedule_after(RESTART_DELAY, SimEvent::Start(member_idx));
     }
 
-    /// Cuts a member's power. If its disk is untrusted, replaces the disk instead.
+    /// Cuts a member's power. Replaces its disk instead if recovery could mistake corruption on
+    /// that disk for a torn write.
     pub(super) fn lose_power(&mut self, member_idx: usize) {
         if self.has_untrusted_disk(member_idx) {
             self.replace_disk(member_idx);
@@ -485,7 +486,7 @@ impl Simulation {
 
     /// Makes the member's disk full by limiting its capacity to its current usage. In half of the
     /// cases, syncs fail as well, as on a copy-on-write file system where each write needs new
-    /// space. Simplified runs have no failing syncs.
+    /// space. Simplified runs (version 2 schedules) have no failing syncs.
     fn fill_disk(&mut self, member_idx: usize) {
         let is_simplified = self.plan.settings.is_simplified();
         if !is_simplified && self.streams.stream(member_idx, self.now).one_in(2) {

@@ -63,10 +63,11 @@ impl Plan {
 
     /// Adds up to two outages: faults that persist until the cluster has made progress.
     fn add_outages(&mut self, random: &mut Random) {
+        const OUTAGES_MAX: u64 = 2;
         const NARROW_BYTES_PER_MILLI: u64 = 500;
 
         let Settings { faults_end, drift, .. } = self.settings;
-        for _ in 0..random.below(3) {
+        for _ in 0..random.between(0, OUTAGES_MAX) {
             let time = random.between(faults_end / 2, faults_end - 1);
             for fault in
                 outage::generate(&self.islands, "repeat reorder flap", Action::from_fields, random)
@@ -98,6 +99,8 @@ impl Plan {
             settings.set_mode(mode);
             settings.drift = 0;
         }
+
+        // The focus is a combination of faults that this run makes frequent.
         let focus = Focus::sample(&mut settings, random);
         overrides.apply(&mut settings, random);
 
@@ -121,14 +124,7 @@ impl Plan {
 
         let mut actions = sample_faults(&settings, &islands, focus, random);
         if overrides.has_few_faults {
-            let random = &mut Random::new(seed, FAULT_SELECTION_STREAM);
-            actions.retain(|(_, fault)| {
-                let kept_one_in = if focus.is_frequent(fault.keyword()) { 2 } else { 12 };
-                random.one_in(kept_one_in)
-            });
-
-            settings.loss = 0;
-            settings.relaying |= u64::from(!focus.is_undisturbed(&settings));
+            thin_out_faults(&mut actions, &mut settings, focus, seed);
         }
 
         actions.extend(focus.scenarios(&settings, random));
@@ -156,6 +152,28 @@ impl Plan {
         actions.sort();
         Self { settings, islands, links, happenings: actions }
     }
+}
+
+/// Removes most of `faults` and the random message loss, so that the remaining faults meet a
+/// working cluster. Keeps more of the kinds on which the run focuses.
+fn thin_out_faults(
+    faults: &mut Vec<(u64, Action)>,
+    settings: &mut Settings,
+    focus: Focus,
+    seed: u64,
+) {
+    const FREQUENT_KEPT_ONE_IN: u64 = 2;
+    const OTHER_KEPT_ONE_IN: u64 = 12;
+
+    let random = &mut Random::new(seed, FAULT_SELECTION_STREAM);
+    faults.retain(|(_, fault)| {
+        let is_frequent = focus.is_frequent(fault.keyword());
+        random.one_in(if is_frequent { FREQUENT_KEPT_ONE_IN } else { OTHER_KEPT_ONE_IN })
+    });
+    settings.loss = 0;
+
+    // Enable relaying, except in a run with only scripted faults, whose partitions it would bridge.
+    settings.relaying |= u64::from(!focus.is_undisturbed(settings));
 }
 
 /// Scales the election timeout to the network. The timeout must span several round trips on the
@@ -195,6 +213,7 @@ impl Overrides {
         has_few_faults: false,
     };
 
+    /// Returns a seed's own choices: half of the runs within the fault model get few faults.
     fn of_seed(seed: u64, mode: Mode) -> Self {
         Self {
             has_few_faults: mode == Mode::Within && Random::new(seed, FEW_FAULTS_STREAM).one_in(2),
@@ -228,6 +247,7 @@ impl Overrides {
 
 /// Samples the settings of a run. A value that is listed several times is more likely.
 fn sample_settings(seed: u64, random: &mut Random) -> Settings {
+    // At least three members start as voters. The others can be added later.
     let members = random.pick(&[3, 3, 3, 4, 4, 5, 5, 5, 6, 7]);
     let voters = if random.one_in(3) { members } else { members - random.below(members - 2) };
 
@@ -285,13 +305,14 @@ fn sample_faults(
     focus: Focus,
     random: &mut Random,
 ) -> Vec<(u64, Action)> {
+    const FAULT_FREE_ONE_IN: u64 = 16;
     const CLASS_ENABLED_PERCENT: u64 = 65;
     const KIND_ENABLED_PERCENT: u64 = 45;
     const EARLIEST: u64 = 300 * MILLISECOND;
 
     // Runs whose clocks exceed the drift bound get only faults that can break leases.
     let exceeds_drift = settings.mode() == Mode::BeyondDrift;
-    let is_fault_free = random.one_in(16) || focus.is_undisturbed(settings);
+    let is_fault_free = random.one_in(FAULT_FREE_ONE_IN) || focus.is_undisturbed(settings);
 
     let mut actions = Vec::new();
     for class in [Class::Link, Class::Process, Class::Disk, Class::Clock] {
@@ -342,6 +363,7 @@ fn sample_field(key: &str, settings: &Settings, islands: &[u64], random: &mut Ra
             let max = random.pick(&[12, 60, 400]);
             random.between(1, max)
         }
+        // The disk operations between a change of the log's files and a power cut.
         "soon" => random.below(4),
         "cuts" => random.between(1, 15),
         "times" => random.between(2, 5),
@@ -362,7 +384,7 @@ fn sample_field(key: &str, settings: &Settings, islands: &[u64], random: &mut Ra
 /// itself becomes the isolation of that member.
 fn make_effective(fault: Action, settings: &Settings) -> Action {
     match fault {
-        // Isolate the leader for at least an election timeout, so that another leader can be
+        // Isolate the leader for one to five election timeouts, so that another leader can be
         // elected.
         Action::IsolateLeader { lasting: duration } if settings.mode() == Mode::Within => {
             let timeout = settings.election_ticks * settings.tick;

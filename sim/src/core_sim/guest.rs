@@ -79,9 +79,9 @@ impl GuestState {
         Ok(Self { machine: Machine::default(), guest })
     }
 
-    /// Applies a log entry to the built-in state machine and to the guest, if any. The guest does
-    /// not see duplicate commands. A no-op entry only advances the guest to the entry's index and
-    /// timestamp.
+    /// Applies a log entry to the built-in state machine and to the application's (the guest), if
+    /// any. The guest does not see duplicate commands. A no-op entry only advances the guest to the
+    /// entry's index and timestamp.
     ///
     /// Returns the command and its result, or `None` if the entry is not a command or is older than
     /// its client's latest command.
@@ -114,8 +114,8 @@ impl GuestState {
         Ok(Some((command, Applied { reply, guest })))
     }
 
-    /// Encodes the built-in state machine and the guest, if any, as one snapshot. `salt` varies the
-    /// padding: equal states with equal `salt` have equal bytes.
+    /// Encodes the built-in state machine and the application's (the guest), if any, as one
+    /// snapshot. `salt` varies the padding: equal states with equal `salt` have equal bytes.
     pub(super) fn snapshot(&self, salt: u64) -> Result<Bytes, Violation> {
         let builtin = self.machine.snapshot(salt);
         let Some(guest) = self.guest_snapshot()? else { return Ok(builtin) };

@@ -45,7 +45,8 @@ impl Simulation {
         let member = &mut self.members[member_idx];
         let mut tick = self.plan.settings.tick;
         if self.plan.settings.is_adversarial() {
-            // A late tick does not delay the next, so two ticks may arrive at once.
+            // Deliver some ticks late. The previous tick's lateness is subtracted, because a late
+            // tick does not delay the next, so two ticks may arrive at once.
             let lateness =
                 self.streams.stream(member_idx, self.now).pick(&[0, 0, 0, tick / 2, tick - 1]);
             tick = tick + lateness - std::mem::replace(&mut member.tick_lateness, lateness);
@@ -97,7 +98,8 @@ impl Simulation {
         self.schedule_iteration(to);
     }
 
-    /// Counts the responses that the receiver must ignore.
+    /// Counts, for the coverage table, a response that the member `to` must ignore: one to a
+    /// request from before its restart, or one from a sender outside its configuration.
     fn count_stale_response(&mut self, to: usize, message: &Message) {
         let member = &self.members[to];
         if let Body::Proposed { boot, .. } | Body::ReadAt { boot, .. } = message.body
@@ -391,17 +393,7 @@ impl Simulation {
         self.trace.record(self.now, || TraceEvent::Down { node, why: reason });
 
         let lost_power = self.members[member_idx].power() == Power::Off;
-        if lost_power {
-            self.cut_power(member_idx);
-            self.members[member_idx].count_power_cut();
-            self.coverage.count_event("power cut amid operations");
-        } else {
-            self.members[member_idx].kill();
-        }
-
-        // Cancel a misdirected write that has not happened yet.
-        self.members[member_idx].disk.misdirect(0);
-        self.record_down(member_idx);
+        self.end_process(member_idx);
 
         if matches!(stop, StopReason::CorruptAtOpen(_)) {
             self.coverage.count_event("damage found");
@@ -426,6 +418,22 @@ impl Simulation {
             if lost_power { POWER_CUT_RESTART_DELAYS } else { RESTART_DELAYS };
         let delay = self.streams.stream(member_idx, self.now).between(delay_min, delay_max);
         self.schedule_after(delay, SimEvent::Start(member_idx));
+    }
+
+    /// Ends a failed member's process: by a power cut if a planned cut has stopped its disk, and
+    /// otherwise by a kill.
+    fn end_process(&mut self, member_idx: usize) {
+        if self.members[member_idx].power() == Power::Off {
+            self.cut_power(member_idx);
+            self.members[member_idx].count_power_cut();
+            self.coverage.count_event("power cut amid operations");
+        } else {
+            self.members[member_idx].kill();
+        }
+
+        // Cancel a misdirected write that has not happened yet.
+        self.members[member_idx].disk.misdirect(0);
+        self.record_down(member_idx);
     }
 
     /// Records that a member is no longer running, and drops its deferred events.

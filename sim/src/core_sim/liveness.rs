@@ -81,8 +81,8 @@ impl Simulation {
 
     /// Queues a few rounds of a write and a read at each reachable member.
     fn probe_members(&mut self) {
-        // Do not probe with writes if the run has a guest, because all commands for the guest must
-        // come from the schedule. Simplified runs always probe with writes.
+        // If an application's state machine is under test, only the schedule may write. Simplified
+        // runs (version 2 schedules) always probe with writes.
         let probe_writes = self.guests.is_none() || self.plan.settings.is_simplified();
         let rounds = if self.plan.settings.is_wide_area() { 1 } else { PROBE_ROUNDS };
 
@@ -103,7 +103,8 @@ impl Simulation {
     }
 
     /// If the plan's `keep_down` is set, selects one stopped member to stay down, provided that the
-    /// others keep a quorum and stay connected without it.
+    /// others keep a quorum and stay connected without it. If a cluster with a witness reports that
+    /// it can lose a site, a whole site stays down instead.
     fn choose_member_kept_down(&mut self) {
         if self.plan.settings.keep_down == 0 || self.lose_site_if_redundant() {
             return;

@@ -12,8 +12,11 @@ const FAULTY_ONE_IN: u64 = 50;
 const ERROR_FACTORS: [u64; 3] = [0, 0, 3];
 
 impl Simulation {
-    /// Updates a member's measurements and announcements, if an update is due before this tick.
+    /// Periodically gives a member's core the measurements of its links and the peers'
+    /// announcements, as the real driver does. A faulty update distorts the round-trip times and
+    /// loses the announcements.
     pub(super) fn measure_links(&mut self, member_idx: usize) {
+        // Only the members that adapt to their links have a priority.
         let member = &self.members[member_idx];
         if member.own_settings.priority.is_none() || !member.ticks.is_multiple_of(INTERVAL_TICKS) {
             return;

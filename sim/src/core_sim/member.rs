@@ -286,7 +286,8 @@ impl Member {
         self.drop_process();
         self.disk.kill();
 
-        // Losing buffered writes can tear the log as a power cut does.
+        // In an adversarial run, a kill also loses buffered writes, which can tear the log as a
+        // power cut does.
         self.lost_power |= self.own_settings.settings.is_adversarial();
     }
 
@@ -336,8 +337,8 @@ impl Member {
         self.own_settings.tick(&running.raft);
     }
 
-    /// Returns whether an iteration would do anything. Always true for simplified runs, which run
-    /// an iteration after each tick.
+    /// Returns whether an iteration would do anything. Always true for simplified runs (version 2
+    /// schedules), which run an iteration after each tick.
     pub(super) fn has_work(&self) -> bool {
         self.running.as_ref().is_none_or(|running| running.has_work())
     }

@@ -210,8 +210,9 @@ impl Network {
                 return SendOutcome::Lost(Loss::Random);
             }
 
-            // On a link with limited bandwidth, the message queues behind earlier ones. A bandwidth
-            // of 0 means unlimited: `checked_div` then returns `None`.
+            // On a link with limited bandwidth, the message queues behind earlier ones, unless it
+            // has no data and may overtake them. A bandwidth of 0 means unlimited: `checked_div`
+            // then returns `None`.
             let overtakes = self.has_priorities && bytes == HEADER_BYTES && link.busy_until > time;
             if overtakes {
                 time = link.busy_until.min(time + OVERTAKING_MICROS);
@@ -290,7 +291,7 @@ impl Network {
         Some(measured)
     }
 
-    /// Returns the numbers of each sender and receiver whose route delivers messages.
+    /// Returns each pair of sender and receiver, numbered from 1, whose route delivers messages.
     pub(crate) fn connected_pairs(&mut self) -> Vec<(u64, u64)> {
         let count = self.member_count;
         let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
@@ -313,6 +314,8 @@ impl Network {
         while let Some(&last) = route.last().filter(|last| **last != to) {
             route.push(self.next_hop(last, to)?);
         }
+
+        // The limit counts only the relays, without the two ends.
         Some(route).filter(|route| route.len() <= HOPS_MAX + 2)
     }
 
@@ -407,13 +410,16 @@ impl Network {
     }
 }
 
+/// Samples the latency of a link with the bounds `low` and `high`. Only a long tail exceeds `high`.
 fn sample_latency(random: &mut Random, distribution: Latency, low: u64, high: u64) -> u64 {
+    const ABOVE_LOW_ONE_IN: u64 = 4;
+
     match distribution {
         Latency::LongTail => {
             let latency = random.between(low, high);
             if random.one_in(LONG_TAIL_ONE_IN) { latency * LONG_TAIL_FACTOR } else { latency }
         }
-        Latency::MostlyLow if !random.one_in(4) => low,
+        Latency::MostlyLow if !random.one_in(ABOVE_LOW_ONE_IN) => low,
         Latency::Uniform | Latency::MostlyLow => random.between(low, high),
     }
 }
@@ -518,7 +524,7 @@ impl Simulation {
 
     /// Tells the sender's core about a forwarded proposal or read that could not be sent at all,
     /// because no route exists or a queue is full. The core can then refuse the request. Simplified
-    /// runs lack this report.
+    /// runs (version 2 schedules) lack this report.
     fn report_unsent(&mut self, from: usize, message: &Message, loss: Loss) {
         let is_simplified = self.plan.settings.is_simplified();
         let (Body::Propose { number, .. } | Body::Read { number, .. }) = message.body else {

@@ -61,12 +61,13 @@ impl Simulation {
                 let mut steps = vec![Step::Voter(member(joins)), Step::Remove(node(leaves))];
 
                 // Swap a second pair in the same change if the member after `joins` is a learner.
-                // Simplified runs swap only one pair.
+                // Simplified runs (version 2 schedules) swap only one pair.
                 let next = |member_idx: usize| (member_idx + 1) % self.members.len();
-                let joins = next(joins);
-                let leaves = next(leaves);
-                if !self.plan.settings.is_simplified() && self.is_learner(leader, joins) {
-                    steps.extend([Step::Voter(member(joins)), Step::Remove(node(leaves))]);
+                let also_joins = next(joins);
+                let also_leaves = next(leaves);
+                if !self.plan.settings.is_simplified() && self.is_learner(leader, also_joins) {
+                    steps
+                        .extend([Step::Voter(member(also_joins)), Step::Remove(node(also_leaves))]);
                 }
                 steps
             }
@@ -207,7 +208,7 @@ impl Simulation {
         let logs = self.members.iter().map(|member| &member.log_model);
         let logged = logs.flat_map(|log| log.entries(configuration_index.next(), log.last().index));
 
-        // Simplified runs ignore configurations in transit.
+        // Simplified runs (version 2 schedules) ignore configurations in transit.
         let includes_in_transit = !self.plan.settings.is_simplified();
         let in_flight = self.in_transit.iter().filter(|_| includes_in_transit);
         let sent = in_flight.flat_map(|flight| match &flight.message.body {
@@ -333,8 +334,8 @@ impl Simulation {
     }
 
     /// Repairs the member's corrupt log with entries from the other running members. Each member
-    /// with an intact disk offers its log. The leader also offers its commit index, as proof that
-    /// the entries are committed.
+    /// with an intact disk offers its log, except the witness, which stores no commands. The leader
+    /// also offers its commit index, as proof that the entries are committed.
     fn repair_from_others(&mut self, member_idx: usize) -> Result<(), StopReason> {
         let leader = self.leader();
         let (before, rest) = self.members.split_at_mut(member_idx);

@@ -53,12 +53,15 @@ impl Outages {
         self.waiting.is_empty() && self.active.is_empty()
     }
 
+    /// Postpones the deadline for progress until a message sent during a transient fault has
+    /// arrived, because later messages queue behind it.
     pub(super) fn record_message(&mut self, sent_at: u64, arrives_at: u64) {
         if sent_at < self.disturbed_until {
             self.delayed_until = self.delayed_until.max(arrives_at);
         }
     }
 
+    /// Records that a transient fault or a restart may prevent progress up to the time `until`.
     pub(super) fn record_disturbance(&mut self, until: u64) {
         self.disturbed_until = self.disturbed_until.max(until);
     }
@@ -77,7 +80,8 @@ impl Simulation {
         self.outages.waiting.entry(self.now).or_default().push(action_idx);
     }
 
-    /// Ends the current outage if the cluster has made progress, and begins the next.
+    /// Ends the current outage (a set of persistent faults) if the cluster has made progress, or
+    /// begins the next one. After the last outage, ends the phase with faults if that is overdue.
     pub(super) fn check_outage(&mut self) {
         if !self.outages.active.is_empty() && self.poll_progress() {
             for action_idx in std::mem::take(&mut self.outages.active) {
@@ -90,7 +94,7 @@ impl Simulation {
             self.begin_outage(faults);
         }
 
-        // A third of the stalled disks are only slow.
+        // A third of the stalled disks are only slow: each check releases their pending jobs.
         for action_idx in self.outages.active.clone() {
             if action_idx.is_multiple_of(3)
                 && let Action::Stall { member, .. } = *self.plan.action(action_idx)
@@ -120,6 +124,7 @@ impl Simulation {
 
     /// Begins these faults of the plan, which persist until the cluster has made progress.
     fn begin_outage(&mut self, mut faults: Vec<usize>) {
+        // The plan can't know the leader, so a fault that targets it names member 1 until now.
         let leader = self.leader_number().unwrap_or(1);
         for action_idx in &faults {
             let (time, action) = &mut self.plan.happenings[*action_idx];
@@ -137,7 +142,9 @@ impl Simulation {
         self.outages.round = Round { began_at: self.now, ..Round::default() };
     }
 
-    /// Probes the members, and returns whether the outage may end.
+    /// Sends test requests to the members during an outage, and returns whether the outage may end:
+    /// they were served for long enough, no progress is required, or their deadline has passed.
+    /// A missed deadline is a liveness violation, unless a documented limit explains it.
     fn poll_progress(&mut self) -> bool {
         // No progress is required if an `Excuse`, a documented limit of the guarantees, applies.
         let survivors = self.survivors();
@@ -191,17 +198,22 @@ impl Simulation {
             && !Excuse::UnstableConnections.applies_if(self.needs_flapping_link(&waiting))
             && !Excuse::QuorumWithFailedDisk.applies_if(self.needs_failed_disk(are_connected))
         {
-            let faults = self.outage_faults().map(Action::text);
-            let says = format!(
-                "a majority is connected during {}, but after {} ms requests wait at {}",
-                describe::list(faults),
-                bound / MILLISECOND,
-                describe::members(waiting)
-            );
-            self.record_violation(Violation { checker: "liveness", says });
+            self.report_no_progress(waiting, bound);
         }
 
         is_late
+    }
+
+    /// Records that requests still wait at the members `waiting` after `waited_micros`.
+    fn report_no_progress(&mut self, waiting: BTreeSet<u64>, waited_micros: u64) {
+        let faults = self.outage_faults().map(Action::text);
+        let says = format!(
+            "a majority is connected during {}, but after {} ms requests wait at {}",
+            describe::list(faults),
+            waited_micros / MILLISECOND,
+            describe::members(waiting)
+        );
+        self.record_violation(Violation { checker: "liveness", says });
     }
 
     /// Returns whether `group` is a quorum of every configuration that may be in force.
@@ -214,6 +226,7 @@ impl Simulation {
 
     /// Returns whether a healthy leader reaches a quorum only with a stalled or full disk.
     fn needs_failed_disk(&self, are_connected: impl Fn(u64, u64) -> bool) -> bool {
+        // No member has the number 0, so the result is false without a leader.
         let leader = self.leader_number().unwrap_or(0);
         let mut group = self.survivors();
         group.retain(|member| are_connected(member.node, leader));
@@ -250,7 +263,8 @@ impl Simulation {
                 || (leader.is_some() && none_waits))
     }
 
-    /// Returns whether all these members keep committing, but have a backlog of more than a window.
+    /// Returns whether the commit index of each of `members` keeps advancing, but trails the
+    /// leader's log by more entries than may be in flight. Also records each advance.
     fn are_catching_up(&mut self, members: &BTreeSet<u64>) -> bool {
         let settings = &self.plan.settings;
         let window = settings.append_entries_max * settings.inflight_appends_max;
@@ -277,13 +291,14 @@ impl Simulation {
         are_all_catching_up
     }
 
-    /// Sends a member the requests of this round, once. Returns whether they have completed.
+    /// Sends a write and a read to the member with the number `at`, once per round of an outage.
+    /// Returns whether they have completed.
     fn probe(&mut self, at: u64) -> bool {
         let client = PROBE_CLIENT + at;
         let key = at % self.plan.settings.keys;
 
         if self.outages.round.probed.insert(at) {
-            // All commands for a guest must come from the schedule.
+            // If an application's state machine is under test, only the schedule may write.
             if self.guests.is_none() {
                 self.enqueue(client, Action::AddTo { client, key, value: 1, at });
             }

@@ -163,6 +163,7 @@ impl Settings {
         }
     }
 
+    /// Returns whether the plan is a version 2 schedule, which runs with a simpler driver.
     pub(super) fn is_simplified(&self) -> bool {
         self.fidelity() == Fidelity::Simplified
     }

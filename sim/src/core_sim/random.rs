@@ -28,7 +28,7 @@ pub(crate) struct RandomStreams {
 
 impl RandomStreams {
     /// Creates `stream_count` streams from the plan's seed. Each `purpose` gives independent
-    /// streams. In a simplified run, all streams share one generator.
+    /// streams. In a simplified run (a version 2 schedule), all streams share one generator.
     pub(crate) fn new(plan: &Plan, purpose: u64, stream_count: usize) -> Self {
         let seed = plan.settings.run_seed();
         let positions = vec![(0, 0); if plan.settings.is_simplified() { 0 } else { stream_count }];

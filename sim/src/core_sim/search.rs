@@ -58,7 +58,9 @@ impl Search {
     /// Runs one plan, either newly generated or mutated from the corpus, and returns it with its
     /// outcome. The plan joins the corpus if its run reached a new situation.
     pub fn step(&mut self) -> (Plan, Outcome) {
-        let plan = if self.corpus.len() < CORPUS_MIN || self.random.one_in(3) {
+        const NEW_PLAN_ONE_IN: u64 = 3;
+
+        let plan = if self.corpus.len() < CORPUS_MIN || self.random.one_in(NEW_PLAN_ONE_IN) {
             self.seed += 1;
             Plan::generate(self.seed - 1, Mode::Within)
         } else {
@@ -80,6 +82,7 @@ impl Search {
 
     /// Returns a random plan from the corpus, preferring newer ones.
     fn pick(&mut self) -> Plan {
+        // The minimum of two draws favours low ages.
         let count = self.corpus.len() as u64;
         let age = self.random.below(count).min(self.random.below(count));
         self.corpus[self.corpus.len() - 1 - usize::try_from(age).expect("a few")].clone()
@@ -87,30 +90,37 @@ impl Search {
 
     /// Returns a plan from the corpus with a new seed and up to three random mutations.
     fn mutated_plan(&mut self) -> Plan {
+        const MUTATIONS_MAX: u64 = 3;
+        const MUTATION_KINDS: u64 = 4;
+
         let mut plan = self.pick();
         let other = self.pick();
         plan.settings.set_run_seed(self.random.next());
 
-        for _ in 0..self.random.below(4) {
-            match self.random.below(4) {
+        for _ in 0..self.random.between(0, MUTATIONS_MAX) {
+            match self.random.below(MUTATION_KINDS) {
                 0 => self.remove_actions(&mut plan),
                 1 => self.splice(&mut plan, &other),
                 2 => self.duplicate_action(&mut plan),
-                _ => {
-                    // Copy one setting from the other plan.
-                    let key = self.random.pick(&CROSSOVER_SETTINGS);
-                    let mut from = other.settings.clone();
-                    if let Some(value) = plan.settings.value(key)
-                        && let Some(new) = from.value(key)
-                    {
-                        *value = *new;
-                    }
-                }
+                _ => self.copy_setting(&mut plan, &other),
             }
         }
 
         plan.happenings.sort();
         plan
+    }
+
+    /// Copies one random setting from `other` to `plan`.
+    fn copy_setting(&mut self, plan: &mut Plan, other: &Plan) {
+        let key = self.random.pick(&CROSSOVER_SETTINGS);
+
+        // A look-up by key needs mutable access.
+        let mut source = other.settings.clone();
+        if let Some(value) = plan.settings.value(key)
+            && let Some(new) = source.value(key)
+        {
+            *value = *new;
+        }
     }
 
     /// Removes each fault and operator action from `plan` with a probability of 1/4.
@@ -235,6 +245,7 @@ impl Situations {
             situation = mix(situation ^ part);
         }
 
+        // The rotation makes the hash depend on the order of the two situations.
         let pair = mix(self.last[member_idx].rotate_left(1) ^ situation);
         let bit = usize::try_from(pair % BITS as u64).expect("a few bits");
         self.bitmap[bit / WORD_BITS] |= 1 << (bit % WORD_BITS);

@@ -61,7 +61,8 @@ pub(super) fn sample(members: u64, voters: u64, random: &mut Random) -> (Vec<u64
             let island = islands.clone();
             all().filter(|(a, b)| island_of(&island, *a) == island_of(&island, *b)).collect()
         }
-        // Any connected graph.
+        // Any connected graph on up to three islands: a spanning tree, and a third of the other
+        // links.
         _ => {
             islands = (1..=members).map(|_| random.between(1, 3)).collect();
             let tree =
@@ -91,12 +92,16 @@ pub(super) fn two_sites(members: u64, witness: u64, random: &mut Random) -> (Vec
 /// Creates a link for each of `pairs`, with a random latency range in microseconds. Links between
 /// different islands tend to be slower.
 fn sample_latencies(pairs: &[(u64, u64)], islands: &[u64], random: &mut Random) -> Vec<Link> {
+    const REMOTE_LATENCIES: [u64; 3] = [100, 1_000, 5_000];
+    const LOCAL_LATENCY_MIN: u64 = 50;
+    const LOCAL_LATENCY_MAX: u64 = 300;
+
     let links = pairs.iter().map(|&(from, to)| {
         let crosses_islands = island_of(islands, from) != island_of(islands, to);
         let low = if crosses_islands {
-            random.pick(&[100, 1_000, 5_000])
+            random.pick(&REMOTE_LATENCIES)
         } else {
-            random.between(50, 300)
+            random.between(LOCAL_LATENCY_MIN, LOCAL_LATENCY_MAX)
         };
         let jitter = random.pick(&[100, 1_000, 3_000, low]);
         Link { from, to, low, high: low + jitter }
@@ -163,12 +168,12 @@ impl FixedTopology {
         Ok(Self {
             islands,
             pairs: all.filter_map(dials).collect(),
-            relaying: relaying.min(1) as u64,
+            relaying: u64::from(relaying > 0),
         })
     }
 
     /// Sets the member count and the relaying of a run from this topology, and samples the number
-    /// of initial voters.
+    /// of initial voters, from three to all members.
     pub(super) fn apply(&self, settings: &mut Settings, random: &mut Random) {
         let members = self.islands.len() as u64;
         settings.members = members;

@@ -33,7 +33,8 @@ impl WitnessHistory {
 }
 
 impl Simulation {
-    /// Checks a message that the member `from` sends to the member `to`.
+    /// Checks that the witness sends only responses, and receives no command or snapshot data.
+    /// `from` and `to` are the indexes of the message's sender and receiver.
     pub(super) fn check_witness_traffic(&self, from: usize, to: usize, message: &Message) -> Check {
         let Some(history) = &self.witness else { return Ok(()) };
         let sender = message.from.node;
@@ -81,8 +82,9 @@ impl Simulation {
         }
     }
 
-    /// Shuts down a random island permanently if the leader reports redundancy, and a connected
-    /// quorum remains. Returns whether an island was shut down.
+    /// Tests the leader's report of redundancy, by which any quorum can elect a leader: shuts down
+    /// the members of a random network (island) permanently, if a connected quorum remains. Returns
+    /// whether an island was shut down.
     pub(super) fn lose_site_if_redundant(&mut self) -> bool {
         let leader = self.leader().and_then(|leader| self.latest_leader(leader));
         if !leader.and_then(Raft::witness_status).is_some_and(|status| status.is_redundant) {
@@ -110,7 +112,8 @@ impl Simulation {
         true
     }
 
-    /// Returns whether the cluster should be redundant, but the leader `raft` reports otherwise.
+    /// Returns whether the leader `raft` still reports a dependence on the witness, although the
+    /// available data voters form a quorum.
     pub(super) fn lacks_redundancy(&self, raft: &Raft) -> bool {
         raft.witness_status().is_some_and(|status| {
             let has_data = |id: MemberId| id != status.member && self.is_available(id);

@@ -49,7 +49,8 @@ pub(super) fn explain(
 /// Returns the responses of the operation at `position` with which the history is linearizable. A
 /// response stays in the result if excluding it would take too long.
 fn possible_responses(operations: &[Operation], position: usize) -> Vec<u64> {
-    // The search fails, so it tries the operation in every state that can precede the operation.
+    // No valid order exists, so the search tries the operation in every state that can precede it.
+    // Collect the responses in those states. The invocation time identifies the operation.
     let begun = operations[position].begun;
     let candidates = RefCell::new(BTreeSet::new());
     let next = |state: &u64, operation: &Operation| {

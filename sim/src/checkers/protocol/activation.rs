@@ -129,6 +129,7 @@ fn data_round(view: View<'_>) -> u64 {
     let configuration = view.0.configuration();
     let is_acknowledged = |round: &u64| {
         is_quorum(configuration, |id| {
+            // The leader is not among the followers, and counts for every round.
             let follower = view.followers().find(|follower| follower.member == id);
             !configuration.is_witness(id)
                 && follower.is_none_or(|follower| follower.round >= *round)

@@ -31,6 +31,8 @@ impl Validator {
             let peer = self.id(member);
             if self.processes[me].bounds.insert(peer, bound) != Some(bound) {
                 let result = self.take(me, Action::Remember(peer, self.bound(peer, bound)));
+
+                // Ids are assigned in order of appearance, so a later incarnation has a higher id.
                 let is_replaced =
                     self.members[peer + 1..].iter().any(|later| later.node == member.node);
                 if !Excuse::ReplacedIncarnation.applies_if(result.is_err() && is_replaced) {
@@ -49,7 +51,7 @@ impl Validator {
             self.take(me, Action::Disconnect(peer))?;
         }
 
-        // A peer that has reconnected has a new first round.
+        // `first_round` identifies a connection, so a new value shows a reconnection.
         for &(peer, probe::Connection { first_round, .. }) in current {
             if self.processes[me].connections.insert(peer, first_round) != Some(first_round) {
                 self.take(me, Action::Connect(peer))?;
@@ -58,7 +60,9 @@ impl Validator {
         Ok(())
     }
 
-    /// Ends the specification's wait for each report that has arrived or timed out.
+    /// Ends the specification's wait for each report that has arrived or timed out. On each new
+    /// connection, `me` polls its peers for the votes and acknowledgements that they remember.
+    /// `current` holds the open connections of `me`.
     fn finish_polls(
         &mut self,
         me: Id,
@@ -86,12 +90,14 @@ impl Validator {
         Ok(())
     }
 
-    /// Few members enter a new term before they learn of a rollback. So a copy of the core is told
-    /// of an acknowledgement beyond the end of the term that it has just left.
+    /// Checks that a member that has just entered a term would still detect a rollback of its disk
+    /// in the previous term. Runs rarely reach that case, so a copy of the core is told that it had
+    /// acknowledged one more entry than it had `before`, and must stop.
     pub(super) fn try_past_bound(&self, me: Id, view: View<'_>, before: &Variables) -> Check {
         let term = before.status.term;
         let index = before.status.last.index.max(before.lost.index).next();
 
+        // The members of the core simulator exchange no reports on rollbacks.
         let stops = self.assumptions.world == World::Core
             || view.is_stopped_by((term, index))
             || Excuse::ManyTerms.applies_if(self.spec.members[me].past.len() > PAST_TERMS_MAX);
@@ -100,7 +106,8 @@ impl Validator {
         })
     }
 
-    /// Checks that the core's bound for the member `id` is at least that of the specification.
+    /// Checks that the core of `me` remembers at least those votes and acknowledgements of the
+    /// member `id` (its bound) that the specification requires.
     fn compare_bound(&self, me: Id, id: Id) -> Check {
         let own = self.bound(id, self.processes[me].bounds.get(&id).copied().unwrap_or_default());
         let Bound { acknowledged, vote, committed } = self.spec.members[me].bound(id);
@@ -112,7 +119,8 @@ impl Validator {
         })
     }
 
-    /// Converts a core's bound for `voter` to that of the specification.
+    /// Converts what a core remembers of the votes and acknowledgements of `voter` to the
+    /// specification's type. A vote that was never sent gets the invalid candidate `Id::MAX`.
     fn bound(&self, voter: Id, bound: probe::Bound) -> Bound {
         let ((term, index), vote, committed) = bound;
 

@@ -33,6 +33,7 @@ struct Sent {
 impl FlowControl {
     /// Records what a leader sends in `ready`, and checks that it is not too much or too little.
     pub(super) fn check_ready(&mut self, view: View<'_>, ready: &Ready) -> Check {
+        // Only a leader has a heartbeat round.
         let Some(round) = view.round() else { return Ok(()) };
         let status = view.0.status_summary();
         if self.term != status.term {
@@ -72,6 +73,7 @@ impl FlowControl {
                 !sent.is_probe && self.fits_window(view, follower, status.last.index)
             };
 
+            // A leader withholds entries from the witness on purpose.
             let is_witness = view.0.configuration().is_witness(follower.member);
             ensure((!is_due || is_witness).into(), PROMPT, || {
                 let me = view.config().me.node;
@@ -94,6 +96,8 @@ impl FlowControl {
         let me = view.config().me.node;
         let to = follower.member.node;
 
+        // An empty append asks where the follower's log ends. It is justified only if the follower
+        // has responded to a heartbeat that was sent after the previous append.
         if now.is_probe {
             return ensure((follower.round > before.round).into(), WINDOW, || {
                 format!("member {me} probes member {to}, although nothing indicates a loss")

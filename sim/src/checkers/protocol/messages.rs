@@ -84,7 +84,9 @@ impl Validator {
         }
     }
 
-    /// Few reads arrive just after a lease has ended, so a copy of the core gets one then.
+    /// Checks, once each time that the specification's lease ends, that the core serves no further
+    /// lease read. Few real reads arrive just then, so a copy of the core gets one. `now` is the
+    /// member's clock reading in milliseconds.
     fn try_expired_lease(&mut self, me: Id, view: View<'_>, now: u64) -> Check {
         let is_over =
             self.spec.lease_read(me, self.clock(now), self.spec.members[me].commit).is_err();
@@ -93,6 +95,7 @@ impl Validator {
             return Ok(());
         }
 
+        // No real request has the highest number.
         let mut copy = view.0.clone();
         let number = RequestNumber(u64::MAX);
         copy.handle(Event::ReadByLease { number, now });
@@ -134,7 +137,8 @@ impl Validator {
         }
     }
 
-    /// Validates the new contents of the outbox.
+    /// Validates the messages and read results that the core has queued since the previous call.
+    /// `input` is the event that the core has just handled.
     pub(super) fn outputs(
         &mut self,
         me: Id,
@@ -184,6 +188,7 @@ impl Validator {
             (Body::TimeoutNow, _) => Action::Transfer(self.id(message.to)),
             // Round 0 only tells a stale leader the current term.
             (&Body::HeartbeatAck { round }, _) if round > 0 => {
+                // The response's `round` may also encode for how long the follower will not vote.
                 let stated = probe::stated_promise(round).map(|millis| millis * MILLISECOND);
                 let number = message.body.round().and_then(|number| number.try_into().ok());
                 Action::Promise(
@@ -194,6 +199,8 @@ impl Validator {
             (&Body::ReadAt { boot, number, index: Some(index) }, _) => {
                 let read = (message.to, boot, number);
                 self.confirmed_reads.entry(read).or_insert(index);
+
+                // A read that never arrived at a leader gets values that no rule accepts.
                 let arrival = self.processes[me].arrivals.get(&read).copied();
                 Action::Read(arrival.unwrap_or((usize::MAX, u64::MAX)), index.0)
             }
@@ -211,9 +218,12 @@ impl Validator {
         /// Each of two clock readings is rounded down to a millisecond.
         const ROUNDING_MILLIS: u64 = 2;
 
-        let (time, reading) = self.processes[me].last_tick.unwrap_or((self.spec.now, now));
-        let elapsed_max = self.clock((now + ROUNDING_MILLIS).saturating_sub(reading));
-        let is_fresh = elapsed_max >= self.spec.now - time
+        // The reading must have advanced by all the real time since the last tick, because a stale
+        // reading would extend the lease.
+        let (tick_time, tick_reading) =
+            self.processes[me].last_tick.unwrap_or((self.spec.now, now));
+        let elapsed_max = self.clock((now + ROUNDING_MILLIS).saturating_sub(tick_reading));
+        let is_fresh = elapsed_max >= self.spec.now - tick_time
             || Excuse::ClockDrift.applies_if(self.assumptions.exceeds_drift);
         let action = Action::LeaseRead(self.clock(now), index.0);
         self.require(me, is_fresh, "a lease read uses a fresh clock reading", || {

@@ -47,6 +47,8 @@ enum Input {
 impl Reactions {
     /// Records an event that requires a reaction, and checks a leader's disk at each tick.
     pub(super) fn before_event(&mut self, view: View<'_>, event: &Event) -> Check {
+        // Only a leader has a heartbeat round. The outbox position 0 is unused, because these
+        // events get no response message.
         match *event {
             Event::Transfer { to } => self.input = Some((Input::Transfer(to), 0)),
             Event::Unsent { number } if view.has_forwarded_read(number) => {
@@ -72,6 +74,7 @@ impl Reactions {
                 return;
             }
             Body::Append { prev, .. } => Input::Append(term, prev),
+            // Only a leader has a heartbeat round.
             Body::Read { .. } if view.round().is_none() && term == view.0.status_summary().term => {
                 Input::ReadAtNonLeader(from)
             }
@@ -98,6 +101,7 @@ impl Reactions {
         };
 
         match (input, response) {
+            // A leader, which alone has a heartbeat round, must begin a requested transfer.
             (Input::Transfer(to), _) if view.round().is_some() && to != me => {
                 let is_eligible = configuration.data_voters().any(|voter| voter == to);
                 ensure(
@@ -112,6 +116,7 @@ impl Reactions {
                 })
             }
             (Input::ReadAtNonLeader(from), None) if configuration.contains(from) => {
+                // Only a member that has detected a divergence or a rollback may stay silent.
                 let is_withdrawn = view.0.has_diverged() || view.0.rollbacks().next().is_some();
                 ensure(is_withdrawn.into(), REFUSAL, || {
                     format!("member {me} is no leader, and ignores a read of member {}", from.node)
@@ -141,7 +146,8 @@ impl Reactions {
         }
     }
 
-    /// Checks a campaign that has just begun.
+    /// Checks that a campaign that has just begun follows a quorum of pre-votes (thesis §9.6),
+    /// unless pre-vote is off or the previous leader has transferred its leadership.
     pub(super) fn check_campaign(&self, view: View<'_>) -> Check {
         let me = view.config().me;
         let term = view.0.status_summary().term;

@@ -37,29 +37,46 @@ impl Validator {
         }
         self.take(me, restart)?;
 
-        // The specification identifies a log by its last entry, so compare the earlier ones too.
-        let mut expected = record.log;
-        for index in (status.start.index.0..=record.log.index).rev() {
+        self.compare_recovered_log(me, view, status.start.index, record.log)?;
+        self.restore_promise(me, view)?;
+        self.step(me, view, Outputs::in_outbox(view))
+    }
+
+    /// Checks the id of each recovered entry from `start` to `last`. The specification identifies a
+    /// log by its last entry alone, and would not notice a difference in an earlier one.
+    fn compare_recovered_log(
+        &self,
+        me: Id,
+        view: View<'_>,
+        start: Index,
+        last: holm_spec::Entry,
+    ) -> Check {
+        let mut expected = last;
+        for index in (start.0..=last.index).rev() {
             expected = self.spec.prefix(expected, index);
             let is_same = view.entry(Index(index)).map(entry) == Some(expected);
             self.require(me, is_same, "log matching", || format!("recovers no entry {expected}"))?;
         }
+        Ok(())
+    }
 
+    /// Checks that a restarted member refuses to vote for as long as a lease may rely on it.
+    fn restore_promise(&mut self, me: Id, view: View<'_>) -> Check {
         // The record is only as good as the time for which the new process refuses to vote.
         let wait = self.real_time(view, view.promise().map_or(0, |(_, ticks)| ticks));
         let recorded = self.spec.members[me].recorded_promise.max(self.promise(view)).min(wait);
-        self.take(me, Action::RecordPromise(recorded.max(self.assumptions.implicit_promise)))?;
-
-        self.step(me, view, Outputs::in_outbox(view))
+        self.take(me, Action::RecordPromise(recorded.max(self.assumptions.implicit_promise)))
     }
 
+    /// Validates the first entry of a member's log, which holds the initial configuration.
     pub(super) fn bootstrap(&mut self, me: Id, view: View<'_>) -> Check {
         let first = entry(view.0.status_summary().last);
         let voters = self.voters(first, view.0.configuration());
         self.take(me, Action::Bootstrap(first, voters))
     }
 
-    /// Returns the longest promise that the member may make with its current settings.
+    /// Returns the longest time, in microseconds, for which the member may promise a leader not to
+    /// vote. A member keeps such a promise for only one election timeout.
     pub(super) fn promise(&self, view: View<'_>) -> Time {
         let stated = view.promise().map_or(0, |(millis, _)| millis * MILLISECOND);
         let kept = self.real_time(view, view.config().election_ticks);
@@ -106,6 +123,7 @@ impl Validator {
         self.take(me, Action::Write(record))
     }
 
+    /// Records how many writes a sync covers: only those issued before the sync starts.
     pub(super) fn start_sync(&mut self, me: Id) {
         self.processes[me].syncing = self.spec.members[me].writes.len();
     }

@@ -79,6 +79,7 @@ pub(super) const fn entry(id: EntryId) -> Entry {
 impl Validator {
     pub(super) fn new(assumptions: Assumptions) -> Self {
         let mut spec = Cluster::default();
+        // The members of the core simulator exchange no reports on disk rollbacks.
         if assumptions.world == World::Core {
             spec.disabled.extend(Guard::OF_REPORTS);
         }
@@ -95,16 +96,20 @@ impl Validator {
         })
     }
 
-    /// Takes a step of the specification.
+    /// Lets `me` take `action` in the specification. Fails if a rule forbids the action, or if an
+    /// invariant no longer holds afterwards.
     pub(super) fn take(&mut self, me: Id, action: Action) -> Check {
         self.counts[action.ordinal()] += 1;
         let mut result = self.spec.step(me, &action);
+
+        // A clock beyond the drift bound may end a member's promise not to vote too early.
         if result.is_err() && self.assumptions.exceeds_drift {
             let guards = [Guard::PromiseIsKept, Guard::RecordCoversPromises];
             result = self.take_without(me, &action, &guards, Excuse::ClockDrift);
         }
 
-        // Legal steps keep the invariants within the models' bounds. This checks them beyond.
+        // Model checking covers only small clusters, so check the invariants here too. A violation
+        // after an undetectable disk rollback is a documented limit, and ends the validation.
         if result.is_ok()
             && (matches!(action, Action::Lead | Action::Restart(..))
                 || (self.has_rollback && matches!(action, Action::Commit(_) | Action::Accept(_))))
@@ -143,6 +148,8 @@ impl Validator {
         if holds { Ok(()) } else { Err(self.violation(me, &step(), rule)) }
     }
 
+    /// Reports that `step` of the member `me` breaks `rule`. Replaces each of the specification's
+    /// ids, such as `#2`, by the member's node id.
     #[cold]
     fn violation(&self, me: Id, step: &str, rule: &str) -> Violation {
         let spec::Member { state, commit, disk, .. } = &self.spec.members[me];
@@ -167,6 +174,8 @@ impl Validator {
             return self.outputs(me, view, input, outputs);
         }
 
+        // Once the promise not to vote from before the restart has expired, the durable record only
+        // has to cover the current settings.
         let before = self.processes[me].variables.replace(now).unwrap_or(now);
         if before.keeps_earlier_promise && !now.keeps_earlier_promise {
             self.take(me, Action::RecordPromise(self.promise(view)))?;
@@ -220,10 +229,10 @@ impl Validator {
 
         match (&self.spec.members[me].role, now.status.role) {
             (Role::Follower | Role::Candidate(_), "leader") => {
-                // The only voter sends no request.
+                // The only voter sends no vote request, but its own vote must be durable too.
                 self.take(me, Action::SendVote(term, me))?;
 
-                // Each earlier leader is tested again for a lease.
+                // No lease may outlast this election, so have each one tested at its next tick.
                 for process in &mut self.processes {
                     process.is_lease_over = false;
                 }
@@ -310,7 +319,8 @@ impl Validator {
         Ok(())
     }
 
-    /// Compares the variables that the actions have not necessarily set.
+    /// Checks that the core's variables `now` agree with the specification's state, after all
+    /// derived actions have been taken.
     fn compare(&mut self, me: Id, view: View<'_>, now: &Variables) -> Check {
         let record = self.record(now);
         let status = &now.status;
@@ -322,6 +332,7 @@ impl Validator {
             format!("treats index {} as durable", status.durable)
         })?;
 
+        // A member withdraws from the protocol when it detects a rollback or a divergence.
         let is_explained = !now.is_withdrawn || self.has_rollback;
         self.require(me, is_explained, "only a rollback raises an alarm", || "stops".to_owned())?;
         let is_passive = !now.is_withdrawn || status.role == "follower";

@@ -224,9 +224,11 @@ impl<P: Schedule> Shrinker<'_, P> {
             // Remove all of the gap's excess over the minimum, or else half of the excess.
             for divisor in [1, 2] {
                 let actions = plan.happenings();
-                let previous_time = if index == 0 { 0 } else { actions[index - 1].0 };
+                let previous_time = actions[..index].last().map_or(0, |(time, _)| *time);
+                let (action_time, _) = actions[index];
+
                 // A caller's schedule may be unsorted, or have actions after the end of the faults.
-                let gap = actions[index].0.saturating_sub(previous_time);
+                let gap = action_time.saturating_sub(previous_time);
                 let shift = gap.saturating_sub(MIN_GAP_MICROS) / divisor;
 
                 // Leave short gaps alone. The end of the faults moves together with the actions.

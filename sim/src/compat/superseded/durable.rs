@@ -19,7 +19,7 @@ const RESPONSES: &str = "responses wait for durability";
 /// Fails if the entry is not durable, because a restart could leave the member's state ahead of its
 /// log.
 pub fn check_apply(me: MemberId, index: Index, log: &LogModel) -> Check {
-    // Entries up to its `start` are covered by a snapshot.
+    // `acked` is the log's durable state. A snapshot covers the entries up to `start`.
     let durable_index = log.acked.last.index.max(log.acked.start.index);
     ensure((index <= durable_index).into(), APPLIED, || {
         format!(
@@ -40,7 +40,7 @@ pub fn check_outgoing(message: &Message, log: &LogModel) -> Check {
         // An acknowledgement from an earlier term is exempt: the log may since have dropped entries
         // that were durable then.
         Body::Appended { matched } if message.term >= log.hard_state.term => {
-            // Entries up to its `start` are covered by a snapshot.
+            // `acked` is the log's durable state. A snapshot covers the entries up to `start`.
             let acked = &log.acked;
             let is_term_durable = acked.hard_state.term >= message.term;
             let is_index_durable = acked.last.index >= matched || acked.start.index >= matched;

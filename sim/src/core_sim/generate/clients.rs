@@ -46,6 +46,7 @@ struct Workload<'a> {
 }
 
 impl<'a> Workload<'a> {
+    /// Samples the mix of requests, and whether the run has many clients.
     fn sample(settings: &'a Settings, focus: Focus, random: &mut Random) -> Self {
         let mut read_percent = random.pick(&[10, 40, 70]);
         let mut lease_percent = random.pick(&[0, 50, 100]);
@@ -68,16 +69,22 @@ impl<'a> Workload<'a> {
         Self { settings, focus, exceeds_drift, has_many_clients, read_percent, lease_percent }
     }
 
+    /// Samples the number of clients, to suit the faults on which the run focuses.
     fn sample_client_count(&self, random: &mut Random) -> u64 {
+        const HEAVY_LOAD_CLIENTS: u64 = 12;
+        const LIGHT_LOAD_CLIENTS: u64 = 2;
+        const MANY_CLIENTS_PER_MEMBER: u64 = 5;
+        const EXTRA_CLIENTS_MAX: u64 = 3;
+
         // With at least one client per member, some client always reaches an isolated member.
         let members = self.settings.members;
         match self.focus {
             _ if self.exceeds_drift => members,
-            Focus::PageCache => 12,
-            Focus::FewCommands | Focus::LateEntries => 2,
+            Focus::PageCache => HEAVY_LOAD_CLIENTS,
+            Focus::FewCommands | Focus::LateEntries => LIGHT_LOAD_CLIENTS,
             Focus::StaleMinority => members,
-            _ if self.has_many_clients => members * 5,
-            _ => members + random.below(4),
+            _ if self.has_many_clients => members * MANY_CLIENTS_PER_MEMBER,
+            _ => members + random.between(0, EXTRA_CLIENTS_MAX),
         }
     }
 
@@ -115,7 +122,7 @@ impl<'a> Workload<'a> {
         }
     }
 
-    /// Samples the typical interval between two requests of one client.
+    /// Samples the typical interval between two requests of one client, in microseconds.
     fn sample_gap(&self, random: &mut Random) -> u64 {
         let millis = match self.focus {
             _ if self.exceeds_drift => 20,
@@ -132,6 +139,7 @@ impl<'a> Workload<'a> {
     fn sample_request_count(&self, random: &mut Random) -> u64 {
         const COUNT_BEYOND_DRIFT: u64 = 200;
 
+        // With excessive clock drift, many requests make a stale lease read likely.
         if self.exceeds_drift {
             return COUNT_BEYOND_DRIFT;
         }
@@ -141,7 +149,8 @@ impl<'a> Workload<'a> {
             _ if self.has_many_clients => 12,
             _ => 56,
         };
-        random.between(count_max / 10, count_max)
+        let count_min = count_max / 10;
+        random.between(count_min, count_max)
     }
 
     /// Samples the kind of a request to the member `at`. `serial` is unique within the run.

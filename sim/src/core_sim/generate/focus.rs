@@ -55,8 +55,8 @@ pub(super) enum Focus {
 }
 
 impl Focus {
-    /// Samples a focus, and adjusts `settings` to that focus. Runs that exceed the clock drift
-    /// bound get no focus.
+    /// Samples the combination of faults on which a run focuses, and adjusts `settings` to it. Runs
+    /// that exceed the clock drift bound get no focus.
     pub(super) fn sample(settings: &mut Settings, random: &mut Random) -> Self {
         if settings.mode() == Mode::BeyondDrift {
             return Self::None;
@@ -302,10 +302,12 @@ impl ScenarioBuilder<'_> {
 
     /// Returns a random member other than `member`.
     const fn other_member(&mut self, member: u64) -> u64 {
+        // Advance by 1 to `members - 1` places, in a ring that is numbered from 1.
         1 + (member + self.random.below(self.settings.members - 1)) % self.settings.members
     }
 
-    /// Partitions the members into two groups, or isolates every member.
+    /// Partitions the members into two groups, or isolates every member. Returns the scenario's
+    /// duration in microseconds.
     ///
     /// The links are cut, drop messages silently, or drop them in one direction only. In about half
     /// of the cases, one member or its disk also stalls until after the partition heals, and the
@@ -318,8 +320,9 @@ impl ScenarioBuilder<'_> {
         // Groups are bit masks, in which bit `n - 1` stands for member `n`.
         let pair = 1 << self.random.below(self.settings.members)
             | 1 << self.random.below(self.settings.members);
-        let any = self.random.between(1, (1 << self.settings.members) - 2);
-        let group = if self.random.one_in(2) { pair } else { any };
+        let all_members: u64 = (1 << self.settings.members) - 1;
+        let proper_subset = self.random.between(1, all_members - 1);
+        let group = if self.random.one_in(2) { pair } else { proper_subset };
         let is_in_group = |member: u64| !(group >> (member - 1)).is_multiple_of(2);
 
         // `kind` selects how the links fail. If `isolates_all`, the links between all members fail.
@@ -345,6 +348,13 @@ impl ScenarioBuilder<'_> {
         let member = (1..=self.settings.members)
             .find(|member| is_in_group(*member) && self.random.one_in(2));
         let Some(member) = member.filter(|_| self.random.one_in(2)) else { return duration };
+        self.stall_beyond_partition(time, duration, member)
+    }
+
+    /// Pauses `member` or stalls its disk until after the partition that begins at `time` and lasts
+    /// for `duration`. In half of the cases, isolates the leader soon after the partition heals.
+    /// Returns the scenario's total duration. Times are in microseconds.
+    fn stall_beyond_partition(&mut self, time: u64, duration: u64, member: u64) -> u64 {
         let stall_delay = self.between_millis(1, 200);
         let overrun = self.between_millis(1, 500);
         let lasting = (duration + overrun).saturating_sub(stall_delay).max(10 * MILLISECOND);
@@ -412,11 +422,12 @@ impl ScenarioBuilder<'_> {
             transfer_at += self.between_millis(20, 60);
         }
 
+        // In the second half, isolated leaders leave entries that must be truncated.
         let mut cut_at = time + duration / 2;
         while cut_at < time + duration {
-            let duration = self.random.between(election_timeout, 2 * election_timeout);
-            self.actions.push((cut_at, Action::IsolateLeader { lasting: duration }));
-            cut_at += duration + self.random.between(0, 2 * election_timeout);
+            let lasting = self.random.between(election_timeout, 2 * election_timeout);
+            self.actions.push((cut_at, Action::IsolateLeader { lasting }));
+            cut_at += lasting + self.random.between(0, 2 * election_timeout);
         }
 
         duration
@@ -512,14 +523,15 @@ impl ScenarioBuilder<'_> {
         const WRITES: u64 = 8;
         const SCENARIO_TIME: u64 = 100 * MILLISECOND;
 
-        let duration = self.random.between(100, 5 * MILLISECOND);
-        let delay = self.random.between(50, 40 * MILLISECOND);
+        let downtime = self.random.between(100, 5 * MILLISECOND);
+        let uptime = self.random.between(50, 40 * MILLISECOND);
 
         if self.random.one_in(2) {
-            self.actions.push((time, Action::Kill { member, lasting: duration }));
-            self.actions
-                .push((time + duration + delay, Action::PowerCut { member, lasting: duration }));
+            let cut_at = time + downtime + uptime;
+            self.actions.push((time, Action::Kill { member, lasting: downtime }));
+            self.actions.push((cut_at, Action::PowerCut { member, lasting: downtime }));
         } else {
+            // Each of the `cuts` power cuts comes within `operations` disk operations.
             let operations = self.random.pick(&[5, 20, 60]);
             let cuts = self.random.between(2, 3);
 

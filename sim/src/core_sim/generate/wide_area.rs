@@ -15,7 +15,8 @@ const SLOWDOWN_FACTOR: u64 = 3;
 /// The rates of thin links, in bytes per millisecond.
 const THIN_LINK_RATES: [u64; 2] = [16, 32];
 
-/// Makes one plan in eight a wide-area run, and lets the members adapt in another one.
+/// Makes one plan in eight a wide-area run. In another eighth, the links stay as they are, but the
+/// members adapt to their measurements of them.
 pub(super) fn vary(plan: &mut Plan) {
     let random = &mut Random::new(plan.settings.seed, super::WIDE_AREA_STREAM);
     match random.below(8) {
@@ -35,6 +36,9 @@ pub(super) fn vary(plan: &mut Plan) {
 
 /// Slows the schedule down, and sets a base election timeout of 200 ms.
 fn stretch(plan: &mut Plan, random: &mut Random) {
+    const REORDER_DIVISOR: u64 = 10;
+    const REQUEST_KEPT_ONE_IN: u64 = 3;
+
     let settings = &mut plan.settings;
     settings.tick = 40 * MILLISECOND;
     settings.election_ticks = 5;
@@ -44,9 +48,14 @@ fn stretch(plan: &mut Plan, random: &mut Random) {
 
     // A long tail, or a reordered message, would be delayed for a large part of the run.
     settings.set_distribution(random.pick(&[Latency::Uniform, Latency::MostlyLow]));
-    settings.reorders /= 10;
+    settings.reorders /= REORDER_DIVISOR;
 
-    plan.happenings.retain(|(_, action)| action.class() != Class::Client || random.one_in(3));
+    // Fewer requests keep the cost of the longer run down.
+    plan.happenings.retain(|(_, action)| {
+        action.class() != Class::Client || random.one_in(REQUEST_KEPT_ONE_IN)
+    });
+
+    // `with` leaves an action without the key unchanged.
     for (time, action) in &mut plan.happenings {
         *time *= STRETCH;
         for key in ["lasting", "period"] {
@@ -59,16 +68,22 @@ fn stretch(plan: &mut Plan, random: &mut Random) {
 /// Gives the links latencies with which the longest path has a round trip of up to 2 s. Until the
 /// faults end, some directions carry only 128 or 256 kbit/s, and some take twice as long.
 fn lengthen_links(plan: &mut Plan, random: &mut Random) {
-    let one_way = random.pick(&[100, 300, 300, 1_000]) * MILLISECOND;
+    const ONE_WAY_MILLIS: [u64; 4] = [100, 300, 300, 1_000];
+    const LATENCY_DIVISORS: [u64; 4] = [1, 1, 2, 100];
+    const JITTER_DIVISOR: u64 = 10;
+
+    // Without a full mesh, a path may lead through all members.
+    let one_way = random.pick(&ONE_WAY_MILLIS) * MILLISECOND;
     let members = plan.settings.members;
     let is_mesh = plan.links.len() as u64 == members * (members - 1) / 2;
     let latency_max = if is_mesh { one_way } else { one_way / (members - 1) };
 
     let lasting = plan.settings.faults_end;
     for Link { from, to, low, high } in &mut plan.links {
-        *high = (*high).max(latency_max / random.pick(&[1, 1, 2, 100]));
-        *low = *high - *high / 10;
+        *high = (*high).max(latency_max / random.pick(&LATENCY_DIVISORS));
+        *low = *high - *high / JITTER_DIVISOR;
 
+        // From time 0 on, a third of the directions have low bandwidth, and a sixth are slower.
         for (from, to) in [(*from, *to), (*to, *from)] {
             let bytes = random.pick(&THIN_LINK_RATES);
             match random.below(6) {

@@ -9,22 +9,31 @@ use crate::core_sim::topology;
 
 /// Makes the last founding voter the witness or, in some plans, a member that joins later.
 pub(super) fn add(plan: &mut Plan) {
+    const KEPT_TOPOLOGY_ONE_IN: u64 = 3;
+    const UNEQUAL_SITES_ONE_IN: u64 = 4;
+    const LATE_JOIN_ONE_IN: u64 = 4;
+    const JOIN_ATTEMPTS: u64 = 3;
+    const NO_SITE_FAILURES_ONE_IN: u64 = 3;
+
     let random = &mut Random::new(plan.settings.seed, super::WITNESS_STREAM);
     let settings = &mut plan.settings;
 
-    // Some topologies rely on the number of founders for a connected majority.
-    let keeps_topology = random.one_in(3);
+    // Most plans get two sites. The others keep their topology and their number of founders, on
+    // which some topologies rely for a connected majority.
+    let keeps_topology = random.one_in(KEPT_TOPOLOGY_ONE_IN);
 
-    // Prefer sites of equal size.
-    if !keeps_topology && settings.voters.is_multiple_of(2) && !random.one_in(4) {
+    // Prefer an odd number of voters: the witness and two sites of equal size.
+    if !keeps_topology && settings.voters.is_multiple_of(2) && !random.one_in(UNEQUAL_SITES_ONE_IN)
+    {
         settings.voters -= 1;
     }
 
-    // A witness that joins later gets three attempts, in the first half of the faults.
+    // A witness that joins later makes its attempts in the first half of the time with faults.
     let witness = settings.voters;
-    if !keeps_topology && random.one_in(4) {
+    if !keeps_topology && random.one_in(LATE_JOIN_ONE_IN) {
         settings.voters -= 1;
-        let times = (1..=3).map(|attempt| attempt * settings.faults_end / 6);
+        let times =
+            (1..=JOIN_ATTEMPTS).map(|attempt| attempt * settings.faults_end / (2 * JOIN_ATTEMPTS));
         plan.happenings.extend(times.map(|time| (time, Action::Join { member: witness })));
     }
 
@@ -33,6 +42,8 @@ pub(super) fn add(plan: &mut Plan) {
         settings.relaying = 1;
         super::fit_election_timeout(settings, &plan.links);
     }
+
+    // A plan identifies its witness by a reserved network (island) number.
     plan.islands[usize::try_from(witness - 1).expect("a few")] = Site::Witness.island();
 
     // The islands have changed, so the faults that name one need a new target.
@@ -41,21 +52,24 @@ pub(super) fn add(plan: &mut Plan) {
     }
 
     settings.keep_down = u64::from(random.one_in(2));
-    if !random.one_in(3) {
+    if !random.one_in(NO_SITE_FAILURES_ONE_IN) {
         fail_sites(plan, random);
     }
     plan.happenings.sort();
 }
 
-/// Schedules the failures of whole islands, one after another. The next failure may begin before
-/// the previous island has caught up.
+/// Schedules partitions or power cuts of whole networks (islands), one after another. The next
+/// failure may begin before the previous island has caught up.
 fn fail_sites(plan: &mut Plan, random: &mut Random) {
+    const FAILURE_TIMEOUTS_MAX: u64 = 8;
+    const PAUSE_TIMEOUTS_MAX: u64 = 4;
+
     let timeout = plan.settings.election_ticks * plan.settings.tick;
     let mut time = random.between(500 * MILLISECOND, 1_500 * MILLISECOND);
 
     while time < plan.settings.faults_end {
         let island = random.pick(&plan.islands);
-        let lasting = random.between(timeout, 8 * timeout);
+        let lasting = random.between(timeout, FAILURE_TIMEOUTS_MAX * timeout);
         if random.one_in(2) {
             plan.happenings.push((time, Action::IslandOff { island, lasting }));
         } else {
@@ -65,6 +79,6 @@ fn fail_sites(plan: &mut Plan, random: &mut Random) {
             }
         }
 
-        time += lasting + random.below(4 * timeout);
+        time += lasting + random.below(PAUSE_TIMEOUTS_MAX * timeout);
     }
 }

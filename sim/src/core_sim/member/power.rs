@@ -65,8 +65,8 @@ impl Member {
     /// Plans `cuts` power cuts, each of which waits for `trigger`.
     fn cut_power_at(&mut self, trigger: Trigger, cuts: u64) {
         // `wrote_mixed` records a log write with both a term and entries, which triggers a cut.
-        // Clear the flag, so that a write from before this call triggers none. Simplified runs keep
-        // the flag.
+        // Clear the flag, so that a write from before this call triggers none. Simplified runs
+        // (version 2 schedules) keep the flag.
         if let Some(running) = self.running.as_mut().filter(|running| !running.is_simplified()) {
             running.wrote_mixed = false;
         }

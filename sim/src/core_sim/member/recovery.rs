@@ -41,7 +41,8 @@ const PROMISE_STREAMS: u64 = 100;
 
 impl Member {
     /// Starts the member's process: recovers the log and the snapshots, checks the recovered state,
-    /// and creates the Raft core. Returns the states in which it found the files.
+    /// and creates the Raft core. Returns the coverage labels of the states in which it found the
+    /// files, such as "restart: torn tail".
     pub(in crate::core_sim) fn start(
         &mut self,
         settings: &Settings,
@@ -70,7 +71,7 @@ impl Member {
         let (_, mut found_log) = open().map_err(|error| self.open_failed(error))?;
         let first = Opened::from(&found_log);
 
-        // The entries would keep their segment mapped.
+        // Copy the entries, which would otherwise keep their segment file mapped.
         for entry in &mut found_log.configurations {
             network::copy_data(entry);
         }
@@ -86,6 +87,7 @@ impl Member {
         let meta = newest.as_ref().map(|snapshot| snapshot.meta.clone());
         recovered.check_snapshot(meta.as_ref()).map_err(|e| self.open_failed(e))?;
 
+        // The commit hint is the saved commit index. Version 2 schedules run without one.
         let commit_hint = (!is_simplified).then(|| CommitHint::for_wal(&wal)).transpose();
         let commit_hint = commit_hint.map_err(|error| self.open_failed(error))?;
         self.check_recovered(&wal, &recovered, first.tail, newest.as_ref(), checkers)?;
@@ -167,7 +169,8 @@ impl Member {
     }
 
     /// Compares the recovered log with the checkers' model of the log, then replaces the model with
-    /// the recovered log. A `chain` is the hash of all entries up to an index.
+    /// the recovered log. `tail` tells whether recovery found a torn write, and `newest` is the
+    /// newest snapshot.
     fn check_recovered(
         &mut self,
         wal: &Wal,
@@ -177,27 +180,9 @@ impl Member {
         checkers: &Checkers,
     ) -> Result<(), StopReason> {
         let start = recovered.start.id;
-        let mut recovered_log = LogModel::default();
-        // `lost` is the log's last entry before a corruption, and carries over to the new model.
-        recovered_log.lost = self.log_model.lost;
+        let mut recovered_log = self.read_log_model(wal, recovered, checkers)?;
 
-        // Find the hash at the log's start in the old model or else in the committed history. After
-        // a salvage (a rebuild of a corrupt log), use only the committed history.
-        let own_chain = self.log_model.chain(start.index).filter(|_| !self.is_salvaged);
-        let chain = own_chain.or_else(|| checkers.committed.chain(start.index));
-        let chain = chain.unwrap_or_default();
-        recovered_log.restore(start, chain, recovered.hard_state);
-
-        for index in (start.index.0 + 1..=recovered.last.index.0).map(Index) {
-            let mut entry = wal.entry(index).map_err(|error| self.open_failed(error))?;
-            network::copy_data(&mut entry);
-            if self.is_witness {
-                entry = checkers.matching.with_command(entry);
-            }
-            recovered_log.push(entry);
-        }
-        recovered_log.finish_restore();
-
+        // Log time must resume from the timestamp of the last entry.
         let time = recovered_log
             .entry(recovered.last.index)
             .map_or(recovered.start.time, |last| last.time);
@@ -233,6 +218,38 @@ impl Member {
         }
         self.log_model = recovered_log;
         Ok(())
+    }
+
+    /// Reads the recovered log into a new model. A `chain` is the hash of a prefix of the log.
+    fn read_log_model(
+        &self,
+        wal: &Wal,
+        recovered: &Recovered,
+        checkers: &Checkers,
+    ) -> Result<LogModel, StopReason> {
+        let start = recovered.start.id;
+        let mut recovered_log = LogModel::default();
+        // `lost` is the log's last entry before a corruption, and carries over to the new model.
+        recovered_log.lost = self.log_model.lost;
+
+        // Find the hash at the log's start in the old model or else in the committed history. After
+        // a salvage (a rebuild of a corrupt log), use only the committed history.
+        let own_chain = self.log_model.chain(start.index).filter(|_| !self.is_salvaged);
+        let chain = own_chain.or_else(|| checkers.committed.chain(start.index));
+        recovered_log.restore(start, chain.unwrap_or_default(), recovered.hard_state);
+
+        // The model of a witness's log keeps the commands, to be comparable with the other logs.
+        for index in (start.index.0 + 1..=recovered.last.index.0).map(Index) {
+            let mut entry = wal.entry(index).map_err(|error| self.open_failed(error))?;
+            network::copy_data(&mut entry);
+            if self.is_witness {
+                entry = checkers.matching.with_command(entry);
+            }
+            recovered_log.push(entry);
+        }
+
+        recovered_log.finish_restore();
+        Ok(recovered_log)
     }
 
     /// Classifies an error from opening the log or a snapshot. Any error other than an I/O error is
@@ -389,6 +406,12 @@ impl MemberSettings {
     /// only grow, because the plan's values are the minimum that the network and the clocks
     /// require.
     pub(super) fn sample(&mut self, plan: &Settings, node: NodeId, seed: u64) {
+        // A value that is listed twice is twice as likely.
+        const PRIORITIES: [u8; 4] = [0, 50, 50, 90];
+        const TIMEOUT_FACTORS: [u64; 4] = [1, 1, 2, 4];
+        const EXTRA_DRIFTS_PERMILLE: [u64; 3] = [0, 0, 100];
+        const LIMIT_FACTORS: [u64; 3] = [1, 1, 3];
+
         self.settings = plan.clone();
 
         // If settings vary per member, one member in six does not exchange lease promises. Such a
@@ -398,7 +421,7 @@ impl MemberSettings {
         self.exchanges_promises =
             plan.variation() >= Variation::Settings && (plan.is_wide_area() || !is_left_out);
         self.priority = (self.exchanges_promises && plan.variation() >= Variation::Adaptive)
-            .then(|| Random::new(seed, PRIORITY_STREAM).pick(&[0, 50, 50, 90]));
+            .then(|| Random::new(seed, PRIORITY_STREAM).pick(&PRIORITIES));
         if !self.exchanges_promises {
             return;
         }
@@ -409,11 +432,11 @@ impl MemberSettings {
         // Without pre-vote, a member with a stale log and a short timeout would keep raising the
         // term before any other member campaigns.
         if plan.pre_vote == 1 {
-            settings.election_ticks *= random.pick(&[1, 1, 2, 4]);
+            settings.election_ticks *= random.pick(&TIMEOUT_FACTORS);
         }
         settings.heartbeat_ticks =
             random.between(plan.heartbeat_ticks.div_ceil(2), plan.heartbeat_ticks);
-        settings.drift = (plan.drift + random.pick(&[0, 0, 100])).min(DRIFT_PERMILLE_MAX);
+        settings.drift = (plan.drift + random.pick(&EXTRA_DRIFTS_PERMILLE)).min(DRIFT_PERMILLE_MAX);
 
         for value in [
             &mut settings.append_entries_max,
@@ -422,7 +445,7 @@ impl MemberSettings {
             &mut settings.snapshot_entries,
             &mut settings.snapshot_chunk_bytes,
         ] {
-            *value *= random.pick(&[1, 1, 3]);
+            *value *= random.pick(&LIMIT_FACTORS);
         }
     }
 
@@ -469,7 +492,7 @@ impl Member {
 
     /// Plans the salvage of the corrupt log: a rebuild from the parts that are still readable.
     /// Returns `None` if the log cannot be salvaged, which is an invariant violation if only its
-    /// newest segment was corrupted. Simplified runs never salvage.
+    /// newest segment was corrupted. Simplified runs (version 2 schedules) never salvage.
     pub(in crate::core_sim) fn plan_salvage(
         &self,
         settings: &Settings,
@@ -531,7 +554,8 @@ impl Member {
         self.log_model.lost = salvage.lost().unwrap_or(EntryId::ZERO);
         self.is_salvaged = true;
         salvage.apply().map_err(|error| {
-            // A failed sync of the commit hint may discard its contents.
+            // A failed sync may discard the file `committed`, which records the log's progress.
+            // The next salvage is then allowed to fail.
             self.must_salvage &= !matches!(&error, Error::Io { name, .. } if name == "committed");
             StopReason::from_disk_error(&error)
         })

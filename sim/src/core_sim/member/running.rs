@@ -155,6 +155,7 @@ impl Running {
             snapshots,
             snapshot_entries: settings.snapshot_entries,
             recent_entries: settings.recent_entries,
+            // A different salt gives each member different snapshot bytes for the same state.
             salt: match settings.variation() {
                 Variation::None => 0,
                 Variation::SnapshotBytes => me.node.0,
@@ -186,23 +187,26 @@ impl Running {
         })
     }
 
-    /// Returns true once in `count` calls of an adversarial run.
-    fn deviates(&mut self, count: u64) -> bool {
-        self.choices.as_mut().is_some_and(|random| random.one_in(count))
+    /// Decides whether the driver makes an unusual choice that the core must tolerate. The
+    /// probability is `1 / one_in` in an adversarial run, and 0 in any other.
+    fn deviates(&mut self, one_in: u64) -> bool {
+        self.choices.as_mut().is_some_and(|random| random.one_in(one_in))
     }
 
-    /// Sometimes ends the process between two steps of an installation.
+    /// Ends the process between two steps of a snapshot's installation, with a probability of
+    /// `1 / one_in` in an adversarial run.
     fn crash_point(&mut self, one_in: u64) -> Result<(), StopReason> {
         if self.deviates(one_in) { Err(StopReason::Disk("crash point".to_owned())) } else { Ok(()) }
     }
 
-    /// Only a simplified run has no commit hint.
+    /// Returns whether the run replays a version 2 schedule, with that version's simpler driver.
+    /// Only that driver saves no commit index for the next start (the commit hint).
     pub(super) const fn is_simplified(&self) -> bool {
         self.commit_hint.is_none()
     }
 
-    /// Returns whether an iteration would do anything. Always true for simplified runs, which skip
-    /// no iteration.
+    /// Returns whether an iteration would do anything. Always true for simplified runs (version 2
+    /// schedules), which skip no iteration.
     pub(super) fn has_work(&self) -> bool {
         self.is_simplified()
             || self.raft.has_ready()
@@ -242,7 +246,7 @@ impl Running {
             self.process_ready(ready, log_model, effects, checkers)?;
         }
 
-        // Simplified runs start a sync only in `process_ready`.
+        // Simplified runs (version 2 schedules) start a sync only in `process_ready`.
         if !self.is_simplified() {
             self.sync();
         }
@@ -265,7 +269,8 @@ impl Running {
         }
     }
 
-    /// Returns an entry of this member's log as its leader created it.
+    /// Returns an entry of this member's log as its leader created it. A witness stores entries
+    /// without their commands, so the checkers supply the command.
     fn original(&self, entry: Entry, checkers: &Checkers) -> Entry {
         if self.is_witness { checkers.matching.with_command(entry) } else { entry }
     }
@@ -322,7 +327,7 @@ impl Running {
         }
         self.raft.observe(Probe::Sent(&message));
 
-        // Entries that exceed a frame are sent in several messages.
+        // The real driver splits an append that exceeds a frame, so sometimes split this one.
         if let Body::Append { prev, entries, commit } = &mut message.body
             && entries.len() > 1
             && self.deviates(SPLIT_APPEND_ONE_IN)
@@ -374,8 +379,8 @@ impl Running {
     /// Runs the checkers on one write of the Raft core, and appends the write to the log and to the
     /// log model. The write's messages (`persist.then`) are held until the write is durable.
     ///
-    /// If the disk is full, returns the write to the core. In a simplified run, a full disk stops
-    /// the process instead.
+    /// If the disk is full, returns the write to the core. In a simplified run (a version 2
+    /// schedule), a full disk stops the process instead.
     fn persist(
         &mut self,
         mut persist: Persist,
@@ -404,6 +409,7 @@ impl Running {
             persist.entries = entries.map(|entry| self.original(entry, checkers)).collect();
         }
 
+        // If a snapshot replaces the log, the model needs the hash of the entries that it covers.
         let chain_at = |id: EntryId| checkers.committed.chain(id.index).unwrap_or_default();
         let number = match appended {
             Ok(number) => number,
@@ -493,7 +499,8 @@ impl Running {
             return Ok((from.0..=to.0).map(Index).filter_map(entry).collect());
         }
 
-        if from.0 + self.recent_entries > log_model.last().index.0 || from > to {
+        let is_recent = from.0 + self.recent_entries > log_model.last().index.0;
+        if is_recent || from > to {
             return Ok(log_model.entries(from, to).cloned().collect());
         }
 
@@ -501,8 +508,8 @@ impl Running {
         self.wal.entries(from..=to, u64::MAX).map_err(|error| stop_reason(&error))
     }
 
-    /// Applies the committed entry at `index` to the built-in state machine and to the guest, if
-    /// any. Runs the checkers for applied entries.
+    /// Applies the committed entry at `index` to the built-in state machine and to the
+    /// application's (the guest), if any. Runs the checkers for applied entries.
     fn apply(
         &mut self,
         index: Index,
@@ -561,7 +568,7 @@ impl Running {
 
     /// Handles the result of a completed disk job: a log sync, stored snapshot chunks, or a saved
     /// snapshot. A sync or snapshot that failed on a full disk is retried later. In a simplified
-    /// run, that failure stops the process instead.
+    /// run (a version 2 schedule), that failure stops the process instead.
     fn handle_completion(
         &mut self,
         completion: Completion,
@@ -614,8 +621,8 @@ impl Running {
 }
 
 impl Running {
-    /// Restores the built-in state machine and the guest, if any, from the snapshot received from
-    /// the leader. Runs the checkers on the restored state.
+    /// Restores the built-in state machine and the application's (the guest), if any, from the
+    /// snapshot received from the leader. Runs the checkers on the restored state.
     fn install(
         &mut self,
         meta: &SnapshotMeta,
@@ -634,6 +641,8 @@ impl Running {
         let result = (self.snapshots.finish_job(meta.last))();
         result.map_err(|error| StopReason::Disk(error.to_string()))?;
 
+        // A crash here leaves the new snapshot beside the old log. Crash more often if the two
+        // overlap, so that recovery meets a conflict between them.
         let overlaps_log = log_model.last().index >= meta.last.index;
         let one_in =
             if overlaps_log { INSTALL_OVER_LOG_CRASH_ONE_IN } else { INSTALL_CRASH_ONE_IN };
@@ -667,7 +676,7 @@ impl Running {
         offset: u64,
         bytes_max: u64,
     ) -> Chunk {
-        // The snapshot may have been deleted.
+        // Sometimes act as if the snapshot had been deleted during the transfer.
         if self.deviates(DELETED_SNAPSHOT_ONE_IN) {
             self.sending.remove(&to.node);
         }
@@ -694,7 +703,7 @@ impl Running {
     /// Queues chunks of the leader's snapshot, and starts a disk job to store them unless one is in
     /// progress.
     fn store_chunks(&mut self, mut chunks: Vec<Chunk>) {
-        // A checksum mismatch makes the driver discard the snapshot.
+        // Sometimes corrupt the first chunk, so that the snapshot fails its checksum.
         if let Some(first) = chunks.first_mut()
             && first.offset == 0
             && self.deviates(CORRUPT_CHUNK_ONE_IN)
