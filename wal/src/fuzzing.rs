@@ -76,6 +76,8 @@ pub fn fuzz_recovery(data: &[u8]) -> usize {
     let (wal, third) = Wal::open(disk, options).expect("the log is intact");
     assert_eq!((third.last, third.torn), (id, None));
     assert_eq!(wal.entry(id.index).expect("it was just written"), entry);
+
+    // The log was opened, so it has at least its state record.
     fixed_count.max(1)
 }
 

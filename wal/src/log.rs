@@ -118,7 +118,8 @@ impl Options {
         self.segment_bytes.saturating_sub((PREAMBLE_BYTES + ENTRY_HEADER_BYTES) as u64)
     }
 
-    /// The size of the segment that follows `segment`, in bytes.
+    /// The size of the segment that follows `segment`, in bytes. A log may start with a small
+    /// segment, so the size doubles until it reaches `segment_bytes`.
     pub(crate) fn bytes_after(&self, segment: &Segment) -> u64 {
         let doubled = (2 * segment.file.len()).next_multiple_of(Self::SEGMENT_BYTES_MIN);
         doubled.min(self.segment_bytes)
@@ -449,13 +450,13 @@ impl Wal {
             weight = weight.saturating_add(Entry::OVERHEAD + u64::from(location.length));
             let is_adjacent = location.segment == first.segment
                 && offset_of(location) == offset_of(first) + size_bytes;
-            let fits = count == 0
+            let fits_one_read = count == 0
                 || !limit::is_exceeded(
                     Limit::LogReadBytes,
                     size_bytes + record_bytes,
                     READ_BYTES_MAX,
                 );
-            if !is_adjacent || !fits || weight > budget_bytes {
+            if !is_adjacent || !fits_one_read || weight > budget_bytes {
                 return Ok((count, if count == 0 { record_bytes } else { size_bytes }));
             }
 

@@ -304,6 +304,8 @@ fn sync_segments(replay: &Replay) -> Result<(), Error> {
         let is_torn = position + 1 == replay.segments.len() && replay.tail.has_data;
         let name = segment.name();
 
+        // After a failed sync, the page cache may hold bytes as clean that the disk lacks. So all
+        // records that are not proved durable are written again.
         if is_torn || segment.end() > replay.durable_end {
             // Lift the write protection of bytes that were read earlier.
             segment.file.reclaim();

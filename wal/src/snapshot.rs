@@ -124,7 +124,7 @@ impl Snapshots {
         let partial = receiving.as_ref().map(|receiving| receiving.partial().clone());
         let transfer = receiving.map_or(Transfer::None, Transfer::InProgress);
 
-        let shared = Catalog {
+        let catalog = Catalog {
             newest,
             corrupt_files: corrupt_files.clone(),
             transfer,
@@ -132,7 +132,7 @@ impl Snapshots {
             saved: None,
             cleanup: Arc::default(),
         };
-        let shared = Arc::new(Mutex::new(shared));
+        let shared = Arc::new(Mutex::new(catalog));
         Ok((Self { disk, corrupt_files, shared }, snapshot, partial))
     }
 
@@ -233,9 +233,9 @@ impl Snapshots {
         let shared = Arc::clone(&self.shared);
 
         Box::new(move || {
-            let (length, data) = build()?;
+            let (length, write_data) = build()?;
             let last = meta.last;
-            let write = |name: &str| file::write_streamed(&*disk, name, meta, length, data);
+            let write = |name: &str| file::write_streamed(&*disk, name, meta, length, write_data);
             let saved = save_atomically(&*disk, &shared, &last, write)?;
             lock(&shared).saved = Some(saved);
             Ok(())
@@ -353,9 +353,9 @@ impl Snapshots {
             let snapshot = receiving.finish(&*disk, &last)?;
             register_snapshot(&*disk, &shared, &last)?;
 
-            let mut shared = lock(&shared);
-            shared.transfer = Transfer::None;
-            shared.received = Some(snapshot);
+            let mut catalog = lock(&shared);
+            catalog.transfer = Transfer::None;
+            catalog.received = Some(snapshot);
             Ok(())
         })
     }
@@ -384,7 +384,7 @@ impl Catalog {
 }
 
 /// Registers the newly durable snapshot that ends at `last`. Removes all older snapshots except the
-/// newest intact one.
+/// newest intact one, which is the fallback if the new snapshot becomes corrupt.
 fn register_snapshot(disk: &dyn Disk, shared: &Mutex<Catalog>, last: &EntryId) -> io::Result<()> {
     // Snapshot file names sort by index, so comparing names compares ages.
     let name = snapshot_name(last);
@@ -394,6 +394,7 @@ fn register_snapshot(disk: &dyn Disk, shared: &Mutex<Catalog>, last: &EntryId) -
     let (corrupt_files, intact): (Vec<_>, Vec<_>) = {
         let mut catalog = lock(shared);
         catalog.newest = catalog.newest.max(last.index);
+        // The new file has replaced any corrupt file of the same name.
         catalog.corrupt_files.retain(|corrupt_name| *corrupt_name != name);
         names.into_iter().partition(|name| catalog.corrupt_files.contains(name))
     };
@@ -485,6 +486,7 @@ fn save_atomically(
 /// Aborts the incoming transfer and removes its files, if the newest snapshot supersedes the
 /// transfer.
 fn remove_outdated_transfer(disk: &dyn Disk, shared: &Mutex<Catalog>) -> io::Result<()> {
+    // All transfers use the same progress file name, so the next one must wait for the removal.
     let cleanup = Arc::clone(&lock(shared).cleanup);
     let _cleanup = lock(&cleanup);
 

@@ -451,7 +451,8 @@ pub fn percent_encode(name: &str) -> String {
 }
 
 /// Returns the timeout to send to the server. It is shorter than the client's `timeout`, so that
-/// the server's timeout response still arrives in time.
+/// the server's timeout response still arrives in time. The server gets at least half of a short
+/// timeout.
 fn server_timeout(timeout: Duration) -> Duration {
     let margin = (timeout / TIMEOUT_MARGIN_DIVISOR)
         .clamp(TIMEOUT_MARGIN_MIN, TIMEOUT_MARGIN_MAX)

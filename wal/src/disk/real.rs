@@ -456,10 +456,10 @@ impl File for RealFile {
         self.unused_start.store(0, Ordering::Relaxed);
     }
 
-    /// Flushes the write buffer to the kernel. The second closure, the step after the write, is
-    /// empty because no fsync is wanted.
+    /// Flushes the write buffer to the kernel, without fsync.
     fn hand_over(&self) -> io::Result<()> {
-        self.buffer.flush(|offset, slices| self.write_padded(offset, slices), || Ok(()))
+        let skip_sync = || Ok(());
+        self.buffer.flush(|offset, slices| self.write_padded(offset, slices), skip_sync)
     }
 
     /// Flushes the write buffer and calls `fdatasync`. A failure of `fdatasync` is never retryable.

@@ -450,6 +450,7 @@ impl File for SimFile {
         }
     }
 
+    /// Passes the buffered writes to the simulated kernel, so that a kill no longer loses them.
     fn hand_over(&self) -> io::Result<()> {
         if let Some(inode) = self.handle.device()?.inodes.get_mut(&self.inode) {
             inode.buffered.clear();

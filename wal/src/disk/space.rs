@@ -78,8 +78,9 @@ pub(super) fn write_zeroes(
         }
 
         let log_bytes_during_step = log_bytes.load(Relaxed) - log_bytes_before;
-        let basis = if log_bytes_during_step == 0 { step } else { log_bytes_during_step };
-        step = (2 * basis).clamp(ZERO_STEP_BYTES_MIN, SYNC_STEP_BYTES);
+        let is_log_idle = log_bytes_during_step == 0;
+        let wanted_step = if is_log_idle { 2 * step } else { 2 * log_bytes_during_step };
+        step = wanted_step.clamp(ZERO_STEP_BYTES_MIN, SYNC_STEP_BYTES);
     }
 }
 

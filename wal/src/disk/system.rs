@@ -135,6 +135,7 @@ mod linux {
         match fallocate(file, FallocateFlags::empty(), 0, bytes) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(Allocation::Unknown),
             Err(error) => Err(error.into()),
+            // The integer type of `f_type` depends on the target, so compare its low bytes.
             Ok(()) if fstatfs(file)?.f_type.to_le_bytes().starts_with(&BTRFS.to_le_bytes()) => {
                 Ok(Allocation::CopiedOnWrite)
             }

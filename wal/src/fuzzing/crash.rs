@@ -26,6 +26,8 @@ const WORKLOAD_CRASH_OPERATIONS: u64 = 40;
 const RECOVERY_CRASH_OPERATIONS: u64 = 12;
 /// One in this many steps makes the next sync fail.
 const FAILED_SYNC_ONE_IN: u64 = 64;
+/// Each of the two kinds of full disk occurs in one in this many runs between crashes.
+const FULL_DISK_ONE_IN: u64 = 8;
 /// The rate of syncs that fail for lack of space on a full copy-on-write disk.
 const FULL_SYNCS_PER_MILLION: u32 = 300_000;
 /// The multiplier of the 64-bit FNV hash.
@@ -132,6 +134,9 @@ impl<'a> CrashTest<'a> {
     /// silently do nothing. The first byte of `data` chooses whether disk jobs are deferred, and
     /// whether the log writes footers (index files of full segments).
     fn new(data: &'a [u8], crash_point: u64, lie: Lie) -> Self {
+        const DEFER_JOBS_BIT: u8 = 1;
+        const FOOTERS_BIT: u8 = 2;
+
         // The disk's random seed is a hash of the input.
         let seed = data.iter().fold(crash_point, |seed, byte| {
             seed.wrapping_mul(FNV_PRIME).wrapping_add(u64::from(*byte))
@@ -139,8 +144,9 @@ impl<'a> CrashTest<'a> {
 
         let mut choices = Choices::new(data);
         let queue = Queue::default();
-        let mode = choices.below(4);
-        let runner: crate::Runner = if mode.is_multiple_of(2) {
+        let mode = choices.byte();
+        let runs_jobs_inline = mode & DEFER_JOBS_BIT == 0;
+        let runner: crate::Runner = if runs_jobs_inline {
             SimDisk::inline_runner()
         } else {
             let queue = Arc::clone(&queue);
@@ -160,7 +166,7 @@ impl<'a> CrashTest<'a> {
             crash_point,
             queue,
             was_created: false,
-            uses_footers: mode > 1,
+            uses_footers: mode & FOOTERS_BIT != 0,
             outcome,
         }
     }
@@ -200,7 +206,7 @@ impl<'a> CrashTest<'a> {
     /// Performs random writes, reads and syncs, with injected disk faults, until the disk stops or
     /// the steps run out.
     fn run_workload(&mut self, history: &mut History, wal: &mut Wal) -> Result<(), String> {
-        match self.choices.below(8) {
+        match self.choices.below(FULL_DISK_ONE_IN) {
             // A disk with space for only 2 to 5 segments.
             0 => self.disk.set_capacity((2 + self.choices.below(4)) * OPTIONS.segment_bytes),
             // A full copy-on-write disk.
@@ -287,6 +293,7 @@ impl<'a> CrashTest<'a> {
             return Err("a recovery was not durable when it returned".to_owned());
         }
 
+        // Recovery must be idempotent, and must have removed any torn tail for good.
         drop(wal);
         self.crash();
         let (wal, is_clean) = self.open().map_err(to_message)?;

@@ -160,6 +160,7 @@ fn correct_checksums(name: &str, bytes: &mut [u8]) {
     } else if name.ends_with(".holm") {
         correct_crc(bytes, CRC_AFTER_VERSION, length, 0);
     } else {
+        // The commit hint and the progress file of a snapshot transfer have one slot per sector.
         for slot in [0, SECTOR_BYTES] {
             if name == "committed" {
                 let commit_end = slot + COMMIT_END;
@@ -185,6 +186,9 @@ fn correct_crc(bytes: &mut [u8], offset: usize, end: usize, seed: u32) {
 fn valid_files() -> Files {
     const ENTRIES_PER_TERM: u64 = 4;
     const ENTRY_DATA: &[u8] = &[7; 120];
+    const SAVED_SNAPSHOT_INDEX: u64 = 2;
+    const PARTIAL_SNAPSHOT_INDEX: u64 = 20;
+    const RECEIVED_BYTES: u64 = b"state".len() as u64;
 
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     let id = |index| EntryId::new(Term(1 + index / ENTRIES_PER_TERM), Index(index));
@@ -208,8 +212,9 @@ fn valid_files() -> Files {
         let meta = SnapshotMeta { last: id(index), ..SnapshotMeta::default() };
         Snapshot::new(meta, Bytes::from_static(b"state\0\0\0"))
     };
-    let snapshots = save(&disk, &snapshot(2));
-    snapshots.store_job(vec![snapshot(20).chunk(0, 5)])().expect("the disk is intact");
+    let snapshots = save(&disk, &snapshot(SAVED_SNAPSHOT_INDEX));
+    let first_chunk = snapshot(PARTIAL_SNAPSHOT_INDEX).chunk(0, RECEIVED_BYTES);
+    snapshots.store_job(vec![first_chunk])().expect("the disk is intact");
 
     let mut files = read_files(&*disk);
     files.retain(|(name, _)| !name.starts_with("spare-"));

@@ -217,12 +217,18 @@ impl History {
 
     /// Generates a random batch, and pushes the model state after each of its records.
     fn generate_batch(&mut self, choices: &mut Choices<'_>) -> OwnedBatch {
+        const NEW_TERM_ONE_IN: u64 = 3;
+        const CANDIDATE_COUNT: u64 = 3;
+        const TRUNCATION_ONE_IN: u64 = 4;
+        const ENTRIES_MAX: u64 = 3;
+
         let mut model = self.current().clone();
         let mut batch = OwnedBatch::default();
 
-        if choices.below(3) == 0 {
-            let voter = MemberId::new(NodeId(choices.below(3)), Incarnation(1));
-            let vote = (choices.below(2) == 0).then_some(voter);
+        if choices.below(NEW_TERM_ONE_IN) == 0 {
+            let candidate = MemberId::new(NodeId(choices.below(CANDIDATE_COUNT)), Incarnation(1));
+            let has_voted = choices.below(2) == 0;
+            let vote = has_voted.then_some(candidate);
             model.hard_state = HardState { term: model.hard_state.term.next(), vote };
             batch.hard_state = Some(model.hard_state);
             self.states.push(model.clone());
@@ -235,14 +241,14 @@ impl History {
         }
 
         let length = model.entries.len();
-        if length > 0 && choices.below(4) == 0 {
+        if length > 0 && choices.below(TRUNCATION_ONE_IN) == 0 {
             let keep = usize::from(choices.byte()) % length;
             batch.truncate = Some(model.entries[keep].id.index);
             model.entries.truncate(keep);
             self.states.push(model.clone());
         }
 
-        for _ in 0..choices.below(4) {
+        for _ in 0..choices.below(ENTRIES_MAX + 1) {
             let entry = random_entry(&model, choices);
             batch.entries.push(entry.clone());
             model.entries.push(entry);
@@ -265,18 +271,21 @@ impl PendingSync {
 /// Generates an entry that may follow the last entry of `model`.
 fn random_entry(model: &Model, choices: &mut Choices<'_>) -> Entry {
     const LENGTH_STEP_BYTES: u64 = 130;
+    const LENGTH_COUNT: u64 = 3;
+    const CONFIGURATION_ONE_IN: u64 = 5;
     const ENTRY_INTERVAL_MS: u64 = 10;
 
+    // Terms start at 1 and never decrease. Half of the entries move on to the next term.
     let last = model.last();
     let term = last.term.max(model.hard_state.term).max(Term(1));
     let id = EntryId::new(Term(term.0 + choices.below(2)), last.index.next());
 
     // Use only a few sizes, so that lost entries and their replacements often end at the same
     // offset.
-    let length = usize::try_from(choices.below(3) * LENGTH_STEP_BYTES).expect("small");
+    let length = usize::try_from(choices.below(LENGTH_COUNT) * LENGTH_STEP_BYTES).expect("small");
     let data = vec![choices.byte(); length].into();
 
-    let kind = match choices.below(5) {
+    let kind = match choices.below(CONFIGURATION_ONE_IN) {
         1 => EntryKind::Configuration,
         _ => EntryKind::Command,
     };
@@ -286,17 +295,21 @@ fn random_entry(model: &Model, choices: &mut Choices<'_>) -> Entry {
 /// Occasionally returns a random new log start: an entry of the log, or the end of a leader's
 /// snapshot.
 fn random_compaction(model: &Model, choices: &mut Choices<'_>) -> Option<LogStart> {
-    if choices.below(6) != 1 {
+    const COMPACTION_ONE_IN: u64 = 6;
+    const LEADER_SNAPSHOT_ONE_IN: u64 = 4;
+    const ENTRIES_BEYOND_LOG_MAX: usize = 5;
+
+    if choices.below(COMPACTION_ONE_IN) != 1 {
         return None;
     }
 
     let length = model.entries.len();
     let choice = usize::from(choices.byte());
     let mut start = model.start;
-    if choices.below(4) == 0 {
-        // A leader's snapshot, whose last entry is not in the log.
-        let beyond = u64::try_from(choice % (length + 5)).expect("small");
-        let index = Index(model.start.id.index.0 + 1 + beyond);
+    if choices.below(LEADER_SNAPSHOT_ONE_IN) == 0 {
+        // A leader's snapshot, whose last entry need not be in the log.
+        let offset = u64::try_from(choice % (length + ENTRIES_BEYOND_LOG_MAX)).expect("small");
+        let index = Index(model.start.id.index.0 + 1 + offset);
         start.id = EntryId::new(model.hard_state.term.next(), index);
     } else if length > 0 {
         let entry = &model.entries[choice % length];

@@ -67,6 +67,9 @@ impl Wal {
     /// before its entries, it truncates at or before the start of the log, or its term decreases.
     pub fn append(&mut self, batch: &Batch<'_>) -> Result<WriteNumber, Error> {
         self.check_health()?;
+
+        // After a sync has found the disk full, only entries are refused. A member must still be
+        // able to vote, and to compact its log.
         if self.space == DiskSpace::Exhausted && !batch.entries.is_empty() {
             return Err(self.disk_full_error(ErrorKind::StorageFull.into()));
         }
@@ -105,10 +108,13 @@ impl Wal {
         }
 
         let (ranges, free_bytes) = self.split_across_segments(&records);
+
         // Entries must leave some bytes free for hard state records on a full disk. If the batch
         // would use those bytes of its last segment, one more spare file must exist.
         let uses_reserve = free_bytes < self.reserved_bytes_for(batch);
-        ranges.len() - 1 + usize::from(uses_reserve) <= self.spares.count()
+        // The first range goes into the active segment.
+        let new_segment_count = ranges.len() - 1;
+        new_segment_count + usize::from(uses_reserve) <= self.spares.count()
     }
 
     /// The number of bytes that the batch must leave free in its last segment if no spare file
@@ -184,8 +190,9 @@ impl Wal {
     /// Validates a batch against the log. Returns an error for an oversized entry, and panics if
     /// the batch contradicts the log.
     fn check_batch(&self, batch: &Batch<'_>) -> Result<(), Error> {
-        // The entry table must not change until the whole batch is validated and its space is
-        // reserved.
+        // Compute the last index that the compaction and the truncation will leave. They are not
+        // applied yet, because the entry table must not change until the whole batch is validated
+        // and its space is reserved.
         let start = self.start_after(batch);
         let mut last = self.last().index;
         if self.discards_all_entries(&start) {
@@ -283,6 +290,8 @@ impl Wal {
                 .create_spare(&*self.disk)
                 .map_err(|source| creation_error("a segment file", bytes, source))?;
         }
+
+        // The job runs concurrently, so it may have failed meanwhile.
         self.check_maintenance()
     }
 
@@ -303,9 +312,11 @@ impl Wal {
             self.write_records(records, size_bytes, batch)?;
         }
 
-        // Files of a new size must be zero-filled, whereas those of the same size are recycled.
+        // Files of a new size must be zero-filled, whereas those of the same size are recycled. So
+        // segments grow only while compaction does not keep the log short.
         let is_long = self.bytes() >= SHORT_LOG_SEGMENTS * self.active().file.len();
-        if is_long || self.start().id == EntryId::ZERO {
+        let was_never_compacted = self.start().id == EntryId::ZERO;
+        if is_long || was_never_compacted {
             self.spares.grow_if_empty(self.options.bytes_after(self.active()));
         }
 
@@ -352,6 +363,8 @@ impl Wal {
         let (record, rest) = self.record_buffer.split_at_mut(size_bytes);
         let unsynced_bytes = segment.end() - self.durable_end;
         encode_entry(entry, seed(segment.salt, offset), unsynced_bytes, record);
+
+        // Zeroes mark the end of the records, because a recycled file holds stale bytes after them.
         let marker_bytes = end_marker(segment, offset + size_bytes).len();
         *rest.first_chunk_mut().expect("space for an end marker") = [0_u8; RECORD_HEADER_BYTES];
 
@@ -441,26 +454,13 @@ impl Wal {
             self.scratch.extend_from_slice(end_marker);
             segment.file.write(segment.used as u64, &[&self.scratch])
         } else {
-            // Encode only the headers into `scratch`, then interleave them with the payloads.
-            for record in records.clone() {
-                let (seed, unsynced_bytes) = cursor.next(&record);
-                record.encode(seed, unsynced_bytes, &mut self.scratch);
-            }
-
-            let mut slices = Vec::new();
-            let mut headers = self.scratch.as_slice();
-            for record in records.clone() {
-                let (header, rest) = headers.split_at(record.fixed_bytes());
-                let header = Slice::Borrowed(header);
-                let padding = Slice::Borrowed(record.padding());
-                slices.extend([header, batch.payload_of(&record), padding]);
-                headers = rest;
-            }
+            let mut slices = cursor.encode_as_slices(records.clone(), batch, &mut self.scratch);
             slices.push(Slice::Borrowed(end_marker));
             segment.file.write_shared(segment.used as u64, &slices)
         };
         result.map_err(|source| Error::io("writing to", &segment.name())(source))?;
 
+        // One large batch must not pin its memory for good.
         if self.scratch.capacity() > SCRATCH_BYTES_MAX {
             self.scratch = Vec::new();
         }
@@ -525,6 +525,31 @@ impl RecordCursor {
         record.encode_whole(seed, unsynced_bytes, out);
     }
 
+    /// Encodes `records`, which belong to `batch`, without copying their payloads, and advances
+    /// past them. Only the headers go into `header_buffer`, which must be empty. Returns the slices
+    /// to write: each record's header, payload and padding.
+    fn encode_as_slices<'a: 'b, 'b>(
+        &mut self,
+        records: impl Iterator<Item = Record<'a>> + Clone,
+        batch: &Batch<'a>,
+        header_buffer: &'b mut Vec<u8>,
+    ) -> Vec<Slice<'b>> {
+        for record in records.clone() {
+            let (seed, unsynced_bytes) = self.next(&record);
+            record.encode(seed, unsynced_bytes, header_buffer);
+        }
+
+        let mut slices = Vec::new();
+        let mut headers = header_buffer.as_slice();
+        for record in records {
+            let (header, rest) = headers.split_at(record.fixed_bytes());
+            let padding = Slice::Borrowed(record.padding());
+            slices.extend([Slice::Borrowed(header), batch.payload_of(&record), padding]);
+            headers = rest;
+        }
+        slices
+    }
+
     /// Advances past `record`. Returns the record's checksum seed, and the number of unsynced bytes
     /// that precede the record.
     fn next(&mut self, record: &Record<'_>) -> (u32, u64) {
@@ -558,7 +583,8 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the batch as records, in the order that recovery relies on: hard state, compaction,
-    /// truncation, entries.
+    /// truncation, entries. The caller supplies `compact`, because that record depends on the
+    /// log's contents.
     fn records(
         &self,
         compact: Option<Record<'a>>,

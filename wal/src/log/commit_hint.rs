@@ -197,7 +197,7 @@ impl HintFile {
             None => {
                 // If a file exists, it has the wrong size or could not be opened.
                 let _ = self.disk.remove(FILE_NAME);
-                Arc::clone(writer.file.insert(self.disk.create(FILE_NAME, 2 * SLOT_BYTES)?))
+                Arc::clone(writer.file.insert(self.disk.create(FILE_NAME, FILE_BYTES)?))
             }
         };
 
@@ -213,6 +213,7 @@ const FILE_NAME: &str = "committed";
 /// The distance between the two slots. The slots are in separate sectors and are written
 /// alternately, so a power failure corrupts at most one.
 const SLOT_BYTES: u64 = 512;
+const FILE_BYTES: u64 = 2 * SLOT_BYTES;
 const COMMIT_MAGIC: [u8; 8] = *b"HOLMCOMM";
 const SYNC_MAGIC: [u8; 8] = *b"HOLMSYNC";
 /// The format version of the commit record and the sync point record.
@@ -258,7 +259,7 @@ impl Slots {
     /// Reads both slots. A missing file, or a file of the wrong size, is treated as empty.
     pub(crate) fn read(disk: &dyn Disk) -> Result<Self, Error> {
         let file = match disk.open(FILE_NAME) {
-            Ok(file) if file.len() == 2 * SLOT_BYTES => file,
+            Ok(file) if file.len() == FILE_BYTES => file,
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 return Err(Error::io("opening", FILE_NAME)(error));
             }
@@ -310,11 +311,13 @@ impl Slots {
 }
 
 impl Hint {
-    /// A sort key that orders hints from older to newer.
+    /// A sort key that orders hints from older to newer. A salvage may update `lost` without
+    /// advancing the synced position, so `lost` breaks ties.
     fn recency(&self) -> (Option<(u64, EntryId)>, EntryId) {
         (self.sync_point.map(|point| (point.position, point.lost)), self.committed)
     }
 
+    /// The last entry of the log before its latest salvage; zero if the log was never salvaged.
     pub(crate) fn lost(&self) -> EntryId {
         self.sync_point.unwrap_or_default().lost
     }
@@ -330,7 +333,7 @@ impl Hint {
 }
 
 /// Encodes a record: magic, version, the checksum of the body, and the body, which consists of
-/// `prefix` and `words`.
+/// `prefix` and `words`. `seed` is the initial value of the checksum.
 fn encode_record(magic: [u8; 8], seed: u32, prefix: &[u8], words: &[u64]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(COMMIT_BYTES + SYNC_BYTES);
     bytes.put_slice(&magic);

@@ -65,6 +65,8 @@ impl Footer {
     pub(crate) fn build(segment: &Segment, table: &EntryTable) -> Self {
         let (first, locations) = table.locations_in(segment.sequence);
 
+        // Find the first entry of each term within this segment. A term that began in an earlier
+        // segment counts as beginning at `first`.
         let clamp_to_first = |id: EntryId| EntryId::new(id.term, id.index.max(first));
         let mut terms: Vec<EntryId> = Vec::new();
         for id in table.terms().map(clamp_to_first) {

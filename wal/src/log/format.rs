@@ -181,8 +181,7 @@ impl Header {
         bytes
     }
 
-    /// Decodes the segment header at the start of `bytes`. Another version may have any checksum,
-    /// except the one that shows that only the version field is corrupt.
+    /// Decodes and verifies the segment header at the start of `bytes`.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         let bytes = bytes.get(..HEADER_BYTES).ok_or(HeaderError::Malformed)?;
         if !bytes.starts_with(&MAGIC) {
@@ -192,6 +191,8 @@ impl Header {
         let stored_crc = u32_at(bytes, header_field::CRC);
         let version = u32_at(bytes, header_field::VERSION);
         if version != VERSION {
+            // Tell another format from a corrupt version field. No format has version 0, and a CRC
+            // that matches with the current version shows that only this field has changed.
             let later_fields = &bytes[header_field::SEQUENCE..header_field::CRC];
             let original = [&MAGIC[..], &VERSION.to_le_bytes(), later_fields].concat();
             let is_corrupt = version == 0 || stored_crc == crc32fast::hash(&original);
@@ -485,12 +486,12 @@ pub(crate) fn encode_entry(entry: &Entry, seed: u32, unsynced_bytes: u64, out: &
 #[inline]
 fn header_words(length: usize, kind: u8, detail: u8, seed: u32, unsynced_bytes: u64) -> [u64; 2] {
     // The stored amount is rounded up, and saturates at `u32::MAX` units (32 GiB).
-    let unsynced_bytes = u32::try_from(unsynced_bytes.div_ceil(ALIGN as u64)).unwrap_or(u32::MAX);
+    let unsynced_units = u32::try_from(unsynced_bytes.div_ceil(ALIGN as u64)).unwrap_or(u32::MAX);
     let length = u32::try_from(length).expect("segments are below 4 GiB");
-    let check = hash_header(length, kind, detail, unsynced_bytes, seed);
+    let check = hash_header(length, kind, detail, unsynced_units, seed);
 
     let type_codes = u64::from(u16::from_le_bytes([kind, detail]));
-    [u64::from(length) << 32, type_codes | u64::from(check) << 16 | u64::from(unsynced_bytes) << 32]
+    [u64::from(length) << 32, type_codes | u64::from(check) << 16 | u64::from(unsynced_units) << 32]
 }
 
 /// Returns the initial checksum value for the record at `offset` of a segment.
@@ -509,14 +510,16 @@ pub(crate) fn header_checksum(header: &[u8; RECORD_HEADER_BYTES], seed: u32) -> 
 /// Hashes the fields of a record header and the record's seed to 16 bits. The fields are packed
 /// into two words and mixed by multiplicative hashing (`MULTIPLIER` is 2^64 divided by the golden
 /// ratio). The result is the top two bytes.
-fn hash_header(length: u32, kind: u8, detail: u8, unsynced_bytes: u32, seed: u32) -> u16 {
+fn hash_header(length: u32, kind: u8, detail: u8, unsynced_units: u32, seed: u32) -> u16 {
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+    /// Folds the high bits into the low ones, because multiplication only carries upwards.
+    const FOLD_SHIFT: u32 = 29;
 
     let shape_word = u64::from(length) | u64::from(kind) << 32 | u64::from(detail) << 40;
-    let position_word = u64::from(unsynced_bytes) | u64::from(seed) << 32;
+    let position_word = u64::from(unsynced_units) | u64::from(seed) << 32;
 
     let hash = (shape_word.wrapping_mul(MULTIPLIER) ^ position_word).wrapping_mul(MULTIPLIER);
-    let [.., low, high] = (hash ^ hash >> 29).wrapping_mul(MULTIPLIER).to_le_bytes();
+    let [.., low, high] = (hash ^ hash >> FOLD_SHIFT).wrapping_mul(MULTIPLIER).to_le_bytes();
     u16::from_le_bytes([low, high])
 }
 

@@ -207,6 +207,8 @@ impl Spares {
 }
 
 impl Drop for Spares {
+    /// Waits for any file operation that a background job is performing, and prevents further
+    /// ones, because another log may be opened in the same directory next.
     fn drop(&mut self) {
         *lock(&self.shared.step_lock) = LogState::Closed;
         *lock(&self.shared.rename_lock) = LogState::Closed;

@@ -173,6 +173,8 @@ impl Wal {
         Ok(self.durable)
     }
 
+    /// Records that a sync has made the log durable up to `target`, and starts recycling the
+    /// segments that have become obsolete.
     fn mark_durable(&mut self, mut target: SyncTarget) {
         bug!(AckWhatCameDuringASync => target = self.sync_target());
         self.space = DiskSpace::Available;
@@ -238,7 +240,8 @@ impl Wal {
         let mut obsolete_segments = self.take_obsolete_segments();
         obsolete_segments.extend(self.spares.take_beyond(PREALLOCATED_MAX));
         if obsolete_segments.is_empty() {
-            // A compaction makes segments obsolete only once the compaction is durable.
+            // A compaction makes segments obsolete only once the compaction is durable. On a full
+            // disk that sync fails, so the caller must not wait for it.
             return self.durable_start == self.start().id.index || self.is_disk_full();
         }
 

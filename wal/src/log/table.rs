@@ -148,6 +148,7 @@ impl EntryTable {
             self.configurations.partition_point(|configuration_index| *configuration_index < index),
         );
 
+        // During recovery, a truncation may reach back into a segment that has been removed.
         self.base_index = self.base_index.min(index.prev());
         self.last = self.compute_last();
     }
@@ -185,7 +186,7 @@ impl EntryTable {
     }
 
     /// Updates the table as if all records of a segment had been replayed, using only the segment's
-    /// footer.
+    /// footer: an index file with its entries' locations and the log's state at its end.
     ///
     /// # Errors
     /// If the footer contradicts itself or the preceding log.
@@ -243,6 +244,7 @@ impl EntryTable {
             return Err("a footer contradicts itself");
         }
 
+        // Skip a term that continues from the previous segment, because it is already listed.
         for term_start in &footer.terms {
             if self.terms.back().is_none_or(|previous| previous.term < term_start.term) {
                 self.terms.push_back(*term_start);
@@ -405,12 +407,10 @@ impl LocationQueue {
 
     /// Returns the location at `index`, counted from the front of the queue.
     pub(crate) fn get(&self, index: usize) -> Option<Location> {
-        let index = index.checked_add(self.dropped_count)?;
-        self.full_blocks
-            .get(index / BLOCK_LEN)
-            .unwrap_or(&self.last_block)
-            .get(self.offset_in_block(index)?)
-            .copied()
+        // The first block still holds the locations that were dropped from the front.
+        let slot = index.checked_add(self.dropped_count)?;
+        let block = self.full_blocks.get(slot / BLOCK_LEN).unwrap_or(&self.last_block);
+        block.get(self.offset_in_block(slot)?).copied()
     }
 
     /// Returns the offset of `index` within its block; `None` if `index` is beyond the last block.

@@ -131,6 +131,8 @@ impl Repair {
                 Err(reason) => return Ok(Err(reason)),
             };
 
+        // The intact records on both sides bound the indexes and terms of the missing entries.
+        // Terms never decrease along the log, so the bound is at least that of `prev_entry`.
         let prev_entry = table.last();
         let (last_missing, term_max) = match &next {
             NextRecord::Entry(id) => (id.index.prev(), id.term),
@@ -141,6 +143,7 @@ impl Repair {
             return Ok(Err("the corruption covers a truncation"));
         }
 
+        // If intact entry headers account for every byte, the range held no hard state record.
         let headers = read_surviving_headers(&mut scanner, &bytes, last_segment.salt, prev_entry)?;
         let headers_cover_range =
             headers.last().is_some_and(|header| header.id.index == last_missing)
@@ -216,9 +219,30 @@ impl Repair {
     /// is changed. Any I/O error.
     pub fn fill(self, entries: &[Entry], proof: Proof) -> Result<(), Error> {
         let unproven = |index| Error::Unproven { index, segment: self.segment.clone() };
-        let ids = entries.iter().map(|entry| entry.id.index.0);
-        if !ids.eq(self.missing.start().0..=self.missing.end().0) {
-            return Err(unproven(*self.missing.start()));
+        self.check_replacement_ids(entries, proof).map_err(unproven)?;
+
+        let read_error = || Error::io("reading", &self.segment);
+        let encoding_result = match &self.evidence {
+            Evidence::Headers(headers) => {
+                self.reconstruct_records(headers, entries).map_err(read_error())?
+            }
+            _ => self.encode_new_records(entries),
+        };
+        let bytes = encoding_result.map_err(unproven)?;
+
+        // Lift the write protection of bytes that were read earlier.
+        self.file.reclaim();
+        let result = self.file.write(self.bytes.start as u64, &[&bytes]);
+        let result = result.and_then(|()| self.file.sync());
+        result.map_err(Error::io("repairing", &self.segment))
+    }
+
+    /// Checks that `entries` have exactly the missing indexes, and terms that the surrounding log
+    /// and `proof` allow. The error is the index to report as unverified.
+    fn check_replacement_ids(&self, entries: &[Entry], proof: Proof) -> Result<(), Index> {
+        let indexes = entries.iter().map(|entry| entry.id.index.0);
+        if !indexes.eq(self.missing.start().0..=self.missing.end().0) {
+            return Err(*self.missing.start());
         }
 
         let mut last = self.prev_entry;
@@ -227,8 +251,9 @@ impl Repair {
             let is_verified = match proof {
                 // `Same`: the entry must match the remains of the corrupt records.
                 Proof::Same => match self.evidence {
-                    // `reconstruct_records` verifies the entries below.
+                    // `reconstruct_records` compares the entries with the bytes on disk later.
                     Evidence::Headers(_) => true,
+                    // An index and a term identify one entry (Raft §5.3).
                     Evidence::Term(term) => entry.id.term == term,
                     Evidence::Nothing => false,
                 },
@@ -236,25 +261,11 @@ impl Repair {
                 Proof::Committed { before } => before == self.prev_entry,
             };
             if !is_term_valid || !is_verified {
-                return Err(unproven(entry.id.index));
+                return Err(entry.id.index);
             }
             last = entry.id;
         }
-
-        let read_error = || Error::io("reading", &self.segment);
-        let bytes = match &self.evidence {
-            Evidence::Headers(headers) => {
-                self.reconstruct_records(headers, entries).map_err(read_error())?
-            }
-            _ => self.encode_new_records(entries),
-        };
-        let bytes = bytes.map_err(unproven)?;
-
-        // Lift the write protection of bytes that were read earlier.
-        self.file.reclaim();
-        let result = self.file.write(self.bytes.start as u64, &[&bytes]);
-        let result = result.and_then(|()| self.file.sync());
-        result.map_err(Error::io("repairing", &self.segment))
+        Ok(())
     }
 
     /// Re-encodes corrupt records from their intact headers and the replacement entries. A
@@ -308,10 +319,10 @@ impl Repair {
         }
 
         if let Some(rest) = self.bytes.len().checked_sub(length).filter(|rest| *rest > 0) {
-            let Some(rest) = rest.checked_sub(RECORD_HEADER_BYTES) else {
+            let Some(filler_body_bytes) = rest.checked_sub(RECORD_HEADER_BYTES) else {
                 return Err(*self.missing.start());
             };
-            length = put(Record::Filler(rest));
+            length = put(Record::Filler(filler_body_bytes));
         }
         if length == self.bytes.len() { Ok(out) } else { Err(*self.missing.start()) }
     }
@@ -325,13 +336,16 @@ fn find_corrupt_range(
     segment: &Segment,
     next_preamble: Option<&(Header, Checkpoint)>,
 ) -> Diagnosis<(Range<usize>, NextRecord)> {
-    let (end, next) = if let Some(end) = scanner.next_record(segment.used + ALIGN, segment.salt)? {
+    // The record at `used` is corrupt, so the search starts at the next possible offset.
+    let search_start = segment.used + ALIGN;
+    let (end, next) = if let Some(end) = scanner.next_record(search_start, segment.salt)? {
         let parsed = scanner.record_at(end, segment.salt)?;
         let Some(Record::Entry { id, .. }) = parsed.map(|parsed| parsed.record) else {
             return Ok(Err("the corruption ends at a record that is not an entry"));
         };
         (end, NextRecord::Entry(id))
     } else if let Some((header, state)) = next_preamble {
+        // A segment's `base` is the log position at which its predecessor's records end.
         let end = usize::try_from(header.base.saturating_sub(segment.base));
         (end.unwrap_or(usize::MAX), NextRecord::State(*state))
     } else {
@@ -403,6 +417,7 @@ fn read_surviving_headers(
             break;
         }
 
+        // The stored index is in the record's body, which may be corrupt, so count instead.
         last = EntryId::new(id.term, last.index.next());
         headers.push(SurvivingHeader { id: last, offset, size_bytes, unsynced_bytes });
         offset += size_bytes;

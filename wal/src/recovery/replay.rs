@@ -88,6 +88,8 @@ impl Replay {
         let slots = Slots::read(disk)?;
 
         let last_sequence = names.iter().rev().find_map(|name| segment_sequence(name));
+
+        // A discard marker is a file whose name gives up all segments up to a corrupt one.
         let markers = names.iter().filter(|name| parse_discard_marker(name).is_some());
         replay.discard_markers = markers.cloned().collect();
         let last_discarded = names.iter().filter_map(|name| parse_discard_marker(name)).max();
@@ -154,6 +156,7 @@ impl Replay {
         };
 
         if let Some(header) = &header {
+            // The first intact header determines the log's identity.
             if *self.identity.get_or_insert(header.identity) != header.identity {
                 return Err(Error::Foreign { name });
             }
@@ -164,14 +167,16 @@ impl Replay {
         }
 
         if self.stop.is_none() {
-            let first =
+            // A segment can be replayed only if its header is followed by an intact state record.
+            let read_result =
                 header.as_ref().map(|header| scanner.record_at(HEADER_BYTES, header.salt()));
-            let first = first.transpose().map_err(Error::io("reading", &name))?.flatten();
-            let has_preamble =
-                first.is_some_and(|parsed| matches!(parsed.record, Record::State(_)));
-            if let Some(header) =
-                self.check_continuity(header.as_ref().filter(|_| has_preamble), sequence)?
-            {
+            let first_record =
+                read_result.transpose().map_err(Error::io("reading", &name))?.flatten();
+            let has_state =
+                first_record.is_some_and(|parsed| matches!(parsed.record, Record::State(_)));
+            let intact_header = header.as_ref().filter(|_| has_state);
+
+            if let Some(header) = self.check_continuity(intact_header, sequence)? {
                 let footer = match self.mode {
                     ReplayMode::Footers => Footer::read(disk, &header, &mut self.footer_buffer),
                     ReplayMode::All => None,
@@ -185,8 +190,8 @@ impl Replay {
     }
 
     /// Returns the header if segment number `sequence` continues the previous segment; otherwise
-    /// records a stop point and returns `None`. `intact_header` is `None` if the segment's preamble
-    /// is corrupt.
+    /// records where the replay stops, and returns `None`. `intact_header` is `None` if the
+    /// segment's header or state record is corrupt.
     fn check_continuity(
         &mut self,
         intact_header: Option<&Header>,
@@ -212,6 +217,7 @@ impl Replay {
             return Ok(Some(*header));
         }
 
+        // Blame this segment if its start is corrupt, and otherwise the end of the previous one.
         let missing = (!is_consecutive).then(|| segment_name(previous.sequence.saturating_add(1)));
         let (segment, offset, reason) = if is_consecutive && intact_header.is_none() {
             (segment_name(sequence), 0, "the segment has no valid header or state record")
@@ -261,6 +267,8 @@ impl Replay {
                 result.map_err(|reason| self.corruption_error(&name, segment.used, reason))?;
                 segment.used = footer.used;
                 segment.highest_index = footer.highest_index;
+
+                // A footer is written only once its segment is durable.
                 self.durable_end = self.durable_end.max(segment.end());
                 break;
             }
@@ -290,6 +298,7 @@ impl Replay {
             scan_durable_end(&mut scanner, HEADER_BYTES, salt(&identity, sequence), base);
         let proven_durable_end = proven_durable_end.map_err(Error::io("reading", &name))?;
 
+        // A file that got its name but no data before a crash is not a torn write.
         let is_blank = scanner.is_zero(0..PREAMBLE_BYTES).map_err(Error::io("reading", &name))?;
         stop.is_torn |= proven_durable_end.is_some() || !is_blank;
         self.durable_end = self.durable_end.max(proven_durable_end.unwrap_or(0));

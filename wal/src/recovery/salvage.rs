@@ -76,20 +76,13 @@ impl Salvage {
         let analysis = SalvageAnalysis::analyze(&records, start.id, hint)?;
 
         let end = records.iter().map(|record| record.end).max().unwrap_or(0);
-        let point = hint.sync_point.unwrap_or_default();
+        let sync_point = hint.sync_point.unwrap_or_default();
         // The new segment starts at a log position beyond everything in the old log.
-        let base = end.max(point.position) + ALIGN as u64;
+        let base = end.max(sync_point.position) + ALIGN as u64;
 
         let configuration = analysis.configuration.map(|entry| survey.entry(&entry)).transpose()?;
         let SalvageAnalysis { mut kept, hard_state, last, durable_end, .. } = analysis;
-
-        // Keep only as many entries as fit into one segment of the maximum size.
-        let mut bytes = overhead_bytes(&options);
-        let fits = |entry: &&StoredEntry| {
-            bytes += entry.size_bytes;
-            bytes <= Options::SEGMENT_BYTES_MAX
-        };
-        kept.truncate(kept.iter().take_while(fits).count());
+        kept.truncate(count_fitting_entries(&kept, &options));
 
         let disk = Arc::clone(disk);
         let commit_hint = CommitHint::from_slots(Arc::clone(&disk), survey.identity, slots);
@@ -103,7 +96,7 @@ impl Salvage {
             hard_state,
             last,
             configuration,
-            hinted_configuration: point.configuration,
+            hinted_configuration: sync_point.configuration,
             durable_end,
             base,
         })
@@ -230,6 +223,16 @@ impl Salvage {
         segment.file.sync().map_err(Error::io("syncing", Wal::TEMP_SEGMENT_NAME))?;
         Ok(segment.name())
     }
+}
+
+/// Counts the leading `entries` that fit into the new log: one segment of the maximum size.
+fn count_fitting_entries(entries: &[StoredEntry], options: &Options) -> usize {
+    let mut bytes = overhead_bytes(options);
+    let fits = |entry: &&StoredEntry| {
+        bytes += entry.size_bytes;
+        bytes <= Options::SEGMENT_BYTES_MAX
+    };
+    entries.iter().take_while(fits).count()
 }
 
 /// The number of bytes in the new segment that are not available for entries.
@@ -523,6 +526,8 @@ impl<'a> SalvageAnalysis<'a> {
             return Err(Error::Irreparable { segment, offset, reason });
         }
 
+        // The log's last records may be gone. The hint file and the snapshot show how far the log
+        // has reached, even before an earlier salvage (`lost`).
         let hinted_last = [point.last, point.lost, hint.committed, snapshot];
         analysis.last = hinted_last.into_iter().fold(analysis.last, EntryId::max);
 
@@ -574,6 +579,8 @@ impl<'a> SalvageAnalysis<'a> {
             RecordEffect::Reset(start) => self.reset_to(start),
             RecordEffect::Truncate(index) => {
                 self.configuration.take_if(|entry| entry.id.index >= index);
+                // If the kept entries no longer lead up to this point of the log, they stand for
+                // an earlier state of the log, which later truncations do not affect.
                 if self.is_connected {
                     self.kept.truncate(self.count_before(index));
                 }

@@ -48,28 +48,38 @@ impl<'a> Scanner<'a> {
         let count = count.min(self.len.saturating_sub(offset));
         let is_buffered = offset >= self.start && offset + count <= self.start + self.filled;
         if !is_buffered {
-            let window = if offset == 0 { FIRST_READ_BYTES } else { WINDOW_BYTES };
-            let window = limit::value(Limit::ScanWindowBytes, window);
-            limit::is_hit(Limit::ScanWindowBytes, offset > 0);
-            let read_len = count.max(window).min(self.len.saturating_sub(offset));
-            if self.buffer.len() < read_len {
-                self.buffer.resize(read_len, 0);
-            }
-            self.filled = 0;
-
-            // The first read fetches only the segment's header. Do not read ahead yet, because the
-            // segment's footer may make further reads unnecessary.
-            if offset > 0 {
-                self.request_read_ahead(offset + read_len);
-            }
-
-            self.file.copy_to(offset as u64, &mut self.buffer[..read_len])?;
-            self.start = offset;
-            self.filled = read_len;
+            self.move_window(offset, count)?;
         }
 
         let cursor = offset - self.start;
         Ok(&self.buffer[cursor..cursor + count])
+    }
+
+    /// Refills the buffer from `offset` with at least `count` bytes, which the file must have.
+    fn move_window(&mut self, offset: usize, count: usize) -> io::Result<()> {
+        // The simulator may shrink the window, and counts the reads that move it.
+        let default_bytes = if offset == 0 { FIRST_READ_BYTES } else { WINDOW_BYTES };
+        let window_bytes = limit::value(Limit::ScanWindowBytes, default_bytes);
+        limit::is_hit(Limit::ScanWindowBytes, offset > 0);
+
+        let read_len = count.max(window_bytes).min(self.len.saturating_sub(offset));
+        if self.buffer.len() < read_len {
+            self.buffer.resize(read_len, 0);
+        }
+
+        // A failed read may overwrite a part of the buffer, so the old contents become invalid.
+        self.filled = 0;
+
+        // The first read fetches only the segment's header. Do not read ahead yet, because the
+        // segment's footer (its index file) may make further reads unnecessary.
+        if offset > 0 {
+            self.request_read_ahead(offset + read_len);
+        }
+
+        self.file.copy_to(offset as u64, &mut self.buffer[..read_len])?;
+        self.start = offset;
+        self.filled = read_len;
+        Ok(())
     }
 
     /// Requests read-ahead beyond offset `end`, once less than half of the read-ahead distance

@@ -177,12 +177,14 @@ impl SnapshotHeader {
         let version = bytes.get_u32_le();
         match (version, Self::read_fields(file, bytes)) {
             (VERSION, result) | (_, result @ Err(ReadError::Io(_))) => result,
-            // Every other version has another checksum, so only the version field is corrupt.
+            // The checksum of any later format covers its version. A checksum that is valid in the
+            // current format therefore shows that only the version field is corrupt.
             (_, Ok(header))
                 if header.matches_checksum(checksum(file, header.data_offset, header.length)?) =>
             {
                 Err(Corrupt)
             }
+            // No format has version 0.
             (0, _) => Err(Corrupt),
             (version, _) => Err(Version(version)),
         }
@@ -250,12 +252,14 @@ pub(super) fn checksum(file: &dyn File, offset: u64, length: u64) -> io::Result<
     let mut hasher = Hasher::new();
     let mut hashed_bytes = 0;
     while hashed_bytes < length {
+        // The simulator may lower the read size, and counts the reads after the first.
         limit::is_hit(Limit::SnapshotReadBytes, hashed_bytes > 0);
-        let bytes =
-            limit::value(Limit::SnapshotReadBytes, READ_BYTES_MAX).min(length - hashed_bytes);
-        let bytes = usize::try_from(bytes).expect("a MiB at most");
-        hasher.update(&file.copy(offset + hashed_bytes, bytes)?);
-        hashed_bytes += bytes as u64;
+        let bytes_max = limit::value(Limit::SnapshotReadBytes, READ_BYTES_MAX);
+        let read_len =
+            usize::try_from(bytes_max.min(length - hashed_bytes)).expect("a MiB at most");
+
+        hasher.update(&file.copy(offset + hashed_bytes, read_len)?);
+        hashed_bytes += read_len as u64;
     }
     Ok(hasher.finalize())
 }
@@ -307,7 +311,8 @@ struct SnapshotWriter<'a> {
 
 impl SnapshotWriter<'_> {
     /// Writes `bytes` at the current offset, and syncs whenever a multiple of `SYNC_STEP_BYTES` is
-    /// crossed.
+    /// crossed. A sync of the log waits for the device's earlier writes, so one large write would
+    /// stall the log.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.offset + bytes.len() as u64;
         if end > self.file.len() {

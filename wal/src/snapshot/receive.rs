@@ -188,7 +188,8 @@ impl TransferFiles {
 
     /// Resumes an interrupted snapshot transfer. The progress file has two slots, each of which
     /// records a number of durably received bytes; the valid slot with the most bytes is used.
-    /// Returns `None` if no slot is valid.
+    /// Returns `None` if no slot is valid, or if the incoming snapshot does not extend beyond
+    /// `newest`, the last index of the newest local snapshot. `slots` has each slot's file offset.
     fn from_slots(
         disk: &dyn Disk,
         newest: Index,

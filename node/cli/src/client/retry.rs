@@ -120,6 +120,7 @@ impl ClientRequest {
 }
 
 impl<'a> Retry<'a> {
+    /// Prepares the attempts to send `request` to `endpoints`. The `timeout` starts now.
     pub(crate) fn new(
         client: &'a Client,
         endpoints: &'a [Endpoint],
@@ -130,7 +131,10 @@ impl<'a> Retry<'a> {
         let now = Instant::now();
         // Callers may pass `Duration::MAX`, which would overflow an `Instant`.
         let timeout = timeout.min(super::WAIT_MAX);
-        let hold = if mode == Mode::LongPoll { timeout.min(LONG_POLL_MAX) } else { Duration::ZERO };
+
+        // A member may hold a long poll before it responds, which does not count as a delay.
+        let hold_time =
+            if mode == Mode::LongPoll { timeout.min(LONG_POLL_MAX) } else { Duration::ZERO };
 
         let target = |endpoint| Target { endpoint, ready_at: Some(now), backoff: BACKOFF_MIN };
         Self {
@@ -138,7 +142,7 @@ impl<'a> Retry<'a> {
             request,
             mode,
             timeout,
-            deadline: now + hold + timeout,
+            deadline: now + hold_time + timeout,
             targets: endpoints.iter().map(target).collect(),
             next: 0,
             current: 0,
@@ -202,6 +206,7 @@ impl<'a> Retry<'a> {
             Ok(response) => Some(Ok(response)),
             Err(error @ BodyError::Rejected(_)) => Some(Err(error.at(endpoint))),
             Err(error @ BodyError::Interrupted(_)) => {
+                // A long download may have outlasted the deadline, so its restart needs a new one.
                 if self.mode == Mode::Download && self.restarts < DOWNLOAD_RESTARTS_MAX {
                     self.restarts += 1;
                     self.deadline = Instant::now() + self.timeout;
@@ -212,7 +217,8 @@ impl<'a> Retry<'a> {
         }
     }
 
-    /// Makes attempts until one gets a final response head. Returns `None` if the time runs out.
+    /// Makes attempts until one gets a final response head: a status that is not worth a retry.
+    /// Returns `None` if the time runs out.
     async fn final_head(&mut self) -> Option<Head> {
         let mut in_flight = Vec::new();
         // The time from which another attempt may start although the latest one is still running.
@@ -232,11 +238,12 @@ impl<'a> Retry<'a> {
                 _ => {}
             }
 
-            let start = next.map_or(self.deadline, |(_, start)| start);
+            // Wait until an attempt completes, or the next one is due.
+            let next_start = next.map_or(self.deadline, |(_, start)| start);
             let (target, result) = tokio::select! {
                 biased;
                 completed = first_completed(&mut in_flight) => completed,
-                () = sleep_until(start), if next.is_some() => continue,
+                () = sleep_until(next_start), if next.is_some() => continue,
             };
 
             match result {
@@ -255,7 +262,8 @@ impl<'a> Retry<'a> {
     }
 
     /// Returns the target and the start time of the next attempt, unless that attempt would start
-    /// too late to succeed.
+    /// too late to succeed. The target is an index into the endpoints. `hedge_at` is the earliest
+    /// time at which an attempt may start alongside those `in_flight`.
     fn next_attempt(
         &self,
         in_flight: &[Attempt<'a>],
@@ -265,6 +273,7 @@ impl<'a> Retry<'a> {
         let count = self.targets.len();
 
         // A single endpoint may be a load balancer, which gives a second attempt to another member.
+        // That is done only if the request is safe to repeat, and too small to congest the link.
         let may_duplicate = count == 1
             && self.mode != Mode::Download
             && self.request.body.len() <= HEDGED_BODY_BYTES_MAX
@@ -289,6 +298,8 @@ impl<'a> Retry<'a> {
         self.next = target + 1;
         self.has_started = true;
 
+        // The member is told to respond within `member_timeout`. The client waits somewhat longer,
+        // and then takes the member for frozen, unless it is preparing a download.
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         let member_timeout = match self.mode {
             Mode::LongPoll => server_timeout(remaining).min(self.timeout).min(LONG_POLL_MAX),
@@ -313,10 +324,12 @@ impl<'a> Retry<'a> {
         }
     }
 
-    /// Returns the time after which the attempt that starts now is hedged.
+    /// Returns the time after which the attempt that starts now is hedged: another attempt starts
+    /// alongside it. The timeout is divided among the endpoints, so that each gets its turn.
     pub(super) fn hedge_delay(&self) -> Duration {
         let count = u32::try_from(self.targets.len()).unwrap_or(u32::MAX);
         match self.mode {
+            // Silence is normal for as long as the member may hold the request.
             Mode::LongPoll if !self.has_started => self.timeout.min(LONG_POLL_MAX),
             Mode::Download => (self.timeout / count.max(2)).min(STALL_TIMEOUT_MAX),
             _ if count == 1 => self.stall_timeout(),
@@ -328,6 +341,8 @@ impl<'a> Retry<'a> {
         }
     }
 
+    /// Returns the silence after which a connection counts as stalled. It leaves at least half of
+    /// the timeout for another attempt.
     fn stall_timeout(&self) -> Duration {
         (self.timeout / 2).min(STALL_TIMEOUT_MAX)
     }
@@ -344,6 +359,8 @@ impl<'a> Retry<'a> {
         let is_misconfigured = target.backoff == BACKOFF_MAX
             && result.as_ref().is_err_and(|error| tls_hint(&error.problem).is_some());
         let is_unreachable = result.as_ref().is_err_and(|error| error.sent == Sent::No);
+
+        // The witness holds no data, so it would refuse every retry too.
         let is_excluded =
             is_misconfigured || self.mode == Mode::Probe && is_unreachable || rank == Rank::Witness;
 
@@ -353,6 +370,8 @@ impl<'a> Retry<'a> {
 
         // The timeout of a long poll starts with its first failure.
         self.deadline = self.deadline.min(now + self.timeout);
+
+        // Retries must end before the cluster forgets the write's idempotency key.
         if rank >= Rank::UnknownOutcome {
             self.is_outcome_unknown = true;
             self.deadline = self.deadline.min(now + WRITE_RETRY_WINDOW);
@@ -377,7 +396,8 @@ impl<'a> Retry<'a> {
     }
 }
 
-/// Classifies the transient failure of an attempt.
+/// Ranks the transient failure of an attempt by how much it tells the user. If all attempts fail,
+/// the failure with the highest rank is reported.
 fn rank(request: &ClientRequest, result: &Result<ClientResponse, ClientError>) -> Rank {
     let response = match result {
         Ok(response) => response,
@@ -398,7 +418,8 @@ fn rank(request: &ClientRequest, result: &Result<ClientResponse, ClientError>) -
     // forwarded the request.
     let is_rejection = response.status.is_client_error()
         || is_from_member && response.status == StatusCode::SERVICE_UNAVAILABLE;
-    match (request.is_write() && !is_rejection, is_from_member) {
+    let may_have_taken_effect = request.is_write() && !is_rejection;
+    match (may_have_taken_effect, is_from_member) {
         (true, true) => Rank::UnknownOutcomeFromMember,
         (true, false) => Rank::UnknownOutcome,
         (false, true) => Rank::MemberResponse,

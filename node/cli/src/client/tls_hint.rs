@@ -39,7 +39,7 @@ pub(crate) fn tls_hint(problem: &str) -> Option<&'static str> {
     HINTS.iter().find(|(message, _)| problem.contains(message)).map(|(_, hint)| *hint)
 }
 
-/// Appends the hint to a TLS failure.
+/// Rewords the cryptic messages of rustls, and appends a hint if `problem` is a TLS failure.
 pub(super) fn explain(problem: &str) -> String {
     let problem = problem
         .replace("Other(OtherError(CaUsedAsEndEntity))", CA_AS_SERVER)

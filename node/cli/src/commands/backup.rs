@@ -111,19 +111,20 @@ async fn stream_to_stdout(mut attempts: super::client::Download<'_>) -> Result<(
         Failure::from(format!("the backup is incomplete: {cause}; discard it and try again"))
     };
 
-    let mut check = BackupVerifier::new();
+    let mut verifier = BackupVerifier::new();
     let mut has_output = false;
     loop {
         let attempt = attempts.attempt(|chunk| {
             has_output = true;
-            check.update(chunk).map_err(|error| incomplete(&error))?;
+            verifier.update(chunk).map_err(|error| incomplete(&error))?;
             stdout
                 .write_all(chunk)
                 .and_then(|()| stdout.flush())
                 .map_err(|error| incomplete(&error))
         });
-        if attempt.await? {
-            return check.finish().map(drop).map_err(|error| incomplete(&error));
+        let is_complete = attempt.await?;
+        if is_complete {
+            return verifier.finish().map(drop).map_err(|error| incomplete(&error));
         }
 
         // Output can't be taken back, so only a download without any may start again.
@@ -265,6 +266,7 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let (first_config, first_env) = &members[0];
     warn_if_clock_unreliable(backup.index(), first_env);
 
+    // The warnings about fault tolerance must count only the members that were restored.
     let mut topology = first_config.topology.clone();
     topology.members.retain(|member| restored.members.contains(&member.id));
 

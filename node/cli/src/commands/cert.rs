@@ -42,6 +42,8 @@ pub(super) enum CertAction {
     },
 }
 
+/// Runs `holm cert new`. Accepts only the key of a CA that Holm has created, because the issuer's
+/// name is derived from the key, and would be wrong for any other CA.
 pub(super) fn run(CertAction::New { ca_key, host, dir }: &CertAction) -> Result<(), Failure> {
     let hint = "specify the ca.key that `holm init --tls` created";
     let text = read_private_file("--ca-key", ca_key, hint)?;
@@ -102,6 +104,8 @@ impl Authority {
         // Existing CA certificates have this name, so its form must not change.
         let id = self.0.public_key_raw().last_chunk().map_or(0, |tail| u64::from_be_bytes(*tail));
         let mut params = base_params(&format!("Holm CA {id:016x}"), Vec::new(), CA_DAYS)?;
+
+        // A path length of 0 forbids intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         Ok(params)

@@ -42,6 +42,8 @@ pub(super) async fn counter(
             client_args
                 .write_key
                 .get_or_init(|| WriteKey { flag: "--key", key: client_args.key_or_default(key) });
+
+            // This random key is a placeholder, which is replaced by `write_key` on sending.
             ClientRequest::add(name, *by, Some(random_key()))
         }
         CounterAction::Get { name, consistency } => ClientRequest::get(format!(
@@ -221,6 +223,7 @@ fn unknown_outcome_hint(write_key: Option<&WriteKey>) -> String {
     format!("the write may or may not have taken effect: it is safe to repeat the command{repeat}")
 }
 
+/// Trims an idempotency key, and checks that a member would accept it as an HTTP header.
 fn parse_idempotency_key(text: &str) -> Result<String, String> {
     let text = text.trim_matches([' ', '\t']);
     let is_valid = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.len())
@@ -438,6 +441,7 @@ impl ClientArgs {
         write_key: Option<&WriteKey>,
     ) -> Result<ClientResponse, Failure> {
         let index = retry.endpoint_index();
+        // An earlier attempt of a write may have taken effect, even if the last one was refused.
         let is_unknown = retry.is_outcome_unknown()
             && !result.as_ref().is_ok_and(|response| is_conclusive(retry.request, response));
 
@@ -446,6 +450,7 @@ impl ClientArgs {
                 self.preferred_endpoint.store(index, Relaxed);
                 return Ok(response);
             }
+            // A member's error explains itself. For any other server, also name the endpoint.
             Ok(response) if response.problem().is_some() => describe(&response),
             Ok(response) => {
                 let (problem, hint) = describe(&response);

@@ -126,22 +126,22 @@ fn build_topology(args: &InitArgs) -> Result<Topology, FileError> {
         return read_topology(path);
     }
 
-    let count = u64::try_from(args.address.len()).unwrap_or(u64::MAX);
-    // `count` is 0 if no `--address` was given. Otherwise it must agree with `--members`.
+    let address_count = u64::try_from(args.address.len()).unwrap_or(u64::MAX);
     if let Some(members) = args.members
-        && count > 0
-        && count != members
+        && address_count > 0
+        && address_count != members
     {
-        let problem = format!("{count} are given for {members} members");
+        let problem = format!("{address_count} are given for {members} members");
         return Err(FileError::new("--address", problem, "specify one address per member"));
     }
 
     let mut topology = match args.members {
-        _ if count > 0 => Topology::from_addresses(&args.address),
+        _ if address_count > 0 => Topology::from_addresses(&args.address),
         _ if !args.site.is_empty() => sites_topology(&args.site),
         Some(members) if args.witness.is_none() => {
             Topology::from_addresses((1..=members).map(loopback_address))
         }
+        // `--witness` without sites or addresses: two local sites, by default of one member each.
         members => sites_topology(&default_sites(members.unwrap_or(DEFAULT_SITES.len() as u64))),
     };
 
@@ -216,7 +216,8 @@ fn check_dir(dir: &Path) -> Result<(), FileError> {
 
     // A path that can't be resolved is taken not to exist yet.
     let Ok(canonical) = dir.canonicalize() else { return Ok(()) };
-    match std::fs::read_dir(dir).map(|mut entries| entries.next().is_some()) {
+    let has_entries = std::fs::read_dir(dir).map(|mut entries| entries.next().is_some());
+    match has_entries {
         Ok(true) => reject("is not empty"),
         Ok(false) if std::env::current_dir().is_ok_and(|current| current == canonical) => {
             reject("is the current working directory")

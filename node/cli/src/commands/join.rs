@@ -124,6 +124,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let is_witness = config.is_witness();
     let notice = if is_witness { WITNESS_NOTICE } else { "" };
     let mut text = format!("{notice}{}", render_config(args, &storage_line));
+    // `proxy_login` is `Some` if there is a proxy, which may or may not need credentials.
     if let Some(credentials) = proxy_login {
         text += &save_proxy(args, credentials.as_ref().map(|text| text.as_str()))?;
     }
@@ -164,6 +165,8 @@ fn choose_storage(args: &JoinArgs) -> Result<(Storage, String), Failure> {
         return Ok((Storage::Memory, "storage = \"memory\"".into()));
     }
 
+    // The default is relative to `holm.toml`, whereas a given path is relative to the working
+    // directory, and must therefore be made absolute.
     let path = overrides.data_dir.map_or_else(|| Ok("data".into()), std::path::absolute)?;
     let text = path.to_str().ok_or("--data-dir is not UTF-8; choose another directory")?;
     Ok((Storage::Disk(args.dir.join(&path)), format!("data_dir = {}", toml_string(text))))
@@ -230,7 +233,7 @@ fn write_error(path: &Path, error: &std::io::Error) -> String {
     format!("{} can't be written: {error}; fix the cause and join again", path.display())
 }
 
-/// Returns the contents of the new member's `holm.toml`.
+/// Returns the contents of the new member's `holm.toml`. `storage` is one of its lines.
 fn render_config(args: &JoinArgs, storage: &str) -> String {
     let links = if args.insecure { "insecure = true" } else { ENCRYPTED_LINKS_TOML };
     let files = format!("topology = \"topology.toml\"\n{links}\n{storage}");

@@ -192,11 +192,7 @@ pub(super) async fn run(
         KvAction::Apply { file, all } => {
             let request = ClientRequest::idempotent(Method::POST, "/v1/kv", read_changes(file)?);
             let response = send(with_param(request, "all", all.then_some("true"))).await?;
-
-            let body: serde_json::Value = response.json().unwrap_or_default();
-            if let Some(warning) = body["warning"].as_str() {
-                print_error(warning);
-            }
+            print_warning(&response);
             print_revision(&response)
         }
         KvAction::Get { key, ttl: true, consistency, .. } => {
@@ -259,6 +255,14 @@ fn prefix_deletion(prefix: Option<&str>) -> Result<ClientRequest, Failure> {
         Some("") => Err(Failure::usage("the prefix is empty; use --all alone to delete all keys")),
         Some(_) => Ok(with_param(request, "prefix", prefix)),
         None => Ok(with_param(request, "all", Some("true"))),
+    }
+}
+
+/// Prints the `warning` field of a response to standard error, if there is one.
+fn print_warning(response: &ClientResponse) {
+    let body: serde_json::Value = response.json().unwrap_or_default();
+    if let Some(warning) = body["warning"].as_str() {
+        print_error(warning);
     }
 }
 

@@ -211,6 +211,7 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
         }
         MembersAction::Add { id, incarnation, settings, learner, args } => {
             let member = settings.to_json(*id, &fetch_members(client_args).await?);
+            // Only a witness may omit its incarnation, which the leader learns once it connects.
             let incarnation = incarnation.unwrap_or(UNKNOWN_INCARNATION);
             // `votes` selects when the new member becomes a voter.
             let votes = if *learner { "when_promoted" } else { "once_caught_up" };
@@ -238,6 +239,17 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
         }
     };
 
+    submit_change(client_args, args, &change, &message).await
+}
+
+/// Sends the JSON membership `change`. On success, prints `message` and the change's log index, or
+/// the response as JSON.
+async fn submit_change(
+    client_args: &ClientArgs,
+    args: &ChangeArgs,
+    change: &Value,
+    message: &str,
+) -> Result<(), Failure> {
     client_args.extend_timeout_by_round_trips().await?;
     let request = ClientRequest::idempotent(Method::POST, args.path(), change.to_string());
     let response: Value = fetch_json(client_args, &request).await?;
@@ -246,8 +258,9 @@ pub(super) async fn run(client_args: &ClientArgs, action: &MembersAction) -> Res
     print_output(args.output, &response, text)
 }
 
-/// Builds the JSON membership change that replaces a member, and describes its outcome. Without an
-/// incarnation, the cluster readmits the one that is connected, or awaits a witness with a new key.
+/// Builds the JSON membership change that replaces a member, and describes its outcome. An
+/// incarnation identifies a data directory. If none is given, the cluster readmits the one that is
+/// connected, or awaits a witness with a new key.
 async fn build_replace(
     client_args: &ClientArgs,
     id: u64,
@@ -262,6 +275,7 @@ async fn build_replace(
         return Ok((change, "replaced, initially by a learner"));
     }
 
+    // A readmission carries only the id, so new settings would be silently ignored.
     if settings.has_any() {
         let hint = "specify the new --incarnation as well; to change the existing member, use \
                     `holm members update`";
@@ -365,9 +379,12 @@ impl MemberSettings {
         let leader = members.leader.and_then(find);
 
         let is_witness = self.witness || existing.is_some_and(Member::is_witness);
-        let island = self.island.clone().or_else(|| Some(existing?.island.clone()));
-        let island = island.or_else(|| is_witness.then(|| Topology::WITNESS_ISLAND.into()));
-        let island = island.or_else(|| Some(leader?.island.clone()));
+        let island = self
+            .island
+            .clone()
+            .or_else(|| Some(existing?.island.clone()))
+            .or_else(|| is_witness.then(|| Topology::WITNESS_ISLAND.into()))
+            .or_else(|| Some(leader?.island.clone()));
         let address = self.address.clone().or_else(|| existing?.address.clone());
 
         let mut member = json!({
@@ -378,6 +395,7 @@ impl MemberSettings {
         if is_witness {
             member["witness"] = true.into();
         }
+        // The weight sets a member's share of the keys, and a witness owns none.
         let existing_weight = || Some(existing.filter(|_| !is_witness)?.weight);
         if let Some(weight) = self.weight.or_else(existing_weight) {
             member["weight"] = weight.into();

@@ -165,8 +165,10 @@ fn prepare_dev_cluster(
     };
 
     let directory = parent.join("dev");
-    let config = Setup::config_path(&directory, 1);
+    let member_id = 1;
+    let config = Setup::config_path(&directory, member_id);
     if !config.exists() {
+        // A site without addresses has a single member.
         let setup = Setup::generate("dev", Topology::from_sites(&[("here", &[])]));
         create_private_directory(&parent)
             .and_then(|()| setup.create(&directory))

@@ -58,6 +58,9 @@ pub(super) async fn run(client_args: &ClientArgs, args: &StatusArgs) -> Result<(
     } else {
         Survey::of_endpoints(client_args).await?
     };
+
+    // JSON shows the first responses as they are. Only the text has a verdict, which needs further
+    // requests, and a short wait for transient problems to pass.
     let json = to_json(&survey);
     if matches!(args.output, Output::Table) {
         survey.complete(client_args, diagnosis::is_unsettled).await;
@@ -89,7 +92,8 @@ fn to_json(survey: &Survey) -> Value {
     survey.views().map(|(reporter, status)| report_to_json(survey, reporter, status)).collect()
 }
 
-/// Converts one status report into JSON, and adds what else the survey knows about its member.
+/// Converts one status report into JSON. Adds the fields of the member's response that `Status`
+/// lacks, which `survey` stores separately.
 fn report_to_json(survey: &Survey, reporter: &Reporter, status: &Result<Status, String>) -> Value {
     let mut view = match reporter {
         Reporter::Endpoint(endpoint) => json!({ "endpoint": endpoint.to_string() }),

@@ -65,6 +65,7 @@ fn conclude(verification: &Verification) -> Result<String, String> {
             members.len() - matching,
             members.len()
         )),
+        // A single member is to blame only if there is a matching member to compare it with.
         ([node], 1..) => Err(format!(
             "the state of member {node} differs at index {index}; stop that member, keep a copy of \
              its data directory, and replace it"

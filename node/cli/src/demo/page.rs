@@ -132,22 +132,7 @@ impl Demo {
         let address = |id: u64| {
             proxies.get(&id).map_or_else(|| listen_address(id), |proxy| proxy.address().into())
         };
-        let members = ISLANDS.iter().flat_map(|(name, ids)| ids.iter().map(move |id| (*name, *id)));
-        let no_dial = |from: &str, to: &str| Link { from: from.into(), to: to.into(), dial: false };
-        let topology = Topology {
-            islands: ISLANDS.iter().map(|(name, _)| Island { name: (*name).into() }).collect(),
-            members: members.map(|(name, id)| Member::new(id, name, Some(address(id)))).collect(),
-            // Forbid dialling in these directions, so that every link between islands passes
-            // through a proxy.
-            links: [
-                ("plant", "harbour"),
-                ("office", "harbour"),
-                ("plant", "office"),
-                ("office", "plant"),
-            ]
-            .map(|(from, to)| no_dial(from, to))
-            .into(),
-        };
+        let topology = demo_topology(address);
 
         // The topology has the proxies' addresses, so `listens` gives members 4 and 5 their real
         // ones.
@@ -228,17 +213,9 @@ impl Demo {
         };
         let members: Vec<_> = states.iter().map(|(id, state)| member(id, state)).collect();
 
-        // Prefer the view of a member that knows a leader. `asked` is the id of the member that
-        // produced the view.
-        let knows_leader = |view: &&Value| {
-            view["members"].as_array().is_some_and(|members| {
-                members.iter().any(|value| {
-                    value["node"] == view["asked"] && value["status"]["leader"].is_u64()
-                })
-            })
-        };
-        let view =
-            views.values().find(knows_leader).or(views.values().next()).unwrap_or(&Value::Null);
+        // Prefer the view of a member that knows a leader.
+        let informed_view = views.values().find(|view| knows_leader(view));
+        let view = informed_view.or(views.values().next()).unwrap_or(&Value::Null);
 
         json!({
             "acknowledged": acknowledged, "members": members, "islands": islands,
@@ -328,6 +305,31 @@ impl Demo {
         }
         Ok(())
     }
+}
+
+/// Builds the topology of the three islands. `address` maps a member id to the address to dial.
+fn demo_topology(address: impl Fn(u64) -> String) -> Topology {
+    let members = ISLANDS.iter().flat_map(|(name, ids)| ids.iter().map(move |id| (*name, *id)));
+
+    // Forbid dialling in these directions, so that every link between islands passes a proxy.
+    let forbidden =
+        [("plant", "harbour"), ("office", "harbour"), ("plant", "office"), ("office", "plant")];
+    let no_dial = |from: &str, to: &str| Link { from: from.into(), to: to.into(), dial: false };
+
+    Topology {
+        islands: ISLANDS.iter().map(|(name, _)| Island { name: (*name).into() }).collect(),
+        members: members.map(|(name, id)| Member::new(id, name, Some(address(id)))).collect(),
+        links: forbidden.map(|(from, to)| no_dial(from, to)).into(),
+    }
+}
+
+/// Returns whether the member that served this response to `GET /v1/cluster` knows a leader. That
+/// member's id is in the field `asked`.
+fn knows_leader(view: &Value) -> bool {
+    let Some(members) = view["members"].as_array() else { return false };
+    members
+        .iter()
+        .any(|member| member["node"] == view["asked"] && member["status"]["leader"].is_u64())
 }
 
 /// Builds the routes of the demo page: its static files, the cluster state and the fault actions.

@@ -43,18 +43,21 @@ pub(crate) async fn run() -> Result<(), Failure> {
     run_with_timeout(DEMO_TIMEOUT, run_steps).await
 }
 
+/// Fails and restores each site in turn while clients write. Then verifies that no write was lost,
+/// and that the witness has stored none of the data.
 async fn run_steps(display: &Display) -> Result<(), Failure> {
     let start = Instant::now();
     display.print_line("starting member 1 (north), member 2 (south) and member 3 (the witness)");
     let mut cluster = start_cluster().await?;
     wait_for_witness(&cluster, NORTH.id, WitnessState::Standby).await?;
 
-    let route = cluster.status(NORTH.id).await.and_then(|status| status.members.into_iter().nth(1));
-    let route = route.ok_or("member 1 does not respond")?.reached;
+    // South is the second member in north's status, and `reached` describes the route to it.
+    let south = cluster.status(NORTH.id).await.and_then(|status| status.members.into_iter().nth(1));
+    let route = south.ok_or("member 1 does not respond")?.reached;
     display.print_line(&format!("neither site accepts connections: north reaches south {route}"));
     display.print_line("the witness is on standby: each write is stored at both sites");
 
-    // Every name and value contains this marker.
+    // Every name and value contains this marker, so that a search of the files finds any of them.
     let marker = format!("secret-{}", random_key());
     let endpoints = SITES.map(|site| cluster.endpoint(site.id).clone());
     display.print_line(&format!("{CLIENTS} clients increment the counter {marker}"));
@@ -133,7 +136,8 @@ async fn restore_site(
     Ok(())
 }
 
-/// Waits until member `id` reports this state, with the redundancy that belongs to the state.
+/// Waits until member `id` reports that the witness is in `state`. On standby, the member must also
+/// report that both sites hold every write (`redundant`), and otherwise that they do not.
 async fn wait_for_witness(cluster: &Cluster, id: u64, state: WitnessState) -> Result<(), Failure> {
     #[derive(serde::Deserialize)]
     struct Report {

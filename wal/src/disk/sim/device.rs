@@ -124,6 +124,8 @@ impl Device {
     }
 
     /// Simulates a process crash: invalidates all handles and readers, and keeps the page cache.
+    /// On an adversarial disk, each file has an even chance to lose its latest buffered writes and
+    /// the sectors whose sync failed.
     pub(super) fn kill(&mut self) {
         self.generation += 1;
         self.operations = 0;
@@ -226,6 +228,9 @@ impl Device {
     pub(super) fn count_operation(&mut self) -> io::Result<()> {
         if self.operations >= self.operations_max {
             self.has_stopped = true;
+
+            // A stop that was aimed at certain file names may be transient: only this
+            // operation fails, which tests the caller's error handling rather than its recovery.
             if self.is_adversarial
                 && !self.stop_pattern.is_empty()
                 && self.random_below(TRANSIENT_STOP_ONE_IN) == 0
@@ -239,12 +244,14 @@ impl Device {
         Ok(())
     }
 
+    /// Decides whether this sync fails: as one of the requested failures, or else at random.
     fn should_fail_sync(&mut self) -> bool {
         let fails = self.failing_syncs > 0;
         self.failing_syncs = self.failing_syncs.saturating_sub(1);
         fails || self.occurs(self.faults.failing_syncs)
     }
 
+    /// Decides whether this read fails: as one of the requested failures, or else at random.
     pub(super) fn should_fail_read(&mut self) -> bool {
         let fails = self.failing_reads > 0;
         self.failing_reads = self.failing_reads.saturating_sub(1);
@@ -263,7 +270,8 @@ impl Device {
             &change;
         self.last_changed.clone_from(name);
 
-        // Count down to a planned stop.
+        // Count down to the point at which the disk is to stop working. Only changes of names that
+        // contain `stop_pattern` count.
         let is_counted = |_: &mut _| match &change {
             NameChange::Rename(from, to, _) => format!("{from}>{to}").contains(self.stop_pattern),
             _ => name.contains(self.stop_pattern),

@@ -16,7 +16,8 @@ use std::io::Write;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// Atomically creates `dir` with all files. Returns the instructions for clients.
+/// Atomically creates `dir` with the files of a new cluster that serves HTTPS: the members' files
+/// and certificates, the CA's key, and the client's settings. Returns the instructions for clients.
 pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
     let mut builder = tempfile::Builder::new();
     builder.prefix(".holm-init-");
@@ -25,6 +26,7 @@ pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
     let temporary = builder.tempdir_in(parent_directory(dir))?;
     let root = temporary.path();
 
+    // HTTP is served on loopback by default. With TLS, it moves to each member's own host.
     let addresses = |member: &Member| ListenAddresses {
         listen: member.address.clone(),
         http: default_http_address(setup.topology(), member).replace(LOOPBACK, http_host(member)),
@@ -34,9 +36,7 @@ pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
     let client = root.join("client");
     create_private_directory(&client)?;
     let ca = Authority::create(&root.join("ca.key"), &client.join("ca.pem"))?;
-    let token = Token::generate()?;
-    let text = Zeroizing::new(format!("{}\n", token.reveal()));
-    write_new(&client.join("admin.token"), text.as_bytes())?;
+    let token = create_admin_token(&client)?;
 
     let mut endpoints = Vec::new();
     let mut expiry = String::new();
@@ -44,9 +44,7 @@ pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
     for member in setup.topology().members.iter().filter(|member| !member.is_witness()) {
         expiry =
             ca.issue(&[http_host(member).into()], &Setup::member_directory(root, member.id))?;
-        let mut config = File::options().append(true).open(Setup::config_path(root, member.id))?;
-        writeln!(config, "{SETTINGS}hash = \"{}\"", token.hash())?;
-        config.sync_all()?;
+        append_tls_settings(&Setup::config_path(root, member.id), &token)?;
         endpoints.push(format!("https://{}", addresses(member).http));
     }
     endpoints.dedup();
@@ -64,6 +62,21 @@ pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
          . {script}\n    holm status\nThe certificates expire on {expiry}. Keep ca.key in a safe \
          place, to renew them with\n`holm cert new`.\n"
     ))
+}
+
+/// Generates the admin token, and writes it to a new file in `client_dir`.
+fn create_admin_token(client_dir: &Path) -> Result<Token, Failure> {
+    let token = Token::generate()?;
+    let text = Zeroizing::new(format!("{}\n", token.reveal()));
+    write_new(&client_dir.join("admin.token"), text.as_bytes())?;
+    Ok(token)
+}
+
+/// Durably appends the TLS file names and the hash of the admin token to a member's configuration.
+fn append_tls_settings(config_path: &Path, admin_token: &Token) -> std::io::Result<()> {
+    let mut config = File::options().append(true).open(config_path)?;
+    writeln!(config, "{SETTINGS}hash = \"{}\"", admin_token.hash())?;
+    config.sync_all()
 }
 
 const LOOPBACK: &str = "127.0.0.1";

@@ -12,27 +12,31 @@ const STREAMED_ROUNDS_MAX: u32 = 2;
 
 /// Prints the keys that start with `prefix`, followed by the changes that were made meanwhile.
 /// Applied in order, the records yield the keys at the revision in the trailer.
+/// `courier` names an air-gapped remote cluster whose imported keys are read instead.
 pub(super) async fn export(
     client_args: &ClientArgs,
     courier: Option<&str>,
     prefix: &str,
     consistency: Consistency,
 ) -> Result<(), Failure> {
-    let mut since = None;
+    let mut cursor = None;
     let mut records = 0;
     let mut rounds = Rounds::default();
     let mut spool = Spool::default();
 
     while StdoutWriter::has_reader() {
-        let page = fetch_page(client_args, courier, prefix, since.as_deref(), consistency).await?;
-        if since.is_none() {
+        let page = fetch_page(client_args, courier, prefix, cursor.as_deref(), consistency).await?;
+        if cursor.is_none() {
             print(header_line().as_bytes())?;
         } else if page.reset {
+            // The member has restarted the listing, but printed records can't be taken back.
             return Err("the export is incomplete, because the cluster was restored or too many \
                         keys were deleted meanwhile; run it again"
                 .into());
         }
 
+        // Each round reads the changes made during the previous one. Later rounds are buffered, so
+        // that a slow consumer does not keep the export from catching up with the writers.
         rounds.record(&page)?;
         let lines: String = page.keys.iter().map(to_line).collect();
         if rounds.count <= STREAMED_ROUNDS_MAX {
@@ -51,7 +55,7 @@ pub(super) async fn export(
             }
             return print(trailer_line(records, page.revision).as_bytes());
         }
-        since = Some(page.since);
+        cursor = Some(page.since);
     }
     Ok(())
 }

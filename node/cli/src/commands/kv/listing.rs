@@ -22,6 +22,7 @@ pub(super) enum Fields {
 }
 
 /// Prints the keys that start with `prefix`, sorted and as of one revision.
+/// `courier` names an air-gapped remote cluster whose imported keys are read instead.
 pub(super) async fn list(
     client_args: &ClientArgs,
     courier: Option<&str>,
@@ -30,12 +31,14 @@ pub(super) async fn list(
     fields: Fields,
     consistency: Consistency,
 ) -> Result<(), Failure> {
+    // A later page may change keys of an earlier one, so nothing is printed before the last page.
+    // `rounds` fails if the keys keep changing faster than they are read.
     let mut listing = Listing::default();
     let mut rounds = Rounds::default();
-    let mut since = None;
+    let mut cursor = None;
     loop {
         let mut page =
-            fetch_page(client_args, courier, prefix, since.as_deref(), consistency).await?;
+            fetch_page(client_args, courier, prefix, cursor.as_deref(), consistency).await?;
         rounds.record(&page)?;
         if fields == Fields::Keys {
             for change in &mut page.keys {
@@ -43,9 +46,9 @@ pub(super) async fn list(
             }
         }
 
-        since = page.more.then(|| page.since.clone());
+        cursor = page.more.then(|| page.since.clone());
         listing.apply(page)?;
-        if since.is_none() {
+        if cursor.is_none() {
             break;
         }
     }
@@ -83,6 +86,8 @@ impl Listing {
             *self = Self::default();
         }
 
+        // Keys in ascending order are appended to `sorted`, which may be on disk. Any other key has
+        // changed during the listing, and is kept in memory to be merged in at the end.
         for change in page.keys {
             if Some(&change.key) <= self.last_key.as_ref() {
                 self.changes.insert(change.key.clone(), change);
@@ -94,7 +99,8 @@ impl Listing {
         Ok(())
     }
 
-    /// Merges the changes into the sorted keys, and passes the result to `visit`.
+    /// Merges the changes that were made during the listing into the sorted keys, and passes the
+    /// result to `visit` in batches, to bound the memory use. No change sorts after the last key.
     fn for_each_batch(
         self,
         mut visit: impl FnMut(Vec<Change>) -> Result<(), Failure>,

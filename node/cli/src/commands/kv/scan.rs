@@ -20,7 +20,8 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// Fails if `page` starts one round too many.
+    /// Counts the round that `page` starts, if any. A round reads the changes that were made during
+    /// the previous one, so too many rounds mean that the reader can't catch up, which is an error.
     pub(super) fn record(&mut self, page: &Changes) -> Result<(), Failure> {
         // A new round begins with a page that has only changes made since the current one began.
         if page.reset || page.keys.iter().all(|change| change.revision > self.revision) {
@@ -42,6 +43,7 @@ pub(super) struct Spool(BufWriter<SpooledTempFile>);
 
 impl Default for Spool {
     fn default() -> Self {
+        // If no temporary file can be created, everything stays in memory.
         let bytes_max = tempfile::tempfile().map_or(usize::MAX, |_| SPOOL_MEMORY_BYTES_MAX);
         Self(BufWriter::new(SpooledTempFile::new(bytes_max)))
     }

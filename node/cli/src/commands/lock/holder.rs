@@ -55,6 +55,7 @@ pub(in crate::commands) async fn run(args: &LockArgs) -> Result<u8, Failure> {
         }
     };
 
+    // `None` means that the lock was lost: `keep_alive` returns only in that case.
     let code = tokio::select! {
         biased;
         code = lock.supervise(&mut job) => code,
@@ -93,7 +94,8 @@ struct Lock<'a> {
 }
 
 impl<'a> Lock<'a> {
-    /// Waits for the claim. Returns `None` after `--wait`.
+    /// Acquires the lock, which is a claim: an exclusive lease on a key, with a fencing token.
+    /// Waits while another client holds it, and returns `None` after `--wait`.
     async fn acquire(args: &'a LockArgs) -> Result<Option<Self>, Failure> {
         let name = percent_encode(&args.name);
         let start = now();
@@ -105,6 +107,7 @@ impl<'a> Lock<'a> {
         let read = ClientRequest::get(format!("/v1/rendezvous/{name}"));
 
         loop {
+            // The TTL counts from before the request, so it never ends later than in the cluster.
             let renewed_at = Cell::new(now());
             let response = args.client_args.send_within(&claim, args.client_args.timeout).await?;
             let token = response.json::<Value>().and_then(|body| body["token"].as_u64());
@@ -122,7 +125,8 @@ impl<'a> Lock<'a> {
                 return Ok(None);
             }
 
-            // Unlike an attempt to acquire the claim, a read appends nothing to the log.
+            // Poll until the holder, whose token came with the conflict, has changed. Unlike an
+            // attempt to acquire the claim, a read appends nothing to the log.
             for _ in (0..POLLS_MAX).take_while(|_| has_time()) {
                 sleep(POLL_INTERVAL).await;
                 let body: Value = args.client_args.send(&read).await?.json().unwrap_or_default();
@@ -134,6 +138,7 @@ impl<'a> Lock<'a> {
     }
 
     /// Starts the command, unless so much of the TTL has passed that it would be terminated.
+    /// `program` is the `holm` executable, which runs the helper processes.
     async fn start(&self, program: &Path) -> Result<Job, Failure> {
         let job = Job::spawn(program, self.args, self.token, self.deadline(KILL_PERCENT));
         let job = job.map_err(|error| format!("can't start {}: {error}", program.display()))?;
@@ -143,6 +148,7 @@ impl<'a> Lock<'a> {
             return Err("acquiring the lock took most of its TTL; use a longer --ttl".into());
         }
 
+        // The new process has stopped itself, and executes the command only after this signal.
         job.signal(Signal::CONT);
         Ok(job)
     }
@@ -154,7 +160,9 @@ impl<'a> Lock<'a> {
         let mut is_lost = false;
         loop {
             job.tick().await;
-            // The watchdog may have acted on the previous deadline while this process was stopped.
+
+            // Pass any renewal on to the watchdog, the process that kills the job at its deadline.
+            // It may have acted on the previous deadline while this process was stopped.
             if !job.extend(self.deadline(KILL_PERCENT)) {
                 return None;
             }
@@ -173,8 +181,9 @@ impl<'a> Lock<'a> {
         }
     }
 
-    /// Renews the claim until a member reports that the claim has ended.
+    /// Renews the lock's lease until a member reports that the lease has ended.
     async fn keep_alive(&self) {
+        // A renewal may take the time from when it is due until the command would get SIGTERM.
         let timeout = self.args.ttl * (TERMINATE_PERCENT - RENEW_PERCENT) / 100;
         loop {
             // The sleeps are short, because timers stop while the machine is suspended.
@@ -190,7 +199,8 @@ impl<'a> Lock<'a> {
         }
     }
 
-    /// Renews the claim, and returns whether it is still valid.
+    /// Renews the lock's lease, and returns whether it is still valid. An error response is kept,
+    /// to explain a later loss of the lock.
     async fn renew(&self, timeout: Duration) -> Result<bool, Failure> {
         let path = format!("{}&time_ms={}", self.path(), self.args.ttl.as_millis());
         let request = ClientRequest::idempotent(Method::PUT, path, "");

@@ -55,7 +55,9 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// Starts both helpers from the executable `program`. The command runs after SIGCONT.
+    /// Starts two processes from `program`, the `holm` executable: one that executes the command
+    /// after SIGCONT, and a watchdog that kills the command's process group at `deadline`. `token`
+    /// is the lock's fencing token.
     pub(super) fn spawn(
         program: &Path,
         args: &LockArgs,
@@ -82,6 +84,7 @@ impl Job {
             return Err(io::Error::other("the child process exited early"));
         }
 
+        // In its own process group, the watchdog is safe from signals sent to this process group.
         let (reader, mut pipe) = io::pipe()?;
         pipe.write_all(&deadline.as_millis().to_le_bytes()[..DEADLINE_BYTES])?;
         let mut watchdog = Command::new(program);
@@ -92,7 +95,8 @@ impl Job {
         Ok(Self { group, watchdog, pipe, deadline, signals, exit_code: None, is_gone: false })
     }
 
-    /// Moves the deadline. Returns false if the previous deadline has passed.
+    /// Moves the time at which the watchdog process kills the command. Returns false if the
+    /// previous deadline has passed, so that the command may already have been killed.
     pub(super) fn extend(&mut self, deadline: Duration) -> bool {
         if deadline != self.deadline {
             // If the watchdog was killed, this process still enforces the deadline.
@@ -121,6 +125,7 @@ impl Job {
             if self.watchdog == Some(pid) {
                 self.watchdog = None;
             }
+            // A process group has the id of its leader, which is the command itself.
             if pid == self.group {
                 let code = status.terminating_signal().map(|signal| EXIT_SIGNAL_BASE + signal);
                 self.exit_code =
@@ -132,7 +137,7 @@ impl Job {
 
     pub(super) fn signal(&self, signal: Signal) {
         if !self.is_gone {
-            // `kill` reports the processes that can't be signalled.
+            // A process that can't be signalled stays in the group, which `Job::kill` reports.
             let _ = process::kill_process_group(self.group, signal);
         }
     }
@@ -183,7 +188,8 @@ impl Helper {
     }
 }
 
-/// Stops this process until the watchdog exists, then executes the command.
+/// Stops this process until `holm lock` (process `parent`) has started the watchdog that enforces
+/// the lock's expiry, then executes the command. Returns only on failure.
 fn exec(parent: i32, command: &[OsString]) -> Result<(), Failure> {
     // Unlike a background group of the same session, a new session may read from the terminal.
     process::setsid()?;
@@ -191,6 +197,8 @@ fn exec(parent: i32, command: &[OsString]) -> Result<(), Failure> {
     // This covers `holm lock` and its watchdog being killed together.
     #[cfg(target_os = "linux")]
     process::set_parent_process_death_signal(Some(Signal::KILL))?;
+
+    // The parent may have died before the death signal was set up.
     if Pid::as_raw(process::getppid()) != parent {
         return Err("`holm lock` has exited".into());
     }

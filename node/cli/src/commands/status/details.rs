@@ -15,8 +15,8 @@ const LEGEND: &str =
 /// The matrix cell on the diagonal, where a member meets itself.
 const SELF: &str = ".";
 
-/// Formats the whole section. `latest` supplies the key shares. The tables are omitted for a
-/// single-member cluster.
+/// Formats the section that `holm status --verbose` adds. `latest` is the best-informed status, and
+/// supplies each member's share of the keys. The tables are omitted for a single-member cluster.
 pub(super) fn format_details(statuses: &BTreeMap<u64, &Status>, latest: &Status) -> String {
     let mut text = String::new();
     let ids: BTreeSet<u64> = statuses
@@ -219,7 +219,8 @@ fn format_bytes(bytes: u64) -> String {
     format!("{whole} {}", UNITS[unit])
 }
 
-/// Formats microseconds as milliseconds or seconds.
+/// Formats microseconds with two decimals below 10 ms, as whole milliseconds below 10 s, and
+/// otherwise as whole seconds.
 fn format_micros(us: u64) -> String {
     match us {
         0..10_000 => format!("{}.{:02} ms", us / 1000, us % 1000 / 10),

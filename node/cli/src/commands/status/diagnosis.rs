@@ -57,12 +57,13 @@ impl Severity {
     }
 }
 
-/// Returns whether a later survey might change the verdict.
+/// Returns whether asking the members again might change the verdict of `holm status`.
 pub(super) fn is_unsettled(survey: &Survey) -> bool {
     let Some(cluster) = Cluster::new(survey) else { return false };
     let (_, problems) = cluster.diagnose();
 
-    // Only a rising count shows that a second process still runs.
+    // A clone is a second process on a copy of a member's storage. Its refused connections are
+    // counted since startup, so only a rising count shows that it still runs.
     let has_seen_clone = |status: &&Status| status.refused.contains_key(RUNS_TWICE);
     // A new leader has not announced the witness's state yet.
     let awaits_witness = cluster.latest.leader.is_some()
@@ -73,7 +74,8 @@ pub(super) fn is_unsettled(survey: &Survey) -> bool {
         || (cluster.statuses.values().any(has_seen_clone) && cluster.find_clone().is_none())
 }
 
-/// Returns a member's warnings about losses. An older version reports only the witness's state.
+/// Returns a member's warnings about the failures that the cluster would not survive. An older
+/// version has no `tolerance`, and reports only whether both sites hold every write (`redundant`).
 pub(in crate::commands) fn loss_warnings(
     tolerance: Option<&FaultTolerance>,
     witness: Option<&WitnessStatus>,
@@ -130,6 +132,8 @@ impl<'a> Cluster<'a> {
         }
 
         problems.extend(self.survey.store.as_ref().and_then(find_full_store));
+
+        // A member with an older build may hold back the upgrade of the cluster's state.
         let holdbacks = self.survey.member_versions().filter_map(|it| it.holds_back.as_ref());
         problems.extend(holdbacks.map(|text| Severity::Warning.reported(text)));
 
@@ -166,6 +170,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns whether a member has responded, or could not be asked but has a route to the leader.
     pub(super) fn is_up(&self, id: u64) -> bool {
+        // The collector is the member that has requested the statuses of all peers it can reach.
         let collector = self.survey.collector.and_then(|id| self.statuses.get(&id));
         let was_asked = collector.is_some_and(|collector| has_route(collector, id));
         self.statuses.contains_key(&id)
@@ -260,6 +265,7 @@ impl<'a> Cluster<'a> {
     fn find_fatal_losses(&self) -> Vec<Problem> {
         let warnings = loss_warnings(self.survey.fault_tolerance.as_ref(), self.witness());
 
+        // With all members up, they only need to catch up, so the problem should pass by itself.
         let all_up = self.latest.members.iter().all(|member| self.is_up(member.node));
         let severity = if all_up { Severity::Transient } else { Severity::Persistent };
         let problem = self.witness().and_then(|witness| match witness.state {
@@ -278,11 +284,11 @@ impl<'a> Cluster<'a> {
     /// Reports the member `id` if its peers refuse it. Unlike a connection error, these refusals
     /// are in a status only while they last.
     fn find_refusal(&self, id: u64) -> Option<Problem> {
-        let refuser = |cause| {
+        let find_refuser = |cause| {
             self.statuses.values().copied().find(|status| self.survey.refuses(status, id, cause))
         };
 
-        if refuser(ErrorCause::RolledBack).is_some() {
+        if find_refuser(ErrorCause::RolledBack).is_some() {
             let hint = if self.witness().is_some_and(|witness| witness.node == id) {
                 "never restore a witness from a copy;"
             } else {
@@ -298,7 +304,7 @@ impl<'a> Cluster<'a> {
         let refuser = if self.survey.refuses(self.latest, id, ErrorCause::OtherStateMachine) {
             self.latest
         } else {
-            refuser(ErrorCause::Outdated).or_else(|| refuser(ErrorCause::Unknown))?
+            find_refuser(ErrorCause::Outdated).or_else(|| find_refuser(ErrorCause::Unknown))?
         };
         let error = last_error(refuser, id)?;
         Some(Severity::Persistent.reported(&format!("member {id} is refused: {error}")))
@@ -355,6 +361,7 @@ impl<'a> Cluster<'a> {
                 format!("has stopped: {}", status.stopped.as_deref().unwrap_or_default()),
                 "check its log output, fix the cause and restart it".into(),
             ),
+            // A cluster that has not formed is reported once, not for each member.
             _ if !latest.formed => return None,
             _ if self.member(id).is_none() => (
                 Persistent,
@@ -384,13 +391,17 @@ impl<'a> Cluster<'a> {
 
     /// Reports a member that is far behind the leader, or that is behind and applies nothing.
     fn find_lag(&self, status: &Status) -> Option<Problem> {
+        // Without a leader, there is no commit index to compare with.
         self.latest.leader?;
+
         let id = status.node;
         let lag = self.latest.commit.saturating_sub(status.applied);
 
-        // Under load, the statuses differ merely because they are from different moments.
-        let baseline = |id| self.survey.baseline.get(&id);
-        let is_stuck = baseline(id).zip(baseline(self.latest.node)).is_some_and(|(own, leader)| {
+        // Under load, the statuses differ merely because they are from different moments. So a
+        // member is stuck only if it was behind at the first poll, and has applied nothing since.
+        let first_status = |id| self.survey.baseline.get(&id);
+        let first_statuses = first_status(id).zip(first_status(self.latest.node));
+        let is_stuck = first_statuses.is_some_and(|(own, leader)| {
             own.applied < leader.commit && own.applied == status.applied
         });
 
@@ -463,11 +474,13 @@ impl<'a> Cluster<'a> {
         problems
     }
 
-    /// Reports a member whose second process was refused during the survey.
+    /// Reports a member that runs twice, on copies of one data directory. A peer's count of refused
+    /// connections must have risen since the first poll, because the count includes past incidents.
     fn find_clone(&self) -> Option<Problem> {
         let observer = self.statuses.values().find(|status| {
-            let baseline = self.survey.baseline.get(&status.node);
-            baseline.is_some_and(|old| old.refused.get(RUNS_TWICE) < status.refused.get(RUNS_TWICE))
+            let first_status = self.survey.baseline.get(&status.node);
+            first_status
+                .is_some_and(|old| old.refused.get(RUNS_TWICE) < status.refused.get(RUNS_TWICE))
         })?;
 
         let runs_twice = |id: &u64| self.survey.refuses(observer, *id, ErrorCause::RunsTwice);
@@ -485,6 +498,7 @@ impl<'a> Cluster<'a> {
         // A member that repairs its log at startup reports no secrets.
         let statuses = || self.statuses.values().filter(|status| !status.secrets.is_empty());
         statuses().find_map(|user| {
+            // A member uses its first secret, and accepts all of its secrets.
             let refusers = statuses().filter(|other| !other.secrets.contains(&user.secrets[0]));
             let refusers: Vec<u64> = refusers.map(|status| status.node).collect();
             (!refusers.is_empty()).then(|| {

@@ -141,13 +141,15 @@ impl Survey {
         Ok(survey)
     }
 
-    /// Adds what a verdict needs, and then refreshes the members' statuses while `is_unsettled`
-    /// holds, for a limited time. A failed request only leaves the survey incomplete.
+    /// Fetches what the verdict of `holm status` needs: all members' statuses, builds and roles.
+    /// Then refreshes the statuses while `is_unsettled` holds, for a limited time. A failed request
+    /// only leaves the survey incomplete.
     pub(super) async fn complete(
         &mut self,
         client_args: &ClientArgs,
         is_unsettled: impl Fn(&Self) -> bool,
     ) {
+        // With `--cluster`, no single endpoint was asked, and all statuses are already known.
         let source = self.best_endpoint().map(|(endpoint, _)| endpoint.clone());
         let source = source.as_ref();
         if source.is_some()
@@ -164,10 +166,13 @@ impl Survey {
             self.versions = cluster.ok().and_then(|cluster| cluster.versions);
         }
 
+        // The collector is the member that has gathered the statuses from its peers.
         let statuses = self.statuses();
         let Some(collector) = self.collector.and_then(|id| statuses.get(&id)) else { return };
         // A member that repairs its log at startup serves nothing but its status.
         let knows_roles = collector.formed && collector.role() != Role::Repairing;
+
+        // Keep the first statuses, to measure each member's progress against them.
         self.baseline = statuses.iter().map(|(id, status)| (*id, Status::clone(status))).collect();
 
         if knows_roles {
@@ -209,7 +214,8 @@ impl Survey {
         }
     }
 
-    /// Records the causes that came with `status`, which replaces its member's earlier one.
+    /// Records the machine-readable causes of the errors in `status`. An older version reports
+    /// none, and the causes from the member's previous status are then forgotten.
     fn set_error_causes(&mut self, status: &Status, causes: Option<Vec<MemberCause>>) {
         if !self.is_same_cluster(status) {
             return;
@@ -220,7 +226,8 @@ impl Survey {
         };
     }
 
-    /// Returns the causes of the errors in a member's newest `status`.
+    /// Returns the causes of the errors in a member's newest `status`. For an older version, which
+    /// reports no causes, they are inferred from the messages.
     pub(super) fn causes_in(&self, status: &Status) -> Vec<MemberCause> {
         let reported = self.error_causes.get(&status.node).filter(|_| self.is_same_cluster(status));
         reported.cloned().unwrap_or_else(|| MemberCause::infer_all(status))
@@ -259,6 +266,7 @@ impl Survey {
         self.versions.iter().flat_map(|versions| &versions.members)
     }
 
+    /// Returns whether `status` is from the same cluster as the first response, if there is one.
     fn is_same_cluster(&self, status: &Status) -> bool {
         let first = self.views().find_map(|(_, status)| status.as_ref().ok());
         first.is_none_or(|first| first.cluster == status.cluster)

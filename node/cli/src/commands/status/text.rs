@@ -27,6 +27,8 @@ pub(super) enum Detail {
     Verbose,
 }
 
+/// Formats the output of `holm status` from the members' reports in `survey`. If no member has
+/// responded, the output has only the endpoints' errors.
 pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
     let mut text = String::new();
     let Some(cluster) = Cluster::new(survey) else {
@@ -40,13 +42,10 @@ pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
         append_wrapped(&mut text, &describe_witness(witness));
     }
 
-    let members = cluster.latest.members.iter().map(|member| member.node);
-    let ids: BTreeSet<u64> = members.chain(cluster.statuses.keys().copied()).collect();
-    let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
-    rows.extend(ids.into_iter().map(|id| row(&cluster, id)));
-    append_table(&mut text, &rows);
+    append_member_table(&mut text, &cluster);
 
-    // In a cluster of `holm serve`, the builds matter only during an upgrade.
+    // In a cluster of `holm serve`, which is recognized by its built-in store, the builds matter
+    // only during an upgrade.
     let responding =
         survey.member_versions().filter(|member| cluster.statuses.contains_key(&member.node));
     let is_mixed = responding.map(|member| &member.build).collect::<BTreeSet<_>>().len() > 1;
@@ -58,18 +57,34 @@ pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
     append_problems(&mut text, &problems);
 
     if detail == Detail::Verbose {
-        text.push_str(&format_details(&cluster.statuses, cluster.latest));
-        if let Some((id, timeouts)) = survey.collector.zip(survey.timeouts.as_ref()) {
-            text.push_str(&format_timeouts(id, timeouts));
-        }
-        if let Some(fault_tolerance) = &survey.fault_tolerance {
-            append_losses(&mut text, &fault_tolerance.losses);
-        }
-        if let Some(store) = &survey.store {
-            append_wrapped(&mut text, &describe_store(store));
-        }
+        append_verbose_section(&mut text, survey, &cluster);
     }
     text
+}
+
+/// Appends a table with a row for each member that is in the configuration or has responded.
+fn append_member_table(text: &mut String, cluster: &Cluster<'_>) {
+    let members = cluster.latest.members.iter().map(|member| member.node);
+    let ids: BTreeSet<u64> = members.chain(cluster.statuses.keys().copied()).collect();
+
+    let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
+    rows.extend(ids.into_iter().map(|id| row(cluster, id)));
+    append_table(text, &rows);
+}
+
+/// Appends what `--verbose` adds: the links, and the timeouts, fault tolerance and store size as
+/// reported by the member that has collected the statuses.
+fn append_verbose_section(text: &mut String, survey: &Survey, cluster: &Cluster<'_>) {
+    text.push_str(&format_details(&cluster.statuses, cluster.latest));
+    if let Some((id, timeouts)) = survey.collector.zip(survey.timeouts.as_ref()) {
+        text.push_str(&format_timeouts(id, timeouts));
+    }
+    if let Some(fault_tolerance) = &survey.fault_tolerance {
+        append_losses(text, &fault_tolerance.losses);
+    }
+    if let Some(store) = &survey.store {
+        append_wrapped(text, &describe_store(store));
+    }
 }
 
 fn format_verdict(cluster: &Cluster<'_>, verdict: Verdict) -> String {
