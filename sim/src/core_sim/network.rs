@@ -272,6 +272,8 @@ impl Network {
     pub(crate) fn measure(&mut self, now: u64, from: usize, to: usize) -> Option<PeerLink> {
         let mut measured = PeerLink::default();
         let mut micros = 0;
+
+        // The round trip is the sum of the highest latency of each hop, there and back.
         for (source, destination) in [(from, to), (to, from)] {
             let mut current = source;
             while current != destination {

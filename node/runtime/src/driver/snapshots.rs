@@ -337,9 +337,13 @@ impl SnapshotManager {
         let replaces_corrupt =
             self.corrupt_index.is_some_and(|corrupt_index| last >= corrupt_index);
 
-        // An image takes as much space as the database, and each restart would verify it.
-        let is_needed = has_grown_enough || replaces_corrupt || self.retains_image;
-        ((new_entries > 0 && is_needed) || self.newest_has_image()) && cx.ticks >= self.retry_at
+        // An image takes as much space as the database, and each restart would verify it. The
+        // newest snapshot is replaced at its own index, but only a later one evicts the previous.
+        let needs_later_snapshot = has_grown_enough || replaces_corrupt || self.retains_image;
+        let is_needed = (new_entries > 0 && needs_later_snapshot) || self.newest_has_image();
+
+        let is_backing_off = cx.ticks < self.retry_at;
+        is_needed && !is_backing_off
     }
 
     /// Saves the snapshot that was fetched to replace a lost database like one of this member's

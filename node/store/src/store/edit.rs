@@ -206,22 +206,24 @@ impl Store {
     /// Applies the writes and deletions of a transaction under one revision, or none on a conflict.
     fn transact(&mut self, transaction: Transaction) -> TransactionReply {
         let Transaction { mut change, delete_prefixes, keep_ttl } = transaction;
+
+        // Each write sets its key's TTL, so keeping one means writing its remainder.
         for (key, put) in change.put.iter_mut().filter(|(key, _)| keep_ttl.contains(*key)) {
             put.ttl_ms = self.ttl_to_keep(key).or(put.ttl_ms);
         }
 
         // Deleting by prefix under the revision of the change spares the keys that it has written.
         let revision = self.next_revision();
-        let changed = self.change(change);
+        let outcome = self.change(change);
         let mut deleted = 0;
         for prefix in &delete_prefixes {
-            if Self::deletes_prefixes(&changed) {
+            if Self::has_no_conflict(&outcome) {
                 deleted += self.keys.remove_prefix(prefix, revision);
             }
         }
 
-        if !matches!(changed, Changed::Applied { .. }) {
-            return changed.into();
+        if !matches!(outcome, Changed::Applied { .. }) {
+            return outcome.into();
         }
 
         // Read the revision again, because the deletions by prefix may have been the only changes.
@@ -236,7 +238,7 @@ impl Store {
     }
 
     /// Returns whether a transaction whose writes had this result goes on to delete its prefixes.
-    fn deletes_prefixes(changed: &Changed) -> bool {
+    fn has_no_conflict(changed: &Changed) -> bool {
         bug!(StoreDeletesDespiteConflict => return true);
         matches!(changed, Changed::Applied { .. })
     }

@@ -243,13 +243,15 @@ impl Validator {
         }
     }
 
-    /// Takes the actions that lead to the variables that a leader has `now`.
+    /// Advances the specification's model of the leader `me` until it matches `now`, the real
+    /// leader's variables. Fails if the specification does not allow one of the necessary actions.
     fn leader_steps(&mut self, me: Id, view: View<'_>, now: &Variables) -> Check {
         let spec::Member { state: Record { term, log, .. }, commit, .. } = self.spec.members[me];
         if now.status.committed.0 != commit {
             self.take(me, Action::Commit(now.status.committed.0))?;
         }
 
+        // A new entry changes the membership if the configuration in effect there begins with it.
         for index in log.index + 1..=now.status.last.index.0 {
             let action = match view.0.configuration_at(Index(index)) {
                 (at, next) if at.0 == index => {
@@ -260,6 +262,7 @@ impl Validator {
             self.take(me, action)?;
         }
 
+        // The model has one element for each round of heartbeats that the leader has started.
         let leadership = &self.spec.leaderships[&term];
         let round = leadership.rounds.len() as u64;
         let previous_mode = leadership.witness_mode;
@@ -267,6 +270,7 @@ impl Validator {
             self.take(me, Action::Heartbeat(self.clock(view.clock_millis())))?;
         }
 
+        // Redundancy is the leader's claim that two sites have all writes, which the model checks.
         let Some(witness) = now.witness else { return Ok(()) };
         let mode = if witness.is_active { WitnessMode::Active } else { WitnessMode::Standby };
         if mode != previous_mode {

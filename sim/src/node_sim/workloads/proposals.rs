@@ -138,12 +138,14 @@ async fn propose_overloaded(
     let key = Some(format!("overloaded {} {}", id.client, id.number).into());
     let mut proposal = pin!(node.propose_with(command, ProposeOptions { key, timeout: None }));
 
+    // The first poll starts the first attempt, and the second poll receives its result.
+    const FIRST_ATTEMPT_POLLS: u64 = 2;
     let mut polls = 0;
     poll_fn(|cx| {
-        // The first poll starts the first attempt, and the second poll receives its result.
         polls += 1;
-        if polls > 2 {
-            // Each pending request leaves an item in the inbox. A full inbox refuses at once.
+        if polls > FIRST_ATTEMPT_POLLS {
+            // Any request serves as a filler: polled once and dropped, it stays in the inbox. A
+            // full inbox refuses it at once, which ends the loop.
             while is_applied(id) && pin!(node.members_local()).poll(cx).is_pending() {}
         }
         proposal.as_mut().poll(cx)

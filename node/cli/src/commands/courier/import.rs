@@ -189,10 +189,10 @@ pub(super) fn report_errors(mut errors: Vec<String>) -> Result<(), Failure> {
 }
 
 impl Importer<'_> {
-    /// Imports each bundle. A rejected bundle is then imported again as a reset, which replaces the
-    /// keys imported from its sender, if the flags allow that.
+    /// Imports each bundle (a file from a remote cluster). If the flags allow it, a rejected bundle
+    /// is then imported again as a reset, which replaces the keys imported from its sender.
     async fn import_all(&mut self, bundles: &[Bundle<'_>]) -> Result<(), Failure> {
-        // `Refuse` rejects a bundle whose sender has a new history.
+        // `Refuse` rejects a bundle whose sender was restored or re-created since the last import.
         let mut resets_by_sender = BTreeMap::<_, Vec<_>>::new();
         for bundle in bundles {
             match self.import(bundle, NewOrigin::Refuse).await {
