@@ -1,9 +1,9 @@
 //! The builder's options for timeouts and priority, their announcement to the peers, and calls on
 //! a thin link.
 
-use holm::OpenError;
 use holm::members::MembershipError;
-use holm::store::{Command, Store};
+use holm::store::{Command, Put, Store, Transaction};
+use holm::{OpenError, ProposeOptions};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::testing::{Cluster, Counter, Shape, wait_for_status, wait_until};
 use std::time::Duration;
@@ -36,12 +36,30 @@ async fn priority_above_100_is_rejected() {
     assert_eq!(message, "priority is 101; use 0 to 100");
 }
 
-#[tokio::test(start_paused = true)]
-async fn calls_overtake_large_value_on_thin_link() {
-    let mut cluster = Cluster::<Store>::new(2).configure(|config| config.election_ticks = 60);
+/// Starts two members, between which a megabyte takes 30 s.
+async fn thin_link_cluster() -> Cluster<Store> {
+    let cluster = Cluster::<Store>::new(2).configure(|config| config.election_ticks = 60);
     let thin = Shape { bytes_per_second: 32_000, ..Shape::LAN };
     (1..=2).for_each(|id| cluster.network.set_shape(id, thin));
-    cluster = cluster.started().await;
+    cluster.started().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_transaction_on_thin_link_extends_timeout() {
+    let cluster = thin_link_cluster().await;
+    let leader = &cluster[cluster.leader().await];
+
+    let mut transaction = Transaction::delete_prefix("old/");
+    let put = Put { value: vec![7; 1_000_000].into(), ttl_ms: None };
+    transaction.change.put.insert("large".into(), put);
+
+    let result = leader.transact(&transaction, None, ProposeOptions::default()).await;
+    assert_eq!(result.map(drop), Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_overtake_large_value_on_thin_link() {
+    let mut cluster = thin_link_cluster().await;
     let [leader, follower] = cluster.leader_and_followers().await.map(|id| cluster.take(id));
     let (last, value) = (leader.status_now().last, vec![7; 1_000_000].into());
     let calls = async {

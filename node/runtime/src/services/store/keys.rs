@@ -2,7 +2,6 @@
 
 use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
-use crate::handle::deadline::Deadline;
 use crate::handle::{Node, ProposeOptions};
 use crate::state::reply::Applied;
 use crate::state::system::claims::{Fence, is_valid_key};
@@ -97,7 +96,7 @@ impl Node<Store> {
             return Err(Error::ClaimOver);
         }
 
-        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
+        let deadline = self.proposal_deadline(options.timeout);
         let supported = self.require(Capability::Extension(edit.extension()), &deadline).await?;
 
         let command = edit.encode();
