@@ -13,10 +13,7 @@ pub(crate) mod root {
         Restored, restore,
     };
     #[doc(hidden)]
-    #[allow(
-        deprecated,
-        reason = "second aliases would be ambiguous in glob imports of both crates"
-    )]
+    #[allow(deprecated, reason = "a second alias would be ambiguous in glob imports")]
     pub use holm_transport::{Answer, Transit};
 
     #[doc(hidden)]
@@ -30,6 +27,7 @@ pub(crate) mod root {
     #[doc(hidden)]
     #[deprecated = "use `backup::RecoverySummary`"]
     pub type Prospect = crate::backup::RecoverySummary;
+
     #[doc(hidden)]
     pub use crate::config::{
         KeyPair, KeyRing, Listen, PrivateKey, PublicKey, Secret, Security, Start, Storage,
@@ -41,6 +39,7 @@ pub(crate) mod root {
     #[doc(hidden)]
     #[deprecated = "use `env::Environment`"]
     pub type Edges = crate::env::Environment;
+
     #[doc(hidden)]
     pub use crate::status::{
         DiskState, DiskStatus, Distribution, LinksStatus, MemberStatus, Role, Status,

@@ -62,6 +62,7 @@ pub(crate) mod checkers {
         pub fn leaves(message: &Message, log: &LogModel) -> Check {
             crate::checkers::durable::check_outgoing(message, log)
         }
+
         pub use crate::checkers::election::UpToDate;
     }
 

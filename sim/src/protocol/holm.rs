@@ -62,7 +62,7 @@ impl Holm {
             self.execute(ready, out);
         }
 
-        // `handed` is the last index that the core has handed over for applying.
+        // `handed` is the last index that the core has output for applying.
         let is_applied =
             |(_, index): &mut (u64, Index)| *index <= self.raft.status_summary().handed;
         for (number, _) in self.reads.extract_if(.., is_applied) {

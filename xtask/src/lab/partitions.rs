@@ -1,4 +1,4 @@
-//! Runs the partial partitions of `raft-core/tests/partitions/scenarios.rs` on real members, each
+//! Runs the partial partitions of `sim/experiments/partial-partitions.toml` on real members, each
 //! in a separate network, with and without relaying. Cut links silently drop all packets. The
 //! result is the time from the cut until any member commits an increment of a counter.
 

@@ -237,7 +237,7 @@ impl Store {
         Some(holm_state::time::millis(self.keys.expiry(key)?.saturating_sub(self.now)))
     }
 
-    /// Returns whether a transaction whose writes had this result goes on to delete its prefixes.
+    /// Returns whether a transaction whose writes had this result may delete its prefixes.
     fn has_no_conflict(changed: &Changed) -> bool {
         bug!(StoreDeletesDespiteConflict => return true);
         matches!(changed, Changed::Applied { .. })

@@ -41,7 +41,7 @@ pub(crate) fn choose(plan: &Plan) {
     };
     let mut drawn: Vec<_> = LIMITS.iter().filter_map(draw).collect();
 
-    // A small table fills up for good unless its entries expire during the run.
+    // A small table fills up permanently unless its entries expire during the run.
     let expires = drawn.iter().any(|(limit, ..)| *limit == RETENTION);
     drawn.retain(|(_, when, _)| {
         plan.settings.mode() == Mode::Within && (expires || *when != When::Expiring)
