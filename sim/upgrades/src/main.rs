@@ -10,7 +10,7 @@
 mod env;
 mod member;
 
-use holm::courier::{Step, Terms};
+use holm::courier::{Policy, Step};
 use holm::store::Change;
 use holm::topology::Topology;
 use holm_sim::{FailedService, Machine, Machines, Sweep, check_node};
@@ -158,9 +158,9 @@ async fn try_new_commands(machines: &Machines<Member>) -> Result<(), String> {
 
         // `change` and `courier` both propose commands that the released version lacks. The
         // arguments are arbitrary, because both calls must fail.
-        let terms = Terms::new(public_key(1));
+        let terms = Policy::new(public_key(1));
         let add = Step::Add { name: "plant".into(), terms, drawn: 1, replace: false };
-        if node.change(&Change::default(), <_>::default()).await.is_ok()
+        if node.change_keys(&Change::default(), <_>::default()).await.is_ok()
             || node.courier(&add, <_>::default()).await.is_ok()
         {
             return Err(format!("member {id} has proposed a command that the release lacks"));

@@ -1,5 +1,6 @@
 //! A member of either version that runs the server's key-value store. Macros compile the same
 //! source against both versions.
+#![allow(deprecated, reason = "one macro serves both versions, so it needs the names of 0.1.0")]
 
 use holm_sim::{Machine, ServiceError};
 use std::time::Duration;
