@@ -25,7 +25,7 @@ use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
-use openraft::{EntryPayload, LogId, LogState, OptionalSend, RaftLogReader, Vote};
+use openraft::{LogId, LogState, OptionalSend, RaftLogReader, Vote};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -230,6 +230,6 @@ fn to_entry(entry: &EntryOf<Types>) -> io::Result<Entry> {
 }
 
 fn from_entry(entry: &Entry) -> io::Result<EntryOf<Types>> {
-    let payload: EntryPayload<String, u64, ()> = serde_json::from_slice(&entry.data)?;
+    let payload = serde_json::from_slice(&entry.data)?;
     Ok(EntryOf::<Types>::new(from_id(entry.id), payload))
 }
