@@ -21,7 +21,7 @@ use holm_runtime::topology::{FileError, Topology};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Defines deprecated methods from lines of the form `pub fn former(PARAMETERS) -> TYPE = current;`.
+/// Defines deprecated methods from lines such as `pub fn former(PARAMETERS) -> TYPE = current;`.
 macro_rules! aliases {
     ($(impl $owner:ty {$(
         $(#[$attribute:meta])* $($word:ident)+ ($($parameter:tt)*) $(-> $result:ty)? = $new:ident;

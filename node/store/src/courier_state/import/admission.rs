@@ -15,7 +15,8 @@ use std::cmp::Ordering;
 /// of values below it cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// The fields that [`Step::TakeChecked`](crate::courier_state::Step::TakeChecked) adds to a delivery.
+/// The fields that [`Step::TakeChecked`](crate::courier_state::Step::TakeChecked) adds to a
+/// delivery.
 pub(in crate::courier_state) struct ImportChecks {
     pub(in crate::courier_state) history: Option<History>,
     pub(in crate::courier_state) force: bool,
