@@ -5,7 +5,7 @@
 
 use super::survey::{Reporter, Survey, authority};
 use bytesize::ByteSize;
-use holm_runtime::cluster::error_cause::ErrorCause;
+use holm_runtime::cluster::error_cause::{ErrorCause, MemberCause};
 use holm_runtime::cluster::fault_tolerance::ONE_SITE_ONLY;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::route::Route;
@@ -100,6 +100,8 @@ pub(super) fn find_endpoint_errors(survey: &Survey) -> Vec<Problem> {
 pub(super) struct Cluster<'a> {
     survey: &'a Survey,
     pub(super) statuses: BTreeMap<u64, &'a Status>,
+    /// The causes of the errors in each of `statuses`.
+    error_causes: BTreeMap<u64, Vec<MemberCause>>,
     /// The status that supplies the cluster-wide facts, such as the leader and the member list.
     pub(super) latest: &'a Status,
 }
@@ -108,7 +110,9 @@ impl<'a> Cluster<'a> {
     pub(super) fn new(survey: &'a Survey) -> Option<Self> {
         let statuses = survey.statuses();
         let latest = statuses.values().copied().max_by_key(|status| authority(status))?;
-        Some(Self { survey, statuses, latest })
+        let error_causes =
+            statuses.iter().map(|(id, status)| (*id, survey.causes_in(status))).collect();
+        Some(Self { survey, statuses, error_causes, latest })
     }
 
     /// Returns the verdict and the problems, those of the whole cluster first.
@@ -281,12 +285,16 @@ impl<'a> Cluster<'a> {
         problem.into_iter().chain(warnings).collect()
     }
 
+    /// Returns whether the member with this `status` refuses the member `id` for `cause`.
+    fn refuses(&self, status: &Status, id: u64, cause: ErrorCause) -> bool {
+        self.error_causes[&status.node].iter().any(|error| error.node == id && error.cause == cause)
+    }
+
     /// Reports the member `id` if its peers refuse it. Unlike a connection error, these refusals
     /// are in a status only while they last.
     fn find_refusal(&self, id: u64) -> Option<Problem> {
-        let find_refuser = |cause| {
-            self.statuses.values().copied().find(|status| self.survey.refuses(status, id, cause))
-        };
+        let find_refuser =
+            |cause| self.statuses.values().copied().find(|status| self.refuses(status, id, cause));
 
         if find_refuser(ErrorCause::RolledBack).is_some() {
             let hint = if self.witness().is_some_and(|witness| witness.node == id) {
@@ -301,7 +309,7 @@ impl<'a> Cluster<'a> {
         }
 
         // Members with different programs refuse each other, so only the best-informed one counts.
-        let refuser = if self.survey.refuses(self.latest, id, ErrorCause::OtherStateMachine) {
+        let refuser = if self.refuses(self.latest, id, ErrorCause::OtherStateMachine) {
             self.latest
         } else {
             find_refuser(ErrorCause::Outdated).or_else(|| find_refuser(ErrorCause::Unknown))?
@@ -483,7 +491,7 @@ impl<'a> Cluster<'a> {
                 .is_some_and(|old| old.refused.get(RUNS_TWICE) < status.refused.get(RUNS_TWICE))
         })?;
 
-        let runs_twice = |id: &u64| self.survey.refuses(observer, *id, ErrorCause::RunsTwice);
+        let runs_twice = |id: &u64| self.refuses(observer, *id, ErrorCause::RunsTwice);
         let clone = observer.members.iter().map(|member| member.node).find(runs_twice);
         let member = clone.map_or("a member".into(), |id| format!("member {id}"));
         Some(Severity::Persistent.problem(

@@ -7,7 +7,7 @@ use crate::client::{ClientRequest, Endpoint};
 use crate::commands::client::{check_status, fetch_json};
 use crate::commands::{ClientArgs, Failure};
 use futures_util::future::join_all;
-use holm_runtime::cluster::error_cause::{ErrorCause, MemberCause};
+use holm_runtime::cluster::error_cause::MemberCause;
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
@@ -49,8 +49,9 @@ pub(super) struct Survey {
     pub(super) endpoint_timeouts: BTreeMap<u64, Timeouts>,
     /// The members' builds. Neither a witness nor an older version reports them.
     pub(super) versions: Option<Versions>,
-    /// The causes in the newest status of each member. Older versions do not report them.
-    pub(super) error_causes: BTreeMap<u64, Vec<MemberCause>>,
+    /// Each status that came with the causes of its errors, which versions up to 0.1.3 lack. A
+    /// survey may have several statuses of one member, so an id would not identify them.
+    pub(super) error_causes: Vec<(Status, Vec<MemberCause>)>,
     /// The further fields of each endpoint's status, by member id.
     pub(super) other_fields: BTreeMap<u64, Value>,
     /// The statuses at the start of the survey, against which progress is measured.
@@ -119,7 +120,7 @@ impl Survey {
         for (endpoint, response) in endpoints.iter().zip(join_all(requests).await) {
             let status =
                 response.map(|StatusJson { status, error_causes, witness, timeouts, other }| {
-                    survey.set_error_causes(&status, error_causes);
+                    survey.record_error_causes(&status, error_causes);
                     survey.other_fields.insert(status.node, other);
                     if let Some(witness) = witness {
                         survey.witness_reports.insert(status.node, witness);
@@ -196,7 +197,7 @@ impl Survey {
         for MemberView { node, status, error } in cluster.members {
             let status = match status {
                 Some(StatusJson { status, error_causes, .. }) => {
-                    self.set_error_causes(&status, error_causes);
+                    self.record_error_causes(&status, error_causes);
                     Ok(status)
                 }
                 None => Err(error.unwrap_or_default()),
@@ -214,28 +215,18 @@ impl Survey {
         }
     }
 
-    /// Records the machine-readable causes of the errors in `status`. An older version reports
-    /// none, and the causes from the member's previous status are then forgotten.
-    fn set_error_causes(&mut self, status: &Status, causes: Option<Vec<MemberCause>>) {
-        if !self.is_same_cluster(status) {
-            return;
+    fn record_error_causes(&mut self, status: &Status, causes: Option<Vec<MemberCause>>) {
+        if let Some(causes) = causes {
+            self.error_causes.push((status.clone(), causes));
         }
-        match causes {
-            Some(causes) => self.error_causes.insert(status.node, causes),
-            None => self.error_causes.remove(&status.node),
-        };
     }
 
-    /// Returns the causes of the errors in a member's newest `status`. For an older version, which
-    /// reports no causes, they are inferred from the messages.
+    /// Returns the causes of the errors in `status`.
     pub(super) fn causes_in(&self, status: &Status) -> Vec<MemberCause> {
-        let reported = self.error_causes.get(&status.node).filter(|_| self.is_same_cluster(status));
-        reported.cloned().unwrap_or_else(|| MemberCause::infer_all(status))
-    }
-
-    /// Returns whether the member with this `status` refuses the member `id` for `cause`.
-    pub(super) fn refuses(&self, status: &Status, id: u64, cause: ErrorCause) -> bool {
-        self.causes_in(status).iter().any(|error| error.node == id && error.cause == cause)
+        match self.error_causes.iter().rfind(|(reported, _)| reported == status) {
+            Some((_, causes)) => causes.clone(),
+            None => MemberCause::infer_all(status),
+        }
     }
 
     /// Returns the state of the witness according to the member `id`, or else to the collector.
@@ -269,7 +260,7 @@ impl Survey {
     /// Returns whether `status` is from the same cluster as the first response, if there is one.
     fn is_same_cluster(&self, status: &Status) -> bool {
         let first = self.views().find_map(|(_, status)| status.as_ref().ok());
-        first.is_none_or(|first| first.cluster == status.cluster)
+        first.is_some_and(|first| first.cluster == status.cluster)
     }
 
     /// Returns an endpoint that can list the members' builds: a data member that reports its own.

@@ -474,7 +474,8 @@ fn reported_causes_override_the_wording() {
         let survey =
             Survey::healthy().with(2, |leader| leader.members[2].last_error = Some(error.into()));
         let causes = serde_json::from_value(causes).expect("a list of causes");
-        Survey { error_causes: [(2, causes)].into(), ..survey }
+        let status = survey.statuses()[&2].clone();
+        Survey { error_causes: vec![(status, causes)], ..survey }
     };
     let reworded = |cause| survey("new words; a hint", json!([{ "node": 3, "cause": cause }]));
 
@@ -482,9 +483,16 @@ fn reported_causes_override_the_wording() {
     reworded("outdated").assert("degraded", &["member 3 is refused: new words"]);
     reworded("other_state_machine").assert("degraded", &["member 3 is refused: new words"]);
     reworded("of_a_later_version").assert("degraded", &["member 3 is refused: new words"]);
-    reworded("runs_twice")
-        .with(2, |leader| leader.refused = [("runs_twice".into(), 1)].into())
-        .assert("degraded", &["member 3 runs twice"]);
+
+    let count_clone = |leader: &mut Status| leader.refused = [("runs_twice".into(), 1)].into();
+    let mut cloned = reworded("runs_twice").with(2, count_clone);
+    count_clone(&mut cloned.error_causes[0].0);
+    cloned.assert("degraded", &["member 3 runs twice"]);
+
+    // The causes of one status say nothing about another status of that member.
+    reworded("outdated")
+        .with(2, |leader| leader.members[2].last_error = Some("timed out".into()))
+        .assert("healthy", &[]);
 
     survey("a proxy has lost data that it acknowledged", json!([])).assert("healthy", &[]);
 }
