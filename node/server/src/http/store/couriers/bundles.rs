@@ -239,7 +239,7 @@ pub(in crate::http) fn encode_frame(chunk: &Chunk) -> Bytes {
 }
 
 /// Removes and decodes the next length-prefixed chunk from `buffer`, which holds part of an
-/// [`export`] response. Returns `None` if the chunk is still incomplete.
+/// `export` response. Returns `None` if the chunk is still incomplete.
 pub fn decode_frame(buffer: &mut BytesMut) -> Result<Option<Chunk>, String> {
     let Ok(length) = (&buffer[..]).try_get_u32_le() else { return Ok(None) };
     let length = length as usize;
