@@ -86,7 +86,7 @@ impl Renames {
     }
 }
 
-/// Removes the deprecations from the Rust code `source`, and turns each deprecated type alias into
+/// Removes the deprecations from the Rust code `source`, and turns each deprecated alias into
 /// a re-export. Only for a re-export does rustdoc list the type's fields, methods and traits.
 pub(super) fn without_deprecations(source: &str) -> String {
     let mut result = String::new();
@@ -102,14 +102,21 @@ pub(super) fn without_deprecations(source: &str) -> String {
     result
 }
 
-/// Converts `pub type Old<T> = New<T>;` to `pub use New as Old;`. Returns `None` for other lines,
-/// and for an alias that changes the generic parameters.
+/// Converts `pub type Old<T> = New<T>;` or `pub const Old: T = New;` to `pub use New as Old;`.
+/// Returns `None` for other lines, and for an alias that changes the generic parameters.
 fn as_reexport(line: &str) -> Option<String> {
-    let alias = line.trim().strip_prefix("pub type ")?.strip_suffix(';')?;
-    let (old, new) = alias.split_once(" = ")?;
+    let (declaration, new) = line.trim().strip_suffix(';')?.split_once(" = ")?;
+    let old = match declaration.strip_prefix("pub const ") {
+        Some(constant) => constant.split_once(':')?.0,
+        None => declaration.strip_prefix("pub type ")?,
+    };
+
     let (old, parameters) = old.split_once('<').unwrap_or((old, ""));
     let (new, arguments) = new.split_once('<').unwrap_or((new, ""));
-    (parameters == arguments).then(|| format!("pub use {new} as {old};"))
+
+    // An associated constant can't be re-exported.
+    let is_equivalent = parameters == arguments && !new.starts_with("Self::");
+    is_equivalent.then(|| format!("pub use {new} as {old};"))
 }
 
 /// Returns the paths that a program can import according to `facts`, the API's lines of the form
@@ -200,6 +207,7 @@ mod tests {
         let deprecated = |item| without_deprecations(&format!("#[deprecated = \"x\"]\n{item}"));
         assert_eq!(deprecated("pub type A<T> = b::C<T>;"), "pub use b::C as A;\n");
         assert_eq!(deprecated("pub type A = C<u8>;"), "pub type A = C<u8>;\n");
+        assert_eq!(deprecated("pub const A: u8 = b::C;"), "pub use b::C as A;\n");
         assert_eq!(without_deprecations("pub type A = C;"), "pub type A = C;\n");
     }
 
