@@ -13,6 +13,7 @@ use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -21,6 +22,8 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The maximum number of over-limit connections that are being sent a 503 response at a time.
 /// Further ones are closed without a response.
 const REJECTIONS_MAX: usize = 64;
+/// The longest time for which a rejection waits for the client's request.
+const REQUEST_WAIT: Duration = Duration::from_millis(250);
 /// The maximum number of connections that wait to be accepted. A further client must retransmit its
 /// SYN, which takes a second.
 const BACKLOG_MAX: u16 = 1024;
@@ -172,11 +175,19 @@ impl Acceptor {
             && self.server.tls.is_none()
         {
             tokio::task::spawn(async move {
-                close(stream, Some(problem)).await;
+                respond_and_close(stream, problem).await;
                 drop(permit);
             });
         }
     }
+}
+
+/// Sends `problem` as the response to a new connection's first request, and closes the connection.
+async fn respond_and_close<I: AsyncRead + AsyncWrite + Unpin>(mut io: I, problem: Problem) {
+    // HTTP libraries discard a response that precedes their request, and report a protocol error.
+    let _ = tokio::time::timeout(REQUEST_WAIT, io.read_u8()).await;
+
+    close(io, Some(problem)).await;
 }
 
 /// Builds the 503 response for a connection that would use one of the file descriptors reserved for
@@ -193,4 +204,24 @@ fn limit_reached(limit: HttpLimit) -> Problem {
     let detail = format!("the connection limit {limit} is reached");
     let hint = format!("close other connections, try again later, or raise {limit}");
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail, hint).with_limit(limit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncWriteExt;
+
+    #[tokio::test(start_paused = true)]
+    async fn rejection_follows_the_request() {
+        let (mut client, server) = tokio::io::duplex(1024);
+        tokio::spawn(respond_and_close(server, descriptors_exhausted()));
+
+        let early = tokio::time::timeout(REQUEST_WAIT / 2, client.read_u8()).await;
+        assert!(early.is_err(), "the response came before the request");
+
+        let mut response = String::new();
+        client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+        client.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
+    }
 }
