@@ -1,7 +1,10 @@
 //! The stock binary operates a member that runs in the test's process, with its own state machine.
+//!
+//! A test that serves the API runs alone: with a low limit of open files, the server would refuse
+//! connections while other tests hold half of the descriptors.
 
 use crate::support::{RUNTIME, Run, TestCluster, assert_contains, poll, request, write_file};
-use crate::{checking::CHECK, support::WAIT_TIMEOUT};
+use crate::{checking::CHECK, support::WAIT_TIMEOUT, support::admit_alone};
 use axum::Router;
 use holm::admin::Admin;
 use holm::server::access::Token;
@@ -26,6 +29,7 @@ fn new_token(cluster: &TestCluster, role: &str) -> String {
 
 #[test]
 fn served_api_supports_stock_tools() {
+    admit_alone();
     let cluster = TestCluster::new(1, "priority = 70");
     let (node, admin) = (open(&cluster), Admin::from_dir(cluster.path("node1")).unwrap());
     let (handle, settings) = (node.clone(), admin.clone());
@@ -54,6 +58,7 @@ fn served_api_supports_stock_tools() {
 
 #[test]
 fn stalled_state_machine_is_reported() {
+    admit_alone();
     let cluster = TestCluster::new(1, "");
     let (node, admin) = (open(&cluster), Admin::from_dir(cluster.path("node1")).unwrap());
     let (served, reader, (release, blocked)) = (node.clone(), node.clone(), channel::<()>());

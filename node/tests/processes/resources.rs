@@ -4,7 +4,7 @@
 //! An overloaded member rejects the requests that it cannot buffer, names the limit, and keeps its
 //! memory bounded.
 
-use crate::security::member::{connect, exceed_connection_limit};
+use crate::security::member::{connect, exceed_connection_limit, exchange, get};
 use crate::support::{POLL_INTERVAL, RUNTIME, TestCluster, admit_alone, assert_contains, poll};
 use axum::body::Bytes;
 use holm::server::client::{Client, ClientRequest, ClientResponse, Endpoint};
@@ -26,12 +26,26 @@ fn start(prelude: &str, settings: &str) -> TestCluster {
 fn http_clients_cannot_exhaust_descriptors() {
     admit_alone();
     let cluster = start("ulimit -n 128", "snapshot_entries = 10\nhttp_header_timeout_ms = 600000");
+
+    // A connection pool may replace a connection at any time, and the new one would be refused.
+    let client = connect(&cluster);
+    assert_contains(&get(&client, "/v1/status", ""), r#""snapshot":0"#);
+
     let (refused, _idle) = exceed_connection_limit(&cluster, 128);
     assert!(refused.starts_with("HTTP/1.1 503 ") && refused.contains("descriptor"), "{refused}");
     assert_contains(&refused, "\r\nretry-after: ");
-    // These requests reuse the client's existing connection, and need new segments and snapshots.
-    (0..40).for_each(|_| cluster.put(1, "key", vec![1; 500_000]));
-    cluster.wait_for_status(1, |status| status.snapshot > 0);
+
+    // These requests need new segments and snapshots.
+    let value = "v".repeat(500_000);
+    let head = format!("PUT /v1/kv/key HTTP/1.1\r\nhost: a\r\ncontent-length: {}", value.len());
+    let put = format!("{head}\r\n\r\n{value}");
+    let is_ok = |response: &String| response.starts_with("HTTP/1.1 200 ");
+    for _ in 0..40 {
+        poll(|| exchange(&client, &put), is_ok);
+    }
+
+    let has_snapshot = |status: &String| is_ok(status) && !status.contains(r#""snapshot":0"#);
+    poll(|| get(&client, "/v1/status", ""), has_snapshot);
 }
 
 #[cfg(target_os = "linux")]

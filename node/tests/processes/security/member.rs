@@ -94,8 +94,12 @@ pub(crate) fn read_until_closed(mut stream: &TcpStream) -> String {
 
 /// Sends a GET request on an open connection, and reads one response with a JSON body. `headers`
 /// are complete lines.
-pub(crate) fn get(mut stream: &TcpStream, path: &str, headers: &str) -> String {
-    let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\n{headers}\r\n");
+pub(crate) fn get(stream: &TcpStream, path: &str, headers: &str) -> String {
+    exchange(stream, &format!("GET {path} HTTP/1.1\r\nhost: a\r\n{headers}\r\n"))
+}
+
+/// Sends a whole request on an open connection, and reads one response with a JSON body.
+pub(crate) fn exchange(mut stream: &TcpStream, request: &str) -> String {
     stream.write_all(request.as_bytes()).unwrap();
     let (mut response, mut byte) = (String::new(), [0]);
     while !response.ends_with("}\n") {
