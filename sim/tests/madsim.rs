@@ -5,8 +5,11 @@
 #[path = "simulators/browser.rs"]
 mod browser;
 
+#[path = "simulators/scratch.rs"]
+mod scratch;
+
 use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
 fn run(arguments: &[&str]) -> Output {
@@ -23,13 +26,6 @@ fn stdout(arguments: &[&str]) -> String {
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{out}\n{err}");
     out
-}
-
-fn empty_directory(name: &str) -> PathBuf {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let _ = std::fs::remove_dir_all(&directory);
-    std::fs::create_dir_all(&directory).expect("the directory is accessible");
-    directory
 }
 
 #[test]
@@ -58,7 +54,7 @@ fn node_sweep_passes_and_is_deterministic() {
 fn courier_sweep_passes_and_is_deterministic() {
     let out = stdout(&["couriers", "--seeds", "0..20"]);
     assert!(out.ends_with("20 seeds; 0 failing\n"), "{out}");
-    let path = empty_directory("couriers").join("7.schedule").display().to_string();
+    let path = scratch::directory().join("7.schedule").display().to_string();
     let schedule = stdout(&["schedule", "--world", "couriers", "--seed", "7"]);
     std::fs::write(&path, schedule).expect("written");
     let trace = stdout(&["trace", &path]);
@@ -114,7 +110,7 @@ fn write_failing_schedule(directory: &Path) -> String {
 
 #[test]
 fn failing_schedule_shrinks_and_replays() {
-    let directory = empty_directory("failing");
+    let directory = scratch::directory();
     let schedule_path = write_failing_schedule(&directory);
     let replay = run(&["replay", &schedule_path]);
     assert!(!replay.status.success());
@@ -137,7 +133,7 @@ fn failing_schedule_shrinks_and_replays() {
 #[test]
 #[ignore = "needs Chromium; run `cargo sim-test --ignored`"]
 fn node_view_opens_at_violation() {
-    let directory = empty_directory("viewed");
+    let directory = scratch::directory();
     let page = directory.join("page.html");
     stdout(&["view", &write_failing_schedule(&directory), "--out", &page.display().to_string()]);
     let document = browser::render(&page, "");

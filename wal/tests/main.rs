@@ -69,11 +69,13 @@ fn contents(disk: &dyn Disk, name: &str) -> Vec<u8> {
 
 /// Returns the path of a test's directory, which does not exist yet.
 fn directory(name: &str) -> PathBuf {
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    if path.exists() {
-        std::fs::remove_dir_all(&path).expect("removed");
+    thread_local! {
+        /// Each test has a thread of its own, so its directory is removed when the test ends.
+        static DIRECTORY: tempfile::TempDir =
+            tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory");
     }
-    path
+
+    DIRECTORY.with(|directory| directory.path().join(name))
 }
 
 /// Returns a command that runs the current test again in a child process. The child is started by

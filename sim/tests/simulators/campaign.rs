@@ -1,7 +1,8 @@
 //! Tests for distributed campaigns: the manifests match this build, the Slurm script works, and
 //! `merge` combines shards like a single sweep or reports missing seeds.
 
-use std::path::{Path, PathBuf};
+use crate::scratch;
+use std::path::Path;
 use std::process::{Command, Output};
 
 const SIM: &str = env!("CARGO_BIN_EXE_holm-sim");
@@ -9,13 +10,6 @@ const SIM: &str = env!("CARGO_BIN_EXE_holm-sim");
 fn manifest(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("campaign").join(name);
     std::fs::read_to_string(path).expect("it is kept")
-}
-
-fn empty_directory(name: &str) -> PathBuf {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let _ = std::fs::remove_dir_all(&directory);
-    std::fs::create_dir_all(&directory).expect("the directory is accessible");
-    directory
 }
 
 fn sim(arguments: &[String]) -> Output {
@@ -74,7 +68,7 @@ fn kubernetes_job_is_valid_and_runs() {
 
 #[test]
 fn slurm_shards_merge_like_one_sweep() {
-    let directory = empty_directory("slurm");
+    let directory = scratch::directory();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("campaign/slurm.sh");
     let task = |id: u64| {
         let output = Command::new("sh")

@@ -2,6 +2,7 @@
 //! fault, equal seeds produce equal traces, saved regressions stay fixed, and schedule errors are
 //! reported precisely.
 
+use crate::scratch;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::{self, Coverage, Mode, Tracing};
 use std::path::Path;
@@ -193,7 +194,7 @@ fn failing_schedule_shrinks_to_minimum() {
 fn shrink_command_reports_progress_and_voters() {
     let mut plan = Plan::generate(7, Mode::Within);
     plan.settings.patience = 0;
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("no-patience.schedule");
+    let path = scratch::directory().join("no-patience.schedule");
     std::fs::write(&path, plan.text()).expect("the directory is writable");
     let mut command = Command::new(env!("CARGO_BIN_EXE_holm-sim"));
     let output = command.args(["shrink", "--tries", "90"]).arg(path).output().expect("built");

@@ -1,6 +1,7 @@
 //! Experiments give the figures that their scenarios imply, and refuse invalid files. The shipped
 //! experiment on partial partitions also serves as the test of Holm's recovery from them.
 
+use crate::scratch;
 use holm_sim::experiment::{Experiment, Report, Subject, Summary};
 use holm_sim::protocol::Holm;
 use std::path::Path;
@@ -109,7 +110,7 @@ fn viewed_run_is_the_reported_run() {
         sites.a.members = 3
         faults = [{ kind = "crash", target = "leader", at = "0.1s" }]
         vary.workload.rate = [10, 20]"#;
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("viewed-experiment");
+    let directory = scratch::directory().join("viewed-experiment");
     run(text, 2).write(&directory).unwrap();
     std::fs::write(directory.join("a.toml"), text).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_holm-sim"));
@@ -211,7 +212,7 @@ fn invalid_files_name_the_cause() {
 fn equal_files_give_equal_bytes_and_text_stays_text() {
     let text = "title = \"<b>\\u001b\"\nseeds = 70\nwarmup = \"0s\"\nduration = \"0.6s\"\n\
                 sites.a.members = 3\nvariants = [{ name = \"=1,<i>\" }]\n";
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("experiment");
+    let directory = scratch::directory().join("experiment");
     std::fs::create_dir_all(&directory).unwrap();
     let outputs =
         [text.to_owned(), format!("\u{feff}{}", text.replace('\n', "\r\n"))].map(|text| {

@@ -10,5 +10,6 @@ mod experiments;
 mod node;
 mod protocols;
 mod restarts;
+mod scratch;
 mod topology;
 mod view;

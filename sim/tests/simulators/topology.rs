@@ -1,5 +1,6 @@
 //! Tests runs on a user-supplied topology file, and the errors for invalid files.
 
+use crate::scratch;
 use holm::topology::Topology;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::{self, FixedTopology, Mode, Tracing};
@@ -50,7 +51,7 @@ fn plan_follows_topology_and_passes() {
 }
 
 fn file(name: &str, text: &str) -> PathBuf {
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let path = scratch::directory().join(name);
     std::fs::write(&path, text).expect("written");
     path
 }
@@ -88,7 +89,7 @@ fn topology_errors_name_file_line_and_key() {
         let name = path.display().to_string();
         assert!(message.contains(&name) && message.contains(expected), "{expected}: {message}");
     }
-    let missing = Path::new(env!("CARGO_TARGET_TMPDIR")).join("no-such.toml");
+    let missing = scratch::directory().join("no-such.toml");
     assert!(error_output(&sim(&run, &missing)).contains("name a topology"));
 }
 

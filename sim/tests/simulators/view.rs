@@ -2,13 +2,14 @@
 //! renders correctly in a browser. Invalid traces are rejected.
 
 use crate::browser::render;
+use crate::scratch;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::{self, Mode, Tracing};
 use holm_sim::trace::check;
 use holm_sim::view::page;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 fn trace(seed: u64) -> String {
@@ -136,21 +137,17 @@ fn trace_errors_name_line_key_and_hint() {
     }
 }
 
-fn directory() -> &'static Path {
-    Path::new(env!("CARGO_TARGET_TMPDIR"))
-}
-
 fn sim(arguments: &[&str]) -> std::process::Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holm-sim"));
-    command.args(arguments).current_dir(directory()).output().expect("the binary runs")
+    command.args(arguments).current_dir(scratch::directory()).output().expect("the binary runs")
 }
 
 #[test]
 fn seed_schedule_and_trace_give_same_page() {
     let seed = page(&trace(3)).expect("a trace");
     let schedule = Plan::generate(3, Mode::Within).text();
-    std::fs::write(directory().join("three.schedule"), schedule).expect("written");
-    std::fs::write(directory().join("three.jsonl"), trace(3)).expect("written");
+    std::fs::write(scratch::directory().join("three.schedule"), schedule).expect("written");
+    std::fs::write(scratch::directory().join("three.jsonl"), trace(3)).expect("written");
     for (arguments, out) in [
         (vec!["view", "--world", "core", "--seed", "3"], "seed-3.html"),
         (vec!["view", "--world", "core", "three.schedule"], "three.html"),
@@ -158,12 +155,13 @@ fn seed_schedule_and_trace_give_same_page() {
     ] {
         let done = sim(&arguments);
         assert!(done.status.success(), "{done:?}");
-        let written = std::fs::read_to_string(directory().join(out)).expect("the item exists");
+        let written =
+            std::fs::read_to_string(scratch::directory().join(out)).expect("the item exists");
         assert!(written == seed, "{out}");
     }
     let complete = trace(3);
     let half = &complete[..700];
-    std::fs::write(directory().join("half.jsonl"), half).expect("written");
+    std::fs::write(scratch::directory().join("half.jsonl"), half).expect("written");
     let refused = sim(&["view", "--world", "core", "half.jsonl"]);
     assert!(!refused.status.success());
     let message = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -174,7 +172,7 @@ fn seed_schedule_and_trace_give_same_page() {
 #[test]
 #[ignore = "needs Chromium; run `cargo xtask ignored`"]
 fn browser_shows_members_and_violation() {
-    let path: PathBuf = directory().join("broken.html");
+    let path: PathBuf = scratch::directory().join("broken.html");
     let trace = failing_trace();
     let lines = values(&trace);
     std::fs::write(&path, page(&trace).expect("a trace")).expect("written");
@@ -219,7 +217,7 @@ fn browser_shows_joint_config_and_cause() {
         members(3),
         members(4)
     );
-    let path = directory().join("joint.html");
+    let path = scratch::directory().join("joint.html");
     std::fs::write(&path, page(&trace).expect("a trace")).expect("written");
     let shown = render(&path, "");
     let (document, _) = shown.split_once("id=\"trace\"").expect("the trace's place");
