@@ -4,6 +4,8 @@
 //! Followers up to version 0.1.2 report their progress on a previous leader's snapshot to the new
 //! leader, so a leader must be able to go back to an older snapshot.
 
+mod interface;
+
 use crate::message::NUMBER_MAX;
 use crate::promise::{PromiseStatus, Round};
 use crate::repair::Withdrawal;
@@ -41,7 +43,7 @@ impl Round {
 
 impl Body {
     /// The round number of a heartbeat or its response, without the bits of the
-    /// [promise](Raft::exchange_promises).
+    /// [promise](Raft::promise_millis).
     #[must_use]
     pub const fn round(&self) -> Option<u64> {
         match self {
@@ -66,6 +68,8 @@ impl Withdrawal {
 }
 
 pub(crate) mod root {
+    #[allow(deprecated, reason = "users get the warning")]
+    pub use super::interface::{Event, Ready};
     #[doc(hidden)]
     pub use crate::MemberRole as Standing;
     #[doc(hidden)]

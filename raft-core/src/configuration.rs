@@ -63,7 +63,7 @@ pub enum Leave {
     /// The leader leaves the joint configuration as soon as the configuration is committed.
     #[default]
     Automatic,
-    /// The leader waits for [`Event::LeaveJoint`](crate::Event::LeaveJoint).
+    /// The leader waits for [`Input::LeaveJoint`](crate::Input::LeaveJoint).
     Asked,
 }
 

@@ -7,9 +7,9 @@
 
 use crate::exchange::{Kind, RECENT_LEADERSHIPS, Report};
 use crate::history::Leadership;
+use crate::mutation::bug;
 use crate::raft::{Core, Raft};
 use crate::types::{Entry, EntryId, Index, MemberId};
-use bytes::Bytes;
 
 impl Raft {
     /// Whether a leader's history has contradicted this member's. A diverged member refuses reads,
@@ -18,19 +18,6 @@ impl Raft {
     #[must_use]
     pub fn has_diverged(&self) -> bool {
         self.core.has_diverged
-    }
-
-    /// Reports to a new core that this member had diverged before its restart.
-    pub const fn recall_divergence(&mut self) {
-        self.core.has_diverged = true;
-    }
-
-    /// Returns the encoded record of past leaderships, of at most 33 KiB, if it has changed since
-    /// the last call. The driver stores it for [`exchange_reports`](Self::exchange_reports). A lost
-    /// record may hide a divergence, but never causes a false alarm.
-    pub fn take_history(&mut self) -> Option<Bytes> {
-        let exchange = &mut self.core.exchange;
-        core::mem::take(&mut exchange.has_unsaved_history).then(|| exchange.history.encode())
     }
 
     /// Records this member's new leadership, whose first entry follows `prev`, and tells the peers.
@@ -96,6 +83,7 @@ impl Core {
 
     /// Marks this member as diverged, and counts the contradicting message as dropped.
     pub(crate) fn record_divergence(&mut self) {
+        bug!(DivergenceIgnored => return);
         self.dropped.impossible += 1;
         self.has_diverged = true;
         self.snapshot_receiver = None;

@@ -12,7 +12,7 @@
 //!    sends its report ahead of its first entry, so a failover takes no extra round trip.
 //! 5. A peer deposes no leader unless its committed entries are known to agree.
 
-mod report;
+pub(crate) mod report;
 #[cfg(test)]
 mod tests;
 
@@ -22,10 +22,11 @@ pub use report::Report;
 use crate::configuration::{Configuration, MemberRole};
 use crate::history::{History, LEADERSHIPS_MAX};
 use crate::message::{Ballot, Body, Message};
-use crate::probe::{self, Probe};
+use crate::mutation::bug;
+use crate::probe::Probe;
 use crate::raft::{Core, Raft, Role};
 use crate::rollback::{Position, Rollback};
-use crate::types::{EntryId, MemberId, NodeId, Term};
+use crate::types::{EntryId, MemberId, Term};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -59,7 +60,7 @@ pub(crate) struct Exchange {
     pub(crate) connections: BTreeMap<MemberId, Connection>,
     /// The number in current requests. Each poll and each check raises it.
     round: u64,
-    outbox: Vec<(NodeId, Report)>,
+    pub(crate) outbox: Vec<(MemberId, Report)>,
 }
 
 /// The state of the exchange with one connected peer.
@@ -89,23 +90,14 @@ pub(crate) struct Connection {
 }
 
 impl Raft {
-    /// Enables the detection of reverted disks and of a second history. Call this method right
-    /// after [`new`](Self::new), with the latest result of [`take_history`](Self::take_history), or
-    /// with no bytes. The driver then has these duties:
-    ///
-    /// - Call [`peer_connected`](Self::peer_connected) and
-    ///   [`peer_disconnected`](Self::peer_disconnected). A peer's restart is a new connection.
-    /// - Before it sends the messages of a `Ready`, send [`take_reports`](Self::take_reports) to
-    ///   the peers' [`on_report`](Self::on_report). Reports may be lost, repeated and reordered.
-    /// - Store the history, a [divergence](Self::has_diverged), and this member's own
-    ///   [rollback](Self::rollbacks).
-    pub fn exchange_reports(&mut self, history: &[u8]) {
+    /// Enables the detection of reverted disks and of a second history.
+    pub(crate) fn enable_reports(&mut self, history: &[u8]) {
         self.core.exchange.is_on = true;
         self.core.exchange.history = History::decode(history).unwrap_or_default();
     }
 
-    /// Reports a new connection to a peer, direct or through relays.
-    pub fn peer_connected(&mut self, peer: MemberId) {
+    /// Polls the peers, and checks the one that has connected.
+    pub(crate) fn on_connected(&mut self, peer: MemberId) {
         self.record_progress();
         let is_learner = |id| self.configuration().role(id) == Some(MemberRole::Learner);
         let may_count_vote =
@@ -121,22 +113,23 @@ impl Raft {
         }
         self.core.begin_check(peer);
         self.core.forget_former_members();
-        self.advance_exchange();
     }
 
-    /// Reports that the connection to a peer has ended.
-    pub fn peer_disconnected(&mut self, peer: MemberId) {
+    /// Forgets the connection to a peer.
+    pub(crate) fn on_disconnected(&mut self, peer: MemberId) {
         self.core.exchange.connections.remove(&peer);
-        self.advance_exchange();
     }
 
-    /// Returns the reports to send, each with its recipient.
-    pub fn take_reports(&mut self) -> Vec<(NodeId, Report)> {
-        core::mem::take(&mut self.core.exchange.outbox)
+    /// Handles a peer's control message, which holds a report.
+    pub(crate) fn on_control(&mut self, from: MemberId, data: &[u8]) {
+        match Report::decode(data) {
+            Some(report) => self.receive_report(from, &report),
+            None => self.core.dropped.impossible += 1,
+        }
     }
 
     /// Handles a peer's report.
-    pub fn on_report(&mut self, from: MemberId, report: &Report) {
+    pub(crate) fn receive_report(&mut self, from: MemberId, report: &Report) {
         if report.sender != from.incarnation {
             return;
         }
@@ -159,7 +152,6 @@ impl Raft {
             _ => {}
         }
         self.compare_history(from, report);
-        self.advance_exchange();
     }
 
     /// Returns the message if it may be handled now. An election message may be held until later.
@@ -202,12 +194,11 @@ impl Raft {
             connection.age_ticks = connection.age_ticks.saturating_add(1);
             connection.retry_ticks = connection.retry_ticks.saturating_sub(1);
         }
-        self.advance_exchange();
     }
 
     /// Sends the requests that are due, and handles the held messages that now count.
-    fn advance_exchange(&mut self) {
-        probe::emit(|| Probe::Exchanging(self));
+    pub(crate) fn advance_exchange(&mut self, observe: &mut impl FnMut(Probe<'_>)) {
+        observe(Probe::Exchanging(self));
         let connections = self.core.exchange.connections.iter();
         let is_open = |it: &Connection| it.check_round.is_some() || it.awaits(u64::MAX);
         let pending = connections.filter(|(_, it)| is_open(it) || it.held.is_some());
@@ -218,9 +209,9 @@ impl Raft {
                 self.request_report(peer);
             }
             if let Some(message) = held {
-                probe::emit(|| Probe::Releasing(self, &message));
+                observe(Probe::Releasing(self, &message));
                 self.on_message(message);
-                probe::emit(|| Probe::Stepped(self));
+                observe(Probe::Stepped(self));
             }
         }
     }
@@ -262,7 +253,7 @@ impl Raft {
             report.position = *position;
             report.bounds.insert(core.config.me, *bound);
         }
-        core.exchange.outbox.push((to.node, report));
+        core.exchange.outbox.push((to, report));
     }
 }
 
@@ -276,6 +267,7 @@ impl Connection {
 impl Core {
     /// Returns the newest entry that a connected peer has reported as committed.
     pub(crate) fn last_committed_by_peers(&self) -> EntryId {
+        bug!(PeerCommitsIgnored => return EntryId::ZERO);
         self.exchange.connections.values().filter_map(|it| it.committed).max().unwrap_or_default()
     }
 
@@ -287,6 +279,7 @@ impl Core {
     /// Returns whether to accept a message from the leader of the current term. After a start, the
     /// first one waits for the new peers, because this member may have forgotten a later term.
     pub(crate) fn accept_leader(&mut self, leader: MemberId) -> bool {
+        bug!(FollowerSkipsReports => self.exchange.has_followed = true);
         let is_accepted = self.shares_history_with(leader)
             && (self.exchange.has_followed || !self.awaits_new_peer());
         self.exchange.has_followed |= is_accepted && self.exchange.is_on;
@@ -309,6 +302,7 @@ impl Core {
     }
 
     fn counts_in_elections(&self, sender: MemberId) -> bool {
+        bug!(ElectionSkipsReports => return true);
         let connections = &self.exchange.connections;
         connections.get(&sender).is_some_and(|sender| {
             sender.check_round.is_none()
@@ -370,7 +364,8 @@ impl Core {
 
 impl Exchange {
     /// Evaluates a peer's response to its open check. A failed check is repeated.
-    fn finish_check(&mut self, peer: MemberId, report: Option<&Report>) {
+    fn finish_check(&mut self, peer: MemberId, mut report: Option<&Report>) {
+        bug!(PeerRollbackIgnored => report = None);
         let Some(connection) = self.connections.get_mut(&peer) else { return };
         let rollback = report.map(|report| {
             let mut bound = report.bounds.get(&peer).copied().unwrap_or_default();

@@ -5,6 +5,7 @@
 //! random id and the entry that precedes its first one. The records of a log form a chain, which
 //! is kept when the entries are compacted. A leader that made no record ends the chain.
 
+use crate::mutation::bug;
 use crate::types::{EntryId, Term};
 use alloc::collections::BTreeMap;
 
@@ -45,6 +46,7 @@ impl History {
     /// Whether the log that ends in `last` provably neither contains `entry` nor can grow to
     /// contain it.
     pub(crate) fn excludes(&self, last: EntryId, entry: EntryId) -> bool {
+        bug!(TermBoundariesNotCompared => return false);
         // Within one log, terms never decrease.
         let is_out_of_order = |a: EntryId, b: EntryId| a.index <= b.index && a.term > b.term;
         let boundaries = self.chain(last.term).flat_map(|(term, Leadership { prev, .. })| {
@@ -56,6 +58,7 @@ impl History {
     /// Whether two logs, whose last entries are of these terms, have different leaderships of one
     /// term.
     pub(crate) fn differs(&self, term: Term, other: &Self, other_term: Term) -> bool {
+        bug!(LeadershipsNotCompared => return false);
         let others: BTreeMap<_, _> = other.chain(other_term).collect();
         self.chain(term).any(|(term, own)| others.get(&term).is_some_and(|other| *other != own))
     }

@@ -1,8 +1,11 @@
-//! The interface between the core and its driver. The driver passes in [`Event`]s, executes each
-//! [`Ready`], and can inspect the [`Status`].
+//! The interface between the core and its driver. The driver passes in [`Input`]s, executes each
+//! [`Output`], and can inspect the [`Status`].
 
-use crate::configuration::{Configuration, Leave};
-use crate::membership::{ChangeError, Step};
+#[cfg(doc)]
+use crate::Input;
+use crate::Metadata;
+use crate::configuration::Configuration;
+use crate::membership::ChangeError;
 use crate::message::Message;
 use crate::mutation::bug;
 use crate::raft::{Raft, Role};
@@ -16,118 +19,7 @@ use bytes::Bytes;
 use core::fmt;
 use core::ops::RangeInclusive;
 
-/// An input to [`Raft::handle`]: a timer tick, a message, a storage completion or a caller's
-/// request.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Event {
-    /// Advances the election and heartbeat timers by one tick.
-    Tick {
-        /// A monotonic clock in milliseconds that keeps running while the machine is suspended.
-        now: u64,
-    },
-    /// Updates the clock of [`Event::Tick`] without advancing the timers.
-    ///
-    /// The driver sends this event before a proposal, with a clock reading made after the proposal
-    /// arrived. The leader derives the entry's timestamp (log time) from this clock. Without the
-    /// event, a leader that was paused since its last tick would assign too early a timestamp, and
-    /// a lease that starts with the entry would expire early.
-    Clock {
-        /// The current clock reading in milliseconds.
-        now: u64,
-    },
-    /// A message from another member.
-    Message(Message),
-    /// The write with this number and all earlier writes are durable.
-    Persisted(WriteNumber),
-    /// The disk is too full for the most recent write, and no part of the write was stored. The
-    /// driver must send this event before any other event.
-    ///
-    /// The core treats the write as never issued and reuses its number. The next [`Ready`] contains
-    /// only the parts that need little space, and the core retries the whole write after a few
-    /// ticks. Until the write succeeds, this member refuses proposals, and a leader transfers its
-    /// leadership. If the driver has already installed the write's snapshot, the driver must clear
-    /// [`Persist::snapshot`].
-    Full(Persist),
-    /// Reports how much of a received snapshot is durably stored. The driver must report on all
-    /// chunks from [`Ready::chunks`], in order; one report may cover several chunks. The core
-    /// accepts no other snapshot while a report is outstanding.
-    Stored {
-        /// The snapshot that the report refers to.
-        snapshot: SnapshotId,
-        /// The number of bytes stored from offset 0. The full length may be reported only if the
-        /// checksum matches. `None` means that the checksum did not match or storing failed: the
-        /// driver has discarded the snapshot, including all issued chunks.
-        stored: Option<u64>,
-    },
-    /// Proposes a command. The outcome is reported in [`Ready::proposals`].
-    Propose {
-        /// Identifies the request. Must be unique within a boot.
-        number: RequestNumber,
-        /// The command.
-        data: Bytes,
-    },
-    /// Requests the read index for a linearizable read (ReadIndex, thesis §6.4). The result is
-    /// reported in [`Ready::reads`].
-    Read {
-        /// Identifies the request. Must be unique within a boot.
-        number: RequestNumber,
-    },
-    /// Like [`Event::Read`], but a leader with a valid lease responds without a heartbeat round.
-    ReadByLease {
-        /// Identifies the request. Must be unique within a boot.
-        number: RequestNumber,
-        /// A fresh clock reading in milliseconds, made for this request.
-        now: u64,
-    },
-    /// Requests a membership change. Only the leader accepts the request. The result is reported in
-    /// [`Ready::changes`].
-    Change {
-        /// Identifies the request. Must be unique within a boot.
-        number: RequestNumber,
-        /// If set, the change is refused unless the current configuration is the entry at this
-        /// index (compare-and-set).
-        expected: Option<Index>,
-        /// The steps of the change, which take effect together.
-        steps: Vec<Step>,
-        /// Determines when the leader leaves the joint configuration, if the change needs one.
-        leave: Leave,
-    },
-    /// Requests the end of a joint configuration. Only the leader accepts the request. The result
-    /// is reported in [`Ready::changes`].
-    LeaveJoint {
-        /// Identifies the request. Must be unique within a boot.
-        number: RequestNumber,
-    },
-    /// Transfers leadership to a voter once that voter holds the whole log (thesis §3.10). The
-    /// transfer is aborted after two election timeouts. Members other than the leader ignore this
-    /// event, and the leader ignores a transfer to the witness.
-    Transfer {
-        /// The next leader.
-        to: NodeId,
-    },
-    /// Reports that a forwarded proposal or read was never sent. The core refuses the request, so
-    /// the caller can safely retry.
-    Unsent {
-        /// The number of the unsent request.
-        number: RequestNumber,
-    },
-    /// Reports that the caller no longer waits for a forwarded proposal or read. The core reports
-    /// no result for the request.
-    Forget {
-        /// The number of the abandoned request.
-        number: RequestNumber,
-    },
-    /// Bootstraps a cluster with this initial configuration, which must be identical on every
-    /// founding member. Ignored unless the log is empty and has no configuration.
-    Form(Configuration),
-    /// Reports a durable snapshot, so that the log can be compacted up to
-    /// [`SnapshotMeta::log_start`]. The core defers the compaction while a follower needs the
-    /// entries. The core ignores the event if the new log start has not yet been returned in
-    /// [`Ready::committed`].
-    Compact(LogStart),
-}
-
-/// The work that the driver must do after a batch of events.
+/// The work that the driver must do after a batch of inputs.
 ///
 /// The driver may do the work in any order, with two exceptions:
 ///
@@ -135,10 +27,19 @@ pub enum Event {
 ///   log, and before storing `chunks`.
 /// - Send the messages in [`Persist::then`] only after the write is durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[must_use = "the driver must execute every `Ready`, or Raft's guarantees do not hold"]
-pub struct Ready {
+#[must_use = "the driver must execute every `Output`, or Raft's guarantees do not hold"]
+#[non_exhaustive]
+pub struct Output {
     /// The next write to the log.
     pub persist: Option<Persist>,
+    /// A record to store in place of the previous one, and to return as
+    /// [`Stored::metadata`](crate::Stored::metadata) at the next start. A crash must leave either
+    /// record whole. Acknowledge it with [`Input::MetadataSaved`]. No other work has to wait for it.
+    pub metadata: Option<Metadata>,
+    /// Control messages, each with its recipient, which gets it as [`Input::Control`]. They are
+    /// opaque, have at most 50 KiB, and may be lost, repeated and reordered. Sending them ahead of
+    /// `send` saves a new leader a round trip.
+    pub control: Vec<(MemberId, Bytes)>,
     /// Messages to send immediately. Losing a message costs time but never safety.
     pub send: Vec<Outbound>,
     /// The next entries to apply. The entries are committed and locally durable, and each index is
@@ -146,7 +47,7 @@ pub struct Ready {
     pub committed: Option<RangeInclusive<Index>>,
     /// Chunks of one snapshot to store, in order and without gaps. A chunk at offset 0 starts a new
     /// snapshot, so any other partial snapshot may be deleted. Acknowledge every chunk with
-    /// [`Event::Stored`], including an empty chunk.
+    /// [`Input::Stored`], including an empty chunk.
     pub chunks: Vec<Chunk>,
     /// Outcomes of proposals.
     pub proposals: Vec<(RequestNumber, ProposalOutcome)>,
@@ -157,18 +58,28 @@ pub struct Ready {
     pub reads: Vec<(RequestNumber, Option<Index>)>,
 }
 
-impl Ready {
+impl Output {
     /// Whether there is nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+        let Self { persist, metadata, control, send, committed, chunks, proposals, changes, reads } =
+            self;
+        persist.is_none()
+            && metadata.is_none()
+            && control.is_empty()
+            && send.is_empty()
+            && committed.is_none()
+            && chunks.is_empty()
+            && proposals.is_empty()
+            && changes.is_empty()
+            && reads.is_empty()
     }
 }
 
 /// One write to the log. The driver must write the parts in the order of the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Persist {
-    /// The number to acknowledge with [`Event::Persisted`], which also covers all earlier writes.
+    /// The number to acknowledge with [`Input::Persisted`], which also covers all earlier writes.
     pub number: WriteNumber,
     /// The new term and vote.
     pub hard_state: Option<HardState>,
@@ -262,7 +173,7 @@ pub struct Status {
     pub durable: Index,
     /// The commit index.
     pub committed: Index,
-    /// The highest index returned in [`Ready::committed`] for the driver to apply.
+    /// The highest index returned in [`Output::committed`] for the driver to apply.
     pub handed: Index,
     /// The replication progress of the other members, including learners. Empty unless this member
     /// is the leader.
@@ -290,7 +201,7 @@ pub struct StatusSummary {
     pub durable: Index,
     /// The commit index.
     pub committed: Index,
-    /// The highest index returned in [`Ready::committed`] for the driver to apply.
+    /// The highest index returned in [`Output::committed`] for the driver to apply.
     pub handed: Index,
 }
 

@@ -6,7 +6,7 @@
 //! Applications normally use the `holm` crate, which adds a log, a transport and a runtime.
 //!
 //! The core uses no files, sockets, clocks or threads. A *driver* supplies these: the driver passes
-//! in [`Event`]s, collects the resulting work as a [`Ready`], executes the work, and repeats.
+//! in [`Input`]s, collects the resulting work as a [`Output`], executes the work, and repeats.
 //!
 //! ```
 //! use bytes::Bytes;
@@ -14,13 +14,13 @@
 //!
 //! let me = MemberId::new(NodeId(1), Incarnation(7));
 //! let mut raft = Raft::new(Config::new(me, Boot(1), 42), Restored::default()).unwrap();
-//! raft.handle(Event::Form(Configuration::new([Member { id: me, info: Bytes::new() }])));
+//! raft.handle(Input::Form(Configuration::new([Member { id: me, info: Bytes::new() }])));
 //!
 //! let mut applied = None;
 //! for now in 0..100 {
-//!     raft.handle(Event::Tick { now: 10 * now });
+//!     raft.handle(Input::Tick { now: 10 * now });
 //!     if now == 90 {
-//!         raft.handle(Event::Propose { number: RequestNumber(1), data: Bytes::from_static(b"hi") });
+//!         raft.handle(Input::Propose { number: RequestNumber(1), data: Bytes::from_static(b"hi") });
 //!     }
 //!     loop {
 //!         let ready = raft.ready();
@@ -30,7 +30,7 @@
 //!         applied = ready.committed.or(applied);
 //!         if let Some(persist) = ready.persist {
 //!             // A real driver writes and syncs here, and sends `persist.then` only afterwards.
-//!             raft.handle(Event::Persisted(persist.number));
+//!             raft.handle(Input::Persisted(persist.number));
 //!         }
 //!     }
 //! }
@@ -109,6 +109,7 @@ mod exchange;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod history;
+mod input;
 mod install_snapshot;
 mod interface;
 #[doc(hidden)]
@@ -134,6 +135,9 @@ mod replication;
 mod requests;
 mod rollback;
 mod snapshot;
+mod start;
+mod step;
+mod stored;
 #[cfg(any(test, feature = "fuzzing"))]
 #[allow(dead_code, reason = "the integration tests use the rest")]
 mod testing;
@@ -149,8 +153,9 @@ pub use configuration::{Configuration, ConfigurationError, Leave, Member, Member
 pub use exchange::Report;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzzing::{Forged, Outcome, fuzz_events, fuzz_forged};
+pub use input::Input;
 pub use interface::{
-    Dropped, Event, FollowerStatus, LogStart, Outbound, Persist, ProposalOutcome, Ready, Status,
+    Dropped, FollowerStatus, LogStart, Outbound, Output, Persist, ProposalOutcome, Status,
     StatusSummary,
 };
 pub use membership::{ChangeError, Step};
@@ -163,6 +168,7 @@ pub use raft::Raft;
 pub use random::split_mix;
 pub use rollback::Rollback;
 pub use snapshot::{Chunk, Partial, SnapshotId, SnapshotMeta};
+pub use stored::{Metadata, Stored};
 pub use types::{
     Boot, Entry, EntryId, EntryKind, HardState, Incarnation, Index, LogTime, MemberId, NodeId,
     RequestNumber, Term, WriteNumber,

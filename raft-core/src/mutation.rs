@@ -251,6 +251,34 @@ mutations! {
     WitnessAheadOfDataVoters,
     /// The cluster counts as redundant whenever the witness is on standby.
     RedundantTooEarly,
+    /// A restarted member has forgotten the past leaderships.
+    StoredHistoryIgnored,
+    /// A restart ends the alarm of a rollback or a divergence.
+    StoredAlarmIgnored,
+    /// A member does not remember its peers' votes.
+    VotesNotRemembered,
+    /// A leader does not remember its followers' acknowledgements.
+    AcknowledgementsNotRemembered,
+    /// A follower does not remember the acknowledgements that its leader broadcasts.
+    MatchIndexesIgnored,
+    /// A member continues although a peer remembers what it has lost.
+    OwnRollbackIgnored,
+    /// A term that a reverted member has entered hides its loss in an earlier one.
+    NewTermHidesRollback,
+    /// A peer passes its check although it is behind its bound.
+    PeerRollbackIgnored,
+    /// Election messages count before the peers have reported.
+    ElectionSkipsReports,
+    /// A member helps to elect a log that lacks an entry that a peer has reported as committed.
+    PeerCommitsIgnored,
+    /// A restarted member follows a leader before its other peers have reported.
+    FollowerSkipsReports,
+    /// Two leaderships of one term count as the same.
+    LeadershipsNotCompared,
+    /// Two histories count as the same although their terms begin at different entries.
+    TermBoundariesNotCompared,
+    /// A member raises no alarm when a leader contradicts its history.
+    DivergenceIgnored,
 }
 
 impl Core {

@@ -58,16 +58,8 @@ pub(crate) struct Peers {
 }
 
 impl Raft {
-    /// Replaces the measurements of all links. A peer that is not listed counts as disconnected.
-    /// Call this method before each tick. Without measurements, the configured timeouts and limits
-    /// apply unchanged.
-    pub fn set_links(&mut self, links: impl IntoIterator<Item = (NodeId, PeerLink)>) {
-        self.core.peers.links = links.into_iter().collect();
-    }
-
-    /// Records a peer's latest announcement. Pass `None` when the peer disconnects, because the
-    /// peer may return with other settings.
-    pub fn set_announcement(&mut self, peer: NodeId, announcement: Option<Announcement>) {
+    /// Records or forgets a peer's announcement.
+    pub(crate) fn on_announcement(&mut self, peer: NodeId, announcement: Option<Announcement>) {
         match announcement {
             Some(announcement) => self.core.peers.announcements.insert(peer, announcement),
             None => self.core.peers.announcements.remove(&peer),

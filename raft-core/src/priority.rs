@@ -61,18 +61,8 @@ impl Raft {
     /// The priority of a member that has set or announced none.
     pub const DEFAULT_PRIORITY: u8 = 50;
 
-    /// Sets this member's priority. A leader transfers leadership to the voter that has
-    /// [announced](Self::set_announcement) the highest priority above the leader's own, once that
-    /// voter has been [connected](Self::set_links), caught up and healthy for at least 10 s.
-    /// Priorities never affect a vote.
-    pub const fn set_priority(&mut self, priority: u8) {
-        self.core.preference.priority = priority;
-    }
-
-    /// Records that an operator has chosen `leader`, which then does not transfer leadership by
-    /// priority for ten minutes. Call this method with a manual
-    /// [`Event::Transfer`](crate::Event::Transfer).
-    pub fn suspend_priorities(&mut self, leader: NodeId) {
+    /// Keeps the `leader` that an operator has chosen, whatever its priority.
+    pub(crate) fn on_leader_chosen(&mut self, leader: NodeId) {
         self.core.preference.chosen = Some((leader, self.core.config.ticks(CHOICE_MILLIS)));
     }
 

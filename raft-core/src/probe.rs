@@ -5,7 +5,7 @@
 mod view;
 
 use crate::{
-    Configuration, Entry, Event, Index, LogTime, MemberId, Message, NodeId, Persist, Raft, Ready,
+    Configuration, Entry, Index, Input, LogTime, MemberId, Message, NodeId, Output, Persist, Raft,
     StatusSummary,
 };
 pub use view::{Bound, Connection, Follower, Variables, View, stated_promise, withdrawal};
@@ -21,6 +21,11 @@ pub fn emit<'a>(event: impl FnOnce() -> Probe<'a>) {
         }),
         _ => drop(event),
     }
+}
+
+/// Like [`Raft::step`], but passes the core's events to `observe`, in any build.
+pub fn step(raft: &mut Raft, input: Input, mut observe: &mut dyn FnMut(Probe<'_>)) {
+    raft.step_observed(input, &mut observe);
 }
 
 #[cfg(madsim)]
@@ -39,7 +44,7 @@ pub enum Probe<'a> {
         is_witness: bool,
     },
     /// The core is about to handle an event.
-    Handling(&'a Raft, &'a Event),
+    Handling(&'a Raft, &'a Input),
     /// The core is about to handle an election message that it has held back.
     Releasing(&'a Raft, &'a Message),
     /// The core may have taken a step of the protocol.
@@ -47,7 +52,7 @@ pub enum Probe<'a> {
     /// The core's connections, polls or bounds may have changed.
     Exchanging(&'a Raft),
     /// The core has returned its work to the driver.
-    Ready(&'a Raft, &'a Ready),
+    Output(&'a Raft, &'a Output),
     /// The log has accepted a write, or has failed with any part of it on disk.
     Written(MemberId, &'a Persist),
     /// A sync of all writes so far has begun.
@@ -126,7 +131,7 @@ impl Probe<'_> {
             | Self::Releasing(raft, _)
             | Self::Stepped(raft)
             | Self::Exchanging(raft)
-            | Self::Ready(raft, _) => Some(raft.core.config.me),
+            | Self::Output(raft, _) => Some(raft.core.config.me),
             Self::Written(member, _) | Self::SyncStarted(member) | Self::Synced(member) => {
                 Some(member)
             }

@@ -38,6 +38,8 @@ pub(crate) struct Promise {
     pub(crate) millis: u64,
     /// Ticks until the promises from before the restart have expired.
     pub(crate) earlier_ticks: u64,
+    /// The duration that the durable record must have, to cover those promises and the new ones.
+    pub(crate) record_millis: u64,
 }
 
 /// The promises that a leader has received in its term.
@@ -68,23 +70,15 @@ impl Config {
 }
 
 impl Raft {
-    /// Makes leader leases safe among members with different settings. Call this method right after
-    /// [`new`](Self::new). Each heartbeat response of this member then states a *promise*: the time
-    /// for which the member will not help to elect another leader. As leader, the member relies
-    /// only on stated promises. Without promises from a quorum, a lease read falls back to a
-    /// heartbeat round.
-    ///
-    /// `recorded_millis` must be stored durably, and must cover every promise that this member may
-    /// have made before its restart. The member neither votes nor campaigns for that long, and
-    /// never promises a longer time. The driver should therefore first store the maximum of the
-    /// previous record and [`promise_millis`](Self::promise_millis). The record may be lowered to
-    /// `promise_millis` once [`keeps_earlier_promise`](Self::keeps_earlier_promise) is false.
-    pub fn exchange_promises(&mut self, recorded_millis: u64) {
+    /// Starts exchanging promises. The member neither votes nor campaigns for the durably
+    /// `recorded_millis`, and promises no longer time until a new record is saved.
+    pub(crate) fn enable_promises(&mut self, recorded_millis: u64) {
         let config = &self.core.config;
         let millis = config.promise_millis().min(recorded_millis);
         let mut earlier_ticks = config.ticks_covering(recorded_millis.min(PROMISE_MILLIS_MAX));
         bug!(PromiseShortenedByRestart => earlier_ticks = 0);
-        self.core.promise = Some(Promise { millis, earlier_ticks });
+        let record_millis = config.promise_millis().max(recorded_millis);
+        self.core.promise = Some(Promise { millis, earlier_ticks, record_millis });
     }
 
     /// Returns the real time in milliseconds after a heartbeat during which this member neither
@@ -104,9 +98,19 @@ impl Raft {
 
 impl Core {
     /// Counts down the ticks for which promises from before the restart forbid voting.
-    pub(crate) const fn tick_promise(&mut self) {
+    pub(crate) fn tick_promise(&mut self) {
         if let Some(promise) = &mut self.promise {
+            if promise.earlier_ticks == 1 {
+                promise.record_millis = self.config.promise_millis();
+            }
             promise.earlier_ticks = promise.earlier_ticks.saturating_sub(1);
+        }
+    }
+
+    /// Raises the promises to their configured duration, which every issued record covers.
+    pub(crate) fn on_promise_recorded(&mut self) {
+        if let Some(promise) = &mut self.promise {
+            promise.millis = self.config.promise_millis();
         }
     }
 

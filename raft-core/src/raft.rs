@@ -5,17 +5,17 @@ use crate::config::{Config, ConfigError, Restored, Switch};
 use crate::election::{Candidate, PreCandidate};
 use crate::exchange::Exchange;
 use crate::install_snapshot::SnapshotReceiver;
-use crate::interface::{Dropped, Event, LogStart, Outbound};
+use crate::interface::{Dropped, LogStart, Outbound};
 use crate::log::{Log, Weights};
 use crate::membership::Membership;
 use crate::message::{Ballot, Body, Message};
 use crate::mutation::bug;
 use crate::peers::Peers;
 use crate::priority::Preference;
-use crate::probe::{self, Probe};
+use crate::probe::Probe;
 use crate::promise::Round;
 use crate::random::Rng;
-use crate::ready::Outbox;
+use crate::ready::{IssuedMetadata, Outbox};
 use crate::repair::{Repair, Withdrawal};
 use crate::replication::Leader;
 use crate::requests::{Dedup, Forwarded, Lease};
@@ -27,7 +27,7 @@ use crate::writes::Writes;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
-/// One member of a Raft cluster, as a deterministic state machine over [`Event`]s.
+/// One member of a Raft cluster, as a deterministic state machine over [`Input`]s.
 ///
 /// A driver calls [`handle`](Self::handle) for each event of a batch, calls [`ready`](Self::ready)
 /// once, executes the returned work, and repeats. Equal instances that handle equal events produce
@@ -76,6 +76,7 @@ pub(crate) struct Core {
     pub(crate) exchange: Exchange,
     pub(crate) writes: Writes,
     pub(crate) out: Outbox,
+    pub(crate) issued_metadata: IssuedMetadata,
     /// Whether a follower forwards proposals.
     pub(crate) forwarding: Switch,
     pub(crate) forwarded: Forwarded,
@@ -109,14 +110,8 @@ impl Raft {
     /// [`Status`](crate::Status).
     pub const ROLES: &[&str] = Role::NAMES;
 
-    /// Creates a follower from the state restored from disk.
-    ///
-    /// # Errors
-    /// Fails if the settings are invalid.
-    ///
-    /// # Panics
-    /// Panics if `restored` is inconsistent, which means that the stored log is corrupt.
-    pub fn new(config: Config, restored: Restored) -> Result<Self, ConfigError> {
+    /// Creates a follower from its log, without promises and reports.
+    pub(crate) fn restore(config: Config, restored: Restored) -> Result<Self, ConfigError> {
         config.check()?;
         let start = log_start(&restored);
         let snapshot = restored.snapshot.unwrap_or_default();
@@ -140,6 +135,7 @@ impl Raft {
             log,
             weights: Weights::restore(&restored.weights),
             out: Outbox::default(),
+            issued_metadata: IssuedMetadata::default(),
             forwarding: Switch::On,
             forwarded: Forwarded::default(),
             dedup: None,
@@ -166,11 +162,8 @@ impl Raft {
         Ok(raft)
     }
 
-    /// Restores the commit index after a restart, so that the member applies entries without
-    /// waiting for a leader. `last` must have been committed and locally durable, like the entries
-    /// in [`Ready::committed`](crate::Ready::committed). The call is ignored if the log does not
-    /// contain `last`.
-    pub fn recall_commit(&mut self, last: EntryId) {
+    /// Raises the commit index to `last`, if the log contains that entry.
+    pub(crate) fn restore_commit(&mut self, last: EntryId) {
         if last.index > self.core.log.committed() && self.core.log.contains(last) {
             self.core.log.commit(last.index);
             self.core.discard_obsolete_snapshot();
@@ -178,67 +171,8 @@ impl Raft {
         }
     }
 
-    /// Handles one event. The next call of [`ready`](Self::ready) returns the resulting work.
-    ///
-    /// No message can cause a panic: invalid messages are dropped and counted.
-    ///
-    /// # Panics
-    /// Panics if an internal invariant is violated, or if the driver violates the contract of
-    /// [`Event`].
-    pub fn handle(&mut self, event: Event) {
-        probe::emit(|| Probe::Handling(self, &event));
-        // The dirty flag tells a leader that it may have something new to send. The handlers of
-        // ticks and messages set the flag only when necessary.
-        if !matches!(event, Event::Tick { .. } | Event::Clock { .. } | Event::Message(_)) {
-            self.mark_dirty();
-        }
-        match event {
-            Event::Tick { now } => self.tick(now),
-            Event::Clock { now } => self.update_clock(now),
-            Event::Message(message) => self.on_message(message),
-            Event::Persisted(number) => self.on_persisted(number),
-            Event::Full(persist) => self.core.writes.on_disk_full(persist),
-            Event::Stored { snapshot, stored } => self.on_stored(snapshot, stored),
-            Event::Propose { number, data } => self.propose(number, data),
-            Event::Read { number } => self.read(number),
-            Event::ReadByLease { number, now } => self.read_by_lease(number, now),
-            Event::Change { number, expected, steps, leave } => {
-                let result = self.change(expected, |current| current.change(&steps, leave));
-                self.core.out.changes.push((number, result));
-            }
-            Event::LeaveJoint { number } => {
-                let result = self.leave_joint();
-                self.core.out.changes.push((number, result));
-            }
-            Event::Transfer { to } => self.transfer(to),
-            Event::Unsent { number } => self.core.on_unsent(number),
-            Event::Forget { number } => self.core.forget(number),
-            Event::Form(configuration) => self.core.form(configuration),
-            Event::Compact(start) => self.compact(start),
-        }
-        self.finish_repair_if_complete();
-        probe::emit(|| Probe::Stepped(self));
-        if cfg!(any(debug_assertions, feature = "fuzzing")) {
-            self.check();
-        }
-    }
-
-    /// Overrides the current election timeout, with a minimum of 1 tick. The override lasts until
-    /// the core samples its next timeout. Intended for tests that need a particular member to
-    /// campaign.
-    pub fn set_election_timeout(&mut self, ticks: u32) {
-        self.core.timeout_ticks = ticks.max(1);
-    }
-
-    /// Sets whether a follower forwards proposals to its leader, which is the default. With
-    /// forwarding off, a follower refuses proposals, and the caller can contact the
-    /// [`leader`](Self::leader) directly. Reads are always forwarded.
-    pub fn forward_proposals(&mut self, switch: Switch) {
-        self.core.forwarding = switch;
-    }
-
     /// Advances all timers by one tick, and handles an expired election timer.
-    fn tick(&mut self, now: u64) {
+    pub(crate) fn tick(&mut self, now: u64, observe: &mut impl FnMut(Probe<'_>)) {
         self.update_clock(now);
         self.core.elapsed_ticks = self.core.elapsed_ticks.saturating_add(1);
         self.core.ticks_since_leader = self.core.ticks_since_leader.saturating_add(1);
@@ -247,6 +181,7 @@ impl Raft {
         self.tick_timeouts();
         self.tick_priority();
         self.tick_exchange();
+        self.advance_exchange(observe);
         if matches!(self.role, Role::Leader(_)) {
             self.tick_leader();
         } else if self.core.elapsed_ticks >= self.core.timeout_ticks && !self.core.awaits_new_peer()
@@ -258,7 +193,7 @@ impl Raft {
     }
 
     /// Advances the core's clock to `now`, in milliseconds. Ignores readings that go backwards.
-    fn update_clock(&mut self, now: u64) {
+    pub(crate) fn update_clock(&mut self, now: u64) {
         // A member can become leader before its first clock reading, while `core.now` is still 0.
         // Entry timestamps (log time) advance with the time since `elected_at`, so count that time
         // from the first reading instead of from 0.
@@ -272,7 +207,7 @@ impl Raft {
 
     /// Handles the completion of all writes up to `number`, which may win an election or advance
     /// the commit index.
-    fn on_persisted(&mut self, number: WriteNumber) {
+    pub(crate) fn on_persisted(&mut self, number: WriteNumber) {
         if let Some(end) = self.core.writes.on_persisted(number) {
             self.core.log.mark_durable(end);
         }

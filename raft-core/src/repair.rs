@@ -37,14 +37,8 @@ pub(crate) struct Repair {
 }
 
 impl Raft {
-    /// Reports to a new core that its log ended with `last` before entries were lost to corruption.
-    /// The restored term and vote must be intact. Until a leader has replaced the entries, this
-    /// member does not campaign, and votes only for a candidate whose log is at least as up to date
-    /// as `last`.
-    ///
-    /// Call this method at every start until this member has committed an entry that is not older
-    /// than `last`. After that, and for [`EntryId::ZERO`], the call has no effect.
-    pub fn recall_loss(&mut self, last: EntryId) {
+    /// Starts the repair of a log that ended with `last` before it lost entries.
+    pub(crate) fn begin_repair(&mut self, last: EntryId) {
         self.core.repair = Some(Repair { lost: last, verified: Index(0), leader_commit: Index(0) });
         self.finish_repair_if_complete();
     }

@@ -246,7 +246,7 @@ impl Raft {
     }
 
     /// Sends each follower the missing entries that fit into its window, and starts a heartbeat
-    /// round if reads are waiting. Called once per `Ready`, so that the proposals of a batch share
+    /// round if reads are waiting. Called once per `Output`, so that the proposals of a batch share
     /// appends.
     pub(crate) fn send_appends(&mut self) {
         if let Role::Leader(leader) = &self.role

@@ -9,6 +9,7 @@
 //! the part of the loss that one peer has seen, and a disconnected candidate may still
 //! count a forgotten vote.
 
+use crate::mutation::bug;
 use crate::raft::{Core, Raft, Role};
 use crate::types::{EntryId, Index, MemberId, NodeId, Term};
 use core::fmt;
@@ -88,10 +89,9 @@ impl Raft {
         self.core.exchange.rollbacks.iter().map(|(member, rollback)| (*member, *rollback))
     }
 
-    /// Records that `member` has acknowledged the entries up to `matched` to the leader of the
-    /// current term. A driver that passes the leader's match indexes to the followers lets them
-    /// detect a rollback after that leader has failed.
-    pub fn record_match_index(&mut self, member: MemberId, matched: Index) {
+    /// Remembers what `member` has acknowledged to the leader of the current term.
+    pub(crate) fn on_match_index(&mut self, member: MemberId, matched: Index) {
+        bug!(MatchIndexesIgnored => return);
         let bound = self.core.bound_from_match(self.core.term, matched);
         if self.leader().is_some_and(|leader| self.core.shares_history_with(leader)) {
             self.core.raise_bound(member, bound);
@@ -104,6 +104,7 @@ impl Raft {
     /// On a leader, raises the bounds to the current match indexes. Called when the bounds are
     /// needed, so that an acknowledgement costs nothing extra.
     pub(crate) fn record_progress(&mut self) {
+        bug!(AcknowledgementsNotRemembered => return);
         let Role::Leader(leader) = &self.role else { return };
         let core = &mut self.core;
         // A leader that steps down may already be in a later term.
@@ -116,6 +117,7 @@ impl Raft {
 
     /// Withdraws this member from the protocol if it is, or has been, behind this bound.
     pub(crate) fn check_own_position(&mut self, bound: Position) {
+        bug!(OwnRollbackIgnored => return self.core.raise_bound(self.core.config.me, bound));
         let (me, core) = (self.core.config.me, &mut self.core);
         core.raise_bound(me, bound);
         // A term that was entered since the start must not hide a loss in an earlier one.
@@ -152,6 +154,7 @@ impl Core {
 
     /// Returns the position from which this member went beyond `term`, or else the current one.
     fn position_after(&self, term: Term) -> Position {
+        bug!(NewTermHidesRollback => return self.position());
         let past = self.exchange.past_terms.iter().find(|(next, _)| *next > term);
         past.map_or_else(|| self.position(), |(_, position)| *position)
     }
@@ -172,6 +175,7 @@ impl Core {
 
     /// Records that `member` has voted for `candidate` in the term `voted`.
     pub(crate) fn record_vote(&mut self, member: MemberId, voted: Term, candidate: MemberId) {
+        bug!(VotesNotRemembered => return);
         let candidate = Some(candidate.node);
         self.raise_bound(member, Position { voted, candidate, ..Position::default() });
     }

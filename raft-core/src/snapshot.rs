@@ -28,7 +28,7 @@ pub struct SnapshotMeta {
 }
 
 impl SnapshotMeta {
-    /// Returns the log start to pass in [`Event::Compact`](crate::Event::Compact) once this
+    /// Returns the log start to pass in [`Input::Compact`](crate::Input::Compact) once this
     /// snapshot is durable.
     #[must_use]
     pub const fn log_start(&self) -> LogStart {
@@ -136,11 +136,8 @@ impl Raft {
         followers.into_iter().flatten().filter_map(receiving_node)
     }
 
-    /// Reports that snapshot chunks for a follower are still queued for the network, for example
-    /// because of a rate limit. Call this method before each tick while chunks are queued.
-    /// Otherwise the core considers the chunks lost after an election timeout, and retransmits
-    /// them.
-    pub fn snapshot_held_back(&mut self, to: NodeId) {
+    /// Postpones the retransmission of chunks that have not been sent yet.
+    pub(crate) fn on_snapshot_held_back(&mut self, to: NodeId) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(progress) = leader.followers.get_mut(&to)
             && let Some(sender) = progress.snapshot_sender_mut()

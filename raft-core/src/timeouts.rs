@@ -34,7 +34,7 @@ const LEARNER_HEARTBEATS: u32 = 5;
 /// `election_ticks ≤ measured_ticks ≤ effective_ticks`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Timeouts {
-    adaptation: Switch,
+    pub(crate) adaptation: Switch,
     /// The timeout that the round-trip times and failed elections require.
     measured_ticks: u32,
     /// The timeout in effect: `measured_ticks`, or the longer timeout of a learner.
@@ -93,17 +93,6 @@ impl Config {
 }
 
 impl Raft {
-    /// Sets whether timeouts, heartbeat intervals and in-flight limits follow the
-    /// [measured links](Self::set_links). Call this method right after [`new`](Self::new). Default:
-    /// off.
-    ///
-    /// The effective election timeout is then four times the
-    /// [round-trip time](Self::quorum_round_trip_millis), at least the configured timeout, and
-    /// otherwise at most 10 s. It rises immediately and falls slowly. Leases are not affected.
-    pub const fn adapt_to_links(&mut self, switch: Switch) {
-        self.core.timeouts.adaptation = switch;
-    }
-
     /// Returns the minimum election timeout in effect, in ticks.
     #[must_use]
     pub const fn effective_election_ticks(&self) -> u32 {

@@ -17,12 +17,11 @@ use crate::configuration::{Configuration, Leave, Member, MemberRole};
 use crate::membership::{ChangeError, Step};
 use crate::message::Body;
 use crate::mutation::bug;
-use crate::probe::{self, Probe};
 use crate::progress::Progress;
 use crate::quorum;
 use crate::raft::{Core, Raft, Role};
 use crate::replication::Leader;
-use crate::types::{Entry, EntryKind, Index, MemberId, NodeId, RequestNumber};
+use crate::types::{Entry, EntryKind, Index, MemberId, NodeId};
 use alloc::collections::BTreeMap;
 use bytes::Bytes;
 
@@ -103,16 +102,6 @@ impl Leader {
 }
 
 impl Raft {
-    /// Requests the addition of a witness, which becomes a voter once it has caught up. Otherwise
-    /// like [`Event::Change`](crate::Event::Change): the result is reported in
-    /// [`Ready::changes`](crate::Ready::changes). See [`Configuration::with_witness`] for the
-    /// driver's duties.
-    pub fn add_witness(&mut self, number: RequestNumber, expected: Option<Index>, member: Member) {
-        let result = self.change(expected, |current| current.add_witness(member));
-        self.core.out.changes.push((number, result));
-        probe::emit(|| Probe::Stepped(self));
-    }
-
     /// Returns the state of the witness, if this member is the leader of a cluster with a witness.
     #[must_use]
     pub fn witness_status(&self) -> Option<WitnessStatus> {

@@ -275,7 +275,7 @@ impl Simulation {
         for member_idx in 0..self.members.len() {
             self.start(member_idx);
             if member_idx < voters {
-                self.handle(member_idx, holm_raft_core::Event::Form(initial.clone()));
+                self.handle(member_idx, holm_raft_core::Input::Form(initial.clone()));
             }
         }
 

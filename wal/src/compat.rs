@@ -148,3 +148,15 @@ impl Wal {
         self.is_disk_full()
     }
 }
+
+#[allow(deprecated, reason = "it serves the core's deprecated constructor")]
+impl crate::CommitHint {
+    #[doc(hidden)]
+    #[deprecated = "use `restore`"]
+    pub fn recall(&self, raft: &mut holm_raft_core::Raft) {
+        for last in self.committed_entries() {
+            raft.recall_commit(*last);
+        }
+        raft.recall_loss(self.lost());
+    }
+}

@@ -32,16 +32,20 @@
 //! let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
 //! let identity = Identity { member: me, ..Identity::default() };
 //! let mut wal = Wal::create(disk.clone(), Options::default(), identity)?;
-//! let mut raft = Raft::new(Config::new(me, Boot(1), 42), Restored::default())?;
-//! raft.handle(Event::Form(Configuration::new([Member { id: me, info: "".into() }])));
+//! let mut raft = Raft::start(Config::new(me, Boot(1), 42), Stored::default())?;
+//! raft.step(Input::Form(Configuration::new([Member { id: me, info: "".into() }])));
 //!
-//! let write = raft.ready().persist.expect("the configuration is to be written");
+//! let mut output = Output::default();
+//! raft.poll(&mut output);
+//! let metadata = output.metadata.unwrap_or_default(); // belongs into a file beside the log
+//! let write = output.persist.expect("the configuration is to be written");
 //! wal.append(&Batch::from(&write))?;
-//! raft.handle(Event::Persisted(wal.sync()?)); // then send `write.then`
+//! raft.step(Input::Persisted(wal.sync()?)); // then send `write.then`
 //! drop((wal, raft));
 //!
 //! let (wal, recovered) = Wal::open(disk, Options::default())?;
-//! let raft = Raft::new(Config::new(me, Boot(2), 43), recovered.restored(&wal)?)?;
+//! let stored = Stored::new(recovered.restored(&wal)?, metadata);
+//! let raft = Raft::start(Config::new(me, Boot(2), 43), stored)?;
 //! assert!(raft.configuration().is_voter(me));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```

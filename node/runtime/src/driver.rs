@@ -4,11 +4,11 @@
 //! The Raft core performs no I/O. The driver runs an event loop around the core. Each iteration of
 //! the loop waits for one input (a tick, a message from a peer, a client request, a finished disk
 //! job or a report from the applier), then drains the other queued inputs so that they share one
-//! log write. The driver then processes the core's `Ready`: it appends to the log, sends messages,
+//! log write. The driver then processes the core's `Output`: it appends to the log, sends messages,
 //! starts an fsync in the background, passes committed entries to the applier, and responds to
 //! callers.
 //!
-//! Only this task calls `Raft::handle` and `Raft::ready_into`, so the core needs no lock.
+//! Only this task calls `Raft::step` and `Raft::poll`, so the core needs no lock.
 //!
 //! `Driver` itself only dispatches: here, in `request_dispatch` and in `control_dispatch`. Each
 //! component in the other submodules owns its state, and its methods name the other components that
@@ -73,7 +73,7 @@ use fetch::Fetcher;
 use formation::Formation;
 use forwarding::Forwarder;
 use holm_raft_core::limit::{self, Limit};
-use holm_raft_core::{Body, Event, MemberId, Message, Outbound, Ready, SnapshotMeta, bug};
+use holm_raft_core::{Body, Input, MemberId, Message, Outbound, Output, SnapshotMeta, bug};
 use holm_transport::Inbound;
 use identity::IdentityCheck;
 use link_monitor::LinkMonitor;
@@ -109,7 +109,7 @@ struct Driver {
     cx: Context,
     /// A buffer that is reused across iterations to avoid allocations. It is empty between
     /// iterations.
-    ready: Ready,
+    output: Output,
     log: LogWriter,
     snapshots: SnapshotManager,
     applier: ApplierHandle,
@@ -142,7 +142,7 @@ struct Driver {
 }
 
 /// An input of the event loop.
-enum Input {
+enum LoopInput {
     Tick,
     /// The driver yielded to other tasks, and no other input arrived in the meantime.
     Yielded,
@@ -188,7 +188,7 @@ impl Driver {
         Self {
             formation: Formation::new(cx.config.start, cx.raft.configuration()),
             cx,
-            ready: Ready::default(),
+            output: Output::default(),
             log,
             snapshots,
             applier,
@@ -256,7 +256,7 @@ impl Driver {
 
         // The recovered state may already require work, before any input arrives.
         self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)?;
-        self.process_ready().await?;
+        self.process_output().await?;
         trace::iteration(&self.cx, self.applier.applied());
 
         loop {
@@ -268,22 +268,22 @@ impl Driver {
 
             let first_input = tokio::select! {
                 biased;
-                _ = ticker.tick() => Input::Tick,
-                Some(event) = self.disk_events.recv() => Input::Disk(event),
-                report = self.applier.reports().recv() => Input::Report(report),
-                Some(inbound) = self.inbound.recv() => Input::Inbound(inbound),
+                _ = ticker.tick() => LoopInput::Tick,
+                Some(event) = self.disk_events.recv() => LoopInput::Disk(event),
+                report = self.applier.reports().recv() => LoopInput::Report(report),
+                Some(inbound) = self.inbound.recv() => LoopInput::Inbound(inbound),
                 request = self.requests.recv() => {
-                    request.map_or(Input::HandlesDropped, Input::Request)
+                    request.map_or(LoopInput::HandlesDropped, LoopInput::Request)
                 }
                 // While a batch is growing, this always-ready branch keeps the loop from blocking.
-                () = async {}, if self.batcher.is_yielding() => Input::Yielded,
+                () = async {}, if self.batcher.is_yielding() => LoopInput::Yielded,
             };
 
             let started_at = Instant::now();
             self.handle_input(first_input)?;
             let drained = self.drain_inputs()?;
             self.batcher.propose_batch(&mut self.cx, &self.log, &mut self.pending);
-            self.process_ready().await?;
+            self.process_output().await?;
 
             self.cx.metrics.record_iteration(started_at, 1 + drained);
             trace::iteration(&self.cx, self.applier.applied());
@@ -298,11 +298,11 @@ impl Driver {
         // The components that start this work bound its amount, so it needs no budget.
         let mut internal_inputs = 0;
         while let Ok(event) = self.disk_events.try_recv() {
-            self.handle_input(Input::Disk(event))?;
+            self.handle_input(LoopInput::Disk(event))?;
             internal_inputs += 1;
         }
         while let Ok(report) = self.applier.reports().try_recv() {
-            self.handle_input(Input::Report(Some(report)))?;
+            self.handle_input(LoopInput::Report(Some(report)))?;
             internal_inputs += 1;
         }
 
@@ -311,13 +311,13 @@ impl Driver {
         while budget > 0
             && let Ok(inbound) = self.inbound.try_recv()
         {
-            self.handle_input(Input::Inbound(inbound))?;
+            self.handle_input(LoopInput::Inbound(inbound))?;
             budget -= 1;
         }
         while budget > 0
             && let Ok(request) = self.requests.try_recv()
         {
-            self.handle_input(Input::Request(request))?;
+            self.handle_input(LoopInput::Request(request))?;
             budget -= 1;
         }
 
@@ -326,28 +326,28 @@ impl Driver {
     }
 
     /// Dispatches one input to its handler. An error stops the member.
-    fn handle_input(&mut self, input: Input) -> Result<(), Stop> {
-        if let Input::Inbound(inbound) = &input {
+    fn handle_input(&mut self, input: LoopInput) -> Result<(), Stop> {
+        if let LoopInput::Inbound(inbound) = &input {
             trace::inbox(&self.cx, inbound);
         }
-        self.is_idle &= matches!(input, Input::Tick);
+        self.is_idle &= matches!(input, LoopInput::Tick);
 
         match input {
-            Input::Tick => self.tick(),
-            Input::Yielded => Ok(()),
-            Input::Request(request) => self.on_request(request),
-            Input::Disk(event) => self.on_disk_event(event),
-            Input::Report(Some(report)) => self.on_report(report),
-            Input::Report(None) => Err(self.applier.stop_reason()),
-            Input::HandlesDropped => Err(Stop::Shutdown),
-            Input::Inbound(Inbound::Message(message)) => self.on_message(message),
+            LoopInput::Tick => self.tick(),
+            LoopInput::Yielded => Ok(()),
+            LoopInput::Request(request) => self.on_request(request),
+            LoopInput::Disk(event) => self.on_disk_event(event),
+            LoopInput::Report(Some(report)) => self.on_report(report),
+            LoopInput::Report(None) => Err(self.applier.stop_reason()),
+            LoopInput::HandlesDropped => Err(Stop::Shutdown),
+            LoopInput::Inbound(Inbound::Message(message)) => self.on_message(message),
             // A note is a control message, which is not part of the Raft protocol.
-            Input::Inbound(Inbound::Note { from, note }) => self.on_control_message(from, note),
-            Input::Inbound(Inbound::Up { peer }) => {
+            LoopInput::Inbound(Inbound::Note { from, note }) => self.on_control_message(from, note),
+            LoopInput::Inbound(Inbound::Up { peer }) => {
                 self.on_connect(peer);
                 Ok(())
             }
-            Input::Inbound(Inbound::Down { peer }) => {
+            LoopInput::Inbound(Inbound::Down { peer }) => {
                 self.on_disconnect(peer);
                 Ok(())
             }
@@ -361,7 +361,7 @@ impl Driver {
         negotiation::on_connect(&mut self.cx, peer.node);
         self.access.send_confirmed_configuration(&self.cx, |node| node == peer.node);
         self.status.on_connect(&self.cx, peer.node);
-        self.cx.raft.peer_connected(peer);
+        self.cx.raft.step(Input::Connected(peer));
     }
 
     /// Tells the components and the Raft core that the connection to `peer` is lost.
@@ -376,7 +376,7 @@ impl Driver {
         }
 
         self.cx.read_clock();
-        self.cx.raft.peer_disconnected(peer);
+        self.cx.raft.step(Input::Disconnected(peer));
         self.cx.capabilities.on_disconnect(peer.node);
     }
 
@@ -423,7 +423,7 @@ impl Driver {
         trace::received(&message);
 
         let invalid_before = self.cx.raft.dropped().impossible;
-        self.cx.raft.handle(Event::Message(message));
+        self.cx.raft.step(Input::Message(message));
 
         // The core drops and counts a message that no correct member can have sent. One cause is a
         // member that runs on an older copy of its disk.
@@ -463,7 +463,7 @@ impl Driver {
         self.snapshots.defer_queued_chunk_retries(&mut self.cx);
         self.snapshots.complete_requests(&mut self.log);
         self.links.measure(&mut self.cx);
-        self.cx.raft.handle(Event::Tick { now });
+        self.cx.raft.step(Input::Tick { now });
 
         self.monitor_state()?;
         self.links.report(&self.cx);
@@ -471,9 +471,6 @@ impl Driver {
             self.pending.retry_lost(link, now);
         }
 
-        // A lease promise is a period in which this member must not vote. Delete the files that
-        // record the promises from before the restart, once those have expired.
-        self.log.remove_expired_promises(&self.cx);
         if self.cx.ticks.is_multiple_of(EXPIRY_TICKS) {
             self.remove_expired(now);
         }
@@ -554,9 +551,9 @@ impl Driver {
         Ok(())
     }
 
-    /// Processes the Raft core's output (`Ready`) until the core has no more: writes the log, sends
+    /// Processes the Raft core's output until the core has no more: writes the log, sends
     /// messages, applies committed entries, and resolves proposals and reads.
-    async fn process_ready(&mut self) -> Result<(), Stop> {
+    async fn process_output(&mut self) -> Result<(), Stop> {
         // The state machine's readers must know the cluster's epoch before any entry is applied.
         self.cx.publish_first_epoch();
 
@@ -565,37 +562,46 @@ impl Driver {
             self.applier.apply_committed(&self.cx, &mut self.log, &mut self.pending)?;
         }
 
-        let mut ready = std::mem::take(&mut self.ready);
+        let mut output = std::mem::take(&mut self.output);
         loop {
-            self.rollbacks.advance(&mut self.cx)?;
-            self.cx.raft.ready_into(&mut ready);
-            if ready.is_empty() {
+            let has_work = self.cx.raft.poll(&mut output);
+            if let Some(metadata) = output.metadata.take() {
+                self.log.remove_expired_promises(&self.cx, metadata.promise_millis);
+                self.rollbacks.save_history(metadata.history);
+            }
+            self.rollbacks.advance(&self.cx)?;
+            if !has_work {
                 break;
             }
 
             self.is_idle = false;
 
+            // A new leader's report goes ahead of its first entry, which saves a round trip.
+            for (to, report) in output.control.drain(..) {
+                rollbacks::send_report(&self.cx, to.node, report);
+            }
+
             // The snapshot comes first, because the log write drops the entries that it covers.
-            if let Some(mut persist) = ready.persist.take() {
+            if let Some(mut persist) = output.persist.take() {
                 if let Some(meta) = persist.snapshot.take() {
                     self.install_snapshot(&meta).await?;
                 }
                 self.log.append(&mut self.cx, persist).await?;
             }
-            self.snapshots.store_chunks(&self.cx, std::mem::take(&mut ready.chunks));
+            self.snapshots.store_chunks(&self.cx, std::mem::take(&mut output.chunks));
 
-            for outbound in ready.send.drain(..) {
+            for outbound in output.send.drain(..) {
                 self.send_outbound(outbound)?;
             }
             self.forwarder.flush(&mut self.cx);
 
-            self.deliver_results(&mut ready)?;
+            self.deliver_results(&mut output)?;
 
             self.log.start_sync(&self.cx, self.applier.committed());
             // This call may give the core more output, which the next iteration processes.
             self.log.release_durable_writes(&mut self.cx);
         }
-        self.ready = ready;
+        self.output = output;
 
         // Send the queued messages that announce a new commit index, unless entries will follow.
         self.batcher.send_commits(&mut self.cx, &mut self.log, &self.applier);
@@ -613,20 +619,20 @@ impl Driver {
         self.cx.check_shutdown(!has_proposals && self.applier.waiting_callers() == 0)
     }
 
-    /// Passes the newly committed entries in `ready` to the applier, and the outcomes of proposals,
+    /// Passes the newly committed entries in `output` to the applier, and the outcomes of proposals,
     /// membership changes and reads to the components that track their callers.
-    fn deliver_results(&mut self, ready: &mut Ready) -> Result<(), Stop> {
-        if let Some(range) = ready.committed.take() {
+    fn deliver_results(&mut self, output: &mut Output) -> Result<(), Stop> {
+        if let Some(range) = output.committed.take() {
             self.applier.on_committed(&self.cx, &mut self.log, &mut self.pending, *range.end())?;
         }
 
-        for (number, outcome) in ready.proposals.drain(..) {
+        for (number, outcome) in output.proposals.drain(..) {
             self.pending.on_proposal_outcome(number, outcome);
         }
-        for (number, changed) in ready.changes.drain(..) {
+        for (number, changed) in output.changes.drain(..) {
             self.membership.on_change_result(&self.cx, number, changed);
         }
-        for (number, index) in ready.reads.drain(..) {
+        for (number, index) in output.reads.drain(..) {
             self.pending.on_read_index(&self.applier, number, index);
         }
         Ok(())

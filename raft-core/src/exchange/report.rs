@@ -20,7 +20,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 const VERSION: u64 = 1;
 
 /// What a member tells a peer about its own log and about the votes and acknowledgements that it
-/// remembers. See [`Raft::exchange_reports`](crate::Raft::exchange_reports).
+/// remembers. See [`Output::control`](crate::Output::control), whose content it is. Only a driver
+/// with peers of an older version needs this type.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Report {
@@ -121,17 +122,17 @@ impl History {
     }
 }
 
-fn put(buffer: &mut BytesMut, words: &[u64]) {
+pub(crate) fn put(buffer: &mut BytesMut, words: &[u64]) {
     words.iter().for_each(|word| buffer.put_u64_le(*word));
 }
 
-fn put_position(buffer: &mut BytesMut, position: Position) {
+pub(crate) fn put_position(buffer: &mut BytesMut, position: Position) {
     let Position { progress: (term, last), voted, candidate, entry } = position;
     let candidate = candidate.unwrap_or_default();
     put(buffer, &[term.0, last.0, voted.0, candidate.0, entry.term.0, entry.index.0]);
 }
 
-fn get<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
+pub(crate) fn get<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
     (bytes.len() >= 8 * N).then(|| core::array::from_fn(|_| bytes.get_u64_le()))
 }
 
@@ -140,7 +141,7 @@ fn get_id(bytes: &mut &[u8]) -> Option<EntryId> {
     (term.max(index) <= NUMBER_MAX).then_some(EntryId::new(Term(term), Index(index)))
 }
 
-fn get_position(bytes: &mut &[u8]) -> Option<Position> {
+pub(crate) fn get_position(bytes: &mut &[u8]) -> Option<Position> {
     let (last, voted, entry) = (get_id(bytes)?, get(bytes)?, get_id(bytes)?);
     let [voted @ 0..=NUMBER_MAX, candidate] = voted else { return None };
     let candidate = (candidate != 0).then_some(NodeId(candidate));

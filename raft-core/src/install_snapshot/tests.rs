@@ -3,9 +3,9 @@
 use super::*;
 use crate::config::{Config, Restored};
 use crate::configuration::{Configuration, Member};
-use crate::interface::{Event, Ready};
 use crate::message::Message;
 use crate::types::{Boot, Entry, EntryId, EntryKind, Incarnation, Index, LogTime, NodeId, Term};
+use crate::{Event, Ready};
 use bytes::Bytes;
 
 const LIMITS: ChunkLimits = ChunkLimits { bytes_max: 10, inflight_max: 30 };

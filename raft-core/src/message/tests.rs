@@ -1,9 +1,9 @@
 //! Tests of the `message` module.
 
 use super::*;
+use crate::Event;
 use crate::config::{Config, Restored};
 use crate::configuration::{Member, MemberRole};
-use crate::interface::Event;
 use crate::raft::Raft;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{Incarnation, LogTime, NodeId};

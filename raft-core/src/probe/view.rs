@@ -81,7 +81,7 @@ impl<'a> View<'a> {
         self.0.core.log.id(index)
     }
 
-    /// The messages and the read indexes of the next `Ready`.
+    /// The messages and the read indexes of the next `Output`.
     pub fn outbox(self) -> (&'a [Outbound], &'a [(RequestNumber, Option<Index>)]) {
         (&self.0.core.out.send, &self.0.core.out.reads)
     }

@@ -3,9 +3,9 @@
 use super::*;
 use crate::config::Restored;
 use crate::configuration::{Configuration, Member};
-use crate::interface::{Event, Outbound};
 use crate::message::{Ballot, Cause, Message};
 use crate::types::{Boot, EntryId, Incarnation, Index, NodeId, RequestNumber, Term};
+use crate::{Event, Outbound};
 use bytes::Bytes;
 use std::vec::Vec;
 

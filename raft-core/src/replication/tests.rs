@@ -1,9 +1,9 @@
 //! Tests of the `replication` module.
 
 use super::*;
+use crate::Event;
 use crate::config::{Config, Restored};
 use crate::configuration::Member;
-use crate::interface::Event;
 use crate::message::{Ballot, Message};
 use crate::types::{Boot, HardState, Incarnation, RequestNumber, Term};
 use std::vec;

@@ -1,8 +1,8 @@
 //! Tests of the `requests` module.
 
 use super::*;
+use crate::Event;
 use crate::config::{Config, Restored, Switch};
-use crate::interface::Event;
 use crate::message::Message;
 use crate::types::{Incarnation, Index, NodeId, Term};
 use std::vec::Vec;

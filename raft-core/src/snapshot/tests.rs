@@ -1,9 +1,9 @@
 //! Tests of the `snapshot` module.
 
 use super::*;
+use crate::Event;
 use crate::config::{Config, Restored, Switch};
 use crate::configuration::Member;
-use crate::interface::Event;
 use crate::message::{Ballot, Body, Message};
 use crate::types::{Boot, Incarnation, RequestNumber, Term};
 

@@ -17,7 +17,7 @@ use crate::common::coverage::Coverage;
 use activation::Activation;
 use flow_control::FlowControl;
 use holm_raft_core::probe::{Probe, View};
-use holm_raft_core::{Body, Entry, EntryId, Event, LogTime, MemberId, Message, Raft, Term};
+use holm_raft_core::{Body, Entry, EntryId, Input, LogTime, MemberId, Message, Output, Raft, Term};
 use holm_spec::{Action, Id};
 use messages::Outputs;
 use reactions::Reactions;
@@ -162,21 +162,21 @@ impl Protocol {
                 self.validator.spec.members[me].is_witness = is_witness;
                 self.validator.start(me, View(raft))
             }
-            Probe::Handling(raft, Event::Message(message)) | Probe::Releasing(raft, message) => {
+            Probe::Handling(raft, Input::Message(message)) | Probe::Releasing(raft, message) => {
                 self.validator.before_message(me, message);
                 self.before_message(me, raft, message)
             }
             Probe::Handling(raft, event) => {
                 self.validator.before_event(me, View(raft), event)?;
                 self.processes[me].reactions.before_event(View(raft), event)?;
-                if matches!(event, Event::Tick { .. }) {
+                if matches!(event, Input::Tick { .. }) {
                     self.before_tick(me, raft)
                 } else {
                     Ok(())
                 }
             }
             Probe::Stepped(raft) => self.after_step(me, raft),
-            Probe::Ready(raft, ready) => {
+            Probe::Output(raft, ready) => {
                 self.validator.ready(me, View(raft), ready)?;
                 self.processes[me].flow_control.check_ready(View(raft), ready)
             }
@@ -364,9 +364,12 @@ fn check_priority_is_ignored(raft: &Raft, request: &Message) -> Check {
 
     let [lowest, highest] = [u8::MIN, u8::MAX].map(|priority| {
         let mut raft = raft.clone();
-        raft.set_priority(priority);
-        raft.handle(Event::Message(request.clone()));
-        raft.ready()
+        raft.step(Input::SetPriority(priority));
+        raft.step(Input::Message(request.clone()));
+
+        let mut output = Output::default();
+        raft.poll(&mut output);
+        output
     });
 
     ensure((lowest == highest).into(), "votes ignore priorities", || {

@@ -15,7 +15,7 @@ use crate::common::machine::{Command, Write};
 use crate::common::schedule::Mode;
 use crate::trace::TraceEvent;
 use bytes::Bytes;
-use holm_raft_core::{Event, Index, ProposalOutcome, RequestNumber};
+use holm_raft_core::{Index, Input, ProposalOutcome, RequestNumber};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The client's request timeout and its backoff after a refusal, in microseconds.
@@ -291,17 +291,17 @@ impl Simulation {
             Request::Write(command) => {
                 // Give the entry a current timestamp, except when replaying a version 2 schedule.
                 if !self.plan.settings.is_simplified() {
-                    self.members[member_idx].handle(Event::Clock { now: clock });
+                    self.members[member_idx].handle(Input::Clock { now: clock });
                 }
 
                 let data = match guest_command {
                     Some(guest_command) => command.encode_with(&guest_command),
                     None => command.encode_attempt(self.plan.settings.padding, attempt),
                 };
-                Event::Propose { number, data }
+                Input::Propose { number, data }
             }
-            Request::Read(ReadMethod::Round) => Event::Read { number },
-            Request::Read(ReadMethod::Lease) => Event::ReadByLease { number, now: clock },
+            Request::Read(ReadMethod::Round) => Input::Read { number },
+            Request::Read(ReadMethod::Lease) => Input::ReadByLease { number, now: clock },
         };
         self.handle(member_idx, event);
     }
@@ -331,7 +331,7 @@ impl Simulation {
         if self.members[member_idx].is_up()
             && (is_simplified || self.members[member_idx].boots == boot)
         {
-            self.handle(member_idx, Event::Forget { number });
+            self.handle(member_idx, Input::Forget { number });
         }
 
         self.retry(client, attempt);

@@ -7,7 +7,7 @@ use crate::checkers::{Check, Violation, membership};
 use crate::common::active_member;
 use crate::common::units::MILLISECOND;
 use crate::trace::{State, TraceEvent};
-use holm_raft_core::{Body, Configuration, Event, Index, MemberRole, Message};
+use holm_raft_core::{Body, Configuration, Index, Input, MemberRole, Message};
 
 /// The least and the greatest delay before a crashed process is restarted.
 const RESTART_DELAYS: [u64; 2] = [50 * MILLISECOND, 300 * MILLISECOND];
@@ -115,10 +115,10 @@ impl Simulation {
         }
     }
 
-    /// Passes `event` to the member's core, and schedules an iteration.
-    pub(super) fn handle(&mut self, member_idx: usize, event: Event) {
+    /// Passes `input` to the member's core, and schedules an iteration.
+    pub(super) fn handle(&mut self, member_idx: usize, input: Input) {
         let _scope = active_member::enter(member_idx);
-        self.members[member_idx].handle(event);
+        self.members[member_idx].handle(input);
         self.schedule_iteration(member_idx);
     }
 

@@ -3,6 +3,8 @@
 //! wrong and some announcements are lost.
 
 use super::Simulation;
+use holm_raft_core::Input;
+use std::collections::BTreeMap;
 
 /// The number of ticks between two measurements.
 const INTERVAL_TICKS: u64 = 8;
@@ -26,7 +28,7 @@ impl Simulation {
         let is_faulty = !self.faults_ended && random.one_in(FAULTY_ONE_IN);
         let error_factor = if is_faulty { random.pick(&ERROR_FACTORS) } else { 1 };
 
-        let mut links = Vec::new();
+        let mut links = BTreeMap::new();
         let mut announcements = Vec::new();
         for (peer_idx, peer) in self.members.iter().enumerate().filter(|(i, _)| *i != member_idx) {
             let link = self.network.measure(self.now, member_idx, peer_idx);
@@ -36,15 +38,15 @@ impl Simulation {
 
             if let Some((_, mut link)) = connected {
                 link.round_trip_millis *= error_factor;
-                links.push((peer.me.node, link));
+                links.insert(peer.me.node, link);
             }
         }
 
         let Some(running) = &mut self.members[member_idx].running else { return };
-        running.raft.set_links(links);
+        running.raft.step(Input::Links(links));
         if !is_faulty {
             for (node, announcement) in announcements {
-                running.raft.set_announcement(node, announcement);
+                running.raft.step(Input::Announcement { from: node, announcement });
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::common::units::{MILLISECOND, PERMILLE, SECOND};
 use bytes::Bytes;
 use holm_raft_core as raft;
 use holm_raft_core::{
-    Configuration, EntryId, Event, Incarnation, Index, MemberId, Message, NodeId, ProposalOutcome,
+    Configuration, EntryId, Incarnation, Index, Input, MemberId, Message, NodeId, ProposalOutcome,
     RequestNumber,
 };
 use holm_wal::{Identity, Options, SimDisk, Wal};
@@ -311,10 +311,10 @@ impl Member {
         RequestNumber(self.requests)
     }
 
-    /// Passes `event` to the core, if the process is running.
-    pub(super) fn handle(&mut self, event: Event) {
+    /// Passes `input` to the core, if the process is running.
+    pub(super) fn handle(&mut self, input: Input) {
         if let Some(running) = &mut self.running {
-            running.raft.handle(event);
+            running.raft.step(input);
         }
     }
 
@@ -324,7 +324,7 @@ impl Member {
         let before = running.raft.status_summary().last;
         let replaces_entries = network::replaces(&message, before);
 
-        running.raft.handle(Event::Message(message));
+        running.raft.step(Input::Message(message));
         let after = running.raft.status_summary();
         running.truncations += u32::from(replaces_entries && after.last != before);
     }
@@ -333,7 +333,7 @@ impl Member {
     pub(super) fn tick(&mut self, now: u64) {
         let Some(running) = &mut self.running else { return };
         self.ticks += 1;
-        running.raft.handle(Event::Tick { now });
+        running.raft.step(Input::Tick { now });
         self.own_settings.tick(&running.raft);
     }
 

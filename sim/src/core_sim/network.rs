@@ -11,7 +11,7 @@ use crate::common::random::Random;
 use crate::common::units::{MILLISECOND, SECOND};
 use crate::trace::TraceEvent;
 use bytes::Bytes;
-use holm_raft_core::{Body, Entry, EntryId, Event, Message, PeerLink};
+use holm_raft_core::{Body, Entry, EntryId, Input, Message, PeerLink};
 
 /// The maximum number of relays on a path.
 const HOPS_MAX: usize = 16;
@@ -533,7 +533,7 @@ impl Simulation {
             return;
         };
         if !is_simplified && matches!(loss, Loss::NoRoute | Loss::FullQueue) {
-            self.members[from].handle(Event::Unsent { number });
+            self.members[from].handle(Input::Unsent { number });
             self.schedule_after(0, SimEvent::Iteration(from));
         }
     }

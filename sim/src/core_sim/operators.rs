@@ -10,7 +10,7 @@ use crate::checkers::replication::is_quorum;
 use crate::common::excuse::Excuse;
 use crate::trace::TraceEvent;
 use holm_raft_core::{
-    Body, ChangeError, Configuration, Entry, EntryId, EntryKind, Event, Leave, Member, MemberId,
+    Body, ChangeError, Configuration, Entry, EntryId, EntryKind, Input, Leave, Member, MemberId,
     MemberRole, Step,
 };
 
@@ -125,9 +125,9 @@ impl Simulation {
         match (new_witness, &mut self.members[leader].running) {
             (Some(witness), Some(running)) => {
                 self.coverage.count_event("witness added");
-                running.raft.step(|raft| raft.add_witness(number, expected, witness));
+                running.raft.step(Input::AddWitness { number, expected, member: witness });
             }
-            _ => self.handle(leader, Event::Change { number, expected, steps, leave }),
+            _ => self.handle(leader, Input::Change { number, expected, steps, leave }),
         }
 
         // Append the change at once, because the decision whether another disk may be lost depends
@@ -139,7 +139,7 @@ impl Simulation {
     pub(super) fn transfer(&mut self, to: usize) {
         if let Some(leader) = self.leader() {
             let to = self.members[to].me.node;
-            self.handle(leader, Event::Transfer { to });
+            self.handle(leader, Input::Transfer { to });
         }
     }
 
@@ -239,7 +239,7 @@ impl Simulation {
             // hit joint configurations.
             if self.faults_ended || self.streams.stream(leader, self.now).one_in(4) {
                 let number = self.members[leader].next_request();
-                self.handle(leader, Event::LeaveJoint { number });
+                self.handle(leader, Input::LeaveJoint { number });
                 self.run_iteration(leader);
             }
             return;

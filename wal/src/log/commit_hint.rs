@@ -20,7 +20,7 @@ use crate::log::Wal;
 use crate::log::format::{Identity, POSITION_MAX, salt};
 use bytes::{Buf, BufMut, Bytes};
 use crc32fast::Hasher;
-use holm_raft_core::{EntryId, HardState, Incarnation, Index, MemberId, NodeId, Raft, Term};
+use holm_raft_core::{EntryId, HardState, Incarnation, Index, MemberId, NodeId, Stored, Term};
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -116,13 +116,10 @@ impl CommitHint {
         self.lost
     }
 
-    /// Tells a newly started Raft core which entries are known to be committed, and the last entry
-    /// that the log had before a salvage dropped entries.
-    pub fn recall(&self, raft: &mut Raft) {
-        for last in &self.committed_entries {
-            raft.recall_commit(*last);
-        }
-        raft.recall_loss(self.lost);
+    /// Adds the committed entries and the last lost entry to the state from which a Raft core starts.
+    pub fn restore(&self, stored: &mut Stored) {
+        stored.committed.extend(&self.committed_entries);
+        stored.lost = self.lost;
     }
 
     /// Returns a job for [`Disk::run`] that records `last` as committed. The entry must be durable

@@ -31,7 +31,7 @@ const COPY_STEP_BYTES: usize = 1 << 20;
 /// corrupt entry, and the term and vote of the old log. Corruption in entries that the snapshot
 /// covers therefore loses nothing. If entries are [`lost`](Self::lost), the [`CommitHint`] records
 /// the loss, and the Raft core fetches the entries from a leader
-/// ([`Raft::recall_loss`](holm_raft_core::Raft::recall_loss)).
+/// ([`Stored::lost`](holm_raft_core::Stored::lost)).
 ///
 /// The new log is a single segment, so at most 1 GiB of entries is kept.
 pub struct Salvage {

@@ -115,7 +115,7 @@ pub(crate) enum ControlMessage {
     /// makes, so that older versions ignore it without a warning.
     Announcement(Announcement),
     /// The sender's epoch, and its Raft core's report. Older versions ignore it likewise.
-    Report(Epoch, Report),
+    Report(Epoch, Bytes),
     /// The sender's log is corrupt, and the sender requests the entries in this range.
     RepairRequest(RangeInclusive<Index>),
     RepairOffer(RepairOffer),
@@ -614,14 +614,15 @@ fn decode_announcement(mut buffer: Bytes) -> Option<Announcement> {
 
 /// Encodes the Raft core's report as the response to a call that no member makes, so that older
 /// versions ignore it.
-fn encode_report(epoch: Epoch, report: &Report) -> Bytes {
-    [&[kind::RESPONSE][..], &REPORT_PREFIX, &epoch.0.to_le_bytes(), &report.encode()]
-        .concat()
-        .into()
+fn encode_report(epoch: Epoch, report: &[u8]) -> Bytes {
+    [&[kind::RESPONSE][..], &REPORT_PREFIX, &epoch.0.to_le_bytes(), report].concat().into()
 }
 
 fn decode_report(mut bytes: &[u8]) -> Option<ControlMessage> {
-    Some(ControlMessage::Report(Epoch(bytes.try_get_u64_le().ok()?), Report::decode(bytes)?))
+    let epoch = Epoch(bytes.try_get_u64_le().ok()?);
+
+    // The driver warns of an undecodable message, whereas the core would only count it.
+    Report::decode(bytes).map(|_| ControlMessage::Report(epoch, Bytes::copy_from_slice(bytes)))
 }
 
 fn encode_entry_id(id: EntryId, buffer: &mut BytesMut) {
@@ -705,7 +706,8 @@ mod tests {
         let (header, position) = ([5, 1, 2, 66, 300, 1, 1], [3, 9, 3, 1, 3, 9]);
         let report = [&header[..], &position, &[3, 8, 1, 2, 77], &position, &[1, 3, 99, 2, 6]];
         let report = bytes(1, &report.concat(), b"");
-        let decoded = ControlMessage::Report(Epoch(5), Report::decode(&report[9..]).unwrap());
+        let decoded =
+            ControlMessage::Report(Epoch(5), Report::decode(&report[9..]).unwrap().encode());
         vec![
             (decoded, bytes(17, &[0, u64::MAX], &report)),
             (ControlMessage::Ready(disk), vec![1]),

@@ -8,7 +8,7 @@ use super::context::Context;
 use super::log_writer::LogWriter;
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::system::Command;
-use holm_raft_core::{Event, bug};
+use holm_raft_core::{Input, bug};
 
 /// The minimum number of ticks between two proposals of system commands.
 const PAUSE_TICKS: u64 = 20;
@@ -59,6 +59,6 @@ impl ClockEntries {
         let body = Body::System(command.encode());
         // The command is idempotent, so it needs no deduplication. No caller waits for its reply.
         let data = Envelope { boot: cx.boot_id, number, dedup: Dedup::Idempotent, body }.encode();
-        cx.raft.handle(Event::Propose { number, data });
+        cx.raft.step(Input::Propose { number, data });
     }
 }

@@ -18,7 +18,7 @@ use crate::config::time::millis;
 use crate::state::system::SharedState;
 use bytes::Bytes;
 use holm_raft_core::{
-    Announcement, Body, Boot, Configuration, EntryId, Event, Index, MemberId, Message, NodeId,
+    Announcement, Body, Boot, Configuration, EntryId, Index, Input, MemberId, Message, NodeId,
     Raft, RequestNumber, bug,
 };
 use holm_transport::{KeyPair, KeyRing, Reachability, Transport};
@@ -189,7 +189,7 @@ impl Context {
     /// tick, and so count again an interval that the previous leader may already have counted.
     pub(super) fn read_clock(&mut self) -> u64 {
         let now = self.env.clock.now();
-        self.raft.handle(Event::Clock { now });
+        self.raft.step(Input::Clock { now });
         now
     }
 
@@ -208,7 +208,7 @@ impl Context {
 
         // The request never left this member, so the caller can safely retry it immediately.
         if let Some(number) = request_number {
-            self.raft.handle(Event::Unsent { number });
+            self.raft.step(Input::Unsent { number });
         }
     }
 
@@ -312,7 +312,7 @@ impl Context {
                 node = self.config.node,
                 "transferring leadership to member {to} before stopping"
             );
-            self.raft.handle(Event::Transfer { to });
+            self.raft.step(Input::Transfer { to });
         }
     }
 

@@ -8,7 +8,7 @@ use crate::cluster::control::{Call, ControlMessage, RpcResponse};
 use crate::cluster::message_batch::MessageBatch;
 use crate::config::stop::Stop;
 use crate::state::replica::ReplicaError;
-use holm_raft_core::{MemberId, Message};
+use holm_raft_core::{Input, MemberId, Message};
 
 impl Driver {
     /// Dispatches a control message from another member to its handler.
@@ -45,11 +45,12 @@ impl Driver {
                 self.status.on_overview(from, overview)
             }
             ControlMessage::Report(epoch, report) => {
-                rollbacks::on_report(&mut self.cx, from, epoch, &report)
+                rollbacks::on_report(&mut self.cx, from, epoch, report)
             }
-            ControlMessage::Announcement(announcement) => {
-                self.cx.raft.set_announcement(from.node, Some(announcement))
-            }
+            ControlMessage::Announcement(announcement) => self
+                .cx
+                .raft
+                .step(Input::Announcement { from: from.node, announcement: Some(announcement) }),
 
             // The peer reports a committed configuration that may be newer than the local log.
             ControlMessage::Members(index, members) => {

@@ -18,7 +18,7 @@ use crate::cluster::members::{IncarnationNumber, StorageKind};
 use crate::config::Start;
 use crate::config::stop::Stop;
 use crate::storage::open::JOIN_HINT;
-use holm_raft_core::{Configuration, Event, Index, Member, MemberId, NodeId};
+use holm_raft_core::{Configuration, Index, Input, Member, MemberId, NodeId};
 use std::collections::BTreeMap;
 
 /// The number of ticks between two `ControlMessage::Ready` announcements.
@@ -176,7 +176,7 @@ impl Formation {
         }));
 
         tracing::info!(node = cx.config.node, members = members.len(), "forming the cluster");
-        cx.raft.handle(Event::Form(mark_witness(configuration)));
+        cx.raft.step(Input::Form(mark_witness(configuration)));
         Ok(())
     }
 
@@ -209,7 +209,7 @@ impl Formation {
     /// bootstrapping and is a voter in it.
     pub(super) fn on_formed(&self, cx: &mut Context, configuration: Configuration) {
         if self.is_forming() && configuration.is_voter(cx.me) {
-            cx.raft.handle(Event::Form(configuration));
+            cx.raft.step(Input::Form(configuration));
         }
     }
 

@@ -8,7 +8,7 @@ use crate::cluster::capabilities::Capability;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::message_batch::MessageBatch;
 use holm_raft_core::limit::{self, Limit};
-use holm_raft_core::{Body, Event, Index, Message, NodeId, bug};
+use holm_raft_core::{Body, Index, Input, Message, NodeId, bug};
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 
@@ -109,7 +109,7 @@ impl Queue {
         // Proposals that never left this member can safely be retried at once.
         if !is_sent {
             for number in proposals {
-                cx.raft.handle(Event::Unsent { number });
+                cx.raft.step(Input::Unsent { number });
             }
         }
     }

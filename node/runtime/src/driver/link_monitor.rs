@@ -8,7 +8,7 @@ use crate::cluster::control::ControlMessage;
 use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
 use crate::config::Config;
 use crate::config::time::millis;
-use holm_raft_core::{Announcement, NodeId, PeerLink, Switch};
+use holm_raft_core::{Announcement, Input, NodeId, PeerLink, Switch};
 use holm_transport::{Adaptation, PathEstimate};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -53,9 +53,9 @@ impl LinkMonitor {
         options: DriverOptions,
         timeouts: watch::Sender<Timeouts>,
     ) -> Self {
-        cx.raft.set_priority(options.priority);
+        cx.raft.step(Input::SetPriority(options.priority));
         if options.adaptive_timeouts {
-            cx.raft.adapt_to_links(Switch::On);
+            cx.raft.step(Input::AdaptToLinks(Switch::On));
         } else {
             cx.transport.set_adaptation(Adaptation::Off);
         }
@@ -79,7 +79,7 @@ impl LinkMonitor {
             (node, link)
         };
         self.links = cx.transport.path_estimates().into_iter().map(link).collect();
-        cx.raft.set_links(self.links.iter().map(|(node, link)| (*node, *link)));
+        cx.raft.step(Input::Links(self.links.clone()));
 
         // Note when data was last in transit on a responsive link, which `publish` reports.
         let timeout_ms = cx.election_timeout_ms();
@@ -118,7 +118,7 @@ impl LinkMonitor {
     /// Forgets the announcements from and to a peer, which may return with other settings.
     pub(super) fn on_disconnect(&mut self, cx: &mut Context, peer: NodeId) {
         self.sent.remove(&peer);
-        cx.raft.set_announcement(peer, None);
+        cx.raft.step(Input::Announcement { from: peer, announcement: None });
     }
 
     /// Sends this member's timeouts, priority and health (its announcement) to the leader, and to

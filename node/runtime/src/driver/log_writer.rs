@@ -14,7 +14,7 @@ use crate::storage::promise::PromiseRecord;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
-    Body, Entry, EntryId, Event, Index, MemberId, Message, Persist, Term, WriteNumber, bug,
+    Body, Entry, EntryId, Index, Input, MemberId, Message, Persist, Term, WriteNumber, bug,
 };
 use holm_wal::{Batch, CommitHint, Job, Wal};
 use std::collections::VecDeque;
@@ -95,9 +95,10 @@ impl LogWriter {
     }
 
     /// Removes the files of expired lease promises. Such a file records for how long this member
-    /// may have promised a leader not to vote before the last restart. Called on each tick.
-    pub(super) fn remove_expired_promises(&mut self, cx: &Context) {
-        self.promise.tick(&cx.env.disk, &cx.raft);
+    /// may have promised a leader not to vote before the last restart. `required_millis` is the
+    /// duration that the core still needs on record.
+    pub(super) fn remove_expired_promises(&mut self, cx: &Context, required_millis: u64) {
+        self.promise.lower_to(&cx.env.disk, &cx.raft, required_millis);
     }
 
     /// Reads entries from the start of `range`, up to `bytes_max` but at least one. The entries
@@ -170,14 +171,14 @@ impl LogWriter {
         // Creating a segment file on a stalled disk would block the driver, so treat the disk as
         // full instead.
         if !self.wal.has_capacity_for(&batch) && !self.is_disk_responsive(cx).await {
-            cx.raft.handle(Event::Full(persist));
+            cx.raft.step(Input::Full(persist));
             return Ok(());
         }
 
         let result = match self.wal.append(&batch) {
             Err(error @ holm_wal::Error::Full { .. }) => {
                 self.on_disk_full(cx, &error.to_string());
-                cx.raft.handle(Event::Full(persist));
+                cx.raft.step(Input::Full(persist));
                 return Ok(());
             }
             result => result,
@@ -264,7 +265,7 @@ impl LogWriter {
             }
         }
 
-        cx.raft.handle(Event::Persisted(durable));
+        cx.raft.step(Input::Persisted(durable));
     }
 
     /// Checks whether a log write has been waiting for fsync longer than an election timeout, and

@@ -16,7 +16,7 @@ use crate::storage::links::topology_members;
 use holm_raft_core as raft;
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
-    ChangeError, Configuration, EntryId, Event, Index, Leave, MemberId, MemberRole, NodeId,
+    ChangeError, Configuration, EntryId, Index, Input, Leave, MemberId, MemberRole, NodeId,
     RequestNumber, Step, bug,
 };
 use holm_transport::Reachability;
@@ -114,7 +114,8 @@ impl PendingChanges {
         match plan_change(cx, &change, Index(expected_index), &allow, attempt) {
             Ok(ChangePlan::AddWitness(member)) => {
                 let number = self.submit(cx, &change, requester);
-                cx.raft.add_witness(number, Some(Index(expected_index)), member);
+                let expected = Some(Index(expected_index));
+                cx.raft.step(Input::AddWitness { number, expected, member });
             }
             Ok(ChangePlan::Begin(steps)) => {
                 let number = self.submit(cx, &change, requester);
@@ -122,7 +123,7 @@ impl PendingChanges {
                 // committed.
                 let leave = Leave::Automatic;
                 let expected = Some(Index(expected_index));
-                cx.raft.handle(Event::Change { number, expected, steps, leave });
+                cx.raft.step(Input::Change { number, expected, steps, leave });
             }
             Ok(ChangePlan::Done(index)) => {
                 respond_to_requester(cx, requester, LeaderResponse::Changed { index: index.0 })
@@ -233,7 +234,7 @@ pub(super) fn readmit_restarted_members(cx: &mut Context) {
 
         let number = cx.next_request_number();
         let expected = Some(config_index);
-        cx.raft.handle(Event::Change { number, expected, steps, leave: Leave::Automatic });
+        cx.raft.step(Input::Change { number, expected, steps, leave: Leave::Automatic });
     }
 }
 
@@ -263,10 +264,10 @@ fn begin_transfer(cx: &mut Context, to: Option<u64>) -> Result<LeaderResponse, R
     }
 
     // Otherwise the chosen leader would pass leadership on to a member with a higher priority.
-    cx.raft.suspend_priorities(NodeId(to));
+    cx.raft.step(Input::SuspendPriorities { leader: NodeId(to) });
     if to != from {
         tracing::info!(node = from, "transferring leadership to member {to}, as requested");
-        cx.raft.handle(Event::Transfer { to: NodeId(to) });
+        cx.raft.step(Input::Transfer { to: NodeId(to) });
     }
     Ok(LeaderResponse::Transferring { from, to })
 }

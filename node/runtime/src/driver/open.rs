@@ -48,7 +48,7 @@ use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::TrackedDisk;
 use crate::storage::witness::{check_kind, check_marker};
 use holm_raft_core::probe::{self, Probe};
-use holm_raft_core::{Boot, Configuration, EntryId, Index, MemberId, Raft};
+use holm_raft_core::{Boot, Configuration, EntryId, Index, Input, MemberId, Metadata, Raft};
 use holm_transport::{NonMemberRequest, Transport};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -155,7 +155,7 @@ pub(super) async fn open(
         Some((transport, inbound)) => {
             // The repair has consumed the events of these connections.
             for peer in transport.peers().into_iter().filter_map(|peer| peer.member) {
-                raft.peer_connected(peer);
+                raft.step(Input::Connected(peer));
             }
             ((transport, inbound), PeerAccess::default())
         }
@@ -247,15 +247,14 @@ fn restore_core(
     me: MemberId,
     storage: &OpenedStorage,
 ) -> Result<RestoredCore, OpenError> {
-    let boot_id = Boot(env.entropy.draw());
-    let mut raft = create_raft(config, me, boot_id, env.entropy.draw(), storage)?;
+    // Each part of the core's metadata has a file of its own.
+    let mut metadata = Metadata::default();
+    let mut promise = PromiseRecord::open(&*env.disk, &mut metadata)?;
+    let rollbacks = RollbackDetector::open(&*env.disk, me, &mut metadata)?;
 
-    // Tell the core which entries are known to be committed, and which were lost to corruption.
-    storage.commit_hint.recall(&mut raft);
-    // Tell the core for how long it must not vote, because of a leader's lease from before the
-    // restart.
-    let promise = PromiseRecord::open(&env.disk, &mut raft)?;
-    let rollbacks = RollbackDetector::open(&*env.disk, me, &mut raft)?;
+    let boot_id = Boot(env.entropy.draw());
+    let mut raft = create_raft(config, me, boot_id, env.entropy.draw(), storage, metadata)?;
+    promise.save(&*env.disk, &mut raft)?;
 
     // A witness's log has no commands, so it must never serve as the log of a data member.
     check_kind(config, me, raft.configuration()).map_err(OpenError::Config)?;
@@ -296,7 +295,7 @@ async fn start_applier(
     if let Some(stored) = stored {
         storage.check_covers(stored)?;
         // The database has applied the entry, so it is committed even if the hint is older.
-        raft.recall_commit(stored);
+        raft.step(Input::Committed(stored));
         floor = floor.max(stored.index);
     }
     // Local reads wait until the applier has reached this index.

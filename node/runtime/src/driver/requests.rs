@@ -17,7 +17,7 @@ use crate::state::reply::{AnyProposer, BoxedRead, RequestError, Watcher};
 use bytes::{Bytes, BytesMut};
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{
-    Configuration, EntryId, Event, Index, MemberId, NodeId, PeerLink, ProposalOutcome,
+    Configuration, EntryId, Index, Input, MemberId, NodeId, PeerLink, ProposalOutcome,
     RequestNumber, Term, bug,
 };
 use holm_transport::{KeyRing, PublicKey};
@@ -305,9 +305,9 @@ impl PendingRequests {
     ) {
         let number = cx.next_request_number();
         self.reads.insert(number, PendingRead { deadline_ms, serve });
-        cx.raft.handle(match mode {
-            ReadMode::ReadIndex => Event::Read { number },
-            ReadMode::Lease => Event::ReadByLease { number, now: cx.env.clock.now() },
+        cx.raft.step(match mode {
+            ReadMode::ReadIndex => Input::Read { number },
+            ReadMode::Lease => Input::ReadByLease { number, now: cx.env.clock.now() },
         });
     }
 
@@ -380,7 +380,7 @@ impl PendingRequests {
             let (body, _reservation) = &*command;
             Envelope { boot: cx.boot_id, number, dedup: deduplication, body }
                 .encode_into(&mut buffer);
-            cx.raft.handle(Event::Propose { number, data: buffer.split().freeze() });
+            cx.raft.step(Input::Propose { number, data: buffer.split().freeze() });
         }
     }
 
@@ -452,7 +452,7 @@ impl PendingRequests {
     /// Raft core.
     pub(super) fn expire_requests(&mut self, cx: &mut Context, now: u64) {
         for number in self.expire(now) {
-            cx.raft.handle(Event::Forget { number });
+            cx.raft.step(Input::Forget { number });
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::config::time::millis;
 use crate::storage::alarm::Alarm;
 use crate::storage::record_file;
 use bytes::Bytes;
-use holm_raft_core::{Incarnation, Index, MemberId, NodeId, Raft, Report, Term, bug};
+use holm_raft_core::{Incarnation, Index, Input, MemberId, Metadata, NodeId, Report, Term, bug};
 use holm_transport::Epoch;
 use holm_wal::{Disk, Error};
 use serde::Deserialize;
@@ -63,32 +63,33 @@ struct StatusHead {
 }
 
 impl RollbackDetector {
-    /// Turns on a new Raft core's detection of rolled-back disks and diverged logs. Passes it the
-    /// stored record of past leaderships (the history), and any divergence that a marker file (the
-    /// alarm) has recorded before the restart.
-    pub(super) fn open(disk: &dyn Disk, me: MemberId, raft: &mut Raft) -> Result<Self, Error> {
-        bug!(ReportsNotExchanged => return Ok(Self::default()));
+    /// Loads the record of past leaderships (the history) into `metadata`, and any divergence that
+    /// a marker file (the alarm) has recorded before the restart.
+    pub(super) fn open(
+        disk: &dyn Disk,
+        me: MemberId,
+        metadata: &mut Metadata,
+    ) -> Result<Self, Error> {
         let failure = |source| Error::Io { doing: "reading", name: HISTORY_FILE.into(), source };
         let mut history = record_file::load(disk, HISTORY_FILE, me).map_err(failure)?;
         bug!(HistoryForgottenOnRestart => history = None);
-        raft.exchange_reports(&history.unwrap_or_default());
+        metadata.history = history.unwrap_or_default().into();
 
         let alarm = Alarm::load(disk).map_err(failure)?;
-        if alarm == Some(Alarm::Diverged) {
-            raft.recall_divergence();
-        }
-        Ok(Self { alarm, ..Self::default() })
+        metadata.has_diverged = alarm == Some(Alarm::Diverged);
+        Ok(Self { alarm, history: metadata.history.clone(), ..Self::default() })
     }
 
-    /// Performs the I/O for the Raft core's detection of rolled-back disks: saves its record of
-    /// past leaderships (the history), handles detected faults, and sends the reports in which
-    /// members compare their logs. Called before the core's messages are sent. Fails if this member
-    /// has to stop.
-    pub(super) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
-        if let Some(history) = cx.raft.take_history() {
+    /// Has `advance` write the core's record of past leaderships, if it has changed.
+    pub(super) fn save_history(&mut self, history: Bytes) {
+        if history != self.history {
             self.history = history;
             self.history_writer.request();
         }
+    }
+
+    /// Writes the history, and handles detected faults. Fails if this member has to stop.
+    pub(super) fn advance(&mut self, cx: &Context) -> Result<(), Stop> {
         self.history_writer.advance(cx, HISTORY_FILE, || {
             let disk = Arc::clone(&cx.env.disk);
             let me = cx.me;
@@ -97,20 +98,7 @@ impl RollbackDetector {
         })?;
 
         self.log_rollbacks(cx);
-        self.advance_alarm(cx)?;
-
-        for (to, report) in cx.raft.take_reports() {
-            // Older versions ignore a request for a report, but respond to a status call.
-            let substitute = report.request().map(|(boot, round)| {
-                ControlMessage::Call(CallNumber { boot, number: round | SUBSTITUTE }, Call::Status)
-            });
-            let report = ControlMessage::Report(epoch_of(cx.raft.configuration()), report);
-            for message in [report].into_iter().chain(substitute) {
-                // The core repeats a request that gets no response.
-                let _ = cx.transport.send_urgent_control(to, message.encode());
-            }
-        }
-        Ok(())
+        self.advance_alarm(cx)
     }
 
     /// Logs the beginning and the end of each peer's rollback.
@@ -189,14 +177,31 @@ impl RollbackDetector {
     }
 }
 
+/// Sends one of the core's control messages, the reports in which members compare their logs.
+pub(super) fn send_report(cx: &Context, to: NodeId, report: Bytes) {
+    bug!(ReportsNotExchanged => return);
+
+    // Older versions ignore a request for a report, but respond to a status call.
+    let request = Report::decode(&report).and_then(|report| report.request());
+    let substitute = request.map(|(boot, round)| {
+        ControlMessage::Call(CallNumber { boot, number: round | SUBSTITUTE }, Call::Status)
+    });
+
+    let report = ControlMessage::Report(epoch_of(cx.raft.configuration()), report);
+    for message in [report].into_iter().chain(substitute) {
+        // The core repeats a request that gets no response.
+        let _ = cx.transport.send_urgent_control(to, message.encode());
+    }
+}
+
 /// Passes a peer's report on its log to the core, which checks it for a disk rollback. A report
 /// from another cluster `epoch` is ignored: the connection may predate the epoch of either end, so
 /// the handshake does not rule that out.
-pub(super) fn on_report(cx: &mut Context, from: MemberId, epoch: Epoch, report: &Report) {
+pub(super) fn on_report(cx: &mut Context, from: MemberId, epoch: Epoch, report: Bytes) {
     if epoch.is_compatible_with(epoch_of(cx.raft.configuration())) {
         // The report may release a vote, with which this member timestamps its first entry.
         cx.read_clock();
-        cx.raft.on_report(from, report);
+        cx.raft.step(Input::Control { from, data: report });
     }
 }
 
@@ -216,7 +221,10 @@ pub(super) fn on_substitute(cx: &mut Context, from: MemberId, call: CallNumber, 
     let request = (call.boot, call.number & !SUBSTITUTE);
     let sender = Incarnation(status.incarnation.0);
     let report = Report::substitute(request, sender, Term(status.term), Index(last));
-    on_report(cx, from, Epoch::UNASSIGNED, &report);
+
+    // Like a report, it may release the vote that makes this member the leader.
+    cx.read_clock();
+    cx.raft.step(Input::Substitute { from, report: report.into() });
 }
 
 /// Passes the match indexes that the current leader has broadcast (`overview`) to the core, so that
@@ -235,7 +243,7 @@ pub(super) fn on_overview(cx: &mut Context, leader: MemberId, overview: &Overvie
     let members = committed.members().map(|(member, _)| member.id);
     for member in members.filter(|id| newest.contains(*id)).collect::<Vec<_>>() {
         let matched = overview.matched.get(&member.node).copied().unwrap_or(0);
-        cx.raft.record_match_index(member, Index(matched));
+        cx.raft.step(Input::MatchIndex { member, matched: Index(matched) });
     }
 }
 

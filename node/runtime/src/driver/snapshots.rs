@@ -21,7 +21,7 @@ use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
-    Body, Chunk, EntryId, Event, Index, MemberId, Message, NodeId, Outbound, SnapshotId,
+    Body, Chunk, EntryId, Index, Input, MemberId, Message, NodeId, Outbound, SnapshotId,
     SnapshotMeta, Term,
 };
 use holm_wal::{Snapshot, Snapshots};
@@ -475,7 +475,7 @@ impl SnapshotManager {
         if applier.is_database_lost() {
             // This snapshot was fetched to replace the database. Compact the log up to it, because
             // the database will lack the stored replies for a replay from an older snapshot.
-            cx.raft.handle(Event::Compact(saved.meta.log_start()));
+            cx.raft.step(Input::Compact(saved.meta.log_start()));
             cx.metrics.record_snapshot_install();
             cx.drop_in_background(self.newest.replace(saved.clone()));
             applier.restore(saved);
@@ -517,7 +517,7 @@ impl SnapshotManager {
         let is_needed =
             |exporter: &Exporter| exporter.needs_entries_through(start.id.index, log_bytes);
         if !self.exporter.as_ref().is_some_and(is_needed) {
-            cx.raft.handle(Event::Compact(start));
+            cx.raft.step(Input::Compact(start));
         }
 
         applier.release_receipts(start.id.index);
@@ -607,7 +607,7 @@ impl SnapshotManager {
                 cx.env.disk.run(self.files.finish_job(snapshot.last), on_done);
                 return Ok(());
             }
-            cx.raft.handle(Event::Stored { snapshot, stored });
+            cx.raft.step(Input::Stored { snapshot, stored });
         }
 
         // Add no chunks, but start a job for those that were queued in the meantime.
@@ -739,7 +739,7 @@ impl SnapshotManager {
     /// queue because of a slow network or the rate limit. Called before each tick.
     pub(super) fn defer_queued_chunk_retries(&self, cx: &mut Context) {
         for (node, _) in self.outgoing.iter().filter(|(_, outgoing)| outgoing.is_queued()) {
-            cx.raft.snapshot_held_back(*node);
+            cx.raft.step(Input::SnapshotHeldBack { to: *node });
         }
     }
 

@@ -5,7 +5,7 @@ use super::applier::{ApplierHandle, Progress};
 use super::context::Context;
 use crate::cluster::problem::StateProblem;
 use crate::config::time::millis;
-use holm_raft_core::{Event, bug};
+use holm_raft_core::{Input, bug};
 use std::sync::atomic::Ordering;
 
 /// The time without progress after which the state machine is stalled, in milliseconds.
@@ -61,7 +61,7 @@ impl StateMonitor {
         {
             tracing::info!(node, "transferring leadership to member {to}, which is healthy");
             self.transfer_at = cx.ticks + TRANSFER_PAUSE_TIMEOUTS * election_ticks;
-            cx.raft.handle(Event::Transfer { to });
+            cx.raft.step(Input::Transfer { to });
         }
     }
 

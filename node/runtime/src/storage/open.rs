@@ -22,8 +22,8 @@ use corruption::{Diagnosis, describe_loss, is_corruption};
 use holm_raft_core as raft;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{
-    Boot, Configuration, EntryId, Incarnation, Index, MemberId, NodeId, Partial, Raft, Restored,
-    bug,
+    Boot, Configuration, EntryId, Incarnation, Index, MemberId, Metadata, NodeId, Partial, Raft,
+    Restored, Stored, bug,
 };
 use holm_state::digest::digest;
 use holm_state::durable::receipts::Owner;
@@ -309,6 +309,7 @@ pub(crate) fn create_raft(
     boot_id: Boot,
     seed: u64,
     storage: &OpenedStorage,
+    metadata: Metadata,
 ) -> Result<Raft, OpenError> {
     // `limit::value` returns the default, unless the simulator has lowered that limit.
     let defaults = raft::Config::new(member, boot_id, seed);
@@ -335,8 +336,9 @@ pub(crate) fn create_raft(
         ..defaults
     };
 
-    Raft::new(settings, durable_state(storage)?)
-        .map_err(|error| OpenError::Config(error.to_string()))
+    let mut stored = Stored::new(durable_state(storage)?, metadata);
+    storage.commit_hint.restore(&mut stored);
+    Raft::start(settings, stored).map_err(|error| OpenError::Config(error.to_string()))
 }
 
 /// Collects the durable state from which the Raft core resumes: the recovered log, the newest
@@ -395,7 +397,7 @@ pub fn check_storage<S: StateMachine>(
 
     let me = storage.wal.identity().member;
     // This Raft core never runs, so its boot id and seed are arbitrary.
-    let raft = create_raft(config, me, Boot(1), 1, &storage)?;
+    let raft = create_raft(config, me, Boot(1), 1, &storage, Metadata::default())?;
     let configuration = raft.configuration();
 
     // A witness's log has no commands, so a data member must not use it. For a witness,

@@ -7,7 +7,7 @@
 
 use super::is_disk_full;
 use super::open::OpenError;
-use holm_raft_core::Raft;
+use holm_raft_core::{Input, Metadata, Raft};
 use holm_wal::Disk;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -21,65 +21,73 @@ const UNRECORDED_MILLIS: u64 = 118;
 
 /// Manages the lease promise files of a running member.
 pub(crate) struct PromiseRecord {
-    /// The promise durations of earlier settings, whose files have not been removed yet.
-    outdated: Vec<u64>,
+    /// The durations that have a file, in milliseconds.
+    files: Vec<u64>,
 }
 
 impl PromiseRecord {
-    /// Durably records this member's lease promise under the current settings: the time after a
-    /// heartbeat during which it refuses to vote. The record is a file whose name contains the
-    /// duration.
-    ///
-    /// Passes the longest recorded promise to the Raft core, which does not vote for that long
-    /// after this start. If the disk is too full for a new file, the core promises no more than is
-    /// already recorded.
-    pub(crate) fn open(disk: &Arc<dyn Disk>, raft: &mut Raft) -> Result<Self, OpenError> {
-        let storage_error =
-            |error| OpenError::Storage(format!("recording the lease promise: {error}"));
-        let promise = raft.promise_millis();
-
+    /// Loads the longest recorded promise into `metadata`. The Raft core does not vote for that
+    /// long after its start.
+    pub(crate) fn open(disk: &dyn Disk, metadata: &mut Metadata) -> Result<Self, OpenError> {
         let names = disk.list().map_err(storage_error)?;
-        let on_disk = names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok());
-        // A promise of up to `UNRECORDED_MILLIS` is always honored, and needs no file.
-        let mut recorded: Vec<u64> = on_disk.chain([UNRECORDED_MILLIS]).collect();
+        let files: Vec<u64> =
+            names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok()).collect();
 
-        if promise > UNRECORDED_MILLIS {
-            match disk.create(&file_name(promise), FILE_BYTES) {
-                Ok(_) => recorded.push(promise),
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-                Err(error) if is_disk_full(&error) => {
-                    tracing::warn!(%error, "no space to record the lease promise; free disk space");
-                }
-                Err(error) => return Err(storage_error(error)),
-            }
-            // Sync even if the file already existed, because its creator may have crashed before
-            // syncing.
-            disk.sync_directory().map_err(storage_error)?;
-        }
-
-        raft.exchange_promises(recorded.iter().copied().max().unwrap_or(UNRECORDED_MILLIS));
-
-        // Files with other durations are removed later, but only if the current promise is
-        // recorded.
-        let is_recorded = promise <= UNRECORDED_MILLIS || recorded.contains(&promise);
-        recorded.retain(|millis| is_recorded && ![promise, UNRECORDED_MILLIS].contains(millis));
-        Ok(Self { outdated: recorded })
+        metadata.promise_millis = files.iter().copied().fold(UNRECORDED_MILLIS, u64::max);
+        Ok(Self { files })
     }
 
-    /// Removes the files of the lease promises (periods without voting) from before the restart,
-    /// once those promises have expired. Called on each tick.
-    pub(crate) fn tick(&mut self, disk: &Arc<dyn Disk>, raft: &Raft) {
-        if self.outdated.is_empty() || raft.keeps_earlier_promise() {
+    /// Durably records the promise of the current settings, which is all that a new core's first
+    /// metadata changes. If the disk is too full, the core promises no more than is already recorded.
+    pub(crate) fn save(&mut self, disk: &dyn Disk, raft: &mut Raft) -> Result<(), OpenError> {
+        let promise = raft.promise_millis();
+        if promise <= UNRECORDED_MILLIS {
+            return Ok(());
+        }
+
+        match disk.create(&file_name(promise), FILE_BYTES) {
+            Ok(_) => self.files.push(promise),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            Err(error) if is_disk_full(&error) => {
+                tracing::warn!(%error, "no space to record the lease promise; free disk space");
+            }
+            Err(error) => return Err(storage_error(error)),
+        }
+
+        // Sync even if the file already existed, because its creator may have crashed before
+        // syncing.
+        disk.sync_directory().map_err(storage_error)?;
+        if self.files.contains(&promise) {
+            raft.step(Input::MetadataSaved);
+        }
+        Ok(())
+    }
+
+    /// Removes the files of earlier settings, once the promise of the current settings is recorded
+    /// and is all that the core's metadata requires.
+    pub(crate) fn lower_to(&mut self, disk: &Arc<dyn Disk>, raft: &Raft, required_millis: u64) {
+        if required_millis > raft.promise_millis() {
+            return;
+        }
+
+        let is_recorded =
+            required_millis <= UNRECORDED_MILLIS || self.files.contains(&required_millis);
+        let is_outdated = |millis: &mut u64| is_recorded && *millis != required_millis;
+        let outdated: Vec<u64> = self.files.extract_if(.., is_outdated).collect();
+        if outdated.is_empty() {
             return;
         }
 
         let job_disk = Arc::clone(disk);
-        let outdated = std::mem::take(&mut self.outdated);
         let remove =
             move || outdated.into_iter().try_for_each(|millis| job_disk.remove(&file_name(millis)));
         // Ignore errors: a leftover file only delays the first vote after the next restart.
         disk.run(Box::new(remove), Box::new(drop));
     }
+}
+
+fn storage_error(error: impl std::fmt::Display) -> OpenError {
+    OpenError::Storage(format!("recording the lease promise: {error}"))
 }
 
 fn file_name(millis: u64) -> String {
@@ -89,7 +97,7 @@ fn file_name(millis: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holm_raft_core::{Boot, Config, Event, Incarnation, MemberId, NodeId, Restored};
+    use holm_raft_core::{Boot, Config, Incarnation, MemberId, NodeId, Output, Stored};
     use holm_wal::SimDisk;
 
     /// Starts a member after a power failure, and runs it for at most `ticks_max` ticks. Returns
@@ -99,13 +107,20 @@ mod tests {
         let disk: Arc<dyn Disk> = device.attach();
         let defaults = Config::new(MemberId::new(NodeId(1), Incarnation(1)), Boot(1), 1);
         let config = Config { election_ticks, stalled_write_ticks: 1_000, ..defaults };
-        let mut raft = Raft::new(config, Restored::default()).unwrap();
-        let mut record = PromiseRecord::open(&disk, &mut raft).unwrap();
+        let mut stored = Stored::default();
+        let mut record = PromiseRecord::open(&*disk, &mut stored.metadata).unwrap();
+        let mut raft = Raft::start(config, stored).unwrap();
+        record.save(&*disk, &mut raft).unwrap();
+
+        let mut output = Output::default();
         let mut ticks = 0;
         while raft.keeps_earlier_promise() && ticks < ticks_max {
             ticks += 1;
-            raft.handle(Event::Tick { now: ticks * 10 });
-            record.tick(&disk, &raft);
+            raft.step(Input::Tick { now: ticks * 10 });
+            raft.poll(&mut output);
+            if let Some(metadata) = &output.metadata {
+                record.lower_to(&disk, &raft, metadata.promise_millis);
+            }
         }
         if ticks < ticks_max {
             disk.sync_directory().unwrap();

@@ -26,7 +26,7 @@ use crate::storage::open::{
 use crate::storage::{append_and_sync, save_epoch_start};
 use holm_raft_core::{
     Boot, Configuration, Entry, EntryId, HardState, Incarnation, Index, LogStart, Member, MemberId,
-    MemberRole, SnapshotMeta, Term, bug,
+    MemberRole, Metadata, SnapshotMeta, Term, bug,
 };
 use holm_transport::Epoch;
 use holm_wal::{Batch, Disk, Error, Options, Salvage, Snapshot, Snapshots, Wal};
@@ -466,7 +466,8 @@ impl Survivor {
         let lost = storage.lost_entries().map(|(_, lost)| lost);
         // This Raft core only reveals the configuration and never runs, so its boot id and seed are
         // arbitrary.
-        let configuration = create_raft(config, me, Boot(0), 0, &storage)?.configuration().clone();
+        let raft = create_raft(config, me, Boot(0), 0, &storage, Metadata::default())?;
+        let configuration = raft.configuration().clone();
 
         let OpenedStorage { wal, snapshot, .. } = storage;
         let start = snapshot.as_ref().map_or(EntryId::ZERO, |snapshot| snapshot.meta.last);

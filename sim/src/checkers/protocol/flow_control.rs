@@ -3,7 +3,7 @@
 
 use crate::checkers::{Check, ensure};
 use holm_raft_core::probe::{Follower, View};
-use holm_raft_core::{Body, Index, MemberId, Outbound, Ready, Term};
+use holm_raft_core::{Body, Index, MemberId, Outbound, Output, Term};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -32,7 +32,7 @@ struct Sent {
 
 impl FlowControl {
     /// Records what a leader sends in `ready`, and checks that it is not too much or too little.
-    pub(super) fn check_ready(&mut self, view: View<'_>, ready: &Ready) -> Check {
+    pub(super) fn check_ready(&mut self, view: View<'_>, ready: &Output) -> Check {
         // Only a leader has a heartbeat round.
         let Some(round) = view.round() else { return Ok(()) };
         let status = view.0.status_summary();

@@ -6,7 +6,7 @@ use crate::checkers::Check;
 use crate::common::excuse::Excuse;
 use crate::common::units::MILLISECOND;
 use holm_raft_core::probe::{self, Variables, View};
-use holm_raft_core::{Ballot, Body, Boot, Cause, EntryId, Event, Index, MemberId, Message};
+use holm_raft_core::{Ballot, Body, Boot, Cause, EntryId, Index, Input, MemberId, Message};
 use holm_raft_core::{NodeId, Outbound, RequestNumber};
 use holm_spec::{Action, Guard, Id, Role};
 
@@ -30,7 +30,7 @@ impl<'a> Outputs<'a> {
 
 /// The parts of the event being handled that the core's variables do not show.
 #[derive(Clone, Copy)]
-pub(super) enum Input {
+pub(super) enum Trigger {
     Bootstrap,
     PreVoteRequest(EntryId),
     Vote(MemberId),
@@ -43,10 +43,10 @@ impl Validator {
     pub(super) fn before_message(&mut self, me: Id, message: &Message) {
         let is_current = message.term.0 == self.spec.members[me].state.term;
         let input = match message.body {
-            Body::PreVote { last } => Input::PreVoteRequest(last),
-            Body::Voted(Ballot::Granted) if is_current => Input::Vote(message.from),
+            Body::PreVote { last } => Trigger::PreVoteRequest(last),
+            Body::Voted(Ballot::Granted) if is_current => Trigger::Vote(message.from),
             Body::Appended { .. } | Body::Rejected { .. } | Body::Received { .. } => {
-                Input::AppendResponse(message.from.node)
+                Trigger::AppendResponse(message.from.node)
             }
             Body::Read { boot, number } => return self.on_read(me, (message.from, boot, number)),
             _ => return,
@@ -55,18 +55,18 @@ impl Validator {
     }
 
     /// Records the parts of an event that the validation of the next step needs.
-    pub(super) fn before_event(&mut self, me: Id, view: View<'_>, event: &Event) -> Check {
+    pub(super) fn before_event(&mut self, me: Id, view: View<'_>, event: &Input) -> Check {
         let member = self.members[me];
         let boot = view.config().boot;
 
         match *event {
-            Event::Form(_) => self.processes[me].input = Some(Input::Bootstrap),
-            Event::Read { number } => self.on_read(me, (member, boot, number)),
-            Event::ReadByLease { number, now } => {
+            Input::Form(_) => self.processes[me].input = Some(Trigger::Bootstrap),
+            Input::Read { number } => self.on_read(me, (member, boot, number)),
+            Input::ReadByLease { number, now } => {
                 self.on_read(me, (member, boot, number));
-                self.processes[me].input = Some(Input::LeaseRead(number, now));
+                self.processes[me].input = Some(Trigger::LeaseRead(number, now));
             }
-            Event::Tick { now } => {
+            Input::Tick { now } => {
                 self.processes[me].last_tick = Some((self.spec.now, now));
                 self.try_expired_lease(me, view, now)?;
             }
@@ -98,7 +98,7 @@ impl Validator {
         // No real request has the highest number.
         let mut copy = view.0.clone();
         let number = RequestNumber(u64::MAX);
-        copy.handle(Event::ReadByLease { number, now });
+        copy.step(Input::ReadByLease { number, now });
         match Outputs::in_outbox(View(&copy)).reads.last() {
             Some(&(read, Some(index))) if read == number => self.lease_read(me, view, now, index),
             _ => Ok(()),
@@ -110,22 +110,22 @@ impl Validator {
         &mut self,
         me: Id,
         view: View<'_>,
-        input: Option<Input>,
+        input: Option<Trigger>,
         now: &Variables,
     ) -> Check {
         let member = &self.spec.members[me];
         match (input, &member.role) {
-            (Some(Input::Bootstrap), _) if member.state.log != entry(now.status.last) => {
+            (Some(Trigger::Bootstrap), _) if member.state.log != entry(now.status.last) => {
                 self.bootstrap(me, view)
             }
-            (Some(Input::Vote(voter)), Role::Candidate(votes))
+            (Some(Trigger::Vote(voter)), Role::Candidate(votes))
                 if (now.status.role == "leader" || view.has_counted_vote(voter.node))
                     && votes.iter().all(|id| self.members[*id].node != voter.node) =>
             {
                 let voter = self.id(voter);
                 self.take(me, Action::CountVote(voter))
             }
-            (Some(Input::AppendResponse(node)), Role::Leader) => {
+            (Some(Trigger::AppendResponse(node)), Role::Leader) => {
                 let Some((follower, index)) = view.matched(node) else { return Ok(()) };
                 let follower = self.id(follower);
                 let is_acknowledged = index.0 <= self.spec.matched(me, follower);
@@ -143,7 +143,7 @@ impl Validator {
         &mut self,
         me: Id,
         view: View<'_>,
-        input: Option<Input>,
+        input: Option<Trigger>,
         outputs: Outputs<'_>,
     ) -> Check {
         let Outputs { messages, reads } = outputs;
@@ -161,7 +161,7 @@ impl Validator {
             let read = (self.members[me], view.config().boot, number);
             match (index, input, self.processes[me].arrivals.remove(&read)) {
                 (None, ..) => {}
-                (Some(index), Some(Input::LeaseRead(current, now)), _) if current == number => {
+                (Some(index), Some(Trigger::LeaseRead(current, now)), _) if current == number => {
                     self.lease_read(me, view, now, index)?;
                 }
                 (Some(index), _, Some(arrival)) => self.take(me, Action::Read(arrival, index.0))?,
@@ -179,10 +179,10 @@ impl Validator {
     }
 
     /// Validates the decision behind a message that the core has put into its outbox.
-    fn queued(&mut self, me: Id, input: Option<Input>, message: &Message) -> Check {
+    fn queued(&mut self, me: Id, input: Option<Trigger>, message: &Message) -> Check {
         let action = match (&message.body, input) {
             (&Body::PreVote { last }, _) => Action::PreVote(me, entry(last)),
-            (Body::PreVoted(Ballot::Granted), Some(Input::PreVoteRequest(last))) => {
+            (Body::PreVoted(Ballot::Granted), Some(Trigger::PreVoteRequest(last))) => {
                 Action::PreVote(self.id(message.to), entry(last))
             }
             (Body::TimeoutNow, _) => Action::Transfer(self.id(message.to)),

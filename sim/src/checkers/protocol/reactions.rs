@@ -5,7 +5,7 @@ use super::messages::Outputs;
 use crate::checkers::replication::is_quorum;
 use crate::checkers::{Check, ensure};
 use holm_raft_core::probe::View;
-use holm_raft_core::{Ballot, Body, EntryId, Event, Index, MemberId, Message, NodeId, Outbound};
+use holm_raft_core::{Ballot, Body, EntryId, Index, Input, MemberId, Message, NodeId, Outbound};
 use holm_raft_core::{RequestNumber, Switch, Term};
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ const TOLERANCE_TICKS: u32 = 2;
 #[derive(Default)]
 pub(super) struct Reactions {
     /// The input being handled, and the length of the outbox before it.
-    input: Option<(Input, usize)>,
+    input: Option<(Trigger, usize)>,
     /// The latest term for which each peer has granted a pre-vote.
     pre_votes: BTreeMap<NodeId, Term>,
     /// The latest term in which this member has received `TimeoutNow`.
@@ -36,7 +36,7 @@ pub(super) struct Reactions {
 }
 
 /// An input that requires a reaction.
-enum Input {
+enum Trigger {
     Transfer(NodeId),
     UnsentRead(RequestNumber),
     ReadAtNonLeader(MemberId),
@@ -46,15 +46,15 @@ enum Input {
 
 impl Reactions {
     /// Records an event that requires a reaction, and checks a leader's disk at each tick.
-    pub(super) fn before_event(&mut self, view: View<'_>, event: &Event) -> Check {
+    pub(super) fn before_event(&mut self, view: View<'_>, event: &Input) -> Check {
         // Only a leader has a heartbeat round. The outbox position 0 is unused, because these
         // events get no response message.
         match *event {
-            Event::Transfer { to } => self.input = Some((Input::Transfer(to), 0)),
-            Event::Unsent { number } if view.has_forwarded_read(number) => {
-                self.input = Some((Input::UnsentRead(number), 0));
+            Input::Transfer { to } => self.input = Some((Trigger::Transfer(to), 0)),
+            Input::Unsent { number } if view.has_forwarded_read(number) => {
+                self.input = Some((Trigger::UnsentRead(number), 0));
             }
-            Event::Tick { .. } if view.round().is_some() => return self.check_stall(view),
+            Input::Tick { .. } if view.round().is_some() => return self.check_stall(view),
             _ => {}
         }
         Ok(())
@@ -73,13 +73,13 @@ impl Reactions {
                 self.transferred_term = term;
                 return;
             }
-            Body::Append { prev, .. } => Input::Append(term, prev),
+            Body::Append { prev, .. } => Trigger::Append(term, prev),
             // Only a leader has a heartbeat round.
             Body::Read { .. } if view.round().is_none() && term == view.0.status_summary().term => {
-                Input::ReadAtNonLeader(from)
+                Trigger::ReadAtNonLeader(from)
             }
             Body::Propose { number, .. } if self.proposals.insert(from, number) > Some(number) => {
-                Input::ReorderedProposal(message.clone().into())
+                Trigger::ReorderedProposal(message.clone().into())
             }
             _ => return,
         };
@@ -102,7 +102,7 @@ impl Reactions {
 
         match (input, response) {
             // A leader, which alone has a heartbeat round, must begin a requested transfer.
-            (Input::Transfer(to), _) if view.round().is_some() && to != me => {
+            (Trigger::Transfer(to), _) if view.round().is_some() && to != me => {
                 let is_eligible = configuration.data_voters().any(|voter| voter == to);
                 ensure(
                     (!is_eligible || view.transfer_target() == Some(to)).into(),
@@ -110,19 +110,19 @@ impl Reactions {
                     || format!("member {me} ignores the request for a transfer to member {to}"),
                 )
             }
-            (Input::UnsentRead(number), _) => {
+            (Trigger::UnsentRead(number), _) => {
                 ensure(outbox.reads.contains(&(number, None)).into(), REFUSAL, || {
                     format!("member {me} does not refuse a read that it could not forward")
                 })
             }
-            (Input::ReadAtNonLeader(from), None) if configuration.contains(from) => {
+            (Trigger::ReadAtNonLeader(from), None) if configuration.contains(from) => {
                 // Only a member that has detected a divergence or a rollback may stay silent.
                 let is_withdrawn = view.0.has_diverged() || view.0.rollbacks().next().is_some();
                 ensure(is_withdrawn.into(), REFUSAL, || {
                     format!("member {me} is no leader, and ignores a read of member {}", from.node)
                 })
             }
-            (Input::Append(term, prev), Some((own, &Body::Rejected { hint, .. })))
+            (Trigger::Append(term, prev), Some((own, &Body::Rejected { hint, .. })))
                 if own == term =>
             {
                 // The hint must name the last entry that can still match the leader's log.
@@ -134,9 +134,9 @@ impl Reactions {
                 })
             }
             // Few messages are both reordered and duplicated, so a copy of the core gets this one.
-            (Input::ReorderedProposal(message), _) => {
+            (Trigger::ReorderedProposal(message), _) => {
                 let mut copy = view.0.clone();
-                copy.handle(Event::Message(*message));
+                copy.step(Input::Message(*message));
                 let is_dropped = copy.status_summary().last == view.0.status_summary().last;
                 ensure(is_dropped.into(), "proposal outcome is accurate", || {
                     format!("member {me} would append the duplicate of a reordered proposal")

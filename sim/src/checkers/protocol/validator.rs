@@ -2,7 +2,7 @@
 //! from the variables that have changed, applies them, and compares the resulting state with the
 //! core's. The simulator provides a total order and real time, so no search is needed.
 
-use super::messages::{Input, Outputs, ReadId};
+use super::messages::{Outputs, ReadId, Trigger};
 use crate::checkers::replication::{check_transition, voter_halves};
 use crate::checkers::{Check, SPECIFICATION, Violation};
 use crate::common::coverage::World;
@@ -10,7 +10,7 @@ use crate::common::excuse::Excuse;
 use crate::common::units::{MILLISECOND, PERMILLE};
 use bytes::Bytes;
 use holm_raft_core::probe::{self, Variables, View};
-use holm_raft_core::{Configuration, EntryId, Index, MemberId, NodeId, Ready};
+use holm_raft_core::{Configuration, EntryId, Index, MemberId, NodeId, Output};
 use holm_spec::{self as spec, Action, Cluster, Entry, Guard, Id, Record, Role, Time, WitnessMode};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +54,7 @@ pub(super) struct Process {
     pub(super) variables: Option<Variables>,
     /// The entry of the configuration that was last compared.
     configuration: Entry,
-    pub(super) input: Option<Input>,
+    pub(super) input: Option<Trigger>,
     /// The number of messages in the outbox that have been validated.
     pub(super) validated_messages: usize,
     /// The number of read indexes in the outbox that have been validated.
@@ -202,7 +202,7 @@ impl Validator {
     }
 
     /// Validates the work that a core hands to its driver, which empties the outbox.
-    pub(super) fn ready(&mut self, me: Id, view: View<'_>, ready: &Ready) -> Check {
+    pub(super) fn ready(&mut self, me: Id, view: View<'_>, ready: &Output) -> Check {
         self.step(me, view, Outputs { messages: &ready.send, reads: &ready.reads })?;
         self.processes[me].validated_messages = 0;
         self.processes[me].validated_reads = 0;

@@ -2,10 +2,10 @@
 //! emits these probes itself.
 
 use crate::checkers::protocol::Protocol;
-use holm_raft_core::probe::Probe;
-use holm_raft_core::{Event, Raft, Ready};
+use holm_raft_core::probe::{self, Probe};
+use holm_raft_core::{Input, Output, Raft};
 use std::cell::RefCell;
-use std::ops::{Deref, DerefMut};
+use std::ops::Deref;
 use std::rc::Rc;
 
 pub(in crate::core_sim) struct ObservedRaft {
@@ -14,21 +14,16 @@ pub(in crate::core_sim) struct ObservedRaft {
 }
 
 impl ObservedRaft {
-    pub(in crate::core_sim) fn handle(&mut self, event: Event) {
-        self.observe(Probe::Handling(&self.raft, &event));
-        self.step(|raft| raft.handle(event));
+    pub(in crate::core_sim) fn step(&mut self, input: Input) {
+        let mut protocol = self.protocol.borrow_mut();
+        probe::step(&mut self.raft, input, &mut |probe| protocol.observe(probe));
     }
 
-    /// Calls a method that may take a step of the protocol.
-    pub(in crate::core_sim) fn step(&mut self, method: impl FnOnce(&mut Raft)) {
-        method(&mut self.raft);
-        self.observe(Probe::Stepped(&self.raft));
-    }
-
-    pub(super) fn ready(&mut self) -> Ready {
-        let ready = self.raft.ready();
-        self.observe(Probe::Ready(&self.raft, &ready));
-        ready
+    pub(super) fn poll(&mut self) -> Output {
+        let mut output = Output::default();
+        self.raft.poll(&mut output);
+        self.observe(Probe::Output(&self.raft, &output));
+        output
     }
 
     pub(super) fn observe(&self, probe: Probe<'_>) {
@@ -41,11 +36,5 @@ impl Deref for ObservedRaft {
 
     fn deref(&self) -> &Raft {
         &self.raft
-    }
-}
-
-impl DerefMut for ObservedRaft {
-    fn deref_mut(&mut self) -> &mut Raft {
-        &mut self.raft
     }
 }

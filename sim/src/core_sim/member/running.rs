@@ -15,8 +15,8 @@ use crate::core_sim::plan::{Settings, Variation};
 use bytes::Bytes;
 use holm_raft_core::probe::Probe;
 use holm_raft_core::{
-    Body, Chunk, Configuration, Entry, EntryId, EntryKind, Event, Index, MemberId, Message, NodeId,
-    Outbound, Persist, Ready, RequestNumber, SnapshotId, SnapshotMeta, WriteNumber,
+    Body, Chunk, Configuration, Entry, EntryId, EntryKind, Index, Input, MemberId, Message, NodeId,
+    Outbound, Output, Persist, RequestNumber, SnapshotId, SnapshotMeta, WriteNumber,
 };
 use holm_runtime::Position;
 use holm_wal::{Batch, CommitHint, Disk, Error, JobCallback, Snapshot, Snapshots, SyncJob, Wal};
@@ -209,7 +209,7 @@ impl Running {
     /// schedules), which skip no iteration.
     pub(super) fn has_work(&self) -> bool {
         self.is_simplified()
-            || self.raft.has_ready()
+            || self.raft.has_output()
             || self.wal.is_disk_full()
             || !self.completions.lock().expect("the lock is not poisoned").is_empty()
     }
@@ -235,18 +235,18 @@ impl Running {
 
         loop {
             self.release_durable(effects);
-            if !self.raft.has_ready() {
+            if !self.raft.has_output() {
                 break;
             }
 
-            let ready = self.raft.ready();
-            if ready.is_empty() {
+            let output = self.raft.poll();
+            if output.is_empty() {
                 break;
             }
-            self.process_ready(ready, log_model, effects, checkers)?;
+            self.process_output(output, log_model, effects, checkers)?;
         }
 
-        // Simplified runs (version 2 schedules) start a sync only in `process_ready`.
+        // Simplified runs (version 2 schedules) start a sync only in `process_output`.
         if !self.is_simplified() {
             self.sync();
         }
@@ -275,41 +275,41 @@ impl Running {
         if self.is_witness { checkers.matching.with_command(entry) } else { entry }
     }
 
-    /// Processes one `Ready` of the core: appends to the log, stores snapshot chunks, sends
+    /// Processes one `Output` of the core: appends to the log, stores snapshot chunks, sends
     /// messages, applies committed entries, and responds to clients.
-    fn process_ready(
+    fn process_output(
         &mut self,
-        ready: Ready,
+        output: Output,
         log_model: &mut LogModel,
         effects: &mut Effects,
         checkers: &mut Checkers,
     ) -> Result<(), StopReason> {
-        if let Some(persist) = ready.persist {
+        if let Some(persist) = output.persist {
             self.persist(persist, log_model, effects, checkers)?;
         }
-        self.store_chunks(ready.chunks);
+        self.store_chunks(output.chunks);
 
-        for outbound in ready.send {
+        for outbound in output.send {
             let message = self.build_message(outbound, log_model)?;
             self.send(message, effects, checkers);
         }
 
-        if let Some(range) = ready.committed {
+        if let Some(range) = output.committed {
             for index in range.start().0..=range.end().0 {
                 self.apply(Index(index), log_model, effects, checkers)?;
             }
         }
 
-        for (number, outcome) in ready.proposals {
+        for (number, outcome) in output.proposals {
             effects.responses.push((number, ClientResponse::Proposed(outcome)));
         }
-        for (number, index) in ready.reads {
+        for (number, index) in output.reads {
             match index {
                 Some(index) => self.reads.push((index, number)),
                 None => effects.responses.push((number, ClientResponse::Refused)),
             }
         }
-        effects.changes.extend(ready.changes.into_iter().map(|(_, changed)| changed));
+        effects.changes.extend(output.changes.into_iter().map(|(_, changed)| changed));
         self.release_reads(effects);
 
         self.sync();
@@ -417,7 +417,7 @@ impl Running {
                 effects.coverage_events.push("write refused by a full disk");
                 // The truncations are still pending, because the write was refused.
                 self.truncations += truncations;
-                self.raft.handle(Event::Full(persist));
+                self.raft.step(Input::Full(persist));
                 return Ok(());
             }
             Err(error) => {
@@ -452,7 +452,7 @@ impl Running {
             }
         }
 
-        self.raft.handle(Event::Persisted(durable));
+        self.raft.step(Input::Persisted(durable));
     }
 
     /// Builds the message for `outbound`, reading the log entries or the snapshot chunk that it
@@ -724,7 +724,7 @@ impl Running {
     fn on_chunks_stored(&mut self) {
         self.is_storing_chunks = false;
         if let Some((snapshot, stored)) = self.snapshots.transfer_progress() {
-            self.raft.handle(Event::Stored { snapshot, stored });
+            self.raft.step(Input::Stored { snapshot, stored });
         }
         self.store_chunks(Vec::new());
     }
@@ -781,7 +781,7 @@ impl Running {
         let newest = self.deviates(FULL_COMPACTION_ONE_IN).then(|| saved.meta.log_start());
         let older = self.newest_snapshot.replace(saved).map(|older| older.meta.log_start());
         if let Some(start) = newest.or(older) {
-            self.raft.handle(Event::Compact(start));
+            self.raft.step(Input::Compact(start));
         }
     }
 }

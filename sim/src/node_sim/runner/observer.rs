@@ -31,7 +31,7 @@ pub(super) fn observe(probe: Probe<'_>) {
             log_time::record_iteration(member.node.0, status, applied);
             cluster::record_iteration(member, status, applied);
         }
-        Probe::Ready(raft, _) => {
+        Probe::Output(raft, _) => {
             cluster::record_redundancy(current_member(), raft);
             protocol::observe(probe);
         }

@@ -5,7 +5,7 @@
 //! 3. If intact entries follow the corrupt ones, the member fetches the corrupt entries from its
 //!    peers, because it may have the only copy of the later ones.
 //! 4. Otherwise the member keeps the entries before the corruption, records the loss, and starts. A
-//!    leader then replicates the rest (`holm_raft_core::Raft::recall_loss`).
+//!    leader then replicates the rest (`holm_raft_core::Stored::lost`).
 
 use super::repair::{PeerRepair, Repaired};
 use super::{OpenError, OpenedStorage, open_or_create};
