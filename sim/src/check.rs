@@ -9,9 +9,8 @@ pub(crate) mod workload;
 
 use crate::checkers::Violation;
 use crate::common::outcome::Tracing;
-use crate::common::schedule::Class;
 use crate::common::schedule::shrink::shrink;
-use crate::core_sim::text::TextError;
+use crate::common::schedule::{Class, TextError};
 use crate::core_sim::{Coverage, FixedTopology, Outcome, Overrides};
 use crate::trace::Trace;
 use adapter::TestSubject;

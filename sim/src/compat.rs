@@ -1,8 +1,13 @@
 //! What the released API and the released schedule formats require. No other module mentions an
 //! earlier version. This file has hidden aliases for former paths.
 
+pub(crate) mod core_sim;
 mod encodings;
 mod methods;
+pub(crate) mod node_sim;
+mod numeric;
+pub(crate) mod protocols;
+pub(crate) mod reports;
 pub(crate) mod superseded;
 
 /// The targets of the node simulator's own log lines, which are part of each seed's trace.

@@ -10,7 +10,6 @@
 //! after each event. In the liveness phase, the faults have ended: all members must catch up, and
 //! all client requests must complete.
 
-pub mod action;
 mod clients;
 mod context;
 pub(crate) mod faults;
@@ -23,11 +22,10 @@ mod member;
 pub(crate) mod network;
 mod operators;
 mod outages;
-pub mod plan;
 pub mod random;
+pub(crate) mod schedule;
 pub mod search;
 mod slab;
-pub mod text;
 pub(crate) mod topology;
 mod witness;
 
@@ -39,10 +37,9 @@ pub use crate::common::machine;
 use crate::common::outcome::catch_panic;
 pub use crate::common::outcome::{Outcome, Tracing};
 pub use crate::common::schedule::Mode;
-use crate::common::schedule::shrink as shrinking;
-use crate::common::schedule::shrink::Shrunk;
 use crate::common::units::MILLISECOND;
 use crate::common::{active_member, excuse};
+pub use crate::compat::core_sim::{action, plan, replay, shrink, text};
 pub use crate::compat::in_core_sim::*;
 use crate::trace::{Place, Trace, TraceEvent};
 use clients::Clients;
@@ -51,8 +48,8 @@ use guest::GuestFactory;
 use holm_raft_core::{Configuration, Index, MemberId, Message, NodeId, StatusSummary};
 use member::{Effects, Job, Member};
 use network::Network;
-use plan::Plan;
 use random::{MEMBER_STREAMS, RandomStreams};
+use schedule::Plan;
 use search::Situations;
 use slab::Slab;
 use std::cell::RefCell;
@@ -69,20 +66,12 @@ const FIRST_OPERATOR_TICK: u64 = 500 * MILLISECOND;
 /// Generates the plan for `seed` and runs it.
 #[must_use]
 pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
-    replay(Plan::generate(seed, mode), tracing)
+    run_plan(Plan::generate(seed, mode), tracing)
 }
 
 /// Runs `plan`. The same plan always gives the same outcome.
-#[must_use]
-pub fn replay(plan: Plan, tracing: Tracing) -> Outcome {
+pub(crate) fn run_plan(plan: Plan, tracing: Tracing) -> Outcome {
     Simulation::new(plan, tracing, None).run()
-}
-
-/// Shrinks a failing plan to a smaller one that still fails, using at most `tries_max` runs.
-/// Returns `None` if `plan` does not fail.
-#[must_use]
-pub fn shrink(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
-    shrinking::shrink(&|plan| replay(plan, Tracing::Off), plan, tries_max)
 }
 
 /// Runs `plan` with an application's state machine (the guest) in addition to the simulator's
@@ -279,8 +268,8 @@ impl Simulation {
             }
         }
 
-        for action_idx in 0..self.plan.happenings.len() {
-            let (time, _) = self.plan.happenings[action_idx];
+        for action_idx in 0..self.plan.steps.len() {
+            let (time, _) = self.plan.steps[action_idx];
             self.schedule_at(time, SimEvent::BeginAction(action_idx));
         }
         self.schedule_at(self.plan.settings.faults_end, SimEvent::EndFaults);
@@ -293,10 +282,10 @@ impl Simulation {
         self.trace.record(0, || TraceEvent::Holm {
             version: crate::trace::VERSION,
             world: "core",
-            seed: plan.settings.run_seed(),
+            seed: plan.settings.seed,
             members: (1..)
                 .zip(&plan.islands)
-                .map(|(node, island)| Place { node, island: *island })
+                .map(|(node, island)| Place { node, island: island.island() })
                 .collect(),
             links: plan.links.iter().map(|link| (link.from, link.to)).collect(),
             faults_end: plan.settings.faults_end,
@@ -430,7 +419,7 @@ impl Simulation {
 
         let (operations, completed) = self.checkers.history.counts();
         Outcome {
-            seed: self.plan.settings.run_seed(),
+            seed: self.plan.settings.seed,
             commits: self.checkers.committed.last().0,
             elections: self.checkers.election.terms(),
             installed: self.checkers.machine.installed,

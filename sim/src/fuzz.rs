@@ -2,7 +2,7 @@
 
 use crate::check::script::Script;
 use crate::experiment::Experiment;
-use crate::{core_sim, node_sim, view};
+use crate::{AnySchedule, core_sim, node_sim, view};
 
 /// Parses `data` as a schedule of each simulator, a schedule with an application's commands, an
 /// experiment and a trace. Checks that a schedule is written as a text that parses to the same
@@ -15,6 +15,12 @@ use crate::{core_sim, node_sim, view};
 pub fn fuzz_files(data: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(data) else { return false };
 
+    let schedule = AnySchedule::parse(text).inspect(|plan| {
+        assert_eq!(AnySchedule::parse(&plan.text()).as_ref(), Ok(plan));
+    });
+    let couriers = node_sim::courier_plan::Plan::parse(text).inspect(|plan| {
+        assert_eq!(node_sim::courier_plan::Plan::parse(&plan.text()).as_ref(), Ok(plan));
+    });
     let core = core_sim::plan::Plan::parse(text).inspect(|plan| {
         assert_eq!(core_sim::plan::Plan::parse(&plan.text()).as_ref(), Ok(plan));
     });
@@ -31,7 +37,9 @@ pub fn fuzz_files(data: &[u8]) -> bool {
         assert_eq!(page.matches("</script").count(), starts, "the trace stays text");
     });
 
-    core.is_ok()
+    schedule.is_ok()
+        || couriers.is_ok()
+        || core.is_ok()
         || node.is_ok()
         || script.is_ok()
         || page.is_ok()

@@ -32,6 +32,7 @@
 #[cfg(madsim)]
 extern crate madsim_tokio as tokio;
 
+mod any_schedule;
 mod check;
 #[doc(hidden)]
 pub mod checkers;
@@ -50,6 +51,8 @@ pub mod trace;
 #[cfg(feature = "cli")]
 pub mod view;
 
+#[doc(hidden)]
+pub use any_schedule::AnySchedule;
 pub use check::{Checked, Client, Failed, Sweep, Workload, check, replay};
 pub use common::coverage::{Coverage, World};
 pub use common::outcome::{Outcome, Tracing};

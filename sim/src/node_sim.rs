@@ -12,10 +12,8 @@
 //!
 //! Any build can generate, parse and format plans. Running a plan requires `--cfg madsim`.
 
-pub mod action;
-pub mod courier_plan;
-pub mod plan;
-pub mod text;
+pub(crate) mod courier_schedule;
+pub(crate) mod schedule;
 
 #[cfg(madsim)]
 mod check;
@@ -42,10 +40,15 @@ mod world;
 
 pub use crate::compat::in_node_sim::*;
 #[cfg(madsim)]
+pub use crate::compat::node_sim::runs::{replay, shrink};
+pub use crate::compat::node_sim::{action, courier_plan, plan, text};
+#[cfg(madsim)]
 pub use check::{FailedService, check_node};
 #[cfg(all(madsim, feature = "mutations"))]
 pub use mutations::Bug;
 #[cfg(madsim)]
-pub use runner::{replay, run, shrink};
+pub use runner::run;
+#[cfg(madsim)]
+pub(crate) use runner::run_plan;
 #[cfg(madsim)]
 pub use world::machines::{Machine, Machines, ServiceError};

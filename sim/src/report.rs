@@ -6,9 +6,11 @@ use crate::common::excuse;
 use crate::common::outcome::Outcome;
 use crate::common::restart_states::{NODE_STATES, STATES};
 use crate::common::schedule::Class;
+use crate::common::schedule::actions::AnyAction;
 use crate::common::units::MILLISECOND;
-use crate::core_sim::action::Action;
-use crate::node_sim::plan::limits;
+use crate::compat::reports::reported_keyword;
+use crate::core_sim::schedule::Action;
+use crate::node_sim::schedule::limits;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -40,14 +42,14 @@ impl Coverage {
     /// The number of faults that took effect.
     #[must_use]
     pub fn faults(&self) -> u64 {
-        let faults = self.world.keywords().iter().filter(|(_, class, _)| class.is_fault());
-        faults.filter_map(|(keyword, ..)| self.happened.get(*keyword)).sum()
+        let faults = self.world.keywords().into_iter().filter(|(_, class)| class.is_fault());
+        faults.filter_map(|(keyword, ..)| self.happened.get(keyword)).sum()
     }
 
     /// Returns the action keywords and expected events that never occurred.
     #[must_use]
     pub fn missing(&self) -> BTreeSet<&'static str> {
-        let keywords = self.world.keywords().iter().map(|(keyword, ..)| *keyword);
+        let keywords = self.world.keywords().into_iter().map(|(keyword, ..)| keyword);
         let keywords = keywords.filter(|keyword| !self.happened.contains_key(*keyword));
         let others = self.world.expected_events().into_iter();
         keywords.chain(others.filter(|name| !self.others.contains_key(*name))).collect()
@@ -102,9 +104,9 @@ impl Coverage {
     /// Summarizes the faults that took effect, such as `3 faults (cut 2, kill 1)`.
     #[must_use]
     pub fn fault_summary(&self) -> String {
-        let faults = self.world.keywords().iter().filter(|(_, class, _)| class.is_fault());
+        let faults = self.world.keywords().into_iter().filter(|(_, class)| class.is_fault());
         let counted =
-            faults.filter_map(|(keyword, ..)| Some((keyword, self.happened.get(*keyword)?)));
+            faults.filter_map(|(keyword, ..)| Some((keyword, self.happened.get(keyword)?)));
         let counted: Vec<String> =
             counted.map(|(keyword, count)| format!("{keyword} {count}")).collect();
 
@@ -119,7 +121,7 @@ impl Coverage {
     pub fn table(&self) -> String {
         let mut out = String::from("event                          count\n");
         for (keyword, ..) in self.world.keywords() {
-            let count = self.happened.get(*keyword).copied().unwrap_or(0);
+            let count = self.happened.get(keyword).copied().unwrap_or(0);
             out.push_str(&format!("{keyword:<28} {count:>7}\n"));
         }
 
@@ -193,16 +195,19 @@ const ROLE_TRANSITIONS: [(&str, &str); 8] = [
     ("leader", "follower"),
 ];
 
-/// The action keywords of a schedule, each with its class and keys.
-type Keywords = &'static [(&'static str, Class, &'static [&'static str])];
-
 impl World {
-    /// Returns the action keywords of this simulator's schedules.
-    pub(crate) const fn keywords(self) -> Keywords {
-        match self {
-            Self::Core => Action::KEYWORDS,
-            Self::Node => crate::node_sim::action::Action::KEYWORDS,
-        }
+    /// Returns the keywords under which this simulator counts its actions, each with its class.
+    pub(crate) fn keywords(self) -> Vec<(&'static str, Class)> {
+        // The node simulator counts its scripted actions as events, or with a random kind.
+        let kinds: Vec<_> = match self {
+            Self::Core => Action::KINDS.iter().collect(),
+            Self::Node => crate::node_sim::schedule::Action::random_kinds().collect(),
+        };
+
+        let mut keywords: Vec<_> =
+            kinds.iter().map(|kind| (reported_keyword(kind.keyword), kind.class)).collect();
+        keywords.dedup();
+        keywords
     }
 
     /// Returns the rare events that a very long sweep must reach, in addition to the action

@@ -23,6 +23,8 @@ pub const VERSION: u32 = 3;
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
     lines: Option<Vec<Line>>,
+    /// The text of each step that has begun, by its number. Events hold only numbers.
+    steps: BTreeMap<u64, String>,
 }
 
 /// An event, with its simulated time.
@@ -227,7 +229,7 @@ impl Trace {
     /// Creates an empty trace that stores the events recorded in it.
     #[must_use]
     pub const fn recording() -> Self {
-        Self { lines: Some(Vec::new()) }
+        Self { lines: Some(Vec::new()), steps: BTreeMap::new() }
     }
 
     /// Returns whether the trace stores events. If not, callers can skip preparing them.
@@ -242,6 +244,11 @@ impl Trace {
         if let Some(lines) = &mut self.lines {
             lines.push(Line { t, what: event() });
         }
+    }
+
+    /// Sets the words with which [`text`](Self::text) shows the step with this number.
+    pub(crate) fn name_step(&mut self, number: u64, text: String) {
+        self.steps.insert(number, text);
     }
 
     /// Sets the delivery time of the message whose `Sent` event is at index `line`.
@@ -307,7 +314,7 @@ impl Trace {
     /// [`Trace::COLUMNS`].
     #[must_use]
     pub fn text(&self) -> String {
-        self.lines().iter().map(format::line).collect()
+        self.lines().iter().map(|line| format::line(line, &self.steps)).collect()
     }
 
     /// The legend for the columns of [`text`](Self::text).

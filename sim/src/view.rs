@@ -33,10 +33,9 @@ pub fn page(trace: &str) -> Result<String, TraceError> {
         world => format!("holm-sim, {world} simulator, seed {}", header["seed"]),
     };
 
-    let keywords = World::Core.keywords().iter().chain(World::Node.keywords());
-    let classes: serde_json::Map<String, Value> = keywords
-        .map(|(keyword, class, _)| ((*keyword).to_owned(), json!(class_name(*class))))
-        .collect();
+    let keywords = World::Core.keywords().into_iter().chain(World::Node.keywords());
+    let classes: serde_json::Map<String, Value> =
+        keywords.map(|(keyword, class)| (keyword.to_owned(), json!(class_name(class)))).collect();
     let classes = Value::Object(classes).to_string();
 
     let substitute = |key: &str| match key {

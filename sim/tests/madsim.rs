@@ -101,8 +101,7 @@ fn node_regression_schedules_pass() {
 /// path.
 fn write_failing_schedule(directory: &Path) -> String {
     let complete = stdout(&["schedule", "--seed", "3"]);
-    let text = complete.replace("set patience 20000000\n", "set patience 0\n");
-    assert_ne!(text, complete);
+    let text = complete + "set recovery_timeout 0s\n";
     let path = directory.join("hurried.schedule");
     std::fs::write(&path, text).expect("written");
     path.display().to_string()

@@ -39,13 +39,13 @@ const LAYERS: [(&str, &str); 3] = [
     ),
     (
         "sim/src/",
-        "main cli fuzz report experiment node_sim restarts check protocol core_sim view checkers \
-         common trace",
+        "main cli fuzz any_schedule report experiment node_sim restarts check protocol core_sim \
+         view checkers common trace",
     ),
     (
         "sim/src/node_sim/",
         "mutations couriers check runner scenarios faults workloads world checkers context \
-         disk_image courier_plan text plan action",
+         disk_image courier_schedule schedule",
     ),
 ];
 

@@ -3,14 +3,15 @@
 //! clients' code has changed:
 //!
 //! ```text
-//! at 1200000 ask client=1 at=2 command=05ee07  # Bid { bidder: 5, amount: 1006 }
+//! at 1.2s ask client=1 via=2 command=05ee07  # Bid { bidder: 5, amount: 1006 }
 //! ```
 
 use crate::common::random::Random;
-use crate::common::schedule::parse_number;
-use crate::core_sim::action::Action;
-use crate::core_sim::plan::Plan;
-use crate::core_sim::text::TextError;
+use crate::common::schedule::TextError;
+use crate::common::schedule::text::Pairs;
+use crate::common::schedule::value::Notation;
+use crate::core_sim::schedule::text::FORMAT;
+use crate::core_sim::schedule::{Action, Plan, Step};
 use crate::core_sim::{Mode, Overrides};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -46,7 +47,7 @@ impl Script {
 
         // Identifiers count up from a base that depends on the seed.
         let mut value = Random::new(seed, COMMAND_ID_STREAM).next() << COMMAND_COUNTER_BITS;
-        for (_, action) in &mut plan.happenings {
+        for (_, Step { action, .. }) in &mut plan.steps {
             if let Action::Put { client, at: member, .. }
             | Action::AddTo { client, at: member, .. } = *action
             {
@@ -72,18 +73,19 @@ impl Script {
     /// `describe` produces from those bytes.
     pub(crate) fn text(&self, describe: impl Fn(&[u8]) -> String) -> String {
         let commands = self.commands.lock().expect("lock is not poisoned");
-        self.plan.text_with(|action| {
+        self.plan.text_with(|step| {
             // A plan has no action for application commands. `AddTo` serves as a placeholder, and
             // its fields identify the recorded command.
-            let Action::AddTo { client, key, value, at: member } = *action else {
-                return action.text();
+            let Action::AddTo { client, key, value, .. } = step.action else {
+                return step.text();
             };
             let Some(command) = commands.get(&[client, key, value]) else {
-                return action.text();
+                return step.text();
             };
 
             let hex: String = command.iter().map(|byte| format!("{byte:02x}")).collect();
-            format!("ask client={client} at={member} command={hex}  # {}", describe(command))
+            let via = step.pair_of("at");
+            format!("ask client={client} {via} command={hex}  # {}", describe(command))
         })
     }
 
@@ -91,6 +93,9 @@ impl Script {
     /// line becomes a placeholder `AddTo` action, whose unique `value` identifies the command in
     /// `commands`. Other lines are parsed unchanged.
     pub(crate) fn parse(text: &str) -> Result<Self, TextError> {
+        let is_old = FORMAT.read(text)?.version < FORMAT.version;
+        let member_key = if is_old { "at" } else { "via" };
+
         let mut plain_schedule = String::new();
         let mut commands = BTreeMap::new();
 
@@ -98,14 +103,14 @@ impl Script {
             let (content, _) = text.split_once('#').unwrap_or((text, ""));
             let words: Vec<&str> = content.split_whitespace().collect();
             if let ["at", time, "ask", ref rest @ ..] = words[..] {
-                let request =
-                    parse_ask(rest).map_err(|problem| TextError { line, what: problem })?;
+                let request = parse_ask(rest, member_key)
+                    .map_err(|problem| TextError { line, what: problem })?;
                 let (client, member, command) = request;
                 let value = FIRST_COMMAND_ID + commands.len() as u64;
                 commands.insert([client, 0, value], command);
 
-                let add = Action::AddTo { client, key: 0, value, at: member };
-                write!(plain_schedule, "at {time} {}", add.text())
+                let keys = format!("client={client} key=0 value={value} {member_key}={member}");
+                write!(plain_schedule, "at {time} add-to {keys}")
                     .expect("writing to a String cannot fail");
             } else {
                 plain_schedule.push_str(text);
@@ -118,25 +123,18 @@ impl Script {
 }
 
 /// Parses the `KEY=VALUE` words of an `ask` line, the schedule line that sends an application
-/// command. Returns the client, the receiving member (key `at`) and the encoded command.
-fn parse_ask(words: &[&str]) -> Result<(u64, u64, Bytes), String> {
-    const KEYS: [&str; 3] = ["client", "at", "command"];
+/// command. Returns the client, the receiving member as text, and the encoded command.
+fn parse_ask<'a>(
+    words: &[&'a str],
+    member_key: &'static str,
+) -> Result<(u64, &'a str, Bytes), String> {
+    let pairs = Pairs::parse("ask", words, &["client", member_key, "command"])?;
+    let client = pairs.get(&Notation::of::<u64>("client"))?;
+    let member = pairs.required(&Notation::of::<u64>(member_key))?;
 
-    let [client, member, command] = KEYS.map(|key| {
-        let values = words.iter().filter_map(|word| word.split_once('='));
-        let mut values = values.filter(|(name, _)| *name == key).map(|(_, value)| value);
-        let value = values.next().filter(|_| values.next().is_none());
-        value.ok_or_else(|| {
-            format!("`{key}` must appear exactly once; write `{key}=` and its value")
-        })
-    });
-    if words.len() > KEYS.len() {
-        return Err("`ask` takes `client`, `at` and `command`; remove the other keys".to_owned());
-    }
-
-    let command =
-        decode_hex(command?).ok_or("`command` must be hexadecimal, with two digits per byte")?;
-    Ok((parse_number("client", client?)?, parse_number("at", member?)?, command))
+    let command = pairs.text("command").and_then(decode_hex);
+    let command = command.ok_or("`command` must be hexadecimal, with two digits per byte")?;
+    Ok((client, member, command))
 }
 
 /// Decodes a hexadecimal string. Returns `None` for an invalid digit or an odd length.

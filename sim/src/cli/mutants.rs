@@ -6,16 +6,14 @@
 //! Without a mutation, all seeds must pass. A mutation whose code no seed executes is reported as
 //! *unreached* and counts as not caught.
 
-use super::schedule::AnySchedule;
 use super::single::silence_panics;
 use super::{CommandResult, World};
 use holm_raft_core as raft;
 use holm_sim::checkers::describe::find_debug_output;
 use holm_sim::checkers::{SPECIFICATION, SPECIFICATION_ONLY};
-use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::search::Search;
 use holm_sim::core_sim::{Mode, Tracing};
-use holm_sim::{Outcome, Violation, core_sim};
+use holm_sim::{AnySchedule, Outcome, Violation, core_sim};
 use holm_wal as wal;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -323,30 +321,20 @@ pub(super) fn replay(
     schedule: &AnySchedule,
     tracing: Tracing,
 ) -> Result<Outcome, String> {
-    let world = if matches!(schedule, AnySchedule::Core(_)) { World::Core } else { World::Node };
+    let world = if schedule.is_core() { World::Core } else { World::Node };
     let mut mutants = all(world, Scope::All)?.into_iter();
     let mutant = mutants.find(|mutant| mutant.name().0.eq_ignore_ascii_case(name));
 
-    let (outcome, _) = match (mutant, schedule.clone()) {
-        (Some(Mutant::Core(bug)), AnySchedule::Core(plan)) => {
-            raft::with_mutation(Some(bug), || core_sim::replay(plan, tracing))
-        }
-        (Some(Mutant::Log(bug)), AnySchedule::Core(plan)) => {
-            wal::with_mutation(Some(bug), || core_sim::replay(plan, tracing))
-        }
+    let outcome = match mutant {
+        Some(Mutant::Core(bug)) => raft::with_mutation(Some(bug), || schedule.run(tracing)).0,
+        Some(Mutant::Log(bug)) => wal::with_mutation(Some(bug), || schedule.run(tracing)).0,
         #[cfg(madsim)]
-        (Some(Mutant::OfNode(bug)), AnySchedule::Node(plan)) => bug.replay(plan, tracing),
-        #[cfg(madsim)]
-        (Some(Mutant::OfNode(bug)), AnySchedule::Couriers(plan)) => {
-            bug.replay_couriers(plan, tracing)
-        }
-        _ => {
-            return Err(format!(
-                "this simulator has no mutation `{name}`; write a name from the table of `mutants`"
-            ));
-        }
+        Some(Mutant::OfNode(bug)) => schedule.run_with(bug, tracing),
+        _ => None,
     };
-    Ok(outcome)
+    outcome.ok_or_else(|| {
+        format!("this simulator has no mutation `{name}`; write a name from the table of `mutants`")
+    })
 }
 
 impl Mutant {
@@ -368,7 +356,7 @@ impl Mutant {
     /// Runs the next schedule of a guided search with this mutation enabled (core simulator only).
     /// Returns the violation, if any, and how often the mutated code was executed.
     fn run_next(self, search: &mut Search) -> (Option<Violation>, u64) {
-        let run = || search.step().1;
+        let run = || AnySchedule::search(search).1;
         let (outcome, reached) = match self {
             Self::Core(bug) => raft::with_mutation(Some(bug), run),
             Self::Log(bug) => wal::with_mutation(Some(bug), run),
@@ -380,14 +368,15 @@ impl Mutant {
     /// Shrinks the schedule of a seed that fails with this mutation, and returns its number of
     /// events before and after (core simulator only).
     fn shrink(self, seed: u64) -> Option<(usize, usize)> {
-        let plan = Plan::generate(seed, Mode::Within);
-        let shrink = || core_sim::shrink(&plan, TRIES_MAX);
+        let plan = AnySchedule::core(seed, Mode::Within);
+        let run = |plan: AnySchedule| plan.run(Tracing::Off).expect("every build has the core");
+        let shrink = || plan.shrink(&run, TRIES_MAX, &mut |_| ());
         let (shrunk, _) = match self {
             Self::Core(bug) => raft::with_mutation(Some(bug), shrink),
             Self::Log(bug) => wal::with_mutation(Some(bug), shrink),
             _ => return None,
         };
-        Some((plan.happenings.len(), shrunk?.plan.happenings.len()))
+        Some((plan.step_count(), shrunk?.plan.step_count()))
     }
 
     /// Runs a seed with this mutation enabled. Returns the violation, if any, and how

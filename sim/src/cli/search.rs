@@ -3,9 +3,8 @@
 use super::CommandResult;
 use super::single::silence_panics;
 use holm_sim::core_sim::Tracing;
-use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::search::Search;
-use holm_sim::{Outcome, core_sim};
+use holm_sim::{AnySchedule, Outcome};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::path::Path;
 use std::process::ExitCode;
@@ -31,7 +30,7 @@ pub(super) fn search(seed: u64, runs: u64, jobs: usize, out: &Path) -> CommandRe
         while runs_started.fetch_add(1, Ordering::Relaxed) < runs
             && !has_failed.load(Ordering::Relaxed)
         {
-            let (plan, outcome) = search.step();
+            let (plan, outcome) = AnySchedule::search(&mut search);
             bar.inc(1);
             if outcome.violation.is_some() {
                 has_failed.store(true, Ordering::Relaxed);
@@ -55,12 +54,12 @@ pub(super) fn search(seed: u64, runs: u64, jobs: usize, out: &Path) -> CommandRe
 }
 
 /// Writes a failing schedule to `out`, and prints its violation.
-fn report_failure(plan: Plan, outcome: Outcome, out: &Path) -> CommandResult {
+fn report_failure(plan: AnySchedule, outcome: Outcome, out: &Path) -> CommandResult {
     let written = std::fs::write(out, plan.text());
     written.map_err(|error| format!("writing {} failed: {error}; name a file", out.display()))?;
 
     // The failure must reproduce outside the search.
-    let replayed = core_sim::replay(plan, Tracing::Off).violation;
+    let replayed = plan.run(Tracing::Off).and_then(|outcome| outcome.violation);
     debug_assert_eq!(replayed, outcome.violation);
 
     let violation = outcome.violation.map(|violation| violation.to_string()).unwrap_or_default();

@@ -1,32 +1,32 @@
 //! Subcommands that work on a single seed or schedule, in any simulator.
 
-use super::schedule::AnySchedule;
+use super::schedule;
 use super::{CommandResult, Form, RunOptions, ScheduleSource, ViewSource, compare_traces};
 use holm_sim::trace::Trace;
 use holm_sim::view::page;
-use holm_sim::{Outcome, Tracing};
+use holm_sim::{AnySchedule, Outcome, Tracing};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 pub(super) fn run(seed: u64, options: &RunOptions) -> CommandResult {
     options.validate()?;
-    run_and_print(&AnySchedule::generate(seed, options), options)
+    run_and_print(&schedule::generate(seed, options), options)
 }
 
 pub(super) fn replay(source: &ScheduleSource, options: &RunOptions) -> CommandResult {
-    run_and_print(&AnySchedule::load(source, options)?, options)
+    run_and_print(&schedule::load(source, options)?, options)
 }
 
 pub(super) fn schedule(source: &ScheduleSource, options: &RunOptions) -> CommandResult {
-    print(&AnySchedule::load(source, options)?.text())?;
+    print(&schedule::load(source, options)?.text())?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Runs a schedule and prints its trace in the requested format.
 pub(super) fn trace(source: &ScheduleSource, form: Form, options: &RunOptions) -> CommandResult {
     silence_panics();
-    let outcome = AnySchedule::load(source, options)?.run(Tracing::Kept, options)?;
+    let outcome = schedule::run(&schedule::load(source, options)?, Tracing::Kept, options)?;
     print(&match form {
         Form::Text => outcome.trace.text(),
         Form::Json => outcome.trace.json(),
@@ -47,9 +47,9 @@ pub(super) fn print(text: &str) -> Result<(), String> {
 /// produces the same trace.
 fn run_and_print(schedule: &AnySchedule, options: &RunOptions) -> CommandResult {
     silence_panics();
-    let outcome = schedule.run(Tracing::Kept, options)?;
+    let outcome = schedule::run(schedule, Tracing::Kept, options)?;
     if options.twice {
-        let second_run = schedule.run(Tracing::Kept, options)?;
+        let second_run = schedule::run(schedule, Tracing::Kept, options)?;
         compare_traces(outcome.seed, &outcome.trace.json(), &second_run.trace.json())?;
     }
 
@@ -61,8 +61,8 @@ fn run_and_print(schedule: &AnySchedule, options: &RunOptions) -> CommandResult 
 /// error.
 pub(super) fn shrink(source: &ScheduleSource, tries: u64, options: &RunOptions) -> CommandResult {
     silence_panics();
-    let original = AnySchedule::load(source, options)?;
-    let shrunk = original.shrink(tries, options)?;
+    let original = schedule::load(source, options)?;
+    let shrunk = schedule::shrink(&original, tries, options)?;
 
     eprintln!("{} schedules tried", shrunk.tried);
     eprintln!("before: {}", original.summary());
@@ -81,11 +81,12 @@ pub(super) fn regress(
     options: &RunOptions,
 ) -> CommandResult {
     silence_panics();
-    let original = AnySchedule::load(source, options)?;
-    let shrunk = original.shrink(tries, options)?;
+    let original = schedule::load(source, options)?;
+    let shrunk = schedule::shrink(&original, tries, options)?;
 
     let name = format!("{}-{}.schedule", shrunk.checker.replace(' ', "-"), original.seed());
-    let path = directory.join(original.subdirectory()).join(name);
+    let subdirectory = if original.is_core() { "" } else { "node" };
+    let path = directory.join(subdirectory).join(name);
 
     // The header must stay first, because it identifies the simulator.
     let text = shrunk.plan.text();
@@ -121,7 +122,7 @@ pub(super) fn view(
 
     let (trace, name) = match (source.seed, source.file.as_deref()) {
         (Some(seed), _) => (
-            json_trace(&AnySchedule::generate(seed, options), options)?,
+            json_trace(&schedule::generate(seed, options), options)?,
             format!("seed-{seed}").into(),
         ),
         (None, file) => {
@@ -144,7 +145,7 @@ pub(super) fn view(
 }
 
 fn json_trace(schedule: &AnySchedule, options: &RunOptions) -> Result<String, String> {
-    Ok(schedule.run(Tracing::Kept, options)?.trace.json())
+    Ok(schedule::run(schedule, Tracing::Kept, options)?.trace.json())
 }
 
 /// Returns the JSON trace for a file: runs the file if it is a schedule, and otherwise returns its
@@ -156,8 +157,9 @@ fn load_trace(path: &Path, options: &RunOptions) -> Result<String, String> {
 
     // A schedule begins with the name of its format, possibly after a byte-order mark.
     let first_line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
+    let first_line = first_line.trim_start().to_ascii_lowercase();
     if first_line.starts_with("holm-") && first_line.contains("schedule") {
-        return json_trace(&AnySchedule::parse(&text, path)?, options);
+        return json_trace(&schedule::parse(&text, path)?, options);
     }
     Ok(text)
 }

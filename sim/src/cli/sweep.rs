@@ -1,7 +1,7 @@
 //! The `sweep` subcommand, which runs a range of seeds on several threads, and `merge`, which
 //! combines the JSON output of several sweeps.
 
-use super::schedule::AnySchedule;
+use super::schedule;
 use super::single::silence_panics;
 use super::{CommandResult, RunOptions, Shard, compare_traces};
 use holm_sim::{Coverage, Mode, Outcome, Tracing, World};
@@ -140,13 +140,13 @@ fn run_in_parallel(
 
 /// Runs one seed. With `--twice`, runs it twice and fails if the traces differ.
 fn run_seed(seed: u64, options: &RunOptions) -> Result<Outcome, String> {
-    let schedule = AnySchedule::generate(seed, options);
+    let schedule = schedule::generate(seed, options);
     if !options.twice {
-        return schedule.run(Tracing::Off, options);
+        return schedule::run(&schedule, Tracing::Off, options);
     }
 
-    let first = schedule.run(Tracing::Kept, options)?;
-    let second = schedule.run(Tracing::Kept, options)?;
+    let first = schedule::run(&schedule, Tracing::Kept, options)?;
+    let second = schedule::run(&schedule, Tracing::Kept, options)?;
     compare_traces(seed, &first.trace.json(), &second.trace.json())?;
     Ok(first)
 }

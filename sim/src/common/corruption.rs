@@ -5,17 +5,6 @@ use super::units::MILLISECOND;
 use holm_wal::{Disk, SimDisk};
 use std::io;
 
-/// The way in which a fault corrupts a disk.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Corruption {
-    /// The process is killed, and [`corrupt_newest_segment`] runs.
-    NewestSegment,
-    /// A bit flips in one of the [`older_files`].
-    BitFlip,
-    /// The next write goes to the wrong location.
-    MisdirectedWrite,
-}
-
 /// The maximum distance from the last written byte for a fault that targets the end of a segment.
 const TAIL_BYTES: u64 = 200;
 

@@ -1,6 +1,7 @@
 //! Coverage counters for simulated runs: the faults that took effect, the message kinds that each
 //! role received, and the role transitions.
 
+use crate::compat::reports::reported_keyword;
 use holm_raft_core::{Body, Raft};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -67,7 +68,7 @@ pub struct Coverage {
 impl Coverage {
     /// Counts a scheduled action that took effect.
     pub(crate) fn count_action(&mut self, keyword: &'static str) {
-        increment(&mut self.happened, keyword);
+        increment(&mut self.happened, reported_keyword(keyword));
     }
 
     pub(crate) fn count_event(&mut self, name: &'static str) {

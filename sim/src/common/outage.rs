@@ -2,13 +2,17 @@
 //!
 //! Invariant, while a majority of the voters is running and connected:
 //! - A leader serves a write and a linearizable read within the time of a failover.
-//! - So does each healthy member that is connected to that leader, within the plan's `patience`.
+//! - So does each healthy member that is connected to that leader, within `recovery_timeout`.
 //!
 //! The persistent faults with the same time form one outage. It begins when all other faults have
 //! ended, without a pause in which members could catch up.
 
 use super::excuse::Excuse;
 use super::random::Random;
+use super::schedule::Site;
+use super::schedule::actions::AnyAction;
+use super::schedule::step::{LEADER, Naming, Step};
+use super::schedule::value::FieldType;
 
 /// The election timeouts that a failover may take: seven until a leader with a stalled disk steps
 /// down, two to activate the witness, and two for each of eight elections, because votes can split.
@@ -18,8 +22,8 @@ pub(crate) const FAILOVER_TIMEOUTS: u64 = 25;
 pub(crate) const DURATION_TIMEOUTS: u64 = 3;
 
 /// The faults that can persist in both simulators. Repetitions are weights.
-const KINDS: &str = "kill power-cut pause isolate slow-start stall stall stall fill fill rate cut \
-                     cut cut part half-open lossy slow narrow island-off";
+const KINDS: &str = "kill power-cut pause isolate slow-start stall stall stall fill-disk fill-disk \
+                     clock-rate cut cut cut partition half-open lossy slow throttle isolate-island";
 
 // The parameters of persistent faults.
 const CLOCK_RATES_PERMILLE: [u64; 2] = [900, 1_100];
@@ -30,51 +34,41 @@ const BYTES_PER_SECOND: u64 = 20_000;
 const SLOWDOWN_FACTOR: u64 = 2;
 const PERIOD_MICROS: u64 = 150_000;
 
-/// The meaning of the member numbers in a persistent fault.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Target {
-    Member,
-    /// Member 1 and the current leader exchange their numbers.
-    Leader,
-}
-
-/// Builds a simulator's action from its keyword and the value of each key.
-pub(crate) type Build<A> = fn(&str, &dyn Fn(&str) -> u64) -> A;
-
 /// Generates the faults of one outage, which persist until the cluster has made progress.
 /// `islands` holds each member's network. `own_kinds` lists, separated by spaces, the keywords of
 /// further link faults that only the calling simulator has.
-pub(crate) fn generate<A>(
-    islands: &[u64],
+pub(crate) fn generate<A: AnyAction>(
+    islands: &[Site],
     own_kinds: &str,
-    build: Build<A>,
+
     random: &mut Random,
-) -> Vec<A> {
+) -> Vec<Step<A>> {
     let kinds: Vec<_> = KINDS.split(' ').chain(own_kinds.split(' ')).collect();
     let members = islands.len() as u64;
 
-    // With `Target::Leader`, member 1 stands for whichever member leads when the outage begins.
-    let target = random.pick(&[Target::Member, Target::Leader]);
-    let mut member = if target == Target::Leader { 1 } else { random.between(1, members) };
+    let naming = random.pick(&[Naming::ById, Naming::ByRole]);
+    let mut member = if naming == Naming::ByRole { LEADER } else { random.between(1, members) };
     let island = random.pick(islands);
     let permille = random.pick(&CLOCK_RATES_PERMILLE);
 
     // Adds a fault of the link from `from` to `to`, or of the member `from` if `to` is 0.
     let mut faults = Vec::new();
     let mut add = |kind, from, to| {
-        faults.push(build(kind, &|key| match key {
-            "lasting" => target.duration(),
+        let number = |name| match name {
             "to" | "b" => to,
-            "island" => island,
             "permille" => permille,
-            "millionths" if ["repeat", "reorder"].contains(&kind) => REPEAT_OR_REORDER_MILLIONTHS,
+            "millionths" if ["duplicate", "reorder"].contains(&kind) => {
+                REPEAT_OR_REORDER_MILLIONTHS
+            }
             "millionths" => LOSS_MILLIONTHS,
             "micros" => DELAY_MICROS,
             "bytes" => BYTES_PER_SECOND,
             "factor" => SLOWDOWN_FACTOR,
             "period" => PERIOD_MICROS,
             _ => from,
-        }));
+        };
+        let value = |name| if name == "island" { island.value() } else { number(name).value() };
+        faults.push(Step::persistent(A::build(kind, value), naming));
     };
 
     let minority = (members - 1) / 2;
@@ -86,7 +80,7 @@ pub(crate) fn generate<A>(
 
         match random.pick(&kinds) {
             // A whole island loses power.
-            "power-cut" if target == Target::Member => {
+            "power-cut" if naming == Naming::ById => {
                 for (member, member_island) in (1..).zip(islands) {
                     if *member_island == island {
                         add("power-cut", member, 0);
@@ -94,16 +88,16 @@ pub(crate) fn generate<A>(
                 }
             }
             kind @ ("kill" | "power-cut" | "pause" | "isolate" | "slow-start" | "stall"
-            | "fill" | "rate" | "island-off") => add(kind, member, 0),
+            | "fill-disk" | "clock-rate" | "isolate-island") => add(kind, member, 0),
             kind => {
                 let is_hit = |peer: &u64| *peer == other || hits_all_links && *peer != member;
                 for peer in (1..=members).filter(is_hit) {
                     if is_outbound { add(kind, member, peer) } else { add(kind, peer, member) }
                 }
 
-                // A failed connection has no duration, so another fault marks the outage.
+                // A released plan can only express an outage that has a fault with a duration.
                 if ["hang", "half-open"].contains(&kind) {
-                    add("rate", other, 0);
+                    add("clock-rate", other, 0);
                 }
             }
         }

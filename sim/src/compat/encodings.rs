@@ -1,227 +1,190 @@
-//! Converts between the simulators' own types and the numbers in plans and schedule files.
+//! Converts between the simulators' plans and the released ones, which old schedule files hold.
 //!
-//! `Plan`, `Settings` and `Action` are released and exhaustive, so each later concept is stored as
-//! a special value of an existing field. Only this module knows those values.
+//! The released `Plan`, `Settings` and `Action` have only numbers, and store each later concept as
+//! a special value of a field. This file has the rules that all simulators share.
 
-use crate::common::corruption::Corruption;
-use crate::common::outage::Target;
-use crate::common::schedule::{MEMBER_KEYS, Mode, Site};
-use crate::core_sim::plan::{Fidelity, Latency, Variation};
-use crate::node_sim::action::Action;
-use crate::node_sim::plan::step::{Call, KINDS, StateFault, Step};
-use crate::node_sim::plan::topologies::Shape;
-use crate::node_sim::plan::wide_area::BUFFER_BYTES;
-use crate::{core_sim, node_sim};
+mod core_sim;
+mod couriers;
+mod node_sim;
 
-/// The island whose member is the witness.
-const WITNESS_ISLAND: u64 = 100;
+use super::reports::{RENAMED, SPLIT_OFF, is_split_off, reported_keyword};
+use crate::common::schedule::Site;
+use crate::common::schedule::actions::AnyAction;
+use crate::common::schedule::settings::AnySettings;
+use crate::common::schedule::step::{Naming, Step};
+use crate::common::schedule::text::{Item, Problem};
+use crate::common::schedule::value::{Notation, Value};
 
-impl Site {
-    /// Returns the site's island number in a plan.
-    pub(crate) const fn island(self) -> u64 {
-        match self {
-            Self::Data(island) => island,
-            Self::Witness => WITNESS_ISLAND,
+/// The durations, in microseconds, that mark a fault as persistent.
+const PERSISTENT_BY_ID: u64 = 1;
+const PERSISTENT_BY_ROLE: u64 = 2;
+
+/// A released `Action`.
+pub(super) trait NumericAction: Sized {
+    /// Returns the keyword, and the keys with their values.
+    fn parts(&self) -> (&'static str, Vec<(&'static str, u64)>);
+
+    /// Returns `None` if the keyword is unknown, or a key has no number.
+    fn from_parts(keyword: &str, number: impl Fn(&str) -> Option<u64>) -> Option<Self>;
+}
+
+/// A released `Settings`.
+pub(super) trait NumericSettings: Clone + Default {
+    const KEYS: &[&str];
+
+    fn number(&mut self, key: &str) -> &mut u64;
+}
+
+/// Returns the number for a value. That of most words is their position.
+fn encode_value(notation: &Notation, value: Value) -> u64 {
+    match value {
+        Value::Number(number) => number,
+        Value::Word("witness") => Site::Witness.island(),
+        Value::Word("harbour") => 1,
+        Value::Word("plant") => 2,
+        Value::Word(word) => {
+            notation.words.iter().take_while(|other| **other != word).count() as u64
         }
-    }
-
-    pub(crate) const fn of_island(island: u64) -> Self {
-        if island == WITNESS_ISLAND { Self::Witness } else { Self::Data(island) }
     }
 }
 
-/// Defines the accessors of a setting that holds a position in a list of values. A larger number
-/// selects the last value.
-macro_rules! enumerated {
-    ($field:ident: $type:ty, $get:ident, $set:ident, [$($value:ident),*]) => {
-        #[cfg_attr(not(madsim), allow(dead_code, reason = "only a run reads some settings"))]
-        pub(crate) fn $get(&self) -> $type {
-            let values = [$(<$type>::$value),*];
-            values[usize::try_from(self.$field).unwrap_or(usize::MAX).min(values.len() - 1)]
-        }
+/// The inverse of [`encode_value`]. If all values are words, an unknown number selects the last.
+fn decode_value(notation: &Notation, number: u64) -> Value {
+    let mut words = notation.words.iter().map(|word| Value::Word(word));
+    let last = words.clone().next_back().filter(|_| !notation.has_numbers);
+    words
+        .find(|word| encode_value(notation, *word) == number)
+        .or(last)
+        .unwrap_or(Value::Number(number))
+}
 
-        pub(crate) fn $set(&mut self, value: $type) {
-            let position = [$(<$type>::$value),*].iter().position(|listed| *listed == value);
-            self.$field = position.expect("the simulator supports the value") as u64;
-        }
+pub(super) const fn decode_site(island: u64) -> Site {
+    if island == Site::Witness.island() { Site::Witness } else { Site::Data(island) }
+}
+
+/// Returns the setting that has replaced a released one.
+fn successor<S: AnySettings>(released_key: &str) -> &'static Notation {
+    let key = match released_key {
+        "beyond" => "mode",
+        "frozen_apart" => "variation",
+        "legacy" => "without_checkpoints",
+        "patience" => "recovery_timeout",
+        "relays_hold" => "relays_reorder",
+        "relays_repeat" => "relays_duplicate",
+        "repeat_late" => "duplicate_delay",
+        "repeats" => "duplicates",
+        "sealed" => "encrypted",
+        "turn" => "batch_window",
+        key => key,
     };
+    S::NOTATIONS.iter().find(|notation| notation.key == key).expect("no setting was removed")
 }
 
-/// The bit of the setting `seed` that marks a core schedule of format version 2.
-const VERSION_2_FLAG: u64 = 1 << 63;
-
-impl core_sim::plan::Settings {
-    /// The format versions that can be replayed.
-    pub(crate) const VERSIONS: &[u64] = &[2, core_sim::text::VERSION];
-
-    enumerated!(beyond: Mode, mode, set_mode, [Within, BeyondDrift]);
-    enumerated!(latency: Latency, distribution, set_distribution, [Uniform, LongTail, MostlyLow]);
-    enumerated!(frozen_apart: Variation, variation, set_variation, [
-        None, SnapshotBytes, Settings, Adaptive, WideArea
-    ]);
-
-    /// Returns whether disks, timers and the driver use all the freedom of their contracts. The
-    /// released settings can't take a new field, so a `disk_low` of 1 marks such a run.
-    pub(crate) const fn is_adversarial(&self) -> bool {
-        self.disk_low == 1
+fn encode_settings<S: AnySettings, R: NumericSettings>(settings: &S) -> R {
+    let mut released = R::default();
+    for key in R::KEYS {
+        let notation = successor::<S>(key);
+        *released.number(key) = encode_value(notation, settings.get(notation.key));
     }
+    released
+}
 
-    pub(crate) const fn make_adversarial(&mut self) {
-        self.disk_low = 1;
+fn decode_settings<S: AnySettings, R: NumericSettings>(released: &R) -> S {
+    // A look-up by key needs mutable access.
+    let mut released = released.clone();
+
+    let mut settings = S::default();
+    for key in R::KEYS {
+        let notation = successor::<S>(key);
+        settings.set(notation.key, decode_value(notation, *released.number(key)));
     }
+    settings
+}
 
-    /// Returns the seed for the random values of the run.
-    pub(crate) const fn run_seed(&self) -> u64 {
-        self.seed & !VERSION_2_FLAG
+/// Returns `None` if the action has no released form.
+fn encode_action<R: NumericAction>(action: &impl AnyAction) -> Option<R> {
+    let keyword = action.kind().keyword;
+    R::from_parts(reported_keyword(keyword), |key| {
+        match action.values().find(|(field, _)| field.name == key) {
+            Some((field, value)) => Some(encode_value(&field.declared, value)),
+            None => is_split_off(keyword).then_some(0),
+        }
+    })
+}
+
+pub(super) fn decode_action<A: AnyAction>(released: &impl NumericAction) -> A {
+    let (keyword, numbers) = released.parts();
+    let split_off = if numbers.contains(&("lasting", 0)) { SPLIT_OFF } else { &[] };
+    let changed = split_off.iter().chain(RENAMED).find(|(_, released)| *released == keyword);
+    let keyword = changed.map_or(keyword, |(current, _)| current);
+
+    // Both forms have their fields in the same order.
+    let kind = A::find_kind(keyword).expect("no action was removed");
+    let mut values = kind
+        .fields
+        .iter()
+        .zip(numbers)
+        .map(|(field, (_, number))| decode_value(&field.declared, number));
+    A::build(keyword, |_| values.next().expect("no field was added"))
+}
+
+/// Returns how a persistent fault names members, if `micros` marks a fault as persistent.
+pub(super) const fn persistent_naming(micros: u64) -> Option<Naming> {
+    match micros {
+        PERSISTENT_BY_ID => Some(Naming::ById),
+        PERSISTENT_BY_ROLE => Some(Naming::ByRole),
+        _ => None,
     }
+}
 
-    /// Sets the seed of a new plan.
-    pub(crate) const fn set_run_seed(&mut self, seed: u64) {
-        self.seed = seed & !VERSION_2_FLAG;
+/// Stores a step's persistence and naming in its duration. Returns `None` for a transient step with
+/// roles.
+fn encode_persistence<A: AnyAction>(step: &Step<A>) -> Option<A> {
+    let mut action = step.action.clone();
+    match (step.is_persistent, step.naming) {
+        (true, Naming::ById) => action.set("lasting", Value::Number(PERSISTENT_BY_ID)),
+        (true, Naming::ByRole) => action.set("lasting", Value::Number(PERSISTENT_BY_ROLE)),
+        (false, Naming::ById) => {}
+        (false, Naming::ByRole) => return None,
     }
+    Some(action)
+}
 
-    /// Schedules of version 2 replay with the simulator's behaviour at that version.
-    pub(crate) const fn fidelity(&self) -> Fidelity {
-        if self.version() == 2 { Fidelity::Simplified } else { Fidelity::Full }
+fn decode_persistence<A: AnyAction>(action: A) -> Step<A> {
+    match action.get("lasting").and_then(Value::number).and_then(persistent_naming) {
+        Some(naming) if action.kind().can_persist() => Step::persistent(action, naming),
+        _ => action.into(),
     }
+}
 
-    /// Returns the format version of the plan's schedule file.
-    pub(crate) const fn version(&self) -> u64 {
-        if self.seed & VERSION_2_FLAG == 0 { core_sim::text::VERSION } else { 2 }
-    }
-
-    /// Records the format version of the file that the settings were read from.
-    pub(crate) const fn record_version(&mut self, version: u64) {
-        if version == 2 {
-            self.seed |= VERSION_2_FLAG;
+/// Fails at the first setting that encoding and decoding have changed.
+fn check_settings<S: AnySettings>(original: &S, decoded: &S) -> Result<(), Problem> {
+    for notation in S::NOTATIONS {
+        let key = notation.key;
+        if original.get(key) != decoded.get(key) {
+            let line = format!("set {key} {}", notation.format(original.get(key)));
+            return Err(inexpressible(Item::Setting(key), &line));
         }
     }
+    Ok(())
 }
 
-impl node_sim::plan::Settings {
-    enumerated!(beyond: Mode, mode, set_mode, [Within, BeyondDrift, BeyondDisks]);
-    enumerated!(shape: Shape, topology_shape, set_topology_shape, [
-        OneIsland, Hub, Chain, Bridge, OneWay, Ring, Any, TwoSites
-    ]);
-}
-
-impl node_sim::plan::Plan {
-    /// Returns whether the plan is a wide-area plan, which only its socket buffers reveal.
-    pub(crate) fn is_wide_area(&self) -> bool {
-        self.qualities.iter().any(|link| link.quality.window == BUFFER_BYTES)
-    }
-
-    /// Returns the scheduled steps, each with its time in microseconds.
-    pub(crate) fn steps(&self) -> impl Iterator<Item = (u64, Step)> {
-        self.happenings.iter().map(|(time, action)| (*time, Step::decode(action)))
-    }
-}
-
-impl node_sim::courier_plan::Settings {
-    /// Returns whether a cluster's bundles have checkpoints, which those of version 0.1.1 lack.
-    pub(crate) const fn has_checkpoints(&self, cluster: u64) -> bool {
-        // `legacy` holds the number of the cluster that runs that version.
-        self.legacy != cluster
-    }
-}
-
-/// A fault with a duration of 1 or 2 microseconds is persistent.
-impl Target {
-    /// Returns the reserved duration, 1 or 2 µs, that marks a persistent fault with this target.
-    pub(crate) const fn duration(self) -> u64 {
-        self as u64 + 1
-    }
-
-    /// Returns the target if `micros` is a reserved duration, which marks a fault as persistent.
-    pub(crate) fn of_duration(micros: u64) -> Option<Self> {
-        [Self::Member, Self::Leader].into_iter().find(|target| target.duration() == micros)
-    }
-}
-
-/// Decodes the special durations of both simulators' actions. `rot` with a duration of 0 corrupts
-/// the newest log segment.
-macro_rules! durations {
-    ($($action:ty),*) => {$(
-        #[cfg_attr(not(madsim), allow(dead_code, reason = "only a run decodes actions"))]
-        impl $action {
-            /// Returns the target if this fault persists until the cluster has made progress.
-            /// Faults that destroy data never persist, whatever their duration.
-            pub(crate) fn persistence(&self) -> Option<Target> {
-                let is_timed = ["rot", "misdirect", "wipe", "lie"].contains(&self.keyword());
-                Target::of_duration(self.duration().filter(|_| self.is_fault() && !is_timed)?)
-            }
-
-            /// Exchanges the numbers of member 1 and `leader`. A plan can't know the leader in
-            /// advance, so a fault that targets the leader names member 1.
-            pub(crate) fn aimed_at(&self, leader: u64) -> Self {
-                MEMBER_KEYS.iter().fold(self.clone(), |action, key| match self.field(key) {
-                    Some(1) => action.with(key, leader),
-                    Some(member) if member == leader => action.with(key, 1),
-                    _ => action,
-                })
-            }
-
-            pub(crate) fn from_fields(keyword: &str, value: &dyn Fn(&str) -> u64) -> Self {
-                let action = Self::build(keyword, |key| Ok::<_, ()>(value(key)));
-                action.and_then(Result::ok).expect("the keyword is known")
-            }
-
-            /// Returns the fault that corrupts the newest log segment: `Rot` with a duration of 0.
-            pub(crate) const fn corrupt_newest_segment(member: u64) -> Self {
-                Self::Rot { member, lasting: 0 }
-            }
-
-            pub(crate) const fn corruption(&self) -> Option<Corruption> {
-                match self {
-                    Self::Rot { lasting: 0, .. } => Some(Corruption::NewestSegment),
-                    Self::Rot { .. } => Some(Corruption::BitFlip),
-                    Self::Misdirect { .. } => Some(Corruption::MisdirectedWrite),
-                    _ => None,
-                }
-            }
-        }
-    )*};
-}
-
-durations!(core_sim::action::Action, Action);
-
-/// A call is stored as a `Put` whose key has the call's kind above these bits.
-const KEY_BITS: u32 = Call::KEY_MAX.count_ones();
-
-impl Step {
-    /// Returns the step that `action` stands for. The released `Action` can't take new variants, so
-    /// further kinds of steps are stored as special values of existing fields.
-    pub(crate) fn decode(action: &Action) -> Self {
-        // The high bits of a key hold a call's kind, counted from 1, or 0 for an ordinary `Put`.
-        let kind = |key: u64| KINDS.get(usize::try_from(key >> KEY_BITS).ok()?.checked_sub(1)?);
-        match *action {
-            Action::Put { client, key, value, at } if let Some(&(kind, _)) = kind(key) => {
-                Self::Call(Call { kind, client, key: key & Call::KEY_MAX, value, at })
-            }
-            Action::CutAmidStall { member, lasting: 0 } => Self::CrashPoint { member },
-            Action::RestartLoop { member, times: 0, period }
-                if let Some(fault) =
-                    StateFault::ALL.into_iter().find(|fault| *fault as u64 == period) =>
-            {
-                Self::StateFault { fault, member }
-            }
-            _ => Self::Action(action.clone()),
+/// Fails at the first step that encoding and decoding have changed or dropped.
+fn check_steps<A: AnyAction>(
+    original: &[(u64, Step<A>)],
+    decoded: &[(u64, Step<A>)],
+) -> Result<(), Problem> {
+    for (index, timed @ (_, step)) in original.iter().enumerate() {
+        if decoded.get(index) != Some(timed) {
+            return Err(inexpressible(Item::Step(index), &step.text()));
         }
     }
+    Ok(())
+}
 
-    /// Returns the action that stores this step in a plan. The released `Action` can't take new
-    /// variants, so further kinds of steps become special values of existing fields.
-    pub(crate) fn encode(&self) -> Action {
-        match *self {
-            Self::Action(ref action) => action.clone(),
-            Self::Call(Call { kind, client, key, value, at }) => {
-                // Kinds count from 1, because high bits of 0 mean an ordinary `Put`.
-                Action::Put { client, key: (kind as u64 + 1) << KEY_BITS | key, value, at }
-            }
-            Self::StateFault { fault, member } => {
-                Action::RestartLoop { member, times: 0, period: fault as u64 }
-            }
-            Self::CrashPoint { member } => Action::CutAmidStall { member, lasting: 0 },
-        }
-    }
+fn inexpressible(item: Item, line: &str) -> Problem {
+    item.problem(format!(
+        "the type `Plan` can't express `{line}` in this schedule; change that, or run the file \
+         with `holm-sim replay`"
+    ))
 }

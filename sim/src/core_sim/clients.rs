@@ -1,11 +1,11 @@
 //! Simulated clients. Each client has one request in flight at a time. If the request is refused or
 //! times out, the client retries it at the next member with the same command number.
 
-use super::action::Action;
 use super::guest::{GuestApplied, GuestClients};
 use super::liveness::PROBE_CLIENT;
 use super::member::ClientResponse;
 use super::network::index_of_member;
+use super::schedule::Action;
 use super::{SimEvent, Simulation};
 use crate::checkers::linearizable::{Handle, OperationKind};
 use crate::checkers::reads::ReadMethod;
@@ -450,7 +450,7 @@ impl Simulation {
         if let Err(violation) =
             self.checkers.fresh_reads.check_read(read_mode, current.min_read_index, index)
         {
-            if read_mode == ReadMethod::Lease && self.plan.settings.mode() == Mode::BeyondDrift {
+            if read_mode == ReadMethod::Lease && self.plan.settings.mode == Mode::BeyondDrift {
                 // This run deliberately exceeds the clock drift bound to provoke stale lease reads.
                 // Count the read and discard its result, so that the other checkers do not report
                 // the read.

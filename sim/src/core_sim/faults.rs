@@ -1,15 +1,17 @@
 //! Executes a plan's actions: the effects of each fault when it begins, repeats and ends, and the
 //! dispatch of operator actions and client requests.
 
-use super::action::Action;
 use super::network::{LinkDirection, index_of_member};
 use super::operators::MemberChange;
+use super::schedule::Action;
 use super::{SimEvent, Simulation};
 use crate::checkers::durable::Crash;
-use crate::common::corruption::{Corruption, older_files};
+use crate::common::corruption::older_files;
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
+use crate::common::schedule::Site;
 use crate::common::units::{MILLISECOND, PERMILLE};
+use crate::compat::protocols::Decoded;
 use crate::trace::TraceEvent;
 use holm_wal::Faults;
 
@@ -51,17 +53,16 @@ impl Simulation {
         }
 
         self.coverage.count_action(action.keyword());
-        self.trace.record(self.now, || TraceEvent::Begin {
-            n: action_idx as u64 + 1,
-            what: action.keyword(),
-            with: action.fields().into_iter().collect(),
-        });
+        self.trace.begin_step(self.now, action_idx as u64 + 1, self.plan.step(action_idx));
+
+        // A corrupted log has no duration, but the fault ends with a restart like any corruption.
+        let duration = action.duration().or(action.corrupted_member().map(|_| 0));
 
         // A persistent fault has no scheduled end: it lasts until the cluster has made progress.
-        self.outages.record_disturbance(self.now + action.duration().unwrap_or(0));
-        if action.persistence().is_some() {
+        self.outages.record_disturbance(self.now + duration.unwrap_or(0));
+        if self.plan.step(action_idx).is_persistent {
             self.active_faults.insert(action_idx);
-        } else if let Some(duration) = action.duration() {
+        } else if let Some(duration) = duration {
             self.active_faults.insert(action_idx);
             self.schedule_after(duration, SimEvent::EndAction(action_idx));
         }
@@ -86,15 +87,15 @@ impl Simulation {
         match action {
             Action::Wipe { .. } => is_up && self.has_quorum_without(&[member]),
             // Recovery may miss this corruption after a power cut.
-            _ if action.corruption() == Some(Corruption::NewestSegment)
-                && Excuse::CorruptTail
+            Action::CorruptLog { .. }
+                if Excuse::CorruptTail
                     .applies_if(!self.members[member].has_no_planned_power_cut()) =>
             {
                 false
             }
             // A member whose disk may be corrupt counts as unavailable until a restart has verified
             // the disk.
-            Action::Rot { .. } | Action::Misdirect { .. } => {
+            Action::CorruptLog { .. } | Action::FlipBit { .. } | Action::MisdirectWrite { .. } => {
                 let is_configured = self.configuration.contains(self.members[member].me);
                 let is_healthy =
                     !self.members[member].may_be_corrupt && self.members[member].stalls == 0;
@@ -107,14 +108,14 @@ impl Simulation {
             // an early restart could mistake the corruption for a torn write.
             Action::Kill { .. }
             | Action::PowerCut { .. }
-            | Action::LightsOut { .. }
-            | Action::CutAtFiles { .. }
-            | Action::CutAtTerm { .. }
+            | Action::PowerCutInIo { .. }
+            | Action::PowerCutAtFileChange { .. }
+            | Action::PowerCutAtTerm { .. }
             | Action::RestartLoop { .. }
             | Action::SlowStart { .. }
             | Action::FailSync { .. }
             | Action::FailRead { .. }
-            | Action::Fill { .. } => {
+            | Action::FillDisk { .. } => {
                 is_up && !Excuse::CorruptTail.applies_if(self.members[member].may_be_corrupt)
             }
             Action::Pause { .. } | Action::Stall { .. } => is_up,
@@ -127,17 +128,17 @@ impl Simulation {
     fn begin_effect(&mut self, action_idx: usize, action: Action) {
         match action {
             Action::Cut { .. }
-            | Action::Part { .. }
+            | Action::Partition { .. }
             | Action::HalfOpen { .. }
             | Action::Flap { .. }
             | Action::Slow { .. }
             | Action::Lossy { .. }
-            | Action::Repeat { .. }
+            | Action::Duplicate { .. }
             | Action::Reorder { .. }
-            | Action::Narrow { .. }
+            | Action::Throttle { .. }
             | Action::Isolate { .. }
             | Action::IsolateLeader { .. }
-            | Action::IslandOff { .. } => self.change_links(action_idx, &action, Phase::Begin),
+            | Action::IsolateIsland { .. } => self.change_links(action_idx, &action, Phase::Begin),
             Action::NoRelay { .. } => self.network.no_relay += 1,
             Action::Kill { member, .. } => {
                 self.members[index_of_member(member)].held_down += 1;
@@ -148,7 +149,7 @@ impl Simulation {
                 self.crash_member(index_of_member(member), Crash::PowerCut);
             }
             // Cuts the power `cuts` times, each time within `operations` disk operations.
-            Action::LightsOut { member, operations, cuts } => {
+            Action::PowerCutInIo { member, operations, cuts } => {
                 let member_idx = index_of_member(member);
                 let seed = self.streams.stream(member_idx, self.now).next();
                 let random = Random::new(seed, POWER_CUT_STREAM);
@@ -156,11 +157,11 @@ impl Simulation {
                 let cuts = cuts.clamp(1, POWER_CUTS_MAX);
                 self.members[member_idx].cut_power_within(operations, cuts, random);
             }
-            Action::CutAtFiles { member, soon, cuts } => {
+            Action::PowerCutAtFileChange { member, soon, cuts } => {
                 let cuts = cuts.clamp(1, POWER_CUTS_MAX);
                 self.members[index_of_member(member)].cut_power_at_files(soon, cuts);
             }
-            Action::CutAtTerm { member, cuts } => {
+            Action::PowerCutAtTerm { member, cuts } => {
                 let cuts = cuts.clamp(1, POWER_CUTS_MAX);
                 self.members[index_of_member(member)].cut_power_at_terms(cuts);
             }
@@ -189,23 +190,19 @@ impl Simulation {
         match *action {
             Action::FailSync { member } => self.members[index_of_member(member)].disk.fail_syncs(1),
             Action::FailRead { member } => self.members[index_of_member(member)].disk.fail_reads(1),
-            Action::Fill { member, .. } => self.fill_disk(index_of_member(member)),
+            Action::FillDisk { member, .. } => self.fill_disk(index_of_member(member)),
             Action::Stall { member, .. } => self.stall_disk(index_of_member(member)),
-            Action::Rot { member, .. }
-                if action.corruption() == Some(Corruption::NewestSegment) =>
-            {
-                self.corrupt_log(index_of_member(member))
-            }
-            Action::Rot { member, .. } => self.flip_bit(index_of_member(member)),
-            Action::Misdirect { member, .. } => {
+            Action::CorruptLog { member } => self.corrupt_log(index_of_member(member)),
+            Action::FlipBit { member, .. } => self.flip_bit(index_of_member(member)),
+            Action::MisdirectWrite { member, .. } => {
                 self.members[index_of_member(member)]
                     .mark_possibly_corrupt(SYNCS_AFTER_MISDIRECTED);
                 self.members[index_of_member(member)].disk.misdirect(1);
             }
-            Action::Rate { member, permille, .. } => {
+            Action::ClockRate { member, permille, .. } => {
                 self.members[index_of_member(member)].clock.set_rate(self.now, permille);
             }
-            Action::Jump { member, millis } => {
+            Action::ClockJump { member, millis } => {
                 self.clock_jumps_millis += millis;
                 self.members[index_of_member(member)].clock.jump(self.now, millis);
             }
@@ -217,11 +214,11 @@ impl Simulation {
     fn begin_operator_action(&mut self, action: Action) {
         let change = match action {
             Action::Add { member } => MemberChange::Add(index_of_member(member)),
-            Action::Learn { member } => MemberChange::Learn(index_of_member(member)),
+            Action::AddLearner { member } => MemberChange::Learn(index_of_member(member)),
             Action::Join { member } => MemberChange::Join(index_of_member(member)),
             Action::Remove { member } => MemberChange::Remove(index_of_member(member)),
             Action::RemoveLeader {} => MemberChange::RemoveLeader,
-            Action::Swap { member, leaves } => MemberChange::Swap {
+            Action::Replace { member, leaves } => MemberChange::Swap {
                 joins: index_of_member(member),
                 leaves: index_of_member(leaves),
             },
@@ -237,8 +234,7 @@ impl Simulation {
     /// toggle after the fault's period, but at least 1 ms.
     pub(super) fn repeat_action(&mut self, action_idx: usize) {
         if self.active_faults.contains(&action_idx)
-            && let (_, action @ Action::Flap { period, .. }) =
-                self.plan.happenings[action_idx].clone()
+            && let action @ Action::Flap { period, .. } = self.plan.action(action_idx).clone()
         {
             let phase = if self.links_flapped_down.contains(&action_idx) {
                 Phase::End
@@ -249,8 +245,9 @@ impl Simulation {
 
             // An exact period can coincide with the latency, so that the link loses every
             // retransmission but no heartbeat. Progress assumes that some retransmission arrives.
+            let is_persistent = self.plan.step(action_idx).is_persistent;
             let jitter =
-                action.persistence().map_or(0, |_| self.streams.stream(0, self.now).below(period));
+                if is_persistent { self.streams.stream(0, self.now).below(period) } else { 0 };
             let delay = period.max(FLAP_PERIOD_MIN) + jitter;
             self.schedule_after(delay, SimEvent::RepeatAction(action_idx));
         }
@@ -272,10 +269,7 @@ impl Simulation {
         }
 
         self.active_faults.remove(&action_idx);
-        self.trace.record(self.now, || TraceEvent::End {
-            n: action_idx as u64 + 1,
-            what: action.keyword(),
-        });
+        self.trace.record(self.now, || TraceEvent::end_of(action_idx as u64 + 1, &action));
 
         match action {
             Action::NoRelay { .. } => {
@@ -294,13 +288,15 @@ impl Simulation {
             Action::SlowStart { member, .. } | Action::Stall { member, .. } => {
                 self.resume_disk(index_of_member(member));
             }
-            Action::Fill { member, .. } => {
+            Action::FillDisk { member, .. } => {
                 self.members[index_of_member(member)].disk.set_capacity(u64::MAX);
                 self.members[index_of_member(member)].disk.set_faults(Faults::default());
                 self.start(index_of_member(member));
             }
             // The disk corruption faults end with a restart, in which recovery checks the disk.
-            Action::Rot { member, .. } | Action::Misdirect { member, .. } => {
+            Action::CorruptLog { member }
+            | Action::FlipBit { member, .. }
+            | Action::MisdirectWrite { member, .. } => {
                 let member_idx = index_of_member(member);
                 // Cancel a misdirected write that has not happened yet.
                 self.members[member_idx].disk.misdirect(0);
@@ -309,7 +305,7 @@ impl Simulation {
                 }
                 self.restart(member_idx);
             }
-            Action::Rate { member, .. } => {
+            Action::ClockRate { member, .. } => {
                 self.members[index_of_member(member)].clock.set_rate(self.now, PERMILLE);
             }
             other => self.change_links(action_idx, &other, Phase::End),
@@ -322,10 +318,10 @@ impl Simulation {
     /// postponed in the liveness phase or for a member outside the configuration; that member's
     /// disk is replaced instead.
     fn must_wait_for_proof(&self, action: &Action) -> bool {
-        let (Action::Rot { member, .. } | Action::Misdirect { member, .. }) = action else {
+        let Some(member) = action.corrupted_member() else {
             return false;
         };
-        let member = &self.members[index_of_member(*member)];
+        let member = &self.members[index_of_member(member)];
         !self.faults_ended && self.configuration.contains(member.me) && member.is_unproven()
     }
 
@@ -360,7 +356,7 @@ impl Simulation {
                 self.links_flapped_down.insert(action_idx);
                 // Only the first cut starts the toggling; `repeat_action` schedules the later
                 // toggles.
-                let (begins_at, _) = self.plan.happenings[action_idx];
+                let (begins_at, _) = self.plan.steps[action_idx];
                 if self.now == begins_at {
                     let delay = (*period).max(FLAP_PERIOD_MIN);
                     self.schedule_after(delay, SimEvent::RepeatAction(action_idx));
@@ -526,7 +522,7 @@ impl Simulation {
         let bit = random.below(u8::BITS.into());
 
         self.members[member_idx].disk.flip(name, offset, 1 << bit);
-        self.members[member_idx].mark_possibly_corrupt(SYNCS_AFTER_ROT);
+        self.members[member_idx].mark_possibly_corrupt(SYNCS_AFTER_BIT_FLIP);
     }
 }
 
@@ -536,7 +532,7 @@ impl Simulation {
 const SYNCS_AFTER_MISDIRECTED: u64 = 5;
 /// The number of syncs after which a later write proves that data with a flipped bit was complete.
 /// The flip takes effect at once, but the last batch may span several segments.
-const SYNCS_AFTER_ROT: u64 = 3;
+const SYNCS_AFTER_BIT_FLIP: u64 = 3;
 
 /// Whether a fault begins or ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -546,19 +542,24 @@ pub(crate) enum Phase {
 }
 
 /// Returns the link directions that a fault affects. `islands` holds each member's island.
-pub(crate) fn affected_links(action: &Action, islands: &[u64]) -> Vec<(usize, usize)> {
+pub(crate) fn affected_links(
+    action: &impl Decoded<Action>,
+    islands: &impl Decoded<Vec<Site>>,
+) -> Vec<(usize, usize)> {
+    let action = action.decoded();
+    let islands = islands.decoded();
     let is_affected = |a: u64, b: u64| match *action {
         Action::Cut { from, to, .. }
         | Action::Slow { from, to, .. }
         | Action::Lossy { from, to, .. }
-        | Action::Repeat { from, to, .. }
+        | Action::Duplicate { from, to, .. }
         | Action::Reorder { from, to, .. }
-        | Action::Narrow { from, to, .. } => (a, b) == (from, to),
-        Action::Part { a: one, b: other, .. }
+        | Action::Throttle { from, to, .. } => (a, b) == (from, to),
+        Action::Partition { a: one, b: other, .. }
         | Action::HalfOpen { a: one, b: other, .. }
         | Action::Flap { a: one, b: other, .. } => [(one, other), (other, one)].contains(&(a, b)),
         Action::Isolate { member, .. } => a == member || b == member,
-        Action::IslandOff { island, .. } => {
+        Action::IsolateIsland { island, .. } => {
             (islands[index_of_member(a)] == island) != (islands[index_of_member(b)] == island)
         }
         _ => false,
@@ -571,20 +572,24 @@ pub(crate) fn affected_links(action: &Action, islands: &[u64]) -> Vec<(usize, us
 }
 
 /// Applies or reverts a network fault on one direction of a link.
-pub(crate) fn apply_link_fault(link: &mut LinkDirection, action: &Action, phase: Phase) {
+pub(crate) fn apply_link_fault(
+    link: &mut LinkDirection,
+    action: &impl Decoded<Action>,
+    phase: Phase,
+) {
     let is_beginning = phase == Phase::Begin;
     // Cuts are counted, because faults may overlap. Other faults set a value, and reset it at their
     // end.
     let count = |value: u32| if is_beginning { value + 1 } else { value.saturating_sub(1) };
     let value = |active: u64, inactive: u64| if is_beginning { active } else { inactive };
 
-    match action {
+    match &*action.decoded() {
         Action::HalfOpen { .. } => link.half_open = count(link.half_open),
         Action::Slow { factor, .. } => link.latency_factor = value((*factor).max(1), 1),
         Action::Lossy { millionths, .. } => link.loss = value(*millionths, 0),
-        Action::Repeat { millionths, .. } => link.repeats = value(*millionths, 0),
+        Action::Duplicate { millionths, .. } => link.repeats = value(*millionths, 0),
         Action::Reorder { millionths, .. } => link.reorders = value(*millionths, 0),
-        Action::Narrow { bytes, .. } => link.bytes_per_milli = value(*bytes, 0),
+        Action::Throttle { bytes, .. } => link.bytes_per_milli = value(*bytes, 0),
         _ => link.cuts = count(link.cuts),
     }
 }

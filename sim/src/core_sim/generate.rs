@@ -7,12 +7,15 @@ mod focus;
 mod wide_area;
 mod witness;
 
-use super::action::{Action, Class};
-use super::plan::{Latency, Link, Plan, Settings, Variation};
+use super::schedule::{
+    Action, Class, Interface, Latency, Link, Plan, SEED_MAX, Settings, Variation,
+};
 use super::topology;
 use super::topology::FixedTopology;
 use crate::common::random::Random;
-use crate::common::schedule::{Mode, has_witness};
+use crate::common::schedule::actions::AnyAction;
+use crate::common::schedule::value::{FieldType, Value};
+use crate::common::schedule::{Mode, Site, has_witness};
 use crate::common::units::{MILLISECOND, PERMILLE, SECOND};
 use crate::common::{corruption, outage};
 use focus::Focus;
@@ -25,14 +28,19 @@ const WITNESS_STREAM: u64 = 18;
 const OUTAGE_STREAM: u64 = 19;
 const FEW_FAULTS_STREAM: u64 = 20;
 const FAULT_SELECTION_STREAM: u64 = 21;
+const INTERFACE_STREAM: u64 = 22;
+
+/// One in this many seeds drives the Raft core through its deprecated calls.
+const RELEASED_INTERFACE_ONE_IN: u64 = 16;
+/// The shortest disk job of an adversarial run, in microseconds.
+const ADVERSARIAL_DISK_MICROS_MIN: u64 = 1;
 
 /// The typical interval between two actions of a kind that the plan's focus makes frequent.
 const FREQUENT_GAP: u64 = 300 * MILLISECOND;
 
 impl Plan {
     /// Generates the plan for `seed`.
-    #[must_use]
-    pub fn generate(seed: u64, mode: Mode) -> Self {
+    pub(crate) fn generate(seed: u64, mode: Mode) -> Self {
         if mode == Mode::Within && has_witness(seed) {
             return Self::generate_with_witness(seed, mode);
         }
@@ -40,21 +48,26 @@ impl Plan {
     }
 
     /// Like [`generate`](Self::generate), but the plan has a witness for every seed.
-    #[must_use]
-    pub fn generate_with_witness(seed: u64, mode: Mode) -> Self {
+    pub(crate) fn generate_with_witness(seed: u64, mode: Mode) -> Self {
         let mut plan = Self::generate_with(seed, mode, &Overrides::of_seed(seed, mode));
         witness::add(&mut plan);
         plan.varied(mode)
     }
 
-    /// Gives some plans within the fault model wide-area links, adversarial timing and outages.
+    /// Gives some plans the released interface and, within the fault model, wide-area links,
+    /// adversarial timing and outages.
     fn varied(mut self, mode: Mode) -> Self {
+        if Random::new(self.settings.seed, INTERFACE_STREAM).one_in(RELEASED_INTERFACE_ONE_IN) {
+            self.settings.interface = Interface::Released;
+        }
+
         if mode == Mode::Within {
             wide_area::vary(&mut self);
 
             let random = &mut Random::new(self.settings.seed, OUTAGE_STREAM);
             if random.one_in(2) {
-                self.settings.make_adversarial();
+                self.settings.adversarial = true;
+                self.settings.disk_low = ADVERSARIAL_DISK_MICROS_MIN;
             }
             self.add_outages(random);
         }
@@ -69,22 +82,23 @@ impl Plan {
         let Settings { faults_end, drift, .. } = self.settings;
         for _ in 0..random.between(0, OUTAGES_MAX) {
             let time = random.between(faults_end / 2, faults_end - 1);
-            for fault in
-                outage::generate(&self.islands, "repeat reorder flap", Action::from_fields, random)
+            for mut fault in
+                outage::generate::<Action>(&self.islands, "duplicate reorder flap", random)
             {
-                // `with` leaves a fault without the key unchanged.
+                // `set` leaves a fault without the key unchanged.
                 let clock_rate = random.pick(&[PERMILLE - drift, PERMILLE + drift]);
-                let fault = fault.with("permille", clock_rate);
-                self.happenings.push((time, fault.with("bytes", NARROW_BYTES_PER_MILLI)));
+                fault.action.set("permille", clock_rate.value());
+                fault.action.set("bytes", NARROW_BYTES_PER_MILLI.value());
+                fault.normalize();
+                self.steps.push((time, fault));
             }
         }
 
-        self.happenings.sort();
+        self.steps.sort();
     }
 
     /// Generates the plan for `seed` on a fixed topology.
-    #[must_use]
-    pub fn generate_on(seed: u64, mode: Mode, fixed: &FixedTopology) -> Self {
+    pub(crate) fn generate_on(seed: u64, mode: Mode, fixed: &FixedTopology) -> Self {
         let overrides = Overrides { topology: Some(fixed.clone()), ..Overrides::NONE };
         Self::generate_with(seed, mode, &overrides)
     }
@@ -96,7 +110,7 @@ impl Plan {
         let mut settings = sample_settings(seed, random);
         if mode == Mode::BeyondDrift {
             // Let clocks exceed the drift bound, and make leases assume no drift.
-            settings.set_mode(mode);
+            settings.mode = mode;
             settings.drift = 0;
         }
 
@@ -109,17 +123,21 @@ impl Plan {
                 fixed.apply(&mut settings, random);
                 fixed.sample_links(random)
             }
-            None if focus.is_undisturbed(&settings) => {
-                topology::one_island(settings.members, random)
+            None => {
+                let (numbers, links) = if focus.is_undisturbed(&settings) {
+                    topology::one_island(settings.members, random)
+                } else {
+                    topology::sample(settings.members, settings.voters, random)
+                };
+                (numbers.into_iter().map(Site::Data).collect(), links)
             }
-            None => topology::sample(settings.members, settings.voters, random),
         };
         fit_election_timeout(&mut settings, &links);
 
         // In a third of the runs within the clock drift bound, each start of a member samples its
         // own settings.
         if mode == Mode::Within && Random::new(seed, MEMBER_SETTINGS_STREAM).one_in(3) {
-            settings.set_variation(Variation::Settings);
+            settings.variation = Variation::Settings;
         }
 
         let mut actions = sample_faults(&settings, &islands, focus, random);
@@ -139,7 +157,7 @@ impl Plan {
                 settings.voters,
                 settings.faults_end,
                 isolate,
-                Action::corrupt_newest_segment,
+                |member| Action::CorruptLog { member },
                 kill,
             ));
         }
@@ -150,7 +168,9 @@ impl Plan {
         }
 
         actions.sort();
-        Self { settings, islands, links, happenings: actions }
+        let mut plan = Self { settings, islands, links, steps: Vec::new() };
+        plan.extend(actions);
+        plan
     }
 }
 
@@ -173,7 +193,7 @@ fn thin_out_faults(
     settings.loss = 0;
 
     // Enable relaying, except in a run with only scripted faults, whose partitions it would bridge.
-    settings.relaying |= u64::from(!focus.is_undisturbed(settings));
+    settings.relaying |= !focus.is_undisturbed(settings);
 }
 
 /// Scales the election timeout to the network. The timeout must span several round trips on the
@@ -235,12 +255,12 @@ impl Overrides {
         // Disable random message loss, duplication and reordering.
         if !faults.contains(&Class::Link) {
             settings.loss = 0;
-            settings.repeats = 0;
+            settings.duplicates = 0;
             settings.reorders = 0;
         }
         if !faults.contains(&Class::Process) {
             // Keep no member down after the faults have ended.
-            settings.keep_down = 0;
+            settings.keep_down = false;
         }
     }
 }
@@ -255,44 +275,40 @@ fn sample_settings(seed: u64, random: &mut Random) -> Settings {
     let mut settings = Settings {
         members,
         voters: voters.max(3),
-        relaying: u64::from(!random.one_in(4)),
+        relaying: !random.one_in(4),
         election_ticks: random.pick(&[10, 15, 15, 30]),
         heartbeat_ticks: random.pick(&[2, 3, 3, 5]),
-        pre_vote: u64::from(!random.one_in(3)),
+        pre_vote: !random.one_in(3),
         append_entries_max: random.pick(&[1, 3, 8, 64]),
         inflight_appends_max: random.pick(&[1, 3, 16]),
         install_log_bytes_max: random.pick(&[400, 4_096, 1 << 20]),
         snapshot_entries: random.pick(&[5, 20, 40, 200, 1_000]),
         snapshot_chunk_bytes: random.pick(&[40, 100, 4_096]),
-        turn: random.pick(&[0, 0, 100, 2_000]),
+        batch_window: random.pick(&[0, 0, 100, 2_000]),
         recent_entries: random.pick(&[0, 8, 64]),
         disk_low: 50,
         disk_high,
         ..Settings::default()
     };
 
-    settings.set_run_seed(seed);
-    settings.set_variation(random.pick(&[Variation::None, Variation::SnapshotBytes]));
+    settings.seed = seed & SEED_MAX;
+    settings.variation = random.pick(&[Variation::None, Variation::SnapshotBytes]);
     settings.segment_bytes = random.pick(&[2_048, 4_096, 16_384]);
     settings.drift = random.pick(&[0, 50, 100, 200]);
     settings.padding = random.pick(&[61, 61, 200, 900]);
     settings.keys = random.pick(&[1, 2, 4, 8]);
-    settings.set_distribution(random.pick(&[
-        Latency::Uniform,
-        Latency::LongTail,
-        Latency::MostlyLow,
-    ]));
+    settings.latency = random.pick(&[Latency::Uniform, Latency::LongTail, Latency::MostlyLow]);
 
     // The rates of background message faults, in millionths.
     let zero_or_below =
         |random: &mut Random, max| if random.one_in(2) { 0 } else { random.below(max) };
     settings.loss = zero_or_below(random, 50_000);
-    settings.repeats = zero_or_below(random, 50_000);
-    settings.repeat_late = random.pick(&[300, 300, 3_000]) * MILLISECOND;
+    settings.duplicates = zero_or_below(random, 50_000);
+    settings.duplicate_delay = random.pick(&[300, 300, 3_000]) * MILLISECOND;
     settings.reorders = zero_or_below(random, 100_000);
 
     settings.faults_end = random.between(2 * SECOND, 6 * SECOND);
-    settings.keep_down = u64::from(random.one_in(4));
+    settings.keep_down = random.one_in(4);
     settings
 }
 
@@ -301,7 +317,7 @@ fn sample_settings(seed: u64, random: &mut Random) -> Settings {
 /// kinds frequent.
 fn sample_faults(
     settings: &Settings,
-    islands: &[u64],
+    islands: &[Site],
     focus: Focus,
     random: &mut Random,
 ) -> Vec<(u64, Action)> {
@@ -311,18 +327,18 @@ fn sample_faults(
     const EARLIEST: u64 = 300 * MILLISECOND;
 
     // Runs whose clocks exceed the drift bound get only faults that can break leases.
-    let exceeds_drift = settings.mode() == Mode::BeyondDrift;
+    let exceeds_drift = settings.mode == Mode::BeyondDrift;
     let is_fault_free = random.one_in(FAULT_FREE_ONE_IN) || focus.is_undisturbed(settings);
 
     let mut actions = Vec::new();
     for class in [Class::Link, Class::Process, Class::Disk, Class::Clock] {
         let is_class_enabled =
             !is_fault_free && !exceeds_drift && random.below(100) < CLASS_ENABLED_PERCENT;
-        let kinds = Action::KEYWORDS.iter().filter(|(_, kind_class, _)| *kind_class == class);
-        for (word, ..) in kinds {
+        for word in Action::random_keywords(class) {
             let is_enabled = is_class_enabled && random.below(100) < KIND_ENABLED_PERCENT;
             // Clock drift and isolated leaders are the faults that can break leases.
-            let threatens_leases = exceeds_drift && ["rate", "isolate-leader"].contains(word);
+            let threatens_leases =
+                exceeds_drift && ["clock-rate", "isolate-leader"].contains(&word);
             let is_frequent = focus.is_frequent(word);
             if !is_enabled && !threatens_leases && !is_frequent {
                 continue;
@@ -334,12 +350,8 @@ fn sample_faults(
 
             let mut time = random.between(EARLIEST, EARLIEST + gap);
             while time < settings.faults_end {
-                let fault = Action::build(word, |key| {
-                    Ok::<_, ()>(sample_field(key, settings, islands, random))
-                });
-                if let Some(Ok(fault)) = fault {
-                    actions.push((time, make_effective(fault, settings)));
-                }
+                let fault = Action::build(word, |key| sample_field(key, settings, islands, random));
+                actions.push((time, make_effective(fault, settings)));
                 time += random.between(gap / 4, gap * 2);
             }
         }
@@ -349,9 +361,9 @@ fn sample_faults(
 
 /// Samples the value of the fault parameter named `key`. `lasting` (the fault's duration) and
 /// `period` are in microseconds. Any key that is not listed names a member.
-fn sample_field(key: &str, settings: &Settings, islands: &[u64], random: &mut Random) -> u64 {
-    match key {
-        "lasting" if settings.mode() == Mode::BeyondDrift => {
+fn sample_field(key: &str, settings: &Settings, islands: &[Site], random: &mut Random) -> Value {
+    let number = match key {
+        "lasting" if settings.mode == Mode::BeyondDrift => {
             random.between(300 * MILLISECOND, 2 * SECOND)
         }
         "lasting" => {
@@ -370,14 +382,13 @@ fn sample_field(key: &str, settings: &Settings, islands: &[u64], random: &mut Ra
         "factor" => random.pick(&[3, 10, 50, 200]),
         "millionths" => random.pick(&[20_000, 200_000, 600_000]),
         "bytes" => random.pick(&[5, 50, 500]),
-        "island" => random.pick(islands),
-        "permille" if settings.mode() == Mode::BeyondDrift => {
-            random.pick(&[250, 400, 1_000, 2_500])
-        }
+        "island" => return random.pick(islands).value(),
+        "permille" if settings.mode == Mode::BeyondDrift => random.pick(&[250, 400, 1_000, 2_500]),
         "permille" => random.between(PERMILLE - settings.drift, PERMILLE + settings.drift),
         "millis" => random.pick(&[5, 50, 500, 5_000]),
         _ => random.between(1, settings.members),
-    }
+    };
+    Value::Number(number)
 }
 
 /// Adjusts a sampled fault so that it has an effect. For example, a partition between a member and
@@ -386,11 +397,11 @@ fn make_effective(fault: Action, settings: &Settings) -> Action {
     match fault {
         // Isolate the leader for one to five election timeouts, so that another leader can be
         // elected.
-        Action::IsolateLeader { lasting: duration } if settings.mode() == Mode::Within => {
+        Action::IsolateLeader { lasting: duration } if settings.mode == Mode::Within => {
             let timeout = settings.election_ticks * settings.tick;
             Action::IsolateLeader { lasting: timeout + duration % (4 * timeout) }
         }
-        Action::Part { a, b, lasting }
+        Action::Partition { a, b, lasting }
         | Action::HalfOpen { a, b, lasting }
         | Action::Flap { a, b, lasting, .. }
             if a == b =>
@@ -414,10 +425,9 @@ fn sample_operator_actions(
 
     let is_class_enabled =
         random.below(100) < CLASS_ENABLED_PERCENT && !focus.is_undisturbed(settings);
-    let kinds = Action::KEYWORDS.iter().filter(|(_, kind_class, _)| *kind_class == Class::Operator);
 
     let mut actions = Vec::new();
-    for (word, ..) in kinds {
+    for word in Action::random_keywords(Class::Operator) {
         let is_frequent = focus.is_frequent(word);
         if !is_frequent && (!is_class_enabled || random.below(100) >= KIND_ENABLED_PERCENT) {
             continue;
@@ -430,20 +440,17 @@ fn sample_operator_actions(
         let mut time = random.between(EARLIEST, EARLIEST + gap);
         while time < settings.faults_end {
             // All keys of an operator action name a member.
-            let step = Action::build(word, |_| Ok::<_, ()>(random.between(1, settings.members)));
-            let step = step.and_then(Result::ok);
-            if let Some(Action::Swap { member, .. }) = step {
+            let step = Action::build(word, |_| random.between(1, settings.members).value());
+            if let Action::Replace { member, .. } = step {
                 // Add the future voters as learners first, so that they can catch up. Otherwise
                 // most swaps would be refused.
                 let lead_time = random.between(100 * MILLISECOND, 400 * MILLISECOND);
-                actions.push((time - lead_time, Action::Learn { member }));
+                actions.push((time - lead_time, Action::AddLearner { member }));
                 let next = member % settings.members + 1;
-                actions.push((time - lead_time / 2, Action::Learn { member: next }));
+                actions.push((time - lead_time / 2, Action::AddLearner { member: next }));
             }
 
-            if let Some(step) = step {
-                actions.push((time, step));
-            }
+            actions.push((time, step));
             time += random.between(gap / 4, gap * 2);
         }
     }

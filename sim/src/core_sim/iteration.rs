@@ -123,10 +123,10 @@ impl Simulation {
     }
 
     /// Runs an iteration of the member now or, if the plan batches inputs, schedules one after a
-    /// random delay of at most `turn` microseconds. `has_input` is set while such an iteration is
+    /// random delay of at most `batch_window` microseconds. `has_input` is set while such an iteration is
     /// already scheduled.
     fn schedule_iteration(&mut self, member_idx: usize) {
-        let delay_max = self.plan.settings.turn;
+        let delay_max = self.plan.settings.batch_window;
         if delay_max == 0 {
             self.run_iteration(member_idx);
         } else if !self.members[member_idx].has_input {

@@ -2,9 +2,9 @@
 //! bounded simulated time, every reachable member must catch up and every client request must
 //! complete, including probe requests to each member.
 
-use super::action::Action;
 use super::member::Power;
 use super::operators::was_wiped;
+use super::schedule::Action;
 use super::{SimEvent, Simulation};
 use crate::checkers::{Violation, describe};
 use crate::common::excuse::Excuse;
@@ -30,14 +30,12 @@ impl Simulation {
 
         for action_idx in std::mem::take(&mut self.active_faults) {
             let action = self.plan.action(action_idx);
-            let is_corruption = matches!(action, Action::Rot { .. } | Action::Misdirect { .. });
-            if is_corruption {
+            if action.corrupted_member().is_some() {
                 // A corruption fault ends only when a restart has detected it.
                 self.active_faults.insert(action_idx);
                 self.schedule_after(MILLISECOND, SimEvent::EndAction(action_idx));
             } else {
-                let what = action.keyword();
-                self.trace.record(self.now, || TraceEvent::End { n: action_idx as u64 + 1, what });
+                self.trace.record(self.now, || TraceEvent::end_of(action_idx as u64 + 1, action));
             }
         }
         self.network.heal();
@@ -106,7 +104,7 @@ impl Simulation {
     /// others keep a quorum and stay connected without it. If a cluster with a witness reports that
     /// it can lose a site, a whole site stays down instead.
     fn choose_member_kept_down(&mut self) {
-        if self.plan.settings.keep_down == 0 || self.lose_site_if_redundant() {
+        if !self.plan.settings.keep_down || self.lose_site_if_redundant() {
             return;
         }
 
@@ -156,7 +154,7 @@ impl Simulation {
 
         match self.convergence_blocker() {
             None => self.has_converged = true,
-            Some(_) if self.now < last_progress_at + self.plan.settings.patience => {
+            Some(_) if self.now < last_progress_at + self.plan.settings.recovery_timeout => {
                 self.schedule_after(CHECK_INTERVAL_MICROS, SimEvent::CheckConvergence);
             }
             Some(_) if Excuse::OnlyWitnessUpToDate.applies_if(self.is_beyond_witness_limit()) => {
@@ -164,7 +162,7 @@ impl Simulation {
                 self.has_converged = true;
             }
             Some(message) => {
-                let patience = self.plan.settings.patience / MILLISECOND;
+                let patience = self.plan.settings.recovery_timeout / MILLISECOND;
                 let message = format!("{patience} ms after the last fault or response, {message}");
                 self.record_violation(Violation { checker: "liveness", says: message });
             }

@@ -9,7 +9,7 @@ mod running;
 
 use super::guest::{GuestApplied, GuestFactory};
 use super::network;
-use super::plan::{Plan, Settings};
+use super::schedule::{Plan, Settings};
 use crate::checkers::log_model::LogModel;
 use crate::checkers::{Checkers, Violation};
 use crate::common::machine::Command;

@@ -4,11 +4,12 @@
 //!
 //! The checkers inspect each outgoing message before the network delays, duplicates or drops it.
 
-use super::plan::{Latency, Plan};
 use super::random::{LINK_STREAMS, RandomStreams};
+use super::schedule::{Latency, Plan};
 use super::{InTransit, SimEvent, Simulation};
 use crate::common::random::Random;
 use crate::common::units::{MILLISECOND, SECOND};
+use crate::compat::protocols::Decoded;
 use crate::trace::TraceEvent;
 use bytes::Bytes;
 use holm_raft_core::{Body, Entry, EntryId, Input, Message, PeerLink};
@@ -110,7 +111,8 @@ impl Loss {
 impl Network {
     /// Creates the plan's links, each in both directions and without faults. All members start as
     /// down.
-    pub(crate) fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &impl Decoded<Plan>) -> Self {
+        let plan = plan.decoded();
         let settings = &plan.settings;
         let member_count = plan.islands.len();
 
@@ -131,13 +133,13 @@ impl Network {
         Self {
             member_count,
             links,
-            streams: RandomStreams::new(plan, LINK_STREAMS, member_count * member_count),
-            latency: settings.distribution(),
+            streams: RandomStreams::new(&*plan, LINK_STREAMS, member_count * member_count),
+            latency: settings.latency,
             loss: settings.loss,
-            repeats: settings.repeats,
-            repeat_late: settings.repeat_late,
+            repeats: settings.duplicates,
+            repeat_late: settings.duplicate_delay,
             reorders: settings.reorders,
-            relaying: settings.relaying == 1,
+            relaying: settings.relaying,
             has_priorities: settings.is_wide_area(),
             no_relay: 0,
             up: vec![false; member_count],

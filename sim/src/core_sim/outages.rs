@@ -1,13 +1,13 @@
 //! Executes the [outages](crate::common::outage) of a plan, and requires progress during each.
 
-use super::action::Action;
 use super::liveness::PROBE_CLIENT;
 use super::network::index_of_member;
 use super::operators::has_quorum;
+use super::schedule::Action;
 use super::{SimEvent, Simulation};
 use crate::checkers::{Violation, describe};
 use crate::common::excuse::Excuse;
-use crate::common::outage::{DURATION_TIMEOUTS, FAILOVER_TIMEOUTS, Survivor, Target, find_excuse};
+use crate::common::outage::{DURATION_TIMEOUTS, FAILOVER_TIMEOUTS, Survivor, find_excuse};
 use crate::common::units::MILLISECOND;
 use holm_raft_core::{EntryId, MemberId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,7 +70,8 @@ impl Outages {
 impl Simulation {
     /// Begins an action whose time has come, or queues it if it is a persistent fault.
     pub(super) fn on_action_due(&mut self, action_idx: usize) {
-        if self.plan.action(action_idx).persistence().is_none() {
+        if !self.plan.step(action_idx).is_persistent {
+            self.resolve_step(action_idx, self.leader_number());
             return self.begin_action(action_idx);
         }
 
@@ -117,6 +118,13 @@ impl Simulation {
         self.leader().map(|member_idx| member_idx as u64 + 1)
     }
 
+    /// Fixes the time and the members of a step that is about to begin.
+    fn resolve_step(&mut self, action_idx: usize, leader: Option<u64>) {
+        let (time, step) = &mut self.plan.steps[action_idx];
+        *time = self.now;
+        step.resolve_roles(leader);
+    }
+
     /// Returns the faults of the current outage.
     fn outage_faults(&self) -> impl Iterator<Item = &Action> {
         self.outages.active.iter().map(|action_idx| self.plan.action(*action_idx))
@@ -124,14 +132,10 @@ impl Simulation {
 
     /// Begins these faults of the plan, which persist until the cluster has made progress.
     fn begin_outage(&mut self, mut faults: Vec<usize>) {
-        // The plan can't know the leader, so a fault that targets it names member 1 until now.
-        let leader = self.leader_number().unwrap_or(1);
+        // The first fault may stop the leader, but all faults name the roles before the outage.
+        let leader = self.leader_number();
         for action_idx in &faults {
-            let (time, action) = &mut self.plan.happenings[*action_idx];
-            *time = self.now;
-            if action.persistence() == Some(Target::Leader) {
-                *action = action.aimed_at(leader);
-            }
+            self.resolve_step(*action_idx, leader);
             self.begin_action(*action_idx);
         }
 
@@ -185,8 +189,11 @@ impl Simulation {
         }
 
         // Requests still wait. Their deadline counts from the end of the last transient fault.
-        let extra =
-            if round.has_more_time { self.plan.settings.patience } else { 2 * client_timeout };
+        let extra = if round.has_more_time {
+            self.plan.settings.recovery_timeout
+        } else {
+            2 * client_timeout
+        };
         let bound = FAILOVER_TIMEOUTS * round.timeout + extra;
         let is_late = self.now > round.began_at.max(*disturbed_until).max(*delayed_until) + bound;
 
@@ -194,7 +201,7 @@ impl Simulation {
         let is_disrupted = term > *round.first_term.get_or_insert(term);
         if is_late
             && !Excuse::Overload.applies_if(are_catching_up)
-            && !Excuse::NoPreVote.applies_if(self.plan.settings.pre_vote == 0 && is_disrupted)
+            && !Excuse::NoPreVote.applies_if(!self.plan.settings.pre_vote && is_disrupted)
             && !Excuse::UnstableConnections.applies_if(self.needs_flapping_link(&waiting))
             && !Excuse::QuorumWithFailedDisk.applies_if(self.needs_failed_disk(are_connected))
         {
@@ -206,7 +213,7 @@ impl Simulation {
 
     /// Records that requests still wait at the members `waiting` after `waited_micros`.
     fn report_no_progress(&mut self, waiting: BTreeSet<u64>, waited_micros: u64) {
-        let faults = self.outage_faults().map(Action::text);
+        let faults = self.outages.active.iter().map(|idx| self.plan.step(*idx).text());
         let says = format!(
             "a majority is connected during {}, but after {} ms requests wait at {}",
             describe::list(faults),
@@ -231,7 +238,8 @@ impl Simulation {
         let mut group = self.survivors();
         group.retain(|member| are_connected(member.node, leader));
 
-        self.outage_faults().any(|fault| ["stall", "slow-start", "fill"].contains(&fault.keyword()))
+        self.outage_faults()
+            .any(|fault| ["stall", "slow-start", "fill-disk"].contains(&fault.keyword()))
             && group.iter().any(|member| member.node == leader)
             && !self.is_quorum(&group)
     }
@@ -311,7 +319,8 @@ impl Simulation {
     fn survivors(&self) -> Vec<Survivor> {
         let faults = || self.active_faults.iter().map(|action_idx| self.plan.action(*action_idx));
         let is_full = |node| {
-            faults().any(|fault| matches!(*fault, Action::Fill { member, .. } if member == node))
+            faults()
+                .any(|fault| matches!(*fault, Action::FillDisk { member, .. } if member == node))
         };
         let numbers = |id: EntryId| (id.term.0, id.index.0);
 
@@ -340,7 +349,7 @@ impl Simulation {
         let ticks = processes.map(|running| running.raft.effective_election_ticks());
 
         u64::from(ticks.max().unwrap_or(0)) * settings.tick
-            + ELECTION_DISK_JOBS * (settings.disk_high + settings.turn)
+            + ELECTION_DISK_JOBS * (settings.disk_high + settings.batch_window)
     }
 
     /// Returns whether messages are lost at random, or a member needs a snapshot or many appends.

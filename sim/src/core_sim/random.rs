@@ -4,7 +4,8 @@
 //! on earlier samples. If one action is removed from a schedule, all latencies and durations stay
 //! the same except for those that the action affected. Shrinking relies on this.
 
-use super::plan::Plan;
+use super::schedule::Plan;
+use crate::compat::protocols::Decoded;
 
 pub use crate::common::random::Random;
 
@@ -29,8 +30,9 @@ pub(crate) struct RandomStreams {
 impl RandomStreams {
     /// Creates `stream_count` streams from the plan's seed. Each `purpose` gives independent
     /// streams. In a simplified run (a version 2 schedule), all streams share one generator.
-    pub(crate) fn new(plan: &Plan, purpose: u64, stream_count: usize) -> Self {
-        let seed = plan.settings.run_seed();
+    pub(crate) fn new(plan: &impl Decoded<Plan>, purpose: u64, stream_count: usize) -> Self {
+        let plan = plan.decoded();
+        let seed = plan.settings.seed;
         let positions = vec![(0, 0); if plan.settings.is_simplified() { 0 } else { stream_count }];
         Self { seed, purpose, random: Random::new(seed, purpose), positions }
     }

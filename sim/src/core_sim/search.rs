@@ -5,11 +5,12 @@
 //! message type, how the terms and logs compare, and the member's pending work. The coverage is a
 //! bitmap with one bit for each pair of consecutive situations of a member.
 
-use super::action::{Action, Class};
 use super::member::Member;
-use super::plan::Plan;
+use super::schedule::{Class, Plan, SEED_MAX, Step};
 use super::{Mode, Outcome, Simulation, Tracing};
 use crate::common::random::Random;
+use crate::common::schedule::actions::AnyAction;
+use crate::common::schedule::settings::AnySettings;
 use crate::common::units::{MILLISECOND, SECOND};
 use holm_raft_core::{Body, Message, StatusSummary};
 use std::cmp::Ordering;
@@ -22,7 +23,7 @@ const CORPUS_MIN: usize = 20;
 const CORPUS_MAX: usize = 500;
 /// The settings that a mutation may copy from another plan.
 const CROSSOVER_SETTINGS: [&str; 13] = [
-    "turn",
+    "batch_window",
     "disk_high",
     "snapshot_entries",
     "snapshot_chunk_bytes",
@@ -30,8 +31,8 @@ const CROSSOVER_SETTINGS: [&str; 13] = [
     "segment_bytes",
     "padding",
     "loss",
-    "repeats",
-    "repeat_late",
+    "duplicates",
+    "duplicate_delay",
     "reorders",
     "pre_vote",
     "recent_entries",
@@ -55,18 +56,20 @@ impl Search {
         Self { random: Random::new(seed, SEARCH_STREAM), seed, corpus: Vec::new(), coverage }
     }
 
-    /// Runs one plan, either newly generated or mutated from the corpus, and returns it with its
-    /// outcome. The plan joins the corpus if its run reached a new situation.
-    pub fn step(&mut self) -> (Plan, Outcome) {
+    /// Returns the next plan to run, either newly generated or mutated from the corpus.
+    pub(crate) fn next_plan(&mut self) -> Plan {
         const NEW_PLAN_ONE_IN: u64 = 3;
 
-        let plan = if self.corpus.len() < CORPUS_MIN || self.random.one_in(NEW_PLAN_ONE_IN) {
+        if self.corpus.len() < CORPUS_MIN || self.random.one_in(NEW_PLAN_ONE_IN) {
             self.seed += 1;
             Plan::generate(self.seed - 1, Mode::Within)
         } else {
             self.mutated_plan()
-        };
+        }
+    }
 
+    /// Runs a plan, which joins the corpus if its run reached a new situation.
+    pub(crate) fn run(&mut self, plan: &Plan) -> Outcome {
         let mut simulation = Simulation::new(plan.clone(), Tracing::Off, None);
         simulation.situations = Some(Situations::new(plan.islands.len()));
         let (outcome, situations) = simulation.run_observed();
@@ -77,7 +80,7 @@ impl Search {
             }
             self.corpus.push(plan.clone());
         }
-        (plan, outcome)
+        outcome
     }
 
     /// Returns a random plan from the corpus, preferring newer ones.
@@ -95,7 +98,7 @@ impl Search {
 
         let mut plan = self.pick();
         let other = self.pick();
-        plan.settings.set_run_seed(self.random.next());
+        plan.settings.seed = self.random.next() & SEED_MAX;
 
         for _ in 0..self.random.between(0, MUTATIONS_MAX) {
             match self.random.below(MUTATION_KINDS) {
@@ -106,27 +109,22 @@ impl Search {
             }
         }
 
-        plan.happenings.sort();
+        plan.steps.sort();
         plan
     }
 
     /// Copies one random setting from `other` to `plan`.
     fn copy_setting(&mut self, plan: &mut Plan, other: &Plan) {
         let key = self.random.pick(&CROSSOVER_SETTINGS);
-
-        // A look-up by key needs mutable access.
-        let mut source = other.settings.clone();
-        if let Some(value) = plan.settings.value(key)
-            && let Some(new) = source.value(key)
-        {
-            *value = *new;
-        }
+        plan.settings.set(key, other.settings.get(key));
     }
 
     /// Removes each fault and operator action from `plan` with a probability of 1/4.
     fn remove_actions(&mut self, plan: &mut Plan) {
         let random = &mut self.random;
-        plan.happenings.retain(|(_, action)| action.class() == Class::Client || !random.one_in(4));
+        plan.steps.retain(|(_, Step { action, .. })| {
+            action.class() == Class::Client || !random.one_in(4)
+        });
     }
 
     /// Replaces the faults and operator actions in a random time span of `plan` with those of
@@ -137,22 +135,26 @@ impl Search {
         let length = self.random.between(100 * MILLISECOND, 2 * SECOND);
         let is_in_span = |time: u64| (from..from + length).contains(&time);
 
-        plan.happenings
-            .retain(|(time, action)| action.class() == Class::Client || !is_in_span(*time));
+        plan.steps.retain(|(time, Step { action, .. })| {
+            action.class() == Class::Client || !is_in_span(*time)
+        });
 
-        let copied = other.happenings.iter().filter(|(time, action)| {
+        let copied = other.steps.iter().filter(|(time, Step { action, .. })| {
             action.class() != Class::Client && is_in_span(*time) && *time < end
         });
         let members = plan.settings.members;
-        plan.happenings
-            .extend(copied.map(|(time, action)| (*time, fit_to_members(action, members))));
+        for (time, mut step) in copied.cloned() {
+            step.action.renumber(|member| 1 + (member - 1) % members);
+            plan.steps.push((time, step));
+        }
     }
 
     /// Duplicates a random fault or operator action, and schedules the copy shortly before or after
     /// another one.
     fn duplicate_action(&mut self, plan: &mut Plan) {
-        let others = plan.happenings.iter().filter(|(_, action)| action.class() != Class::Client);
-        let others: Vec<&(u64, Action)> = others.collect();
+        let others =
+            plan.steps.iter().filter(|(_, Step { action, .. })| action.class() != Class::Client);
+        let others: Vec<&(u64, Step)> = others.collect();
         if others.is_empty() {
             return;
         }
@@ -165,22 +167,11 @@ impl Search {
         let time = (anchor_time + self.random.below(2 * spread)).saturating_sub(spread);
 
         // In half of the cases, the copy targets a random member.
-        if copy.field("member").is_some() && self.random.one_in(2) {
-            copy = copy.with("member", self.random.between(1, plan.settings.members));
+        if copy.action.field("member").is_some() && self.random.one_in(2) {
+            copy.action = copy.action.with("member", self.random.between(1, plan.settings.members));
         }
-        plan.happenings.push((time.min(plan.settings.faults_end.saturating_sub(1)), copy));
+        plan.steps.push((time.min(plan.settings.faults_end.saturating_sub(1)), copy));
     }
-}
-
-/// Maps the member numbers in `action` into the range `1..=members`.
-fn fit_to_members(action: &Action, members: u64) -> Action {
-    let mut action = action.clone();
-    for key in crate::common::schedule::MEMBER_KEYS {
-        if let Some(member) = action.field(key) {
-            action = action.with(key, 1 + (member - 1) % members);
-        }
-    }
-    action
 }
 
 /// The size of the bitmap. Different pairs of situations may hash to the same bit.
@@ -281,8 +272,8 @@ mod tests {
     fn duplicate_without_fault_phase_is_at_zero() {
         let mut plan = Plan::generate(1, Mode::Within);
         plan.settings.faults_end = 0;
-        let count = plan.happenings.len();
+        let count = plan.steps.len();
         Search::new(1).duplicate_action(&mut plan);
-        assert_eq!(plan.happenings.get(count).map(|(time, _)| *time), Some(0));
+        assert_eq!(plan.steps.get(count).map(|(time, _)| *time), Some(0));
     }
 }

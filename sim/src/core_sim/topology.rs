@@ -3,7 +3,7 @@
 //! only dial, an unreachable minority, a random graph, or two sites and a witness) or read from a
 //! topology file ([`FixedTopology`]).
 
-use super::plan::{Link, Settings};
+use super::schedule::{Link, Settings};
 use crate::common::random::Random;
 use crate::common::schedule::Site;
 use holm_runtime::topology::{FileError, Topology};
@@ -77,9 +77,9 @@ pub(super) fn sample(members: u64, voters: u64, random: &mut Random) -> (Vec<u64
 
 /// Returns two sites, on which the data members alternate, and the links. All members dial the
 /// member `witness`. In half of the cases, the sites have no direct link.
-pub(super) fn two_sites(members: u64, witness: u64, random: &mut Random) -> (Vec<u64>, Vec<Link>) {
-    let site = |member: u64| Site::alternating(member, witness).island();
-    let islands: Vec<u64> = (1..=members).map(site).collect();
+pub(super) fn two_sites(members: u64, witness: u64, random: &mut Random) -> (Vec<Site>, Vec<Link>) {
+    let site = |member: u64| Site::alternating(member, witness);
+    let islands: Vec<Site> = (1..=members).map(site).collect();
 
     let is_mesh = random.one_in(2);
     let all = (1..=members).flat_map(|a| (a + 1..=members).map(move |b| (a, b)));
@@ -91,7 +91,11 @@ pub(super) fn two_sites(members: u64, witness: u64, random: &mut Random) -> (Vec
 
 /// Creates a link for each of `pairs`, with a random latency range in microseconds. Links between
 /// different islands tend to be slower.
-fn sample_latencies(pairs: &[(u64, u64)], islands: &[u64], random: &mut Random) -> Vec<Link> {
+fn sample_latencies(
+    pairs: &[(u64, u64)],
+    islands: &[impl Copy + Eq],
+    random: &mut Random,
+) -> Vec<Link> {
     const REMOTE_LATENCIES: [u64; 3] = [100, 1_000, 5_000];
     const LOCAL_LATENCY_MIN: u64 = 50;
     const LOCAL_LATENCY_MAX: u64 = 300;
@@ -113,10 +117,10 @@ fn sample_latencies(pairs: &[(u64, u64)], islands: &[u64], random: &mut Random) 
 /// latencies and the number of initial voters remain random.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FixedTopology {
-    islands: Vec<u64>,
+    islands: Vec<Site>,
     /// The links, each as the dialling and the dialled member.
     pairs: Vec<(u64, u64)>,
-    relaying: u64,
+    relaying: bool,
 }
 
 impl FixedTopology {
@@ -146,7 +150,7 @@ impl FixedTopology {
             let island = topology.islands.iter().position(|island| island.name == member.island);
             let island = island.map_or(1, |index| index as u64 + 1);
             let site = if member.is_witness() { Site::Witness } else { Site::Data(island) };
-            islands.push(site.island());
+            islands.push(site);
         }
 
         let relaying = topology.members.iter().filter(|member| member.relay).count();
@@ -165,11 +169,7 @@ impl FixedTopology {
             (false, false) => None,
         };
 
-        Ok(Self {
-            islands,
-            pairs: all.filter_map(dials).collect(),
-            relaying: u64::from(relaying > 0),
-        })
+        Ok(Self { islands, pairs: all.filter_map(dials).collect(), relaying: relaying > 0 })
     }
 
     /// Sets the member count and the relaying of a run from this topology, and samples the number
@@ -182,7 +182,7 @@ impl FixedTopology {
     }
 
     /// Returns the members' islands, and the links with random latencies.
-    pub(super) fn sample_links(&self, random: &mut Random) -> (Vec<u64>, Vec<Link>) {
+    pub(super) fn sample_links(&self, random: &mut Random) -> (Vec<Site>, Vec<Link>) {
         (self.islands.clone(), sample_latencies(&self.pairs, &self.islands, random))
     }
 }
@@ -194,6 +194,6 @@ fn split(islands: &mut [u64], first: u64) {
     }
 }
 
-fn island_of(islands: &[u64], member: u64) -> u64 {
+fn island_of<I: Copy>(islands: &[I], member: u64) -> I {
     islands[usize::try_from(member - 1).expect("a few")]
 }

@@ -8,7 +8,7 @@ use crate::node_sim::context;
 use crate::node_sim::context::findings::{
     has_violation, now, record_check, report, report_violation,
 };
-use crate::node_sim::plan::{address, streams};
+use crate::node_sim::schedule::{address, streams};
 use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::machines::{FaultInjector, Machine, Machines, ServiceError};
 use holm_runtime::topology::Topology;

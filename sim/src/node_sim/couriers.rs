@@ -16,11 +16,14 @@ mod side;
 
 use crate::checkers::{Check, Violation};
 use crate::common::outcome::{Outcome, Tracing};
+use crate::common::schedule::step::Step;
+use crate::common::schedule::text::step_line;
+pub use crate::compat::node_sim::runs::couriers::replay;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::{
     Findings, count_action, has_violation, now, record_check, trace_event, trace_note,
 };
-use crate::node_sim::courier_plan::{Action, Plan};
+use crate::node_sim::courier_schedule::{Action, Cluster, Plan};
 use crate::node_sim::runner::run_on_new_thread;
 use crate::node_sim::world::host::{ProcessFault, switch_off};
 use crate::node_sim::world::machines::Machines;
@@ -70,12 +73,11 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Generates the plan of a seed and runs it.
 #[must_use]
 pub fn run(seed: u64, tracing: Tracing) -> Outcome {
-    replay(Plan::generate(seed), tracing)
+    run_plan(Plan::generate(seed), tracing)
 }
 
 /// Runs a plan.
-#[must_use]
-pub fn replay(plan: Plan, tracing: Tracing) -> Outcome {
+pub(crate) fn run_plan(plan: Plan, tracing: Tracing) -> Outcome {
     replay_wrapped(plan, tracing, |run| run())
 }
 
@@ -94,7 +96,7 @@ pub(crate) fn replay_wrapped(
         Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(async {
             trace_header(&plan);
             let sides = Side::create_pair(&plan.settings);
-            record_check(run_plan(&plan, &sides).await);
+            record_check(run_actions(&plan, &sides).await);
 
             let commits = sides.iter().map(Side::commit_index).sum();
             Findings::with(|findings| {
@@ -114,7 +116,8 @@ fn faults_end(plan: &Plan) -> u64 {
 
 /// Writes the header of the trace, in which each cluster is an island.
 fn trace_header(plan: &Plan) {
-    let islands = [1, 2].map(|cluster| (0..plan.settings.members(cluster)).map(move |_| cluster));
+    let islands = Cluster::BOTH
+        .map(|cluster| (0..plan.settings.members(cluster)).map(move |_| cluster as u64));
     let islands = (1..).zip(islands.into_iter().flatten());
     trace_event(|| TraceEvent::Holm {
         version: VERSION,
@@ -127,7 +130,7 @@ fn trace_header(plan: &Plan) {
 }
 
 /// Sets up the couriers, performs the plan's actions, and checks that both clusters converge.
-async fn run_plan(plan: &Plan, sides: &[Side; 2]) -> Check {
+async fn run_actions(plan: &Plan, sides: &[Side; 2]) -> Check {
     let mut operator = Operator::new(sides, plan.settings.seed);
     let setup = run_step(operator.set_up(), Instant::now()).await;
     setup.map_err(|violation| violation.with_context("during the setup"))?;
@@ -138,7 +141,7 @@ async fn run_plan(plan: &Plan, sides: &[Side; 2]) -> Check {
 
     // Only the faults of machines have a duration, or move a clock.
     let (faults, steps): (Vec<_>, Vec<_>) = plan.actions.iter().partition(|(_, action)| {
-        action.duration().is_some() || matches!(action, Action::Jump { .. })
+        action.duration().is_some() || matches!(action, Action::ClockJump { .. })
     });
     for (time, action) in faults {
         let side = operator.side_of(action).expect("a fault names its cluster");
@@ -152,7 +155,8 @@ async fn run_plan(plan: &Plan, sides: &[Side; 2]) -> Check {
         }
         let Some(side) = operator.side_of(action) else { continue };
 
-        let line = || format!("`at {time} {}`", action.text());
+        let line =
+            || format!("`{}`", step_line(*time, &Step::from(action.clone()).text()).trim_end());
         trace_note(|| format!("{} runs {}", side.name, line()));
         Findings::with(|findings| findings.operations.started += 1);
         run_step(operator.perform(action), faults_end).await.map_err(|violation| {
@@ -184,11 +188,11 @@ async fn inject(machines: Machines<Node<Store>>, start: Instant, action: Action)
 
     let duration = Duration::from_micros(action.duration().unwrap_or(0));
     let (member, fault) = match action {
-        Action::Part { a, b, .. } => return machines.cut_off(a, &[b], duration).await,
+        Action::Partition { a, b, .. } => return machines.cut_off(a, &[b], duration).await,
         Action::Isolate { member, .. } => {
             return machines.cut_off(member, &machines.others(member), duration).await;
         }
-        Action::Jump { member, millis, .. } => return machines.jump_clock(member, millis),
+        Action::ClockJump { member, millis, .. } => return machines.jump_clock(member, millis),
         Action::Pause { member, .. } => (member, ProcessFault::Pause),
         Action::Kill { member, .. } => (member, ProcessFault::Kill),
         Action::PowerCut { member, .. } => (member, ProcessFault::PowerCut),

@@ -12,11 +12,11 @@ pub(crate) mod outages;
 mod state_machines;
 
 use crate::common::random::Random;
-use crate::node_sim::action::{Action, Class};
 use crate::node_sim::context::cluster;
-use crate::node_sim::context::findings::{count_action, has_violation, now, trace_event};
-use crate::node_sim::plan::step::Step;
-use crate::node_sim::plan::{Plan, streams};
+use crate::node_sim::context::findings::{
+    count_action, has_violation, now, trace_event, with_trace,
+};
+use crate::node_sim::schedule::{Action, Class, Plan, StateFault, Step, streams};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::Net;
 use crate::trace::TraceEvent;
@@ -73,18 +73,14 @@ impl Nemesis {
     pub(crate) async fn run(&self) {
         // An outage consists of the faults that begin together and persist until the cluster has
         // made progress. All other faults are transient.
-        let persistent =
-            self.plan.happenings.iter().filter(|(_, action)| action.persistence().is_some());
-        let mut outages: BTreeMap<_, _> = persistent.map(|(time, _)| (*time, Vec::new())).collect();
+        let mut outages = BTreeMap::<_, Vec<_>>::new();
         let mut tasks = Vec::new();
-        for (number, (time, action)) in (1..).zip(self.plan.happenings.clone()) {
-            let can_persist = action.persistence().is_some()
-                || matches!(action, Action::Hang { .. } | Action::HalfOpen { .. });
-            let planned = Planned { number, time, action, is_persisting: Rc::default() };
-            match outages.get_mut(&time) {
-                _ if planned.action.class() == Class::Client => {}
-                Some(faults) if can_persist => faults.push(planned),
-                _ => tasks.push(spawn_local(self.clone().execute(planned))),
+        for (number, (time, step)) in (1..).zip(self.plan.steps.clone()) {
+            let planned = Planned { number, time, step, is_persisting: Rc::default() };
+            if planned.step.is_persistent {
+                outages.entry(time).or_default().push(planned);
+            } else if planned.step.action.class() != Class::Client {
+                tasks.push(spawn_local(self.clone().execute(planned)));
             }
         }
 
@@ -100,8 +96,9 @@ impl Nemesis {
     }
 
     /// Executes a transient action at its scheduled time.
-    async fn execute(self, planned: Planned) {
+    async fn execute(self, mut planned: Planned) {
         sleep_until(self.started + Duration::from_micros(planned.time)).await;
+        planned.step.resolve_roles(cluster::leader());
 
         self.transient_faults.update(|count| count + 1);
         self.clone().inject(planned).await;
@@ -116,13 +113,21 @@ impl Nemesis {
         }
 
         let planned = &planned;
-        let step = Step::decode(&planned.action);
-        let loses_data = matches!(planned.action, Action::Wipe { .. } | Action::Lie { .. })
-            || planned.action.corruption().is_some();
+        let action = &planned.step.action;
+        let loses_data = matches!(
+            action,
+            Action::Wipe { .. }
+                | Action::IgnoreSyncs { .. }
+                | Action::CorruptLog { .. }
+                | Action::FlipBit { .. }
+                | Action::MisdirectWrite { .. }
+        );
 
-        match planned.action.class() {
-            _ if matches!(step, Step::CrashPoint { .. }) => self.crash_between_steps(planned).await,
-            _ if let Step::StateFault { fault, member } = step => {
+        match action.class() {
+            _ if matches!(action, Action::CrashPoint { .. }) => {
+                self.crash_between_steps(planned).await
+            }
+            _ if let Some((fault, member)) = StateFault::of(action) => {
                 self.inject_state_fault(fault, member).await
             }
             _ if loses_data => self.inject_data_loss(planned).await,
@@ -137,7 +142,7 @@ impl Nemesis {
 
     /// Returns the member that an action targets.
     fn target(&self, planned: &Planned) -> Option<&Member> {
-        self.member(planned.action.field("member")?)
+        self.member(planned.step.action.field("member")?)
     }
 
     pub(crate) fn member(&self, node: u64) -> Option<&Member> {
@@ -174,7 +179,7 @@ impl Nemesis {
 struct Planned {
     number: u64,
     time: u64,
-    action: Action,
+    step: Step,
     /// Whether the fault's outage is in progress.
     is_persisting: Rc<Cell<bool>>,
 }
@@ -182,24 +187,18 @@ struct Planned {
 impl Planned {
     /// Counts the action and records its start in the trace. Skipped actions are never recorded.
     fn record_begin(&self) {
-        let n = self.number;
-        let what = self.action.keyword();
-        count_action(what);
-        trace_event(|| TraceEvent::Begin {
-            n,
-            what,
-            with: self.action.fields().into_iter().collect(),
-        });
+        count_action(self.step.action.keyword());
+        with_trace(|trace| trace.begin_step(now(), self.number, &self.step));
     }
 
     fn record_end(&self) {
-        trace_event(|| TraceEvent::End { n: self.number, what: self.action.keyword() });
+        trace_event(|| TraceEvent::end_of(self.number, &self.step.action));
     }
 
     /// Sleeps for the action's duration. A fault that is part of an outage then lasts until the
     /// cluster has made progress despite it.
     async fn sleep_for_duration(&self) {
-        sleep(Duration::from_micros(self.action.duration().unwrap_or(0))).await;
+        sleep(Duration::from_micros(self.step.action.duration().unwrap_or(0))).await;
         while self.is_persisting.get() {
             sleep(outages::POLL_INTERVAL).await;
         }

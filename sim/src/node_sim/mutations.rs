@@ -2,9 +2,9 @@
 
 use crate::common::outcome::{Outcome, Tracing};
 use crate::common::schedule::Mode;
-use crate::node_sim::plan::Plan;
 use crate::node_sim::runner::replay_wrapped;
-use crate::node_sim::{courier_plan, couriers};
+use crate::node_sim::schedule::Plan;
+use crate::node_sim::{courier_schedule, couriers};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -27,11 +27,11 @@ impl Bug {
     #[must_use]
     pub fn run(self, seed: u64) -> (Outcome, u64) {
         if self.needs_couriers() {
-            self.replay_couriers(courier_plan::Plan::generate(seed), Tracing::Off)
+            self.run_couriers(courier_schedule::Plan::generate(seed), Tracing::Off)
         } else if format!("{self:?}").contains("Witness") {
-            self.replay(Plan::generate_with_witness(seed, Mode::Within), Tracing::Off)
+            self.run_plan(Plan::generate_with_witness(seed, Mode::Within), Tracing::Off)
         } else {
-            self.replay(Plan::generate(seed, Mode::Within), Tracing::Off)
+            self.run_plan(Plan::generate(seed, Mode::Within), Tracing::Off)
         }
     }
 
@@ -42,16 +42,18 @@ impl Bug {
     }
 
     /// Like [`run`](Self::run), for a plan of the node simulator.
-    #[must_use]
-    pub fn replay(self, plan: Plan, tracing: Tracing) -> (Outcome, u64) {
+    pub(crate) fn run_plan(self, plan: Plan, tracing: Tracing) -> (Outcome, u64) {
         let reached = Arc::new(AtomicU64::new(0));
         let outcome = replay_wrapped(plan, tracing, self.wrapper(&reached));
         (outcome, reached.load(Ordering::Relaxed))
     }
 
     /// Like [`run`](Self::run), for a plan of the courier simulation.
-    #[must_use]
-    pub fn replay_couriers(self, plan: courier_plan::Plan, tracing: Tracing) -> (Outcome, u64) {
+    pub(crate) fn run_couriers(
+        self,
+        plan: courier_schedule::Plan,
+        tracing: Tracing,
+    ) -> (Outcome, u64) {
         let reached = Arc::new(AtomicU64::new(0));
         let outcome = couriers::replay_wrapped(plan, tracing, self.wrapper(&reached));
         (outcome, reached.load(Ordering::Relaxed))

@@ -8,8 +8,7 @@ use crate::checkers::{Violation, describe};
 use crate::common::excuse::Excuse;
 use crate::common::outcome::{Outcome, Tracing, catch_panic};
 use crate::common::random::Random;
-use crate::common::schedule::shrink::Shrunk;
-use crate::common::schedule::{Mode, shrink};
+use crate::common::schedule::Mode;
 use crate::node_sim::checkers::{outcomes, protocol, witness};
 use crate::node_sim::context::conditions::{is_witness, uses_store};
 use crate::node_sim::context::findings::{
@@ -20,10 +19,10 @@ use crate::node_sim::context::{
     RunState, cluster, conditions, configurations, findings, wait_until,
 };
 use crate::node_sim::faults::Nemesis;
-use crate::node_sim::plan::{Plan, streams};
 use crate::node_sim::scenarios::{
     address_change, divergence, first_use, idle_expiry, old_cluster, site_failures, stability,
 };
+use crate::node_sim::schedule::{Plan, streams};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
 use crate::node_sim::workloads::{claims, watches};
 use crate::node_sim::world::host::switch_off;
@@ -58,20 +57,12 @@ const IDLE_EXPIRY_TICK_MICROS_MAX: u64 = 10_000;
 /// Generates the plan of a seed and runs it.
 #[must_use]
 pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
-    replay(Plan::generate(seed, mode), tracing)
+    run_plan(Plan::generate(seed, mode), tracing)
 }
 
 /// Runs a plan.
-#[must_use]
-pub fn replay(plan: Plan, tracing: Tracing) -> Outcome {
+pub(crate) fn run_plan(plan: Plan, tracing: Tracing) -> Outcome {
     replay_wrapped(plan, tracing, |run| run())
-}
-
-/// Shrinks a failing plan, trying at most `tries_max` candidates. Returns `None` if the plan does
-/// not fail.
-#[must_use]
-pub fn shrink(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
-    shrink::shrink(&|plan| replay(plan, Tracing::Off), plan, tries_max)
 }
 
 /// Runs a plan inside `wrapper`, which can enable a mutation on the run's thread, and returns the
@@ -129,7 +120,7 @@ fn classify_panic(Violation { says, .. }: Violation) -> Violation {
 
 /// Runs a plan in a new madsim runtime on the current thread, and observes the members.
 fn run_on_current_thread(plan: &Plan) {
-    protocol::begin(plan.settings.mode());
+    protocol::begin(plan.settings.mode);
     probe::OBSERVER.set(Some(observer::observe));
 
     tracing::subscriber::with_default(Capture, || {
@@ -138,15 +129,15 @@ fn run_on_current_thread(plan: &Plan) {
         let mut runtime = Runtime::with_seed_and_config(settings.seed, config);
 
         // A backstop for runs that hang. `patience` is the timeout of one step of the recovery.
-        let planned = Duration::from_micros(settings.faults_end + 3 * settings.patience);
+        let planned = Duration::from_micros(settings.faults_end + 3 * settings.recovery_timeout);
         runtime.set_time_limit(planned + EXTRA_TIME);
-        runtime.block_on(run_plan(plan));
+        runtime.block_on(simulate(plan));
     });
 }
 
 /// Creates the simulated cluster, runs the plan until its end or its first violation, and completes
 /// the findings.
-async fn run_plan(plan: &Plan) {
+async fn simulate(plan: &Plan) {
     trace_header(plan);
     let shared = Arc::new(plan.clone());
     let net = create_network(plan);
@@ -206,7 +197,7 @@ async fn run_phases(
         spawn_local(watches::follow(Rc::clone(members), Rc::clone(observations), random));
     }
 
-    let recovery_timeout = Duration::from_micros(settings.patience);
+    let recovery_timeout = Duration::from_micros(settings.recovery_timeout);
     let nemesis = Nemesis::new(plan, net, Rc::clone(members), started);
     spawn_local(nemesis.clone().readmit_members());
     spawn_local(nemesis.clone().monitor_state_machines());
@@ -227,15 +218,15 @@ async fn run_phases(
 /// Creates the network of a plan, and counts its kind.
 fn create_network(plan: &Plan) -> Net {
     let settings = &plan.settings;
-    let is_encrypted = settings.sealed == 1;
+    let is_encrypted = settings.encrypted;
     let links = if is_encrypted { LinkSecurity::Encrypted } else { LinkSecurity::Insecure };
     count_event(if is_encrypted { "links sealed" } else { "links insecure" });
-    count_event(settings.topology_shape().event_name());
+    count_event(settings.shape.event_name());
 
     let faults = RelayFaults {
         lose: settings.relays_lose,
-        repeat: settings.relays_repeat,
-        hold: settings.relays_hold,
+        repeat: settings.relays_duplicate,
+        hold: settings.relays_reorder,
         alter: settings.relays_alter,
     };
     let topology = plan.layout();
@@ -265,9 +256,8 @@ async fn wait_for_clients(clients: &[(u64, JoinHandle<()>)], timeout: Duration) 
 async fn run_closing_scenarios(nemesis: &Nemesis) {
     let Nemesis { plan, members, .. } = nemesis;
     // Selects one in `period` seeds, of the runs that stay within the fault model.
-    let is_selected = |period, phase| {
-        plan.settings.mode() == Mode::Within && plan.settings.seed % period == phase
-    };
+    let is_selected =
+        |period, phase| plan.settings.mode == Mode::Within && plan.settings.seed % period == phase;
     check_disks(plan, members);
 
     if plan.is_wide_area() {
@@ -323,7 +313,7 @@ fn trace_header(plan: &Plan) {
         seed: plan.settings.seed,
         members: (1..)
             .zip(&plan.places)
-            .map(|(node, place)| Place { node, island: place.island })
+            .map(|(node, place)| Place { node, island: place.island.island() })
             .collect(),
         links: plan.linked_pairs(),
         faults_end: plan.settings.faults_end,

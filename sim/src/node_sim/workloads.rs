@@ -20,11 +20,10 @@ mod upgrades;
 pub(crate) mod watches;
 
 use crate::checkers::reads::ReadMethod;
-use crate::node_sim::action::Action;
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::count_action;
-use crate::node_sim::plan::Plan;
-use crate::node_sim::plan::step::{Call, CallKind};
+use crate::node_sim::schedule::call::{Call, CallKind};
+use crate::node_sim::schedule::{Action, Plan};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::Net;
 use crate::node_sim::world::register::Change;
@@ -45,14 +44,14 @@ impl NodeClient {
             }
             Action::Read { .. } => self.read(action.into(), ReadMethod::Round).await,
             Action::LeaseRead { .. } => self.read(action.into(), ReadMethod::Lease).await,
-            Action::ReadOn { at, .. } => self.read_from_last_index(at).await,
-            Action::Issue { ticket, millis, at, .. } => self.issue(ticket, millis, at).await,
-            Action::Present { ticket, at, .. } => self.present(ticket, at).await,
+            Action::MonotonicRead { at, .. } => self.read_from_last_index(at).await,
+            Action::IssueTicket { ticket, millis, at, .. } => self.issue(ticket, millis, at).await,
+            Action::PresentTicket { ticket, at, .. } => self.present(ticket, at).await,
             Action::Claim { key, millis, at, lasting, .. } => {
                 let claim = self.claim(number, key, millis, at, lasting);
                 tokio::join!(claim, self.lead(number, at, lasting));
             }
-            Action::Browse { at, .. } => self.update_session(at).await,
+            Action::UpdateSession { at, .. } => self.update_session(at).await,
             Action::LogOut { at, .. } => self.log_out(at).await,
             Action::RotateKeys { at, .. } => {
                 tokio::join!(self.rotate_keys(at), self.use_new_version(number, at));
@@ -64,8 +63,7 @@ impl NodeClient {
         }
     }
 
-    /// Performs a request that `Action` does not list. `number` is its position in the client's
-    /// schedule.
+    /// Performs a call. `number` is its position in the client's schedule.
     async fn perform_call(&self, number: u64, call: Call) {
         match call.kind {
             CallKind::Propose => self.propose_once(number, call).await,

@@ -12,9 +12,16 @@ what         the kind of event
 the rest     a member's state: role, term, leader, log (start, last], durable, commit, applied;
              a message: its number, kind, sender > receiver, term, content";
 
-/// Formats one event as a line of text: time, actor, verb and details.
-pub(super) fn line(line: &Line) -> String {
-    let (actor, verb, details) = columns(&line.what);
+/// Formats one event as a line of text: time, actor, verb and details. `steps` has the text of the
+/// schedule's steps, by their numbers.
+pub(super) fn line(line: &Line, steps: &BTreeMap<u64, String>) -> String {
+    let (actor, verb, mut details) = columns(&line.what);
+    if let TraceEvent::Begin { n, .. } | TraceEvent::End { n, .. } = &line.what
+        && let Some(step) = steps.get(n)
+    {
+        details = format!("{step} ({n})");
+    }
+
     let seconds = line.t / MICROS_PER_SECOND;
     let micros = line.t % MICROS_PER_SECOND;
     format!("{seconds:>4}.{micros:06} {actor:<4} {verb:<9} {details}\n")

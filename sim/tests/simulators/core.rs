@@ -3,6 +3,7 @@
 //! reported precisely.
 
 use crate::scratch;
+use holm_sim::AnySchedule;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::{self, Coverage, Mode, Tracing};
 use std::path::Path;
@@ -112,8 +113,9 @@ fn regression_schedules_pass() {
             continue;
         }
         let text = std::fs::read_to_string(&path).expect("a text");
-        let plan = Plan::parse(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        let outcome = core_sim::replay(plan, Tracing::Off);
+        let plan =
+            AnySchedule::parse(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        let outcome = plan.run(Tracing::Off).expect("a schedule of the core simulator");
         assert_eq!(outcome.violation, None, "{}", path.display());
         count += 1;
     }
@@ -150,10 +152,10 @@ fn schedule_errors_name_line_key_and_hint() {
         ("at 5 explode member=1\n", "line 7: unknown action `explode`; expected one of cut, part"),
         ("at 5 kill member=1\n", "line 7: `lasting` is missing; write `lasting=NUMBER`"),
         ("at 5 kill member=1 lasting=2 at=3\n", "line 7: `kill` has no key `at`; remove it"),
-        ("at 5 kill member=4 lasting=2\n", "at 5, `kill` has member=4; members are 1 to 3"),
+        ("at 5 kill member=4 lasting=2\n", "line 7: `kill` has member=4; members are 1 to 3"),
         ("at 5 kill member=1 member=1\n", "line 7: `member` appears twice"),
         ("at 5 kill 1\n", "line 7: `1` is not a key with a value; write KEY=NUMBER"),
-        ("at 5 read client=1 key=9 at=1\n", "at 5, key=9; write a key from 0 to 3"),
+        ("at 5 read client=1 key=9 at=1\n", "line 7: there is no key=9; write a key from 0 to 3"),
         (
             "at 5 wipe member=1 lasting=1\nat 4 wipe member=1 lasting=1\n",
             "line 8: `at` is 4, before the line above; write the lines in order",
@@ -165,10 +167,10 @@ fn schedule_errors_name_line_key_and_hint() {
         assert!(error.contains(expected), "{extra_lines}: {error}");
     }
     for (text, expected) in [
-        ("", "line 1: a schedule begins with `holm-schedule 3`; write that"),
+        ("", "line 1: a schedule begins with `holm-schedule 4`; write that"),
         (
             "holm-schedule 1\n",
-            "line 1: this schedule has version 1, but this build supports 2 and 3",
+            "line 1: this schedule has version 1, but this build supports 2 to 4",
         ),
     ] {
         assert!(Plan::parse(text).expect_err(text).to_string().starts_with(expected));
@@ -202,7 +204,7 @@ fn shrink_command_reports_progress_and_voters() {
     let progress = format!("shrinking: 0 of at most 90 runs tried, actions left: {actions}\n");
     assert!(stderr.starts_with(&progress), "{stderr}");
     assert!(stderr.contains("; the voters in force are 1; the cluster has member 1 ("), "{stderr}");
-    assert!(output.stdout.starts_with(b"holm-schedule 3\n"));
+    assert!(output.stdout.starts_with(b"holm-schedule 4\n"));
 }
 
 #[test]

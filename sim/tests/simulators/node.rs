@@ -44,7 +44,7 @@ fn schedule_errors_name_line_key_and_hint() {
         ("set nodes 3\n", "line 5: `nodes` is not a setting; expected one of seed, members"),
         ("set members x\n", "line 5: `members` is `x`; write a whole number"),
         ("set members 65\n", "line 5: `members` is 65; write a number from 1 to 64"),
-        ("set members 3\n", "there are 2 `member` lines; write one per member, 3"),
+        ("set members 3\n", "`members` is 3, but the schedule lists 2; write one line per"),
         ("set heartbeat_ticks 15\n", "`heartbeat_ticks` is 15; write less than `election_ticks`"),
         ("set segment_bytes 5000\n", "`segment_bytes` is 5000; write a multiple of 512"),
         ("set voters 65\n", "line 5: `voters` is 65; write a number from 0 to 64"),
@@ -78,28 +78,31 @@ fn schedule_errors_name_line_key_and_hint() {
         ("at 5 explode member=1\n", "line 5: unknown action `explode`; expected one of cut, part"),
         ("at 5 kill member=1\n", "line 5: `lasting` is missing; write `lasting=NUMBER`"),
         ("at 5 kill member=1 lasting=2 at=3\n", "line 5: `kill` has no key `at`; remove it"),
-        ("at 5 kill member=3 lasting=2\n", "at 5, `kill` has member=3; members are 1 to 2"),
+        ("at 5 kill member=3 lasting=2\n", "line 5: `kill` has member=3; members are 1 to 2"),
         (
             "at 5 hang a=1 b=1\n",
-            "at 5, `hang` names the same member twice; use two different members",
+            "line 5: `hang` names the same member twice; use two different members",
         ),
-        ("at 5 rate member=1 permille=0 lasting=1\n", "at 5, `permille` is 0; write at least 1"),
-        ("at 5 read client=1 key=9 at=1\n", "at 5, key=9; write a key from 0 to 3"),
+        ("at 5 rate member=1 permille=0 lasting=1\n", "line 5: `clock-rate` would stop"),
+        ("at 5 read client=1 key=9 at=1\n", "line 5: there is no key=9; write a key from 0 to 3"),
         (
             "at 5 reset a=1 b=2\nat 4 reset a=1 b=2\n",
             "line 6: `at` is 4, before the line above; write the lines in order",
         ),
-        ("at 5 propose client=1 key=9 value=1 at=1\n", "at 5, key=9; write a key from 0 to 3"),
+        (
+            "at 5 propose client=1 key=9 value=1 at=1\n",
+            "line 5: there is no key=9; write a key from 0 to 3",
+        ),
         ("at 5 put client=1 key=4294967296 value=1 at=1\n", "write at most 4294967295"),
-        ("at 5 store-put client=1 key=9 value=1 at=3\n", "`store-put` has at=3; members are 1 to"),
-        ("at 5 pipeline client=1 key=0 value=1001 at=1\n", "at 5, `pipeline` repeats too often"),
+        ("at 5 store-put client=1 key=9 value=1 at=3\n", "`store-put` has via=3; members are 1 to"),
+        ("at 5 pipeline client=1 key=0 value=1001 at=1\n", "line 5: `pipeline` repeats too often"),
         (
             "at 5 store-put client=1 key=9 value=1 at=1\nat 6 read client=1 key=0 at=1\n",
-            "at 6, `read` can't run on the store; remove it",
+            "line 6: `read` can't run on the store; remove it",
         ),
         (
             "at 5 browse client=1 at=1\nat 6 revoke-key client=2 key=0 value=0 at=1\n",
-            "at 6, `revoke-key` would end the sessions of `browse`",
+            "line 6: `revoke-key` would end the sessions of `update-session`",
         ),
         ("wait 5\n", "line 5: `wait` can't begin a line; write `set`, `member`, `closed`"),
     ] {
@@ -117,7 +120,7 @@ fn bad_topology_or_header_is_rejected() {
     let error = Plan::parse(&closed).expect_err("the members are disconnected").to_string();
     assert!(error.contains("the members and islands do not form a valid topology: "), "{error}");
     for (text, expected) in [
-        ("holm-schedule 1\n", "line 1: a schedule begins with `holm-node-schedule 1`; write that"),
+        ("holm-schedule 1\n", "line 1: a schedule begins with `holm-node-schedule 2`; write that"),
         ("holm-node-schedule 9\n", "line 1: this schedule has version 9, but this build supports"),
     ] {
         assert!(Plan::parse(text).expect_err(text).to_string().starts_with(expected));

@@ -145,7 +145,7 @@ fn sim(arguments: &[&str]) -> std::process::Output {
 #[test]
 fn seed_schedule_and_trace_give_same_page() {
     let seed = page(&trace(3)).expect("a trace");
-    let schedule = Plan::generate(3, Mode::Within).text();
+    let schedule = holm_sim::AnySchedule::core(3, Mode::Within).text();
     std::fs::write(scratch::directory().join("three.schedule"), schedule).expect("written");
     std::fs::write(scratch::directory().join("three.jsonl"), trace(3)).expect("written");
     for (arguments, out) in [

@@ -5,7 +5,6 @@
 //! fails. When no change succeeds, it repeats the process and also tries each candidate with other
 //! seeds. The [`Schedule`] trait makes it work for all simulators.
 
-use crate::common::outage::Target;
 use crate::common::outcome::Outcome;
 
 /// The operations that the shrinker needs on a simulator's schedule.
@@ -19,6 +18,13 @@ pub trait Schedule: Clone + PartialEq {
     fn happenings(&mut self) -> &mut Vec<(u64, Self::Happening)>;
     /// Returns a mutable reference to the setting with this key, if there is one.
     fn value(&mut self, key: &str) -> Option<&mut u64>;
+    /// Disables one of the settings in [`CALM`](Self::CALM).
+    #[doc(hidden)]
+    fn disable(&mut self, key: &str) {
+        if let Some(value) = self.value(key) {
+            *value = 0;
+        }
+    }
     /// Returns the number of members.
     fn members(&self) -> u64;
     /// Returns a copy that keeps only the members up to this number, or `None` if that schedule
@@ -205,15 +211,10 @@ impl<P: Schedule> Shrinker<'_, P> {
         }
     }
 
-    /// Tries to set each setting in [`Schedule::CALM`] to 0, which disables a random fault or an
-    /// optional feature.
+    /// Tries to disable each random fault and optional feature in [`Schedule::CALM`].
     fn disable_settings(&mut self, plan: &mut P) {
         for key in P::CALM {
-            self.try_change(plan, |plan| {
-                if let Some(value) = plan.value(key) {
-                    *value = 0;
-                }
-            });
+            self.try_change(plan, |plan| plan.disable(key));
         }
     }
 
@@ -253,9 +254,7 @@ impl<P: Schedule> Shrinker<'_, P> {
         for index in 0..plan.happenings().len() {
             let Some(duration) = P::lasting(&plan.happenings()[index].1) else { continue };
 
-            // The shortest durations are reserved: they mark a fault as persistent.
-            let is_transient = |micros: &u64| Target::of_duration(*micros).is_none();
-            for shorter in [duration / 4, duration / 2].into_iter().filter(is_transient) {
+            for shorter in [duration / 4, duration / 2] {
                 let shorter = P::shortened(&plan.happenings()[index].1, shorter);
                 if self.try_change(plan, |plan| plan.happenings()[index].1 = shorter) {
                     break;

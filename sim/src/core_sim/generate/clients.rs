@@ -5,8 +5,7 @@ use super::focus::Focus;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::common::units::MILLISECOND;
-use crate::core_sim::action::Action;
-use crate::core_sim::plan::Settings;
+use crate::core_sim::schedule::{Action, Settings};
 
 /// The number of requests that a client sends in one burst.
 const BURST: u64 = 10;
@@ -52,7 +51,7 @@ impl<'a> Workload<'a> {
         let mut lease_percent = random.pick(&[0, 50, 100]);
 
         // Runs that test leases send many lease reads, to provoke stale ones.
-        let exceeds_drift = settings.mode() == Mode::BeyondDrift;
+        let exceeds_drift = settings.mode == Mode::BeyondDrift;
         if exceeds_drift || focus == Focus::Leases {
             read_percent = 60;
             lease_percent = 100;

@@ -3,9 +3,10 @@
 
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
+use crate::common::schedule::actions::{AnyAction, Kind};
+use crate::common::schedule::value::Value;
 use crate::common::units::{MILLISECOND, SECOND};
-use crate::core_sim::action::{Action, Class};
-use crate::core_sim::plan::{Settings, Variation};
+use crate::core_sim::schedule::{Action, Class, Settings, Variation};
 
 type Actions = Vec<(u64, Action)>;
 
@@ -58,7 +59,7 @@ impl Focus {
     /// Samples the combination of faults on which a run focuses, and adjusts `settings` to it. Runs
     /// that exceed the clock drift bound get no focus.
     pub(super) fn sample(settings: &mut Settings, random: &mut Random) -> Self {
-        if settings.mode() == Mode::BeyondDrift {
+        if settings.mode == Mode::BeyondDrift {
             return Self::None;
         }
 
@@ -86,7 +87,7 @@ impl Focus {
     }
 
     /// Adjusts `settings` so that the faults on which the run focuses are likely to hit their
-    /// target. `turn` is the maximum time for which a member batches inputs. Times are in
+    /// target. `batch_window` is the maximum time for which a member batches inputs. Times are in
     /// microseconds, and message fault rates in millionths.
     fn adjust_settings(self, settings: &mut Settings, random: &mut Random) {
         if matches!(
@@ -103,7 +104,7 @@ impl Focus {
             Self::Crashes => {
                 settings.segment_bytes = 2_048;
                 settings.snapshot_entries = random.pick(&[5, 20]);
-                settings.turn = random.pick(&[0, 2_000, 20_000]);
+                settings.batch_window = random.pick(&[0, 2_000, 20_000]);
                 settings.padding = random.pick(&[61, 900]);
             }
             Self::Recycling => {
@@ -115,7 +116,7 @@ impl Focus {
             Self::Terms => {
                 // A heartbeat announces a new term before any entry does. With a long batching
                 // window, the member processes both together.
-                settings.turn = random.pick(&[2_000, 20_000]);
+                settings.batch_window = random.pick(&[2_000, 20_000]);
                 settings.reorders = random.pick(&[0, 300_000]);
 
                 // A write can only be torn if it spans several sectors.
@@ -127,12 +128,12 @@ impl Focus {
                 settings.snapshot_chunk_bytes = random.pick(&[40, 100]);
                 settings.install_log_bytes_max = 400;
                 // Members encode equal states to different snapshot bytes.
-                settings.set_variation(Variation::SnapshotBytes);
+                settings.variation = Variation::SnapshotBytes;
             }
             Self::Partitions => {
                 settings.members = random.between(4, 7);
                 settings.voters = random.between(3, settings.members);
-                settings.turn = random.pick(&[0, 2_000, 20_000]);
+                settings.batch_window = random.pick(&[0, 2_000, 20_000]);
                 settings.snapshot_entries = random.pick(&[5, 20, 1_000]);
                 settings.snapshot_chunk_bytes = 4_096;
                 settings.disk_high = random.pick(&[4_000, 20_000]);
@@ -147,23 +148,23 @@ impl Focus {
             }
             Self::LateDuplicates => {
                 // Duplicate 60% of the messages, with a delay of up to 3 s.
-                settings.repeats = 600_000;
-                settings.repeat_late = 3 * SECOND;
+                settings.duplicates = 600_000;
+                settings.duplicate_delay = 3 * SECOND;
                 settings.loss = 50_000;
             }
             Self::FullDisk => {
                 settings.segment_bytes = 2_048;
                 settings.padding = random.pick(&[200, 900]);
-                settings.turn = random.pick(&[0, 2_000, 20_000]);
+                settings.batch_window = random.pick(&[0, 2_000, 20_000]);
             }
             Self::LateEntries => {
                 // Disable relaying, because a relay would bridge the partition.
-                settings.relaying = 0;
+                settings.relaying = false;
                 settings.members = 5;
                 settings.voters = 5;
                 settings.append_entries_max = 64;
                 settings.inflight_appends_max = 16;
-                settings.turn = 2_000;
+                settings.batch_window = 2_000;
                 settings.election_ticks = random.pick(&[10, 15]);
             }
             Self::FewCommands => settings.snapshot_entries = random.pick(&[1, 1, 2]),
@@ -172,7 +173,7 @@ impl Focus {
     }
 
     /// Adjusts `settings` for `StaleMinority` or `PageCache`, the two focuses that write many
-    /// entries in a short time. `turn` (the input batching window) and `disk_high` (the longest
+    /// entries in a short time. `batch_window` (the input batching window) and `disk_high` (the longest
     /// disk job) are in microseconds.
     fn adjust_for_heavy_writes(self, settings: &mut Settings, random: &mut Random) {
         settings.append_entries_max = 64;
@@ -187,11 +188,11 @@ impl Focus {
             settings.install_log_bytes_max = 400;
             settings.disk_high = random.pick(&[4_000, 20_000]);
             // With batching, a burst of entries shares one log write.
-            settings.turn = 2_000;
+            settings.batch_window = 2_000;
         } else {
             settings.segment_bytes = 2_048;
             settings.padding = 900;
-            settings.turn = random.pick(&[0, 2_000]);
+            settings.batch_window = random.pick(&[0, 2_000]);
             settings.disk_high = random.pick(&[4_000, 20_000]);
             settings.snapshot_entries = random.pick(&[20, 200]);
         }
@@ -201,14 +202,14 @@ impl Focus {
     pub(super) fn is_frequent(self, word: &str) -> bool {
         let frequent: &[&str] = match self {
             Self::None | Self::Recycling => &[],
-            Self::Crashes => &["lights-out", "cut-at-files"],
-            Self::Terms => &["cut-at-term", "isolate-leader"],
+            Self::Crashes => &["power-cut-in-io", "power-cut-at-file-change"],
+            Self::Terms => &["power-cut-at-term", "isolate-leader"],
             Self::Snapshots => &["isolate", "isolate-leader", "transfer"],
             Self::Partitions => &[],
-            Self::Membership => &["learn", "join", "add", "swap", "remove"],
+            Self::Membership => &["add-learner", "join", "add", "replace", "remove"],
             Self::Leases => &["isolate-leader", "transfer"],
             Self::LateDuplicates => &["kill"],
-            Self::FullDisk => &["fill", "isolate-leader"],
+            Self::FullDisk => &["fill-disk", "isolate-leader"],
             Self::FewCommands
             | Self::FaultSeries
             | Self::PageCache
@@ -338,7 +339,7 @@ impl ScenarioBuilder<'_> {
                     1 => {
                         Action::Lossy { from: a, to: b, millionths: TOTAL_LOSS, lasting: duration }
                     }
-                    _ => Action::Part { a, b, lasting: duration },
+                    _ => Action::Partition { a, b, lasting: duration },
                 };
                 self.actions.push((time, fault));
             }
@@ -388,7 +389,7 @@ impl ScenarioBuilder<'_> {
         self.actions.push((time, Action::Transfer { member: leader }));
         for a in [leader, member] {
             for b in (1..=self.settings.members).filter(|b| ![leader, member].contains(b)) {
-                self.actions.push((cut_at, Action::Part { a, b, lasting: duration }));
+                self.actions.push((cut_at, Action::Partition { a, b, lasting: duration }));
             }
         }
 
@@ -413,7 +414,7 @@ impl ScenarioBuilder<'_> {
     fn full_disk(&mut self, time: u64, member: u64) -> u64 {
         let election_timeout = self.election_timeout();
         let duration = self.random.between(SECOND, 4 * SECOND);
-        self.actions.push((time, Action::Fill { member, lasting: duration }));
+        self.actions.push((time, Action::FillDisk { member, lasting: duration }));
 
         let mut transfer_at = time;
         while transfer_at < time + duration {
@@ -537,7 +538,7 @@ impl ScenarioBuilder<'_> {
 
             // A burst of writes makes one batch span several segments.
             self.write_burst(time, member, WRITES);
-            self.actions.push((time, Action::LightsOut { member, operations, cuts }));
+            self.actions.push((time, Action::PowerCutInIo { member, operations, cuts }));
         }
         SCENARIO_TIME
     }
@@ -547,7 +548,7 @@ impl ScenarioBuilder<'_> {
     /// cut. Returns the scenario's duration, which is 0.
     fn cut_after_rename(&mut self, time: u64, member: u64) -> u64 {
         let soon = self.random.between(1, 2);
-        self.actions.push((time, Action::CutAtFiles { member, soon, cuts: 1 }));
+        self.actions.push((time, Action::PowerCutAtFileChange { member, soon, cuts: 1 }));
         0
     }
 
@@ -563,7 +564,7 @@ impl ScenarioBuilder<'_> {
             let time = time + round * ROUND_TIME;
             let next = self.other_member(member);
             self.actions.push((time, Action::Pause { member, lasting: PAUSE_TIME }));
-            self.actions.push((time, Action::CutAtTerm { member, cuts: 1 }));
+            self.actions.push((time, Action::PowerCutAtTerm { member, cuts: 1 }));
             self.actions.push((time + MILLISECOND, Action::Transfer { member: next }));
 
             member = self.other_member(member);
@@ -590,17 +591,16 @@ impl ScenarioBuilder<'_> {
     fn fault_series(&mut self, time: u64, member: u64) -> u64 {
         const GAPS_MICROS: [u64; 4] = [100, 3_000, 30_000, 200_000];
 
-        let targets_one_member = |(_, class, keys): &&(&str, Class, &[&str])| {
-            *class != Class::Client && *class != Class::Clock && keys.contains(&"member")
-        };
+        let targets_one_member =
+            |kind: &&Kind| kind.class != Class::Clock && kind.has_field("member");
         let words: Vec<&str> =
-            Action::KEYWORDS.iter().filter(targets_one_member).map(|(word, ..)| *word).collect();
+            Action::random_kinds().filter(targets_one_member).map(|kind| kind.keyword).collect();
 
         let mut delay = 0;
         for _ in 0..self.random.between(2, 6) {
             let word = self.random.pick(&words);
-            let built = Action::build(word, |key| {
-                Ok::<_, ()>(match key {
+            let action = Action::build(word, |key| {
+                Value::Number(match key {
                     "member" => member,
                     "lasting" => self.between_millis(1, 400),
                     "period" => self.between_millis(20, 100),
@@ -611,9 +611,7 @@ impl ScenarioBuilder<'_> {
                 })
             });
 
-            if let Some(Ok(action)) = built {
-                self.actions.push((time + delay, action));
-            }
+            self.actions.push((time + delay, action));
             delay += self.random.pick(&GAPS_MICROS);
         }
         delay

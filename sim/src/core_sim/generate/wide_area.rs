@@ -4,8 +4,7 @@
 
 use crate::common::random::Random;
 use crate::common::units::MILLISECOND;
-use crate::core_sim::action::{Action, Class};
-use crate::core_sim::plan::{Latency, Link, Plan, Variation};
+use crate::core_sim::schedule::{Action, Class, Latency, Link, Plan, Step, Variation};
 
 /// The factor by which a wide-area run stretches the schedule. Its ticks are longer and its clients
 /// send fewer requests, so the run costs about as much as any other.
@@ -20,18 +19,18 @@ const THIN_LINK_RATES: [u64; 2] = [16, 32];
 pub(super) fn vary(plan: &mut Plan) {
     let random = &mut Random::new(plan.settings.seed, super::WIDE_AREA_STREAM);
     match random.below(8) {
-        0 => plan.settings.set_variation(Variation::Adaptive),
+        0 => plan.settings.variation = Variation::Adaptive,
         1 => {
-            plan.settings.set_variation(Variation::WideArea);
+            plan.settings.variation = Variation::WideArea;
             stretch(plan, random);
             lengthen_links(plan, random);
-            plan.happenings.sort();
+            plan.steps.sort();
         }
         _ => return,
     }
 
     // Without pre-vote, all members would need the same election timeout.
-    plan.settings.pre_vote = 1;
+    plan.settings.pre_vote = true;
 }
 
 /// Slows the schedule down, and sets a base election timeout of 200 ms.
@@ -44,19 +43,19 @@ fn stretch(plan: &mut Plan, random: &mut Random) {
     settings.election_ticks = 5;
     settings.heartbeat_ticks = 1;
     settings.faults_end *= STRETCH;
-    settings.patience *= STRETCH;
+    settings.recovery_timeout *= STRETCH;
 
     // A long tail, or a reordered message, would be delayed for a large part of the run.
-    settings.set_distribution(random.pick(&[Latency::Uniform, Latency::MostlyLow]));
+    settings.latency = random.pick(&[Latency::Uniform, Latency::MostlyLow]);
     settings.reorders /= REORDER_DIVISOR;
 
     // Fewer requests keep the cost of the longer run down.
-    plan.happenings.retain(|(_, action)| {
+    plan.steps.retain(|(_, Step { action, .. })| {
         action.class() != Class::Client || random.one_in(REQUEST_KEPT_ONE_IN)
     });
 
     // `with` leaves an action without the key unchanged.
-    for (time, action) in &mut plan.happenings {
+    for (time, Step { action, .. }) in &mut plan.steps {
         *time *= STRETCH;
         for key in ["lasting", "period"] {
             *action = action.with(key, action.field(key).unwrap_or(0) * STRETCH);
@@ -79,6 +78,7 @@ fn lengthen_links(plan: &mut Plan, random: &mut Random) {
     let latency_max = if is_mesh { one_way } else { one_way / (members - 1) };
 
     let lasting = plan.settings.faults_end;
+    let mut faults = Vec::new();
     for Link { from, to, low, high } in &mut plan.links {
         *high = (*high).max(latency_max / random.pick(&LATENCY_DIVISORS));
         *low = *high - *high / JITTER_DIVISOR;
@@ -87,10 +87,11 @@ fn lengthen_links(plan: &mut Plan, random: &mut Random) {
         for (from, to) in [(*from, *to), (*to, *from)] {
             let bytes = random.pick(&THIN_LINK_RATES);
             match random.below(6) {
-                0 | 1 => plan.happenings.push((0, Action::Narrow { from, to, bytes, lasting })),
-                2 => plan.happenings.push((0, Action::Slow { from, to, factor: 2, lasting })),
+                0 | 1 => faults.push((0, Action::Throttle { from, to, bytes, lasting })),
+                2 => faults.push((0, Action::Slow { from, to, factor: 2, lasting })),
                 _ => {}
             }
         }
     }
+    plan.extend(faults);
 }

@@ -3,8 +3,7 @@
 use crate::common::random::Random;
 use crate::common::schedule::Site;
 use crate::common::units::MILLISECOND;
-use crate::core_sim::action::Action;
-use crate::core_sim::plan::Plan;
+use crate::core_sim::schedule::{Action, Plan, Step};
 use crate::core_sim::topology;
 
 /// Makes the last founding voter the witness or, in some plans, a member that joins later.
@@ -34,28 +33,27 @@ pub(super) fn add(plan: &mut Plan) {
         settings.voters -= 1;
         let times =
             (1..=JOIN_ATTEMPTS).map(|attempt| attempt * settings.faults_end / (2 * JOIN_ATTEMPTS));
-        plan.happenings.extend(times.map(|time| (time, Action::Join { member: witness })));
+        plan.steps.extend(times.map(|time| (time, Action::Join { member: witness }.into())));
     }
 
     if !keeps_topology {
         (plan.islands, plan.links) = topology::two_sites(settings.members, witness, random);
-        settings.relaying = 1;
+        settings.relaying = true;
         super::fit_election_timeout(settings, &plan.links);
     }
 
-    // A plan identifies its witness by a reserved network (island) number.
-    plan.islands[usize::try_from(witness - 1).expect("a few")] = Site::Witness.island();
+    plan.islands[usize::try_from(witness - 1).expect("a few")] = Site::Witness;
 
     // The islands have changed, so the faults that name one need a new target.
-    for (_, action) in &mut plan.happenings {
+    for (_, Step { action, .. }) in &mut plan.steps {
         *action = action.with("island", random.pick(&plan.islands));
     }
 
-    settings.keep_down = u64::from(random.one_in(2));
+    settings.keep_down = random.one_in(2);
     if !random.one_in(NO_SITE_FAILURES_ONE_IN) {
         fail_sites(plan, random);
     }
-    plan.happenings.sort();
+    plan.steps.sort();
 }
 
 /// Schedules partitions or power cuts of whole networks (islands), one after another. The next
@@ -71,11 +69,11 @@ fn fail_sites(plan: &mut Plan, random: &mut Random) {
         let island = random.pick(&plan.islands);
         let lasting = random.between(timeout, FAILURE_TIMEOUTS_MAX * timeout);
         if random.one_in(2) {
-            plan.happenings.push((time, Action::IslandOff { island, lasting }));
+            plan.add(time, Action::IsolateIsland { island, lasting });
         } else {
             let members = (1..).zip(&plan.islands).filter(|(_, other)| **other == island);
             for (member, _) in members {
-                plan.happenings.push((time, Action::PowerCut { member, lasting }));
+                plan.steps.push((time, Action::PowerCut { member, lasting }.into()));
             }
         }
 

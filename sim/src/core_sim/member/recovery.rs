@@ -18,7 +18,7 @@ use crate::common::random::Random;
 use crate::common::restart_states::Found;
 use crate::common::units::MILLISECOND;
 use crate::core_sim::network;
-use crate::core_sim::plan::{Settings, Variation};
+use crate::core_sim::schedule::{Settings, Variation};
 use holm_raft_core as raft;
 use holm_raft_core::probe::Probe;
 use holm_raft_core::{Boot, Entry, EntryId, Index, NodeId, Raft, Restored, Switch};
@@ -160,7 +160,7 @@ impl Member {
             snapshot_chunk_bytes: settings.snapshot_chunk_bytes,
             snapshot_inflight_bytes_max: settings.snapshot_chunk_bytes * INFLIGHT_CHUNKS_MAX,
             install_log_bytes_max: settings.install_log_bytes_max,
-            pre_vote: if settings.pre_vote == 1 { Switch::On } else { Switch::Off },
+            pre_vote: if settings.pre_vote { Switch::On } else { Switch::Off },
             stalled_write_ticks: ticks(settings.election_ticks * STALLED_WRITE_TIMEOUTS),
             tick_millis: settings.tick / MILLISECOND,
             clock_drift_permille: settings.drift,
@@ -431,7 +431,7 @@ impl MemberSettings {
 
         // Without pre-vote, a member with a stale log and a short timeout would keep raising the
         // term before any other member campaigns.
-        if plan.pre_vote == 1 {
+        if plan.pre_vote {
             settings.election_ticks *= random.pick(&TIMEOUT_FACTORS);
         }
         settings.heartbeat_ticks =

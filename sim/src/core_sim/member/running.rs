@@ -11,7 +11,7 @@ use crate::checkers::{Checkers, ensure};
 use crate::common::machine::Command;
 use crate::common::random::Random;
 use crate::core_sim::guest::{GuestApplied, GuestFactory, GuestState};
-use crate::core_sim::plan::{Settings, Variation};
+use crate::core_sim::schedule::{Settings, Variation};
 use bytes::Bytes;
 use holm_raft_core::probe::Probe;
 use holm_raft_core::{

@@ -2,7 +2,7 @@
 
 use super::{RunState, limits};
 use crate::common::random::Random;
-use crate::node_sim::plan::{Plan, streams};
+use crate::node_sim::schedule::{Plan, streams};
 
 // The limits on the store's size.
 const STORE_BASE_BYTES: [u64; 2] = [1_500, 4_000];

@@ -6,6 +6,7 @@ use crate::checkers::{Check, Violation, describe, is_off};
 use crate::common::active_member;
 use crate::common::coverage::{Coverage, World};
 use crate::common::outcome::Tracing;
+use crate::compat::reports::reported_keyword;
 use crate::trace::{Trace, TraceEvent};
 use std::rc::Rc;
 use std::time::Duration;
@@ -71,9 +72,14 @@ pub(crate) fn now() -> u64 {
 
 /// Appends an event to the trace, unless tracing is off or a violation has already ended the trace.
 pub(crate) fn trace_event(event: impl FnOnce() -> TraceEvent) {
+    with_trace(|trace| trace.record(now(), event));
+}
+
+/// Calls `record`, unless tracing is off or a violation has already ended the trace.
+pub(crate) fn with_trace(record: impl FnOnce(&mut Trace)) {
     Findings::with(|findings| {
         if findings.trace.is_recording() && findings.violation.is_none() {
-            findings.trace.record(now(), event);
+            record(&mut findings.trace);
         }
     });
 }
@@ -88,8 +94,9 @@ pub(crate) fn count_action(keyword: &'static str) {
     Findings::with(|findings| findings.coverage.count_action(keyword));
 }
 
-/// Returns how many actions with this keyword took effect.
+/// Returns how many actions with this keyword took effect. `flip-bit` includes `corrupt-log`.
 pub(crate) fn action_count(keyword: &'static str) -> u64 {
+    let keyword = reported_keyword(keyword);
     Findings::with(|findings| findings.coverage.happened.get(keyword).copied().unwrap_or(0))
 }
 

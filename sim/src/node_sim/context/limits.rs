@@ -4,8 +4,8 @@ use super::findings::{count_event, event_count, trace_note};
 use super::{RunState, state_faults};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::node_sim::plan::limits::{LIMITS, When};
-use crate::node_sim::plan::{Plan, streams};
+use crate::node_sim::schedule::limits::{LIMITS, When};
+use crate::node_sim::schedule::{Plan, streams};
 use holm_raft_core::limit::{self, HOOKS, Hooks, Limit};
 use holm_runtime::Config;
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ pub(crate) fn choose(plan: &Plan) {
     // A small table fills up permanently unless its entries expire during the run.
     let expires = drawn.iter().any(|(limit, ..)| *limit == RETENTION);
     drawn.retain(|(_, when, _)| {
-        plan.settings.mode() == Mode::Within && (expires || *when != When::Expiring)
+        plan.settings.mode == Mode::Within && (expires || *when != When::Expiring)
     });
 
     for (limit, _, value) in &drawn {

@@ -5,7 +5,7 @@
 use super::findings::{action_count, ensure};
 use super::{RunState, limits};
 use crate::common::active_member;
-use crate::node_sim::plan::step::StateFault;
+use crate::node_sim::schedule::StateFault;
 use holm_raft_core::limit::Limit;
 use holm_runtime::StateProblem;
 use std::collections::BTreeSet;
@@ -37,7 +37,13 @@ pub(crate) fn check_problem(member: u64, problem: &StateProblem) {
 pub(crate) fn has_cause(member: u64, problem: &StateProblem) -> bool {
     use StateFault::{FailSave, HangApplier, HangSave, LoseDatabase};
     let had = |fault| StateFaults::with(|faults| faults.causes.contains(&(member, fault)));
-    let disk_faults = ["fill", "fail-read", "fail-sync", "fail-sync-and-cut", "cut-amid-stall"];
+    let disk_faults = [
+        "fill-disk",
+        "fail-read",
+        "fail-sync",
+        "power-cut-after-failed-sync",
+        "power-cut-in-stall",
+    ];
     let had_disk_fault = || disk_faults.into_iter().any(|keyword| action_count(keyword) > 0);
 
     match problem {

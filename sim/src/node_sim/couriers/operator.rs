@@ -8,8 +8,8 @@ use crate::checkers::Check;
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::context::findings::count_event;
-use crate::node_sim::courier_plan::Action;
-use crate::node_sim::plan::streams;
+use crate::node_sim::courier_schedule::{Action, Cluster};
+use crate::node_sim::schedule::streams;
 use holm_runtime::courier::CourierError;
 
 /// The random stream of an action's `seed`.
@@ -31,7 +31,7 @@ pub(super) struct Operator<'a> {
 /// A bundle with its number in the plan, and the cluster that has exported it.
 struct CarriedBundle {
     number: u64,
-    sender: u64,
+    sender: Cluster,
     bundle: ExportedBundle,
 }
 
@@ -41,13 +41,17 @@ impl<'a> Operator<'a> {
     }
 
     /// Returns cluster 1 or 2, and the other cluster.
-    fn pair(&self, cluster: u64) -> (&'a Side, &'a Side) {
-        (&self.sides[usize::from(cluster == 2)], &self.sides[usize::from(cluster != 2)])
+    fn pair(&self, cluster: Cluster) -> (&'a Side, &'a Side) {
+        let [harbour, plant] = self.sides;
+        match cluster {
+            Cluster::Harbour => (harbour, plant),
+            Cluster::Plant => (plant, harbour),
+        }
     }
 
     /// Returns the cluster on which an action runs, or `None` if the action's bundle is missing.
     pub(super) fn side_of(&self, action: &Action) -> Option<&'a Side> {
-        if let Some(cluster) = action.field("cluster") {
+        if let Some(cluster) = action.cluster() {
             let (side, _) = self.pair(cluster);
             return Some(side);
         }
@@ -70,7 +74,7 @@ impl<'a> Operator<'a> {
 
     /// Performs an action that is no fault of a machine, unless its precondition does not hold.
     pub(super) async fn perform(&mut self, action: &Action) -> Check {
-        let Some(cluster) = action.field("cluster") else { return self.deliver(action).await };
+        let Some(cluster) = action.cluster() else { return self.deliver(action).await };
         let (side, other) = self.pair(cluster);
 
         // The bundle's number keeps the checkpoints of two exports with equal seeds distinct.
@@ -83,7 +87,7 @@ impl<'a> Operator<'a> {
             Action::Renew { .. } => edits::renew(side, random).await?,
             Action::Request { .. } => side.queue_request(random).await?,
             Action::Export { bundle, full, .. } => {
-                let extent = if full == 1 { Extent::Full } else { Extent::Incremental };
+                let extent = if full { Extent::Full } else { Extent::Incremental };
                 let exported = ExportedBundle::export(side, extent, random).await?;
                 self.bundles.push(CarriedBundle {
                     number: bundle,
@@ -132,7 +136,7 @@ impl<'a> Operator<'a> {
                 let random = &mut Random::new(seed, CORRUPTION_STREAM);
                 return bundles::import_corrupted(bundle, to, random).await;
             }
-            Action::Import { reset, force, cut_at, .. } => (reset == 1, force == 1, cut_at),
+            Action::Import { reset, force, cut_at, .. } => (reset, force, cut_at),
             _ => return Ok(()),
         };
 
@@ -161,7 +165,6 @@ impl<'a> Operator<'a> {
             Flags::None
         };
 
-        let cut_at = (cut_at > 0).then_some(cut_at);
         let bundle = &mut self.bundles[position].bundle;
         bundle.was_imported = true;
         import(bundle, from, to, flags, cut_at).await.map(drop)
@@ -170,7 +173,9 @@ impl<'a> Operator<'a> {
     /// Delivers three bundles reliably, and checks that both clusters have converged.
     pub(super) async fn converge(&mut self) -> Check {
         // The third delivery acknowledges the second, and carries the responses to its requests.
-        for (from, to) in [1, 2, 1].map(|cluster| self.pair(cluster)) {
+        for (from, to) in
+            [Cluster::Harbour, Cluster::Plant, Cluster::Harbour].map(|cluster| self.pair(cluster))
+        {
             deliver_reliably(from, to, &mut self.random).await?;
         }
 

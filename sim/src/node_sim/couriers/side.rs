@@ -9,9 +9,9 @@ use crate::checkers::{Check, Violation, describe};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, trace_note};
-use crate::node_sim::courier_plan::Settings;
+use crate::node_sim::courier_schedule::{Cluster, Settings};
 use crate::node_sim::disk_image::copy_files;
-use crate::node_sim::plan::{address, streams};
+use crate::node_sim::schedule::{address, streams};
 use crate::node_sim::workloads::backups::RISING_TERMS;
 use crate::node_sim::workloads::clients::check_error;
 use crate::node_sim::world::host::{CLUSTER_NAME, ProcessFault};
@@ -80,11 +80,12 @@ impl Side {
     pub(super) fn create_pair(settings: &Settings) -> [Self; 2] {
         let mut random = Random::new(settings.seed, streams::COURIER_CLUSTERS);
         let Settings { snapshot_entries, wrong_clocks, .. } = *settings;
-        let one_way = settings.one_way == 1;
+        let one_way = settings.one_way;
         let key = |number: u8| KeyPair::from_private_key([number; 32].into());
 
-        [("harbour", 1), ("plant", 2)].map(|(name, number)| {
-            let members = settings.members(number.into());
+        [("harbour", Cluster::Harbour), ("plant", Cluster::Plant)].map(|(name, cluster)| {
+            let number = cluster as u8;
+            let members = settings.members(cluster);
             let topology = Topology::from_addresses((1..=members).map(address));
             let service = move |mut machine: Machine| async move {
                 machine.config.snapshot_entries = snapshot_entries;
@@ -101,9 +102,9 @@ impl Side {
                 remote_key: Cell::new(remote_key),
                 policy: Policy { key: remote_key, gives: vec!["out/".into()], accepts, one_way },
                 model: RefCell::default(),
-                has_checkpoints: settings.has_checkpoints(number.into()),
+                has_checkpoints: settings.has_checkpoints(cluster),
                 can_roll_back: settings.can_roll_back(),
-                has_clock: wrong_clocks == 0 || !settings.can_roll_back(),
+                has_clock: !wrong_clocks || !settings.can_roll_back(),
                 backup: RefCell::default(),
                 image: RefCell::default(),
                 request: RefCell::default(),

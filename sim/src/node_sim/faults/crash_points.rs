@@ -10,7 +10,7 @@ use crate::common::random::Random;
 use crate::node_sim::context::conditions::{uses_databases, uses_store};
 use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::context::wait_until;
-use crate::node_sim::plan::streams;
+use crate::node_sim::schedule::streams;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::ConnectionFailure;

@@ -4,13 +4,13 @@
 //! `Mode::BeyondDisks`, any member may be targeted.
 
 use super::{Nemesis, Planned};
-use crate::common::corruption::{Corruption, corrupt_newest_segment, older_files};
+use crate::common::corruption::{corrupt_newest_segment, older_files};
 use crate::common::excuse::Excuse;
 use crate::common::schedule::Mode;
-use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::{is_redundant, sync_count};
 use crate::node_sim::context::findings::{count_event, report};
 use crate::node_sim::context::{configurations, wait_until};
+use crate::node_sim::schedule::Action;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use holm_wal::Lie;
@@ -38,11 +38,11 @@ impl Nemesis {
     pub(super) async fn inject_data_loss(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
         let is_idle = !member.host.is_reserved() && !member.disk_busy.get();
-        let is_beyond_disks = self.plan.settings.mode() == Mode::BeyondDisks;
+        let is_beyond_disks = self.plan.settings.mode == Mode::BeyondDisks;
         // Beside an active witness, the disk may hold the only copy of committed commands.
         let may_lose_disk = matches!(
-            planned.action,
-            Action::Wipe { .. } | Action::Lie { .. } | Action::Misdirect { .. }
+            planned.step.action,
+            Action::Wipe { .. } | Action::IgnoreSyncs { .. } | Action::MisdirectWrite { .. }
         );
         if !member.is_formed()
             || !is_idle
@@ -57,13 +57,13 @@ impl Nemesis {
         member.disk_busy.set(true);
         member.mark_suspect();
 
-        match planned.action {
+        match planned.step.action {
             Action::Wipe { .. } => {
                 planned.record_begin();
                 self.record_before_stop(member);
                 self.replace_disk(member, planned).await;
             }
-            Action::Lie { .. } => {
+            Action::IgnoreSyncs { .. } => {
                 planned.record_begin();
                 // The disk now acknowledges syncs without performing them.
                 member.disk().set_lie(Lie::All);
@@ -81,9 +81,7 @@ impl Nemesis {
                     self.replace_disk(member, planned).await;
                 }
             }
-            _ if planned.action.corruption() == Some(Corruption::NewestSegment) => {
-                self.corrupt_log(planned, member).await
-            }
+            Action::CorruptLog { .. } => self.corrupt_log(planned, member).await,
             _ => self.corrupt_and_restart(planned, member).await,
         }
 
@@ -106,7 +104,7 @@ impl Nemesis {
     async fn corrupt_and_restart(&self, planned: &Planned, member: &Member) {
         let initial_syncs = sync_count(member.node);
         planned.record_begin();
-        if planned.action.corruption() == Some(Corruption::BitFlip) {
+        if matches!(planned.step.action, Action::FlipBit { .. }) {
             self.flip_random_bit(member, "");
         } else {
             // Send the next write to the wrong location.
@@ -182,7 +180,7 @@ impl Nemesis {
     /// member first stays down for the action's duration.
     async fn replace_disk(&self, member: &Member, planned: &Planned) {
         member.wipe();
-        if matches!(planned.action, Action::Wipe { .. }) {
+        if matches!(planned.step.action, Action::Wipe { .. }) {
             planned.sleep_for_duration().await;
         }
         member.host.restart();

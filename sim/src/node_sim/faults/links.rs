@@ -2,12 +2,11 @@
 
 use super::{Nemesis, Planned};
 use crate::common::excuse::Excuse;
-use crate::node_sim::action::Action;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{count_action, count_event};
-use crate::node_sim::plan::Quality;
+use crate::node_sim::schedule::{Action, Quality};
 use crate::node_sim::world::network::ConnectionFailure;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,9 +18,9 @@ const FLAPS_MAX: u64 = 100;
 impl Nemesis {
     /// Executes a link or connection fault.
     pub(super) async fn inject_link_fault(&self, planned: &Planned) {
-        match planned.action {
+        match planned.step.action {
             Action::Cut { from, to, .. } => self.cut(planned, &[(from, to)]).await,
-            Action::Part { a, b, .. } => self.cut(planned, &[(a, b), (b, a)]).await,
+            Action::Partition { a, b, .. } => self.cut(planned, &[(a, b), (b, a)]).await,
             Action::Isolate { member, .. } => {
                 self.cut(planned, &self.links_of(|node| node == member)).await;
             }
@@ -29,7 +28,7 @@ impl Nemesis {
                 let Some(leader) = leader() else { return };
                 self.cut(planned, &self.links_of(|node| node == leader)).await;
             }
-            Action::IslandOff { island, .. } => {
+            Action::IsolateIsland { island, .. } => {
                 let is_on_island = |node: u64| {
                     let index = usize::try_from(node - 1).expect("small value");
                     self.plan.places[index].island == island
@@ -52,7 +51,7 @@ impl Nemesis {
                     |quality: Quality| Quality { latency: micros, jitter: micros / 2, ..quality };
                 self.change_quality(planned, from, to, slower).await;
             }
-            Action::Narrow { from, to, bytes, .. } => {
+            Action::Throttle { from, to, bytes, .. } => {
                 let narrower = |quality: Quality| Quality { bandwidth: bytes.max(1), ..quality };
                 self.change_quality(planned, from, to, narrower).await;
             }
@@ -60,7 +59,7 @@ impl Nemesis {
                 let worse = |quality: Quality| Quality { lost: millionths, ..quality };
                 self.change_quality(planned, from, to, worse).await;
             }
-            Action::Garble { from, to, millionths, .. } => {
+            Action::CorruptPackets { from, to, millionths, .. } => {
                 let worse = |quality: Quality| Quality { garbled: millionths, ..quality };
                 self.change_quality(planned, from, to, worse).await;
             }
@@ -98,7 +97,8 @@ impl Nemesis {
     async fn flap(&self, planned: &Planned, a: u64, b: u64, times: u64) {
         planned.record_begin();
         let times = times.clamp(1, FLAPS_MAX);
-        let half_period = Duration::from_micros(planned.action.duration().unwrap_or(0) / times / 2);
+        let half_period =
+            Duration::from_micros(planned.step.action.duration().unwrap_or(0) / times / 2);
 
         for _ in 0..times {
             self.net.cut_link(a, b);

@@ -1,9 +1,9 @@
 //! Injects process, disk and clock faults.
 
 use super::{Nemesis, Planned};
-use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::wait_for_next_term;
 use crate::node_sim::context::findings::count_event;
+use crate::node_sim::schedule::Action;
 use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
@@ -30,7 +30,8 @@ impl Nemesis {
     /// and the others have no quorum without it.
     pub(super) async fn inject_process_fault(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
-        let loses_log = member.is_in_memory() && !matches!(planned.action, Action::Pause { .. });
+        let loses_log =
+            member.is_in_memory() && !matches!(planned.step.action, Action::Pause { .. });
         let is_tolerable = !loses_log || self.has_quorum_without(member);
         if !is_tolerable || !(member.is_up() || loses_log) || !member.host.try_reserve() {
             return;
@@ -41,18 +42,18 @@ impl Nemesis {
             member.mark_suspect();
         }
 
-        match planned.action {
+        match planned.step.action {
             Action::Kill { .. } => self.disrupt(planned, member, ProcessFault::Kill).await,
             Action::PowerCut { .. } => self.disrupt(planned, member, ProcessFault::PowerCut).await,
             // `replace(true)` reserves the disk. Skip the fault if the disk was already reserved.
-            Action::CutAmidStall { .. } if member.disk_busy.replace(true) => {}
-            Action::CutAmidStall { .. } => {
+            Action::PowerCutInStall { .. } if member.disk_busy.replace(true) => {}
+            Action::PowerCutInStall { .. } => {
                 member.disk().stall();
                 planned.sleep_for_duration().await;
                 self.disrupt(planned, member, ProcessFault::PowerCut).await;
                 member.disk_busy.set(false);
             }
-            Action::CutAtTerm { .. } => {
+            Action::PowerCutAtTerm { .. } => {
                 // Provoke a new term, and cut the power while the member is persisting that term.
                 if let Some(node) = self.any_node() {
                     madsim::task::spawn_local(async move { node.transfer(None).await });
@@ -119,7 +120,7 @@ impl Nemesis {
         }
 
         planned.record_begin();
-        match planned.action {
+        match planned.step.action {
             // A third of the disks that stall in an outage are only slow.
             Action::Stall { .. }
                 if planned.is_persisting.get() && planned.time.is_multiple_of(3) =>
@@ -135,7 +136,7 @@ impl Nemesis {
                 planned.sleep_for_duration().await;
                 member.disk().resume();
             }
-            Action::Fill { .. } => {
+            Action::FillDisk { .. } => {
                 member.disk().set_capacity(0);
                 // On a copy-on-write file system, a sync needs space too.
                 let full_syncs = if planned.time.is_multiple_of(2) { ALWAYS_MILLIONTHS } else { 0 };
@@ -146,9 +147,10 @@ impl Nemesis {
                 member.disk().set_faults(Faults::default());
             }
             Action::FailRead { .. } => fail_once(planned, member, SimDisk::fail_reads).await,
-            Action::FailSync { .. } | Action::FailSyncAndCut { .. } => {
+            Action::FailSync { .. } | Action::PowerCutAfterFailedSync { .. } => {
                 fail_once(planned, member, SimDisk::fail_syncs).await;
-                let cuts_power = matches!(planned.action, Action::FailSyncAndCut { .. });
+                let cuts_power =
+                    matches!(planned.step.action, Action::PowerCutAfterFailedSync { .. });
                 if cuts_power && member.host.try_reserve() {
                     count_event("power cuts after a failed sync");
                     self.stop_for(planned, member, ProcessFault::PowerCut).await;
@@ -166,9 +168,9 @@ impl Nemesis {
     pub(super) async fn inject_clock_fault(&self, planned: &Planned) {
         let Some(member) = self.target(planned) else { return };
         planned.record_begin();
-        match planned.action {
-            Action::Jump { millis, .. } => member.host.state.clock.jump(millis * 1_000),
-            Action::Rate { permille, .. } => {
+        match planned.step.action {
+            Action::ClockJump { millis, .. } => member.host.state.clock.jump(millis * 1_000),
+            Action::ClockRate { permille, .. } => {
                 member.host.state.clock.set_rate(permille);
                 planned.sleep_for_duration().await;
                 member.host.state.clock.set_rate(NORMAL_RATE_PERMILLE);

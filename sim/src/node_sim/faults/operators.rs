@@ -4,11 +4,11 @@
 
 use super::{Nemesis, Planned};
 use crate::common::excuse::Excuse;
-use crate::node_sim::action::Action;
 use crate::node_sim::context::cluster::leader;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::configurations::{Configuration, ConfiguredMember};
 use crate::node_sim::context::findings::{count_event, ensure, has_violation, trace_note};
+use crate::node_sim::schedule::Action;
 use crate::node_sim::world::any_node::AnyNode;
 use crate::node_sim::world::member::{Member, configured};
 use holm_raft_core::MemberRole;
@@ -27,15 +27,17 @@ impl Nemesis {
     /// Executes an operator action, unless another one is in progress.
     pub(super) async fn run_operator_action(&self, planned: &Planned) {
         // A transfer may overlap a membership change.
-        let is_change = !matches!(planned.action, Action::Transfer { .. });
+        let is_change = !matches!(planned.step.action, Action::Transfer { .. });
         if Excuse::ChangePending.applies_if(is_change && self.is_operating.replace(true)) {
             return;
         }
 
-        match planned.action {
+        match planned.step.action {
             Action::Transfer { member } => self.transfer(planned, member).await,
             Action::Add { member } => self.add(planned, member, Promotion::OnceCaughtUp).await,
-            Action::Learn { member } => self.add(planned, member, Promotion::WhenPromoted).await,
+            Action::AddLearner { member } => {
+                self.add(planned, member, Promotion::WhenPromoted).await
+            }
             Action::Join { member } => self.join(planned, member).await,
             Action::Promote { member } => {
                 self.change_members(planned, Change::Promote { node: member }).await;

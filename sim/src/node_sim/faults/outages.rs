@@ -7,13 +7,13 @@ use super::crash_points::append_entries;
 use super::{Nemesis, Planned};
 use crate::checkers::describe;
 use crate::common::excuse::Excuse;
-use crate::common::outage::{DURATION_TIMEOUTS, FAILOVER_TIMEOUTS, Survivor, Target, find_excuse};
-use crate::node_sim::action::Class;
+use crate::common::outage::{DURATION_TIMEOUTS, FAILOVER_TIMEOUTS, Survivor, find_excuse};
 use crate::node_sim::checkers::protocol;
 use crate::node_sim::checkers::reachability::Route;
 use crate::node_sim::context::conditions::{is_witness, uses_databases};
 use crate::node_sim::context::findings::{action_count, count_event, has_violation, now, report};
 use crate::node_sim::context::{cluster, configurations, wait_until};
+use crate::node_sim::schedule::Class;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use holm_runtime::Role;
@@ -52,15 +52,13 @@ impl Nemesis {
             && self.transient_faults.get() == 0;
 
         // The plan can't know which member leads at this time.
-        if faults.iter().any(|fault| fault.action.persistence() == Some(Target::Leader)) {
-            let leader = cluster::leader().unwrap_or(1);
-            for fault in &mut faults {
-                fault.action = fault.action.aimed_at(leader);
-            }
+        for fault in &mut faults {
+            fault.step.resolve_roles(cluster::leader());
         }
-        let names = describe::list(faults.iter().map(|fault| fault.action.text()));
-        let affects_links =
-            faults.iter().any(|fault| matches!(fault.action.class(), Class::Link | Class::Process));
+        let names = describe::list(faults.iter().map(|fault| fault.step.text()));
+        let affects_links = faults
+            .iter()
+            .any(|fault| matches!(fault.step.action.class(), Class::Link | Class::Process));
 
         let persisting_flags: Vec<_> =
             faults.iter().map(|fault| fault.is_persisting.clone()).collect();
@@ -162,7 +160,7 @@ impl Nemesis {
                 0 => 0,
                 disturbed_at => disturbed_at + RECONNECT_MICROS,
             };
-            let extra_time = if has_more_time { settings.patience } else { 0 };
+            let extra_time = if has_more_time { settings.recovery_timeout } else { 0 };
             let start = reconnected_at.max(began_at + extra_time);
             if now() > start + FAILOVER_TIMEOUTS * election_timeout {
                 break Err(self.explain_timeout(leader, waiting, began_at));
@@ -186,8 +184,8 @@ impl Nemesis {
         began_at: u64,
     ) -> NoProgress {
         // A leader needs disk space to save its database for a follower.
-        let is_leader_full =
-            action_count("fill") > 0 && self.leader().is_some_and(|leader| leader.disk_busy.get());
+        let is_leader_full = action_count("fill-disk") > 0
+            && self.leader().is_some_and(|leader| leader.disk_busy.get());
         if uses_databases()
             && is_leader_full
             && !self.has_healthy_successor()

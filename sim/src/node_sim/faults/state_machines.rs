@@ -13,7 +13,7 @@ use crate::common::outage::FAILOVER_TIMEOUTS;
 use crate::node_sim::context::findings::{count_event, now, report, trace_note};
 use crate::node_sim::context::state_faults::{StateFaults, check_problem};
 use crate::node_sim::context::{RunState, cluster, configurations, wait_until};
-use crate::node_sim::plan::step::StateFault;
+use crate::node_sim::schedule::StateFault;
 use crate::node_sim::world::member::{Member, configured};
 use holm_wal::Snapshots;
 use std::time::Duration;
@@ -87,7 +87,7 @@ impl Nemesis {
 
             let detection = if fault == StateFault::HangSave { SILENT_SAVE_MICROS } else { 0 };
             let failover =
-                self.plan.settings.patience + FAILOVER_TIMEOUTS * self.election_timeout();
+                self.plan.settings.recovery_timeout + FAILOVER_TIMEOUTS * self.election_timeout();
             if now() > since + detection + failover {
                 let fault = fault.keyword();
                 report!("an unhealthy leader is replaced", "member {node} leads despite {fault}");

@@ -6,7 +6,7 @@
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{count_event, report};
-use crate::node_sim::plan::Plan;
+use crate::node_sim::schedule::Plan;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::cluster::route::Route;

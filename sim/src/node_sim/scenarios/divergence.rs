@@ -19,7 +19,7 @@ use crate::node_sim::context::{RunState, configurations, wait_until};
 use crate::node_sim::disk_image::{copy_files, restore_files};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::faults::outages::NoProgress;
-use crate::node_sim::plan::streams;
+use crate::node_sim::schedule::streams;
 use crate::node_sim::world::database::Contents;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::process::ROLLBACK_STOPS;

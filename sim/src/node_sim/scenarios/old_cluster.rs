@@ -6,7 +6,7 @@ use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::node_sim::context::findings::{count_event, ensure, event_count, report};
-use crate::node_sim::plan::{Plan, streams};
+use crate::node_sim::schedule::{Plan, streams};
 use crate::node_sim::workloads::backups::{WallClock, restore_env, single_member_config};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::host::{ProcessFault, SkewedClock};
@@ -30,7 +30,7 @@ const WALL_MICROS: [u64; 2] = [(1 << 32) - 100, 1_800_000_000_000_000];
 pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
     let random = &mut Random::new(plan.settings.seed, streams::OLD_CLUSTER);
     if !random.one_in(3)
-        || plan.settings.mode() != Mode::Within
+        || plan.settings.mode != Mode::Within
         || Excuse::LogInMemory.applies_if(plan.settings.in_memory != 0)
     {
         return;

@@ -67,7 +67,7 @@ impl Nemesis {
     }
 
     pub(crate) fn recovery_timeout(&self) -> Duration {
-        Duration::from_micros(self.plan.settings.patience)
+        Duration::from_micros(self.plan.settings.recovery_timeout)
     }
 
     /// Waits until all members that lost their disks are readmitted and all membership changes have

@@ -5,6 +5,7 @@
 
 use crate::checkers::describe;
 use crate::common::excuse::Excuse;
+use crate::common::schedule::Site;
 use crate::node_sim::checkers::reachability::Reachability;
 use crate::node_sim::checkers::witness::MARKERS;
 use crate::node_sim::context::findings::{
@@ -12,7 +13,7 @@ use crate::node_sim::context::findings::{
 };
 use crate::node_sim::context::{RunState, cluster, configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
-use crate::node_sim::plan::Plan;
+use crate::node_sim::schedule::Plan;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{ProposeOptions, Role};
@@ -54,7 +55,7 @@ impl Nemesis {
         };
 
         let failures = async {
-            let islands: BTreeSet<u64> =
+            let islands: BTreeSet<Site> =
                 self.plan.places.iter().map(|place| place.island).collect();
             for island in islands {
                 self.wait_for_redundancy().await;
@@ -91,7 +92,7 @@ impl Nemesis {
 
     /// Cuts the power of an island until further writes have completed, and checks that the new
     /// leader has all `completed` writes.
-    async fn fail_site(&self, island: u64, completed: &RefCell<Vec<u64>>) {
+    async fn fail_site(&self, island: Site, completed: &RefCell<Vec<u64>>) {
         let ids = (1..).zip(&self.plan.places).filter(|(_, place)| place.island == island);
         let site: Vec<u64> = ids.map(|(node, _)| node).collect();
         if has_violation() || Excuse::NoMajority.applies_if(!self.has_quorum_after(&site)) {
@@ -148,7 +149,7 @@ pub(crate) fn excuse_documented_limit(plan: &Plan, members: &[Member]) {
     let is_ahead = may_be_committed
         && !intact.is_empty()
         && intact.iter().all(|node| cluster::last_entry(*node) < cluster::last_entry(witness));
-    let has_lost_data = event_count("disks that were lost") + action_count("rot") > 0;
+    let has_lost_data = event_count("disks that were lost") + action_count("flip-bit") > 0;
 
     if !is_ahead || !has_lost_data {
         return;

@@ -55,7 +55,7 @@ impl Nemesis {
     /// has four to eight machines, all with disks, and the topology allows the changes.
     pub(crate) async fn run_sleeper_scenario(&self) {
         let settings = &self.plan.settings;
-        if settings.mode() != Mode::Within
+        if settings.mode != Mode::Within
             || !MACHINES.contains(&settings.members)
             || has_violation()
             || Excuse::LogInMemory.applies_if(settings.in_memory > 0)

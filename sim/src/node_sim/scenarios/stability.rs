@@ -11,7 +11,7 @@ use crate::node_sim::context::findings::{
     count_event, ensure, has_violation, report, report_violation,
 };
 use crate::node_sim::context::{configurations, wait_until};
-use crate::node_sim::plan::Plan;
+use crate::node_sim::schedule::Plan;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command};
 use holm_raft_core::MemberRole;

@@ -10,7 +10,7 @@ use crate::common::schedule::Site;
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::wait_until;
 use crate::node_sim::faults::Nemesis;
-use crate::node_sim::plan::Quality;
+use crate::node_sim::schedule::Quality;
 use madsim::task::{JoinHandle, spawn_local};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -78,7 +78,7 @@ impl Nemesis {
                 && self.has_quorum_after(site)
         };
 
-        let sites = [Site::Data(1), Site::Data(2)].map(|site| members_at(site.island()));
+        let sites = [Site::Data(1), Site::Data(2)].map(members_at);
         sites.into_iter().filter(|site| !site.is_empty()).find(is_remote)
     }
 

@@ -21,7 +21,7 @@ use crate::node_sim::context::cluster::highest_term;
 use crate::node_sim::context::conditions::{uses_databases, uses_store};
 use crate::node_sim::context::findings::{count_event, ensure, now, report};
 use crate::node_sim::context::{RunState, limits};
-use crate::node_sim::plan::streams;
+use crate::node_sim::schedule::streams;
 use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::host::CLUSTER_NAME;

@@ -11,7 +11,8 @@ use crate::node_sim::checkers::log_time::time_at;
 use crate::node_sim::checkers::outcomes::{REPLY_MATCHES, track_batch};
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::limits;
-use crate::node_sim::plan::step::{BatchApi, Call, REPETITIONS_MAX};
+use crate::node_sim::schedule::BatchApi;
+use crate::node_sim::schedule::call::{Call, REPETITIONS_MAX};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Applied, Error, Node, ProposeOptions};
 use std::time::Duration;
@@ -23,7 +24,7 @@ const REGISTER: u64 = 996;
 const LEAD_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl NodeClient {
-    /// Proposes a batch of `call.value` commands, and retries it if it has an idempotency key.
+    /// Proposes a batch of `call.count` commands, and retries it if it has an idempotency key.
     /// `number`, the request's position in the schedule, keeps the commands' ids unique.
     pub(crate) async fn propose_batch(&self, number: u64, call: Call) {
         let Some(node) = self.member(call.at).running() else { return };
@@ -32,8 +33,9 @@ impl NodeClient {
         let command = |position| {
             Command::new(self.id(), first_number + position, REGISTER, Change::Add(position + 1))
         };
-        let commands: Vec<Command> = (0..call.value).map(command).collect();
-        let (api, has_key) = call.batch_api();
+        let commands: Vec<Command> = (0..call.count).map(command).collect();
+        let api = call.api;
+        let has_key = matches!(api, BatchApi::NodeIdempotent | BatchApi::LeadershipIdempotent);
         let key = has_key.then(|| format!("batch {} {number}", self.id()).into());
         let options = ProposeOptions { key, timeout: None };
 
@@ -43,13 +45,14 @@ impl NodeClient {
         match track_batch(node.id(), &ids, proposal).await {
             Ok(applied) => {
                 count_event("batches");
-                self.trace_response(operation, call.value);
+                self.trace_response(operation, call.count);
                 if options.key.is_some() {
                     self.retry_batch(call.at, commands, options, &applied).await;
                 }
             }
             Err(Error::OldMember { .. }) => Excuse::Unconfirmed.count(),
-            Err(Error::NotLeader { .. }) if api == BatchApi::Leadership => {}
+            Err(Error::NotLeader { .. })
+                if matches!(api, BatchApi::Leadership | BatchApi::LeadershipIdempotent) => {}
             Err(error) => self.check_error(node.id(), &error),
         }
     }
@@ -86,7 +89,9 @@ async fn propose(
     options: ProposeOptions,
 ) -> Result<Applied<Vec<u64>>, Error> {
     let leadership = match api {
-        BatchApi::Leadership => timeout(LEAD_TIMEOUT, node.lead()).await.ok().and_then(Result::ok),
+        BatchApi::Leadership | BatchApi::LeadershipIdempotent => {
+            timeout(LEAD_TIMEOUT, node.lead()).await.ok().and_then(Result::ok)
+        }
         _ => None,
     };
 

@@ -21,7 +21,7 @@ use crate::node_sim::context::findings::{
     action_count, count_event, ensure, has_violation, now, report,
 };
 use crate::node_sim::context::{RunState, limits};
-use crate::node_sim::plan::streams;
+use crate::node_sim::schedule::streams;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_raft_core::limit::Limit;
@@ -302,7 +302,7 @@ impl Holder {
         const BACKOFF_MICROS: RangeInclusive<u64> = 1_000..=30_000;
 
         while self.should_continue() {
-            self.jumps = action_count("jump");
+            self.jumps = action_count("clock-jump");
             match claim_checked(&self.node, self.key, self.ttl_millis).await {
                 Ok(claim) => return Some(claim),
                 Err(ClaimError::Taken { .. }) => count_event("claims refused"),
@@ -351,7 +351,7 @@ impl Holder {
 
         // A clock jump since either claim was requested exceeds the drift that claims tolerate.
         if let Some((member, other_token, jumps)) = other
-            && !Excuse::ClockDrift.applies_if(action_count("jump") > jumps)
+            && !Excuse::ClockDrift.applies_if(action_count("clock-jump") > jumps)
         {
             report!(
                 ONE_OWNER,

@@ -10,7 +10,6 @@ use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::compat::targets::CLIENTS;
-use crate::node_sim::action::Action;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::witness::PADDING_BYTE;
@@ -19,8 +18,8 @@ use crate::node_sim::context::findings::{
     action_count, count_event, ensure, event_count, has_violation, now, report, trace_event,
 };
 use crate::node_sim::context::{cluster, configurations, limits, state_faults};
-use crate::node_sim::plan::step::{Call, Step};
-use crate::node_sim::plan::{Plan, streams};
+use crate::node_sim::schedule::call::Call;
+use crate::node_sim::schedule::{Action, Plan, Step, streams};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command, Register};
 use crate::trace::TraceEvent as Line;
@@ -135,7 +134,12 @@ impl NodeClient {
             id,
             plan: Rc::clone(&plan),
             started,
-            requests: plan.steps().filter(|(_, step)| step.client() == Some(id)).collect(),
+            requests: plan
+                .steps
+                .iter()
+                .filter(|(_, step)| step.action.field("client") == Some(id))
+                .cloned()
+                .collect(),
             members: Rc::clone(members),
             observations: Rc::clone(observations),
             random: RefCell::new(Random::new(plan.settings.seed, streams::CLIENT_BASE + id)),
@@ -152,10 +156,11 @@ impl NodeClient {
                 return;
             }
 
-            match *step {
-                Step::Action(ref action) => self.perform(number, action, &mut session).await,
-                Step::Call(call) => self.perform_call(number, call).await,
-                _ => unreachable!("a fault has no client"),
+            let mut step = step.clone();
+            step.resolve_roles(cluster::leader());
+            match Call::of(&step.action) {
+                Some(call) => self.perform_call(number, call).await,
+                None => self.perform(number, &step.action, &mut session).await,
             }
         }
     }
@@ -213,7 +218,8 @@ impl NodeClient {
 
     /// Like [`trace_request`](Self::trace_request), for a call.
     pub(crate) fn trace_call(&self, call: Call) -> u64 {
-        self.trace_request(call.kind.keyword(), call.key, call.value, call.at)
+        let (key, value) = call.key_and_value();
+        self.trace_request(call.kind.keyword(), key, value, call.at)
     }
 
     /// Records the response to an operation that was started with `trace_request`.
@@ -395,7 +401,7 @@ impl NodeClient {
         let op = self.trace_request(request.keyword, request.key, request.value, request.member_id);
 
         // A lease read may be stale if clocks drift beyond the bound.
-        let is_beyond_drift = self.plan.settings.mode() == Mode::BeyondDrift;
+        let is_beyond_drift = self.plan.settings.mode == Mode::BeyondDrift;
         let is_excluded = is_beyond_drift && method == Some(ReadMethod::Lease);
 
         let client = self.id;
@@ -498,7 +504,7 @@ pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
             cluster::record_stop_error(member);
             Excuse::MemberStopped.applies_if(true)
         }
-        Error::DiskFull => Excuse::DiskFull.applies_if(action_count("fill") > 0),
+        Error::DiskFull => Excuse::DiskFull.applies_if(action_count("fill-disk") > 0),
         // The workloads reach these two limits at their real values.
         Error::Busy { limit: "inbox_requests_max" | "backups_max" } => {
             Excuse::LimitReached.applies_if(true)

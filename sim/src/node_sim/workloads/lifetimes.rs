@@ -7,7 +7,7 @@ use super::backups::{Failure, WallClock, restore_env, single_member_config};
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{ensure, report};
 use crate::node_sim::context::limits;
-use crate::node_sim::plan::streams;
+use crate::node_sim::schedule::streams;
 use holm_raft_core::limit::Limit;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::session::{KeyState, SessionOptions};

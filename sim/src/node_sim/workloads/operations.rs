@@ -14,8 +14,8 @@ use crate::common::random::Random;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{action_count, count_event, ensure, event_count, report};
-use crate::node_sim::plan::step::Call;
-use crate::node_sim::plan::streams;
+use crate::node_sim::schedule::call::Call;
+use crate::node_sim::schedule::streams;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::process::SHUTDOWNS;
@@ -101,7 +101,7 @@ impl NodeClient {
         let Some(node) = member.running() else { return };
         let operation = self.trace_call(call);
 
-        let mut random = Random::new(call.value, streams::ADDED_SECRET);
+        let mut random = Random::new(call.seed, streams::ADDED_SECRET);
         let added = Secret::generate(&mut |bytes| random.fill(bytes));
         let config = member.founding_config();
         let is_encrypted = matches!(config.security, Security::Sealed { .. });

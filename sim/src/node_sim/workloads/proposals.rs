@@ -11,7 +11,7 @@
 use super::clients::{NodeClient, check_error, timed, tolerate};
 use crate::node_sim::checkers::outcomes::{is_applied, track};
 use crate::node_sim::context::findings::{count_event, ensure};
-use crate::node_sim::plan::step::{Call, CallKind, REPETITIONS_MAX};
+use crate::node_sim::schedule::call::{Call, CallKind, REPETITIONS_MAX};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::network::{ConnectionFailure, Net};
 use crate::node_sim::world::register::{Change, Command, Register};
@@ -45,15 +45,15 @@ enum Limit {
 }
 
 impl NodeClient {
-    /// Makes `call.value` overlapping proposals, and waits for all of them. Without a session,
-    /// every second one goes to another member. Some are abandoned after `call.key` ms.
+    /// Makes `call.count` overlapping proposals, and waits for all of them. Without a session,
+    /// every second one goes to another member. Some are abandoned after `call.timeout` ms.
     pub(crate) async fn propose_many(&self, number: u64, call: Call) {
         let operation = self.trace_call(call);
         let session = self.member(call.at).running().map(|node| Arc::new(node.client()));
-        let duration = Duration::from_millis(call.key);
+        let duration = Duration::from_millis(call.timeout.unwrap_or(0));
 
         let mut tasks = Vec::new();
-        for position in 0..call.value {
+        for position in 0..call.count {
             let offset = if position % 2 == 0 { 0 } else { position.div_ceil(2) };
             let proposer = match call.kind {
                 CallKind::Pipeline => session.clone().map(Proposer::Session),
@@ -65,9 +65,8 @@ impl NodeClient {
                 (CallKind::ProposeAndDrop, _) | (CallKind::Pipeline, 1) => {
                     Limit::DropAfter(duration)
                 }
-                (CallKind::ProposeMany, _) | (CallKind::Pipeline, 2) if call.key > 0 => {
-                    Limit::Timeout(duration)
-                }
+                (CallKind::ProposeMany, _) if call.timeout.is_some() => Limit::Timeout(duration),
+                (CallKind::Pipeline, 2) if !duration.is_zero() => Limit::Timeout(duration),
                 (CallKind::ProposeOverloaded, _) => Limit::Overload,
                 _ => Limit::Default,
             };

@@ -9,7 +9,7 @@ use super::clients::NodeClient;
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::{count_event, ensure, report};
-use crate::node_sim::plan::step::Call;
+use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::register::Register;
 use bytes::Bytes;
 use holm_runtime::Node;
@@ -48,13 +48,15 @@ fn response(request: &str, from: u64, to: u64) -> String {
 impl NodeClient {
     /// Starts a new server on one member, and sends it overlapping calls from another member.
     pub(crate) async fn call_member(&self, number: u64, call: Call) {
-        let recipient = self.member_after(call.at, call.key);
+        let recipient = self.member_after(call.at, call.offset);
         let Some(node) = self.member(call.at).running() else { return };
         let Some(server) = recipient.running() else { return };
 
         let operation = self.trace_call(call);
         let settings = &self.plan().settings;
-        Calls::with(|calls| calls.may_repeat = settings.sealed == 0 && settings.relays_repeat > 0);
+        Calls::with(|calls| {
+            calls.may_repeat = !settings.encrypted && settings.relays_duplicate > 0
+        });
 
         // The pause lets the server start before the first call.
         recipient.host.spawn(serve(server));
@@ -64,7 +66,7 @@ impl NodeClient {
             let request = format!("call {number}.{position} of client {}", self.id());
             madsim::task::spawn_local(send(node.clone(), recipient.node, request))
         };
-        for task in (0..call.value).map(spawn_call).collect::<Vec<_>>() {
+        for task in (0..call.count).map(spawn_call).collect::<Vec<_>>() {
             task.await.expect("the task runs outside the members");
         }
         self.trace_response(operation, 0);

@@ -29,7 +29,7 @@ use crate::node_sim::context::findings::{
     Findings, OperationCounts, count_event, ensure, has_violation, report, report_violation,
 };
 use crate::node_sim::context::{RunState, limits};
-use crate::node_sim::plan::step::{Call, CallKind};
+use crate::node_sim::schedule::call::{Call, CallKind};
 use crate::node_sim::world::member::{Member, configured};
 use holm_runtime::rendezvous::Fence;
 use holm_runtime::store::{Command, Put, Store, Transaction};

@@ -12,7 +12,7 @@ use crate::node_sim::checkers::system_model::SystemModel;
 use crate::node_sim::context::findings::{count_event, ensure, has_violation, report};
 use crate::node_sim::context::state_faults::has_cause;
 use crate::node_sim::context::{RunState, limits};
-use crate::node_sim::plan::step::Call;
+use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::register::Register;
 use holm_raft_core::limit::Limit;
 use holm_runtime::session::{TicketError, Tickets};
@@ -148,7 +148,7 @@ impl NodeClient {
 impl NodeClient {
     /// Issues a ticket for a purpose of its own, and withdraws it while another member consumes it.
     pub(crate) async fn withdraw(&self, number: u64, call: Call) {
-        let Some(other) = self.member_after(call.at, call.key).running() else { return };
+        let Some(other) = self.member_after(call.at, call.offset).running() else { return };
         let Some(node) = self.member(call.at).running() else { return };
 
         let operation = self.trace_call(call);

@@ -14,7 +14,7 @@ use crate::node_sim::context::findings::{
     count_event, ensure, has_violation, report, report_violation,
 };
 use crate::node_sim::context::{RunState, limits};
-use crate::node_sim::plan::step::Call;
+use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::Register;
 use holm_runtime::Node;
@@ -153,7 +153,7 @@ impl NodeClient {
         }
     }
 
-    /// Replaces and revokes the active session key, and checks at the member whose id is `call.key`
+    /// Replaces and revokes the active session key, and checks at the member whose id is `call.offset`
     /// higher that the key's token is rejected.
     pub(crate) async fn revoke_key(&self, call: Call) {
         let Some(member_sessions) = self.sessions_at(call.at).await else { return };
@@ -164,7 +164,7 @@ impl NodeClient {
         let Ok(Some(token)) = result else { return };
         count_event("session keys revoked");
 
-        let other = self.member_after(call.at, call.key).node;
+        let other = self.member_after(call.at, call.offset).node;
         let Some(MemberSessions { sessions, .. }) = self.sessions_at(other).await else { return };
         let is_opened = sessions.opener().open_linearizable::<u64>(&token).await.is_ok();
         ensure(!is_opened, REVOKED_REFUSED, || {

@@ -10,7 +10,7 @@ use crate::node_sim::context::findings::{
     count_event, ensure, has_violation, report, report_violation,
 };
 use crate::node_sim::context::limits;
-use crate::node_sim::plan::step::Call;
+use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Latest, Register};
 use holm_raft_core::bug;
@@ -114,7 +114,7 @@ impl NodeClient {
 
         let operation = self.trace_call(call);
         let mut previous = None;
-        for _ in 0..call.value {
+        for _ in 0..call.count {
             let choice = usize::try_from(self.next_random() % CALL_TIMEOUTS_MS.len() as u64);
             let limit = Duration::from_millis(CALL_TIMEOUTS_MS[choice.expect("small value")]);
             let count = match timeout(limit, watch.next()).await {

@@ -6,8 +6,7 @@
 use super::network::{Net, Power};
 use crate::common::random::Random;
 use crate::node_sim::context::findings::now;
-use crate::node_sim::plan::Place;
-use crate::node_sim::plan::streams;
+use crate::node_sim::schedule::{Place, streams};
 use holm_runtime::topology::Topology;
 use holm_runtime::{Clock, Config, Entropy, Environment, KeyRing, Listen, Secret, Security, Start};
 use holm_wal::{Runner, SimDisk};

@@ -7,7 +7,7 @@ use crate::checkers::describe::list;
 use crate::common::random::Random;
 use crate::common::schedule::Class;
 use crate::node_sim::context::findings::{has_violation, now, report, trace_note};
-use crate::node_sim::plan::{Place, Quality, streams};
+use crate::node_sim::schedule::{Place, Quality, streams};
 use holm_runtime::topology::Topology;
 use holm_runtime::{Config, Environment, Node, OpenError, Secret, Start, StateMachine, Stop};
 use std::cell::RefCell;
@@ -156,13 +156,7 @@ impl<H: Clone + Send + 'static> Machines<H> {
         let mut random = Random::new(seed, streams::SECRETS);
         let secret = Secret::generate(&mut |bytes| random.fill(bytes));
         let launcher = |id: u64| {
-            let place = Place {
-                island: 1,
-                listens: 1,
-                relays: 1,
-                rate: Place::EXACT_RATE,
-                ahead: id * CLOCK_OFFSET_STEP_MS,
-            };
+            let place = Place { ahead: id * CLOCK_OFFSET_STEP_MS, ..Place::PLAIN };
             Arc::new(Launcher {
                 host: HostState::new(seed, id, &net, &place, DISK_LATENCY),
                 topology: topology.clone(),

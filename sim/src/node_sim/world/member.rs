@@ -14,7 +14,7 @@ use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, store_bytes_max, uses_store};
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::{configurations, limits};
-use crate::node_sim::plan::{Plan, Settings, streams};
+use crate::node_sim::schedule::{Plan, Settings, streams};
 use holm_runtime::members::{NewMember, StorageKind};
 use holm_runtime::store::Store;
 use holm_runtime::topology::Topology;
@@ -95,7 +95,7 @@ impl Member {
         let key_pairs: BTreeMap<u64, KeyPair> =
             ids.clone().map(|id| (id, KeyPair::generate(&mut fill))).collect();
 
-        let is_encrypted = plan.settings.sealed == 1;
+        let is_encrypted = plan.settings.encrypted;
         let topology = plan.topology(|id| is_encrypted.then(|| key_pairs[&id].public()));
         let mut founding_topology = topology.clone();
         founding_topology.members.retain(|member| member.id <= plan.founders());
@@ -388,7 +388,7 @@ impl Shared {
     /// Returns a member's link security: its key pair and the cluster secret, or `Insecure` if the
     /// plan disables encryption.
     fn security(&self, node: u64) -> Security {
-        if self.plan.settings.sealed == 0 {
+        if !self.plan.settings.encrypted {
             return Security::Insecure;
         }
 
@@ -548,7 +548,7 @@ impl MemberState {
 pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl FnOnce() -> u64) {
     const EXTRA_SEGMENT_BYTES: [u64; 3] = [512, 1_024, 4_096];
 
-    if settings.mode() != Mode::Within
+    if settings.mode != Mode::Within
         || !Random::new(settings.seed, streams::VARIES_SETTINGS).one_in(3)
     {
         return;

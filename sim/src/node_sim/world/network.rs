@@ -12,7 +12,7 @@ mod relays;
 
 use crate::common::random::Random;
 use crate::node_sim::context::findings::count_event;
-use crate::node_sim::plan::{Quality, streams};
+use crate::node_sim::schedule::{Quality, streams};
 use holm_runtime::topology::Topology;
 use holm_runtime::{Accept, BoxFuture, Listener, Network, RelayedFrame, Stream};
 pub(crate) use pipe::ConnectionFailure;
@@ -538,8 +538,8 @@ mod tests {
     //! Tests each fault of the simulated network.
 
     use super::*;
-    use crate::node_sim::plan::topologies::Shape;
-    use crate::node_sim::plan::{Plan, Settings, address};
+    use crate::node_sim::schedule::topologies::Shape;
+    use crate::node_sim::schedule::{Plan, address};
     use madsim::runtime::Runtime;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -555,8 +555,7 @@ mod tests {
 
     fn topology(shape: Shape) -> Topology {
         let (places, closed) = shape.generate(3, &mut Random::new(1, 0));
-        let (settings, qualities, happenings) = (Settings::default(), Vec::new(), Vec::new());
-        Plan { settings, places, closed, qualities, happenings }.layout()
+        Plan { places, closed, ..Plan::default() }.layout()
     }
 
     /// Runs a test on a network of three members that may all dial each other.

@@ -21,8 +21,7 @@ use crate::node_sim::context::findings::{
 };
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, configurations};
-use crate::node_sim::plan::step::StateFault;
-use crate::node_sim::plan::streams;
+use crate::node_sim::schedule::{StateFault, streams};
 use holm_raft_core::EntryId;
 use holm_runtime::cluster::error::{LOST_DATA, TICKET_REFUSALS};
 use holm_runtime::join::{JoinError, JoinTicket, join};
@@ -92,7 +91,9 @@ pub(crate) const ROLLBACK_STOPS: &str = "stops after a rollback";
 
 /// Whether any fault of this run so far may have corrupted a file.
 pub(crate) fn may_be_corrupt() -> bool {
-    ["rot", "misdirect", "lie"].into_iter().any(|keyword| action_count(keyword) > 0)
+    ["flip-bit", "misdirect-write", "ignore-syncs"]
+        .into_iter()
+        .any(|keyword| action_count(keyword) > 0)
 }
 
 /// The names of the checkers in this module.
@@ -113,7 +114,7 @@ impl MemberState {
         let random = &mut Random::new(settings.seed, streams::OPERATOR_MISTAKES);
         let is_chosen = random.between(1, settings.members) == self.node && !is_witness(self.node);
         let is_possible =
-            settings.mode() == Mode::Within && self.storage == StorageKind::Disk && !uses_store();
+            settings.mode == Mode::Within && self.storage == StorageKind::Disk && !uses_store();
         if !is_chosen || !is_possible || self.host.random().one_in(2) {
             return None;
         }
@@ -233,7 +234,7 @@ impl MemberState {
             Stop::Disk(reason) if reason.contains(database::CRASH) => {}
             Stop::Disk(reason)
                 if reason.starts_with("the storage failed (no storage space)")
-                    && Excuse::LoadNeedsSpace.applies_if(action_count("fill") > 0) => {}
+                    && Excuse::LoadNeedsSpace.applies_if(action_count("fill-disk") > 0) => {}
             // `is_suspect`: a fault has corrupted the disk, and that fault's task handles the
             // restart.
             Stop::Disk(_) if is_set(&self.is_suspect) => {
@@ -262,7 +263,7 @@ impl MemberState {
         let is_expected = self.discard_refused_database(&error.to_string())
             || is_set(&self.has_disk_errors)
             || is_set(&self.is_suspect)
-            || Excuse::StartNeedsSpace.applies_if(is_disk_full && action_count("fill") > 0);
+            || Excuse::StartNeedsSpace.applies_if(is_disk_full && action_count("fill-disk") > 0);
 
         if !is_expected && !error.to_string().contains(database::CRASH) {
             report!(NAME, "member {} can't be started: {error}", self.node);

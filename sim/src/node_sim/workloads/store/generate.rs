@@ -7,7 +7,7 @@ use super::model::Model;
 use super::write::Write;
 use crate::common::random::Random;
 use crate::node_sim::checkers::witness::PADDING_BYTE;
-use crate::node_sim::plan::step::{Call, CallKind};
+use crate::node_sim::schedule::call::{Call, CallKind};
 use bytes::Bytes;
 use holm_runtime::store::page::KeyFilter;
 use holm_runtime::store::{Command, Put, Renewal, Transaction};
@@ -68,7 +68,7 @@ pub(super) fn key(number: u64) -> String {
 
 /// Returns the random stream of a request, which does not depend on other requests.
 pub(super) const fn random_of(call: Call) -> Random {
-    Random::new(call.value, call.key)
+    Random::new(call.seed, call.key)
 }
 
 /// Draws one to three sorted, disjoint filters.
@@ -128,7 +128,7 @@ pub(super) fn write(call: Call, model: &Model, random: &mut Random) -> Write {
             let names = (call.key..call.key + FILL_KEYS)
                 .map(key)
                 .filter(|key| key.len() < FILL_KEY_BYTES_LIMIT);
-            let put = Put { value: Bytes::copy_from_slice(&call.value.to_le_bytes()[..1]), ttl_ms };
+            let put = Put { value: Bytes::copy_from_slice(&call.seed.to_le_bytes()[..1]), ttl_ms };
             transaction.change.put.extend(names.map(|key| (key, put.clone())));
         }
         _ => transaction = mixed_transaction(call, model, random),
@@ -168,7 +168,7 @@ fn mixed_transaction(call: Call, model: &Model, random: &mut Random) -> Transact
 /// Draws a value that identifies its request, or the empty value. The padding is the marker that
 /// the witness's checker searches for.
 fn value(call: Call, random: &mut Random) -> Bytes {
-    let mut value = call.value.to_le_bytes().to_vec();
+    let mut value = call.seed.to_le_bytes().to_vec();
     value.resize(random.pick(&VALUE_BYTES), PADDING_BYTE);
     value.into()
 }

@@ -12,7 +12,7 @@ use super::write::Quoted;
 use super::{generate, with_model};
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, report};
-use crate::node_sim::plan::step::{Call, CallKind};
+use crate::node_sim::schedule::call::{Call, CallKind};
 use crate::node_sim::workloads::clients::NodeClient;
 use holm_raft_core::limit::{self, Limit};
 use holm_runtime::Node;

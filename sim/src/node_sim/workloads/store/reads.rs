@@ -14,7 +14,7 @@ use crate::common::random::Random;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::limits;
-use crate::node_sim::plan::step::Call;
+use crate::node_sim::schedule::call::Call;
 use crate::node_sim::workloads::clients::NodeClient;
 use bytes::Bytes;
 use holm_raft_core::limit::Limit;

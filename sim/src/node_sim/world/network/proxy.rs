@@ -9,7 +9,7 @@
 
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{count_event, ensure};
-use crate::node_sim::plan::streams;
+use crate::node_sim::schedule::streams;
 use holm_runtime::{BoxFuture, Environment, Listener, Network, Stream};
 use holm_transport::{Proxy, RelayedFrame};
 use std::collections::BTreeSet;

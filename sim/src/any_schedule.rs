@@ -1,0 +1,169 @@
+//! [`AnySchedule`] gives the `holm-sim` binary access to the simulators' private plans.
+
+#[cfg(test)]
+mod tests;
+
+use crate::core_sim::FixedTopology;
+use crate::core_sim::search::Search;
+use crate::node_sim::courier_schedule;
+use crate::{
+    Mode, Outcome, Schedule, ShrinkProgress, Shrunk, TextError, Tracing, core_sim, node_sim,
+    shrink_with_progress,
+};
+
+/// The plan of a run in any simulator. This type is not part of the stable API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AnySchedule(Plan);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Plan {
+    Core(core_sim::schedule::Plan),
+    Node(node_sim::schedule::Plan),
+    Couriers(courier_schedule::Plan),
+}
+
+impl AnySchedule {
+    /// Generates a seed's plan for the core simulator.
+    pub fn core(seed: u64, mode: Mode) -> Self {
+        Self(Plan::Core(core_sim::schedule::Plan::generate(seed, mode)))
+    }
+
+    /// Generates a seed's plan for the core simulator, with a witness.
+    pub fn core_with_witness(seed: u64, mode: Mode) -> Self {
+        Self(Plan::Core(core_sim::schedule::Plan::generate_with_witness(seed, mode)))
+    }
+
+    /// Generates a seed's plan for the core simulator, on a fixed topology.
+    pub fn core_on(seed: u64, mode: Mode, topology: &FixedTopology) -> Self {
+        Self(Plan::Core(core_sim::schedule::Plan::generate_on(seed, mode, topology)))
+    }
+
+    /// Generates a seed's plan for the node simulator.
+    pub fn node(seed: u64, mode: Mode) -> Self {
+        Self(Plan::Node(node_sim::schedule::Plan::generate(seed, mode)))
+    }
+
+    /// Generates a seed's plan for the node simulator, with a witness.
+    pub fn node_with_witness(seed: u64, mode: Mode) -> Self {
+        Self(Plan::Node(node_sim::schedule::Plan::generate_with_witness(seed, mode)))
+    }
+
+    /// Generates a seed's plan for the courier simulation.
+    pub fn couriers(seed: u64) -> Self {
+        Self(Plan::Couriers(courier_schedule::Plan::generate(seed)))
+    }
+
+    /// Runs the next plan of a search, and returns it with its outcome.
+    pub fn search(search: &mut Search) -> (Self, Outcome) {
+        let plan = search.next_plan();
+        let outcome = search.run(&plan);
+        (Self(Plan::Core(plan)), outcome)
+    }
+
+    /// Parses a file of any version, for the simulator that its first word names.
+    pub fn parse(text: &str) -> Result<Self, TextError> {
+        let name =
+            text.trim_start_matches('\u{feff}').split_whitespace().next().unwrap_or_default();
+        let plan = if name.eq_ignore_ascii_case(node_sim::schedule::text::FORMAT.name) {
+            Plan::Node(node_sim::schedule::Plan::parse(text)?)
+        } else if name.eq_ignore_ascii_case(courier_schedule::text::FORMAT.name) {
+            Plan::Couriers(courier_schedule::Plan::parse(text)?)
+        } else {
+            Plan::Core(core_sim::schedule::Plan::parse(text)?)
+        };
+        Ok(Self(plan))
+    }
+
+    /// Formats the plan as a file of the latest version.
+    pub fn text(&self) -> String {
+        match &self.0 {
+            Plan::Core(plan) => plan.text(),
+            Plan::Node(plan) => plan.text(),
+            Plan::Couriers(plan) => plan.text(),
+        }
+    }
+
+    /// Summarizes the plan in one line.
+    pub fn summary(&self) -> String {
+        match &self.0 {
+            Plan::Core(plan) => plan.summary(),
+            Plan::Node(plan) => plan.summary(),
+            Plan::Couriers(plan) => plan.summary(),
+        }
+    }
+
+    /// Returns the seed for random values within the run.
+    pub fn seed(&self) -> u64 {
+        match &self.0 {
+            Plan::Core(plan) => plan.settings.seed,
+            Plan::Node(plan) => plan.settings.seed,
+            Plan::Couriers(plan) => plan.settings.seed,
+        }
+    }
+
+    /// Returns the number of faults, operator actions and requests.
+    pub fn step_count(&self) -> usize {
+        match &self.0 {
+            Plan::Core(plan) => plan.steps.len(),
+            Plan::Node(plan) => plan.steps.len(),
+            Plan::Couriers(plan) => plan.actions.len(),
+        }
+    }
+
+    /// Returns whether the plan is for the core simulator.
+    pub fn is_core(&self) -> bool {
+        matches!(self.0, Plan::Core(_))
+    }
+
+    /// Runs the plan. Returns `None` if this build lacks its simulator.
+    pub fn run(&self, tracing: Tracing) -> Option<Outcome> {
+        match self.0.clone() {
+            Plan::Core(plan) => Some(core_sim::run_plan(plan, tracing)),
+            #[cfg(madsim)]
+            Plan::Node(plan) => Some(node_sim::run_plan(plan, tracing)),
+            #[cfg(madsim)]
+            Plan::Couriers(plan) => Some(node_sim::couriers::run_plan(plan, tracing)),
+            #[cfg(not(madsim))]
+            _ => None,
+        }
+    }
+
+    /// Runs the plan with a mutation of the node. Returns `None` for the core simulator.
+    #[cfg(all(madsim, feature = "mutations"))]
+    pub fn run_with(&self, bug: node_sim::Bug, tracing: Tracing) -> Option<Outcome> {
+        let (outcome, _) = match self.0.clone() {
+            Plan::Core(_) => return None,
+            Plan::Node(plan) => bug.run_plan(plan, tracing),
+            Plan::Couriers(plan) => bug.run_couriers(plan, tracing),
+        };
+        Some(outcome)
+    }
+
+    /// Shrinks the plan, like [`shrink_with_progress`].
+    pub fn shrink(
+        &self,
+        run: &dyn Fn(Self) -> Outcome,
+        tries_max: u64,
+        report: &mut dyn FnMut(ShrinkProgress),
+    ) -> Option<Shrunk<Self>> {
+        match &self.0 {
+            Plan::Core(plan) => shrink(plan, Plan::Core, run, tries_max, report),
+            Plan::Node(plan) => shrink(plan, Plan::Node, run, tries_max, report),
+            Plan::Couriers(plan) => shrink(plan, Plan::Couriers, run, tries_max, report),
+        }
+    }
+}
+
+/// Shrinks the plan of one simulator, whose variant is `wrap`.
+fn shrink<P: Schedule>(
+    plan: &P,
+    wrap: fn(P) -> Plan,
+    run: &dyn Fn(AnySchedule) -> Outcome,
+    tries_max: u64,
+    report: &mut dyn FnMut(ShrinkProgress),
+) -> Option<Shrunk<AnySchedule>> {
+    let run = |plan| run(AnySchedule(wrap(plan)));
+    let Shrunk { plan, checker, says, tried } =
+        shrink_with_progress(&run, plan, tries_max, report)?;
+    Some(Shrunk { plan: AnySchedule(wrap(plan)), checker, says, tried })
+}

@@ -1,0 +1,35 @@
+//! The released plan of the core simulator, and the functions that take or return one.
+
+pub mod action;
+pub mod plan;
+pub mod text;
+
+use crate::common::schedule::shrink as shrinking;
+use crate::core_sim::run_plan;
+use crate::core_sim::search::Search;
+use crate::{Outcome, Shrunk, Tracing};
+use plan::Plan;
+
+/// Runs `plan`. The same plan always gives the same outcome.
+#[must_use]
+pub fn replay(plan: Plan, tracing: Tracing) -> Outcome {
+    run_plan(plan.decode(), tracing)
+}
+
+/// Shrinks a failing plan to a smaller one that still fails, using at most `tries_max` runs.
+/// Returns `None` if `plan` does not fail.
+#[must_use]
+pub fn shrink(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
+    shrinking::shrink(&|plan| replay(plan, Tracing::Off), plan, tries_max)
+}
+
+impl Search {
+    /// Runs one plan, either newly generated or mutated from the corpus, and returns it with its
+    /// outcome. The plan joins the corpus if its run reached a new situation.
+    pub fn step(&mut self) -> (Plan, Outcome) {
+        // The outcome must be that of the returned plan, which may lack some steps.
+        let plan = Plan::encode(&self.next_plan());
+        let outcome = self.run(&plan.decode());
+        (plan, outcome)
+    }
+}

@@ -1,0 +1,107 @@
+//! The actions that a schedule of the core simulator can contain: faults by class, operator actions
+//! and client requests. One list generates the type, its text form in schedule files, and the rows
+//! of the coverage table.
+//!
+//! A fault whose `lasting` is 1 or 2 persists until the cluster has made progress despite it.
+
+pub use crate::common::schedule::Class;
+use crate::compat::numeric::actions;
+
+actions! {
+    /// Cuts the direct link in the direction from one member to another. Routing notices the cut.
+    Link "cut" Cut { from, to, lasting }
+    /// Cuts the direct link between two members in both directions. Routing notices the cut.
+    Link "part" Part { a, b, lasting }
+    /// Silently drops all messages between two members, without routing noticing.
+    Link "half-open" HalfOpen { a, b, lasting }
+    /// Cuts and restores a link repeatedly.
+    Link "flap" Flap { a, b, period, lasting }
+    /// Multiplies the latency from one member to another by `factor`.
+    Link "slow" Slow { from, to, factor, lasting }
+    /// Drops this fraction of the messages from one member to another, in millionths.
+    Link "lossy" Lossy { from, to, millionths, lasting }
+    /// Duplicates this fraction of the messages, in millionths.
+    Link "repeat" Repeat { from, to, millionths, lasting }
+    /// Delays this fraction of the messages, in millionths, so that later ones overtake them.
+    Link "reorder" Reorder { from, to, millionths, lasting }
+    /// Limits the bandwidth from one member to another, in bytes per millisecond.
+    Link "narrow" Narrow { from, to, bytes, lasting }
+    /// Cuts a member off from all others.
+    Link "isolate" Isolate { member, lasting }
+    /// Cuts the current leader off from all others.
+    Link "isolate-leader" IsolateLeader { lasting }
+    /// Cuts an island (a group of members on one network) off from all other members.
+    Link "island-off" IslandOff { island, lasting }
+    /// Disables relaying on all members.
+    Link "no-relay" NoRelay { lasting }
+
+    /// Kills a process and restarts it.
+    Process "kill" Kill { member, lasting }
+    /// Cuts a machine's power and restores it.
+    Process "power-cut" PowerCut { member, lasting }
+    /// Cuts a machine's power after at most `operations` disk operations, and restores it. Does so
+    /// `cuts` times, also during recovery.
+    Process "lights-out" LightsOut { member, operations, cuts }
+    /// Cuts a machine's power `soon` disk operations after its log has created or deleted a file,
+    /// and restores the power. Does so `cuts` times. A log write that contains both a new term and
+    /// entries also triggers the cut.
+    Process "cut-at-files" CutAtFiles { member, soon, cuts }
+    /// Cuts a machine's power right after a log write that contains both a new term and entries, so
+    /// that the write is torn at some sector, and restores the power. Does so `cuts` times.
+    Process "cut-at-term" CutAtTerm { member, cuts }
+    /// Suspends a process and later resumes it.
+    Process "pause" Pause { member, lasting }
+    /// Kills and restarts a process `times` times, once every `period`.
+    Process "restart-loop" RestartLoop { member, times, period }
+    /// Kills and restarts a process, and stalls its disk after the restart.
+    Process "slow-start" SlowStart { member, lasting }
+    /// Wipes a member's disk, so that the member returns as a new incarnation.
+    Process "wipe" Wipe { member, lasting }
+
+    /// Makes the disk's next sync fail.
+    Disk "fail-sync" FailSync { member }
+    /// Makes the disk's next read fail.
+    Disk "fail-read" FailRead { member }
+    /// Makes the disk full.
+    Disk "fill" Fill { member, lasting }
+    /// Stalls the disk, so that no operation completes.
+    Disk "stall" Stall { member, lasting }
+    /// Flips a bit on the disk, and later restarts the process so that recovery detects the
+    /// corruption. If the duration `lasting` is 0, instead kills the process and corrupts the
+    /// newest log segment: flips a bit, zeroes the segment's end, truncates the segment or deletes
+    /// it.
+    Disk "rot" Rot { member, lasting }
+    /// Writes a sector to the wrong location, and later restarts the process.
+    Disk "misdirect" Misdirect { member, lasting }
+
+    /// Runs a member's clock at this rate, in thousandths of real time.
+    Clock "rate" Rate { member, permille, lasting }
+    /// Makes a member's clock jump forward.
+    Clock "jump" Jump { member, millis }
+
+    /// Adds a voter.
+    Operator "add" Add { member }
+    /// Adds a learner.
+    Operator "learn" Learn { member }
+    /// Adds a member that becomes a voter once it has caught up.
+    Operator "join" Join { member }
+    /// Removes a member.
+    Operator "remove" Remove { member }
+    /// Removes the leader.
+    Operator "remove-leader" RemoveLeader {}
+    /// Replaces a member by another, through a joint configuration.
+    Operator "swap" Swap { member, leaves }
+    /// Transfers leadership.
+    Operator "transfer" Transfer { member }
+    /// Makes a member take a snapshot now.
+    Operator "snapshot" Snapshot { member }
+
+    /// Sets a key, through the member `at`.
+    Client "put" Put { client, key, value, at }
+    /// Adds a number to a key, through the member `at`.
+    Client "add-to" AddTo { client, key, value, at }
+    /// Reads a key with ReadIndex (a heartbeat round), through the member `at`.
+    Client "read" Read { client, key, at }
+    /// Reads a key under the leader's lease, through the member `at`.
+    Client "lease-read" LeaseRead { client, key, at }
+}

@@ -1,0 +1,87 @@
+//! The settings of a run in the node simulator.
+
+use super::topologies::Shape;
+use crate::common::schedule::Mode;
+use crate::common::schedule::settings::settings;
+use crate::common::schedule::value::{FieldType, Value};
+
+settings! {
+    /// The seed for random values within the run.
+    seed: u64 = 0, Plain in 0..=u64::MAX;
+    /// The number of machines.
+    members: u64 = 3, Plain in 1..=64;
+    /// The founding members. The other machines can be added later.
+    voters: Voters = Voters::All, Plain in 1..=64;
+    /// The number of founding members, counted from the last, that keep their logs in memory. Must
+    /// be less than half.
+    in_memory: u64 = 0, Plain in 0..=64;
+    /// Whether links are encrypted.
+    encrypted: bool = true;
+    /// The kind of topology; only used in the coverage table.
+    shape: Shape = Shape::OneIsland;
+    /// Whether name lookups may be slow, members may have priorities, and the checkers allow for
+    /// long round trips.
+    wide_area: bool = false;
+    /// The fraction of frames that relays lose, in millionths.
+    relays_lose: u64 = 0, Millionths in 0..=1_000_000;
+    /// The fraction of frames that relays duplicate, in millionths.
+    relays_duplicate: u64 = 0, Millionths in 0..=1_000_000;
+    /// The fraction of frames that relays hold back, so that others overtake them, in millionths.
+    relays_reorder: u64 = 0, Millionths in 0..=1_000_000;
+    /// The fraction of frames that relays alter, in millionths. Applies only to encrypted links,
+    /// because otherwise an altered frame cannot be detected.
+    relays_alter: u64 = 0, Millionths in 0..=1_000_000;
+    /// The node's tick, in microseconds of a member's clock.
+    tick: u64 = 10_000, Micros in 1_000..=1_000_000;
+    /// The value of `Config::election_ticks`.
+    election_ticks: u64 = 15, Plain in 2..=1_000;
+    /// The value of `Config::heartbeat_ticks`.
+    heartbeat_ticks: u64 = 3, Plain in 1..=100;
+    /// The value of `Config::snapshot_entries`; low, so that logs are compacted often.
+    snapshot_entries: u64 = 8, Plain in 1..=1_000_000;
+    /// The value of `Config::snapshot_chunk_bytes`.
+    snapshot_chunk_bytes: u64 = 100, Bytes in 1..=1_048_576;
+    /// The value of `Config::segment_bytes`; low, so that a log needs new files while its disk is
+    /// full.
+    segment_bytes: u64 = 4_608, Bytes in 4_096..=1_073_741_824;
+    /// The timeout of client requests, in microseconds.
+    request_timeout: u64 = 2_000_000, Micros in 1_000..=60_000_000;
+    /// Whether the faults stay within what Holm tolerates.
+    mode: Mode = Mode::Within;
+    /// The number of registers. Clients only add to the first half, and only set the rest.
+    keys: u64 = 4, Plain in 1..=1_000;
+    /// The maximum padding of a command, in bytes.
+    padding: u64 = 100, Bytes in 0..=400;
+    /// The minimum duration of a disk job, in microseconds.
+    disk_low: u64 = 50, Micros in 0..=1_000_000;
+    /// The maximum duration of a disk job, in microseconds.
+    disk_high: u64 = 3_000, Micros in 0..=10_000_000;
+    /// The end of the fault injection phase, in microseconds. Faults that are in progress run to
+    /// their end.
+    faults_end: u64 = 10_000_000, Micros in 0..=3_600_000_000;
+    /// The time that members have to recover after the faults, in microseconds.
+    recovery_timeout: u64 = 20_000_000, Micros in 0..=3_600_000_000;
+}
+
+/// The members of the first configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Voters {
+    All,
+    /// This many members, from member 1 on.
+    First(u64),
+}
+
+impl FieldType for Voters {
+    const WORDS: &[&str] = &["all"];
+
+    fn value(self) -> Value {
+        match self {
+            Self::All => Value::Word("all"),
+            Self::First(count) => Value::Number(count),
+        }
+    }
+
+    fn from_value(value: Value) -> Self {
+        value.number().map_or(Self::All, Self::First)
+    }
+}

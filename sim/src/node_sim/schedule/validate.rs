@@ -1,0 +1,116 @@
+//! Checks the constraints that span several lines of a schedule.
+
+use super::call::{Call, CallKind, REPETITIONS_MAX};
+use super::{Action, Class, Plan, Settings, Step};
+use crate::common::schedule::actions::AnyAction;
+use crate::common::schedule::cluster;
+use crate::common::schedule::text::{Item, Problem};
+
+/// The unit of a segment's size.
+const SECTOR_BYTES: u64 = 512;
+
+impl Plan {
+    /// Checks that the settings are consistent, and that the topology and the steps are valid.
+    pub(crate) fn validate(&self) -> Result<(), Problem> {
+        self.validate_settings()?;
+        self.validate_topology()?;
+
+        let uses_store = self.uses_store();
+        for (index, (_, step)) in self.steps.iter().enumerate() {
+            self.validate_step(step).map_err(|what| Item::Step(index).problem(what))?;
+            if uses_store && needs_registers(&step.action) {
+                let what = format!("`{}` can't run on the store; remove it", step.action.keyword());
+                return Err(Item::Step(index).problem(what));
+            }
+        }
+        Ok(())
+    }
+
+    fn validate_settings(&self) -> Result<(), Problem> {
+        let Settings { segment_bytes, in_memory, .. } = self.settings;
+        cluster::check_timers(self.settings.heartbeat_ticks, self.settings.election_ticks)?;
+
+        if !segment_bytes.is_multiple_of(SECTOR_BYTES) {
+            return Err(Item::Setting("segment_bytes").problem(format!(
+                "`segment_bytes` is {segment_bytes}; write a multiple of {SECTOR_BYTES}"
+            )));
+        }
+
+        let founders = self.founders();
+        if in_memory * 2 >= founders {
+            return Err(Item::Setting("in_memory").problem(format!(
+                "`in_memory` is {in_memory}; write less than half the number of founding members, \
+                 {founders}"
+            )));
+        }
+
+        if self.witness().is_some() && !self.settings.encrypted {
+            let what = "a witness needs encrypted links; remove the setting that disables them";
+            return Err(Item::Setting("encrypted").problem(what));
+        }
+
+        if self.settings.disk_low > self.settings.disk_high {
+            let what = "`disk_low` is above `disk_high`; write no more than that";
+            return Err(Item::Setting("disk_low").problem(what));
+        }
+        Ok(())
+    }
+
+    /// Checks the members and their links, both of the whole cluster and of the founders.
+    fn validate_topology(&self) -> Result<(), Problem> {
+        let members = self.settings.members;
+        cluster::check_member_count(self.places.len(), members)?;
+        cluster::check_links(self.qualities.iter().map(|link| (link.from, link.to)), members)?;
+
+        let mut layout = self.layout();
+        layout.check().map_err(|error| {
+            Item::Topology.problem(format!(
+                "the members and islands do not form a valid topology: {error}; change `member`, \
+                 `closed`"
+            ))
+        })?;
+
+        // The founders bootstrap the cluster on their own.
+        layout.members.retain(|member| member.id <= self.founders());
+        layout.check().map_err(|error| {
+            Item::Setting("voters").problem(format!(
+                "the first `voters` members do not form a valid topology: {error}; change `voters`"
+            ))
+        })?;
+        Ok(())
+    }
+
+    fn validate_step(&self, step: &Step) -> Result<(), String> {
+        let action = &step.action;
+        let keys = if needs_registers(action) { self.settings.keys } else { Call::KEY_MAX + 1 };
+        step.check_members(self.settings.members)?;
+        cluster::check_request(action.field("client"), action.field("key"), keys)?;
+
+        let members: Vec<_> = action.members().map(|(_, member)| member).collect();
+        let problem = match action {
+            _ if matches!(members[..], [one, other] if one == other) => {
+                "names the same member twice; use two different members"
+            }
+            _ if action.field("count") > Some(REPETITIONS_MAX) => {
+                &format!("repeats too often; write at most {REPETITIONS_MAX}")
+            }
+            _ if action.field("offset").or(action.field("timeout")) > Some(Call::KEY_MAX) => {
+                &format!("has too high an offset or time; write at most {}", Call::KEY_MAX)
+            }
+            Action::ClockRate { permille: 0, .. } => "would stop the clock; write a rate above 0",
+            Action::RevokeKey { .. } if self.uses_session_tokens() => {
+                "would end the sessions of `update-session`; remove one of them"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("`{}` {problem}", action.keyword()))
+    }
+}
+
+/// Returns whether an action is a request that members with the built-in store can't serve.
+fn needs_registers(action: &Action) -> bool {
+    match Call::of(action) {
+        Some(Call { kind, .. }) => !kind.needs_store() && kind != CallKind::ShutDown,
+        None => action.class() == Class::Client && !matches!(action, Action::BackUp { .. }),
+    }
+}
