@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use holm_raft_core::{
-    Body, Boot, Config, Configuration, Entry, EntryKind, Event, Incarnation, Index, Member,
-    MemberId, Message, NodeId, Outbound, Raft, Ready, RequestNumber, Restored,
+    Body, Boot, Config, Configuration, Entry, EntryKind, Incarnation, Index, Input, Member,
+    MemberId, Message, NodeId, Outbound, Output, Raft, RequestNumber, Stored,
 };
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -19,6 +19,8 @@ const ELECTION_TICKS_MAX: u32 = 10_000;
 pub(crate) struct Cluster {
     members: Vec<Replica>,
     inboxes: Vec<VecDeque<Message>>,
+    /// The control messages in flight, each with its recipient. They end with the election.
+    control: VecDeque<(MemberId, Input)>,
     leader: usize,
     now: u64,
     requests: u64,
@@ -31,7 +33,7 @@ struct Replica {
     /// The entries from index 1 on.
     log: Vec<Entry>,
     /// Reused to avoid allocations.
-    ready: Ready,
+    output: Output,
     state: State,
 }
 
@@ -51,10 +53,11 @@ impl Cluster {
         let voters = ids.iter().map(|&id| Member { id, info: Bytes::new() });
         let configuration = Configuration::new(voters);
 
-        let replica = |&id| Replica::new(id, configuration.clone());
+        let replica = |&id| Replica::new(id, &configuration);
         let members = ids.iter().map(replica).collect();
         let inboxes = vec![VecDeque::new(); ids.len()];
-        let mut cluster = Self { members, inboxes, leader: 0, now: 0, requests: 0 };
+        let control = VecDeque::new();
+        let mut cluster = Self { members, inboxes, control, leader: 0, now: 0, requests: 0 };
         cluster.settle();
 
         for _ in 0..ELECTION_TICKS_MAX {
@@ -73,7 +76,7 @@ impl Cluster {
         self.requests += 1;
         let number = RequestNumber(self.requests);
         let data = Bytes::from(command);
-        self.members[self.leader].raft.handle(Event::Propose { number, data });
+        self.members[self.leader].raft.step(Input::Propose { number, data });
     }
 
     /// Delivers messages until all inboxes are empty.
@@ -88,7 +91,7 @@ impl Cluster {
     pub(crate) fn tick(&mut self) {
         self.now += TICK_MS;
         for member_index in 0..self.members.len() {
-            self.members[member_index].raft.handle(Event::Tick { now: self.now });
+            self.members[member_index].raft.step(Input::Tick { now: self.now });
             self.process_member(member_index);
         }
         self.settle();
@@ -106,18 +109,30 @@ impl Cluster {
     /// Passes a member's inbox to its core, then persists, applies and sends everything that the
     /// core requests.
     fn process_member(&mut self, member_index: usize) {
-        let replica = &mut self.members[member_index];
-        while let Some(message) = self.inboxes[member_index].pop_front() {
-            replica.raft.handle(Event::Message(message));
+        // Control messages overtake the others, as on Holm's transport.
+        while let Some((to, input)) = self.control.pop_front() {
+            self.members[index_of(to)].raft.step(input);
         }
 
-        let mut deliver = |message: Message| {
-            let member_index = usize::try_from(message.to.node.0 - 1).expect("few members");
-            self.inboxes[member_index].push_back(message);
-        };
+        let replica = &mut self.members[member_index];
+        while let Some(message) = self.inboxes[member_index].pop_front() {
+            replica.raft.step(Input::Message(message));
+        }
+
+        let mut deliver = |message: Message| self.inboxes[index_of(message.to)].push_back(message);
         loop {
-            replica.raft.ready_into(&mut replica.ready);
-            let Ready { persist, send, committed, proposals, .. } = &mut replica.ready;
+            replica.raft.poll(&mut replica.output);
+            let Output { persist, metadata, control, send, committed, proposals, .. } =
+                &mut replica.output;
+
+            // No member restarts, so the metadata is never read.
+            if metadata.is_some() {
+                replica.raft.step(Input::MetadataSaved);
+            }
+            for (to, data) in control {
+                let input = Input::Control { from: replica.id, data: data.clone() };
+                self.control.push_back((*to, input));
+            }
 
             if let Some(persist) = persist {
                 assert_eq!(persist.truncate, None, "one leader, no conflicts");
@@ -133,9 +148,9 @@ impl Cluster {
                 deliver(message_for(outbound, replica.id, &replica.log));
             }
 
-            // Only a write produces further events for the core.
+            // Only a write produces further work for the core.
             let Some(persist) = persist else { return };
-            replica.raft.handle(Event::Persisted(persist.number));
+            replica.raft.step(Input::Persisted(persist.number));
             for message in persist.then.drain(..) {
                 deliver(message);
             }
@@ -144,11 +159,18 @@ impl Cluster {
 }
 
 impl Replica {
-    fn new(id: MemberId, configuration: Configuration) -> Self {
+    fn new(id: MemberId, configuration: &Configuration) -> Self {
         let config = Config::new(id, Boot(1), id.node.0);
-        let mut raft = Raft::new(config, Restored::default()).expect("the defaults work");
-        raft.handle(Event::Form(configuration));
-        Self { id, raft, ready: Ready::default(), log: Vec::new(), state: State::default() }
+        let mut raft = Raft::start(config, Stored::default()).expect("the defaults work");
+        raft.step(Input::Form(configuration.clone()));
+
+        for (peer, _) in configuration.members() {
+            if peer.id != id {
+                raft.step(Input::Connected(peer.id));
+            }
+        }
+
+        Self { id, raft, output: Output::default(), log: Vec::new(), state: State::default() }
     }
 }
 
@@ -171,6 +193,11 @@ fn message_for(outbound: Outbound, from: MemberId, log: &[Entry]) -> Message {
         }
         other => unreachable!("no member needs a snapshot: {other:?}"),
     }
+}
+
+/// Returns a member's position in the cluster's vectors.
+fn index_of(member: MemberId) -> usize {
+    usize::try_from(member.node.0 - 1).expect("few members")
 }
 
 /// Converts a log index into a position in the log vector.
