@@ -71,6 +71,27 @@ pub trait Protocol: Sized {
         let _ = out;
     }
 
+    /// Reports that the oldest outstanding [`Output::save_metadata`] is durable.
+    fn metadata_saved(&mut self, out: &mut Output<Self>) {
+        let _ = out;
+    }
+
+    /// Handles a message that the member `from` has sent with [`Output::send_control`].
+    fn receive_control(&mut self, from: u64, data: Vec<u8>, out: &mut Output<Self>) {
+        let _ = (from, data, out);
+    }
+
+    /// Reports a new connection to a running member that is reachable in both directions.
+    fn connection_opened(&mut self, peer: u64, out: &mut Output<Self>) {
+        let _ = (peer, out);
+    }
+
+    /// Reports the end of a connection. A peer's restart ends the connection before any message of
+    /// the new process arrives. Messages may also arrive without a connection.
+    fn connection_closed(&mut self, peer: u64, out: &mut Output<Self>) {
+        let _ = (peer, out);
+    }
+
     /// Reports the members that are reachable, each with its round-trip time in milliseconds.
     /// Called before some ticks.
     fn connected(&mut self, peers: &[(u64, u64)]) {
@@ -102,7 +123,7 @@ pub trait Protocol: Sized {
     }
 }
 
-/// The identity and settings of a starting member.
+/// The identity, settings and metadata of a starting member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Setup {
@@ -126,17 +147,27 @@ pub struct Setup {
     pub adaptive: bool,
     /// Whether reads may rely on a leader lease.
     pub lease_reads: bool,
+    /// The latest durable record from [`Output::save_metadata`], if any.
+    pub metadata: Option<Vec<u8>>,
 }
 
 /// The effects of one call of a [`Protocol`], in order.
 pub struct Output<P: Protocol>(pub(crate) Vec<Effect<P>>);
 
 pub(crate) enum Effect<P: Protocol> {
-    Send { to: u64, message: P::Message, payload_bytes: u64, is_urgent: bool },
+    Send { to: u64, frame: Frame<P::Message>, payload_bytes: u64, is_urgent: bool },
     Commit(Vec<u8>),
     FinishRead(u64),
     Persist(P::Write),
+    SaveMetadata(Vec<u8>),
     WaitForDisk,
+}
+
+/// What the network carries from one member to another.
+#[derive(Clone)]
+pub(crate) enum Frame<M> {
+    Message(M),
+    Control(Vec<u8>),
 }
 
 impl<P: Protocol> Output<P> {
@@ -144,13 +175,23 @@ impl<P: Protocol> Output<P> {
     /// the network adds a header of 64 bytes.
     pub fn send(&mut self, to: u64, message: P::Message, payload_bytes: usize) {
         let payload_bytes = payload_bytes as u64;
-        self.0.push(Effect::Send { to, message, payload_bytes, is_urgent: false });
+        let frame = Frame::Message(message);
+        self.0.push(Effect::Send { to, frame, payload_bytes, is_urgent: false });
     }
 
     /// Sends a message without bulk data. On the TCP connections of an experiment, it overtakes the
     /// queued messages of [`send`](Self::send).
     pub fn send_urgent(&mut self, to: u64, message: P::Message) {
-        self.0.push(Effect::Send { to, message, payload_bytes: 0, is_urgent: true });
+        let frame = Frame::Message(message);
+        self.0.push(Effect::Send { to, frame, payload_bytes: 0, is_urgent: true });
+    }
+
+    /// Sends an opaque, urgent message to the [`Protocol::receive_control`] of a member. The
+    /// network treats it like any other message.
+    pub fn send_control(&mut self, to: u64, data: Vec<u8>) {
+        let payload_bytes = data.len() as u64;
+        let frame = Frame::Control(data);
+        self.0.push(Effect::Send { to, frame, payload_bytes, is_urgent: true });
     }
 
     /// Responds to a read with the state after the commands that this member has committed so far.
@@ -166,6 +207,13 @@ impl<P: Protocol> Output<P> {
     /// Starts a write. Writes become durable in order, and a power cut loses the newest ones.
     pub fn persist(&mut self, write: P::Write) {
         self.0.push(Effect::Persist(write));
+    }
+
+    /// Starts to replace the record that a restart returns in [`Setup::metadata`]. The record has
+    /// a file of its own, so neither writes nor [`wait_for_disk`](Self::wait_for_disk) wait for it.
+    /// A crash before [`Protocol::metadata_saved`] leaves the previous record.
+    pub fn save_metadata(&mut self, record: Vec<u8>) {
+        self.0.push(Effect::SaveMetadata(record));
     }
 
     /// Holds back the remaining messages and commits of this call until all earlier writes are

@@ -3,12 +3,13 @@
 
 mod faults;
 pub(crate) mod observer;
+mod peers;
 mod transport;
 
 pub(crate) use faults::generate;
 pub(crate) use transport::Transport;
 
-use super::{Effect, Output, Protocol, Setup};
+use super::{Effect, Frame, Output, Protocol, Setup};
 use crate::checkers::describe::seconds;
 use crate::common::active_member;
 use crate::common::coverage::Coverage;
@@ -21,6 +22,7 @@ use crate::core_sim::plan::{Plan, Variation};
 use crate::core_sim::random::{MEMBER_STREAMS, RandomStreams};
 use crate::trace::{State, Trace, TraceEvent};
 use observer::Observer;
+use peers::Peer;
 use std::collections::{BTreeMap, VecDeque};
 use transport::{Connection, Envelope, Hop};
 
@@ -37,9 +39,10 @@ const FIRST_START: u64 = 0;
 
 /// An event in the queue. Members are identified by their index.
 enum Event<M> {
-    /// The second value of `Tick` and `Synced` is the number of the member's process.
+    /// The second value of the first three events is the number of the member's process.
     Tick(usize, u64),
     Synced(usize, u64),
+    MetadataSynced(usize, u64),
     Deliver(Envelope<M>),
     /// A relay passes a message on.
     Forward(Envelope<M>),
@@ -56,6 +59,7 @@ struct Machine<P: Protocol> {
     /// The number of processes started so far.
     starts: u64,
     disk: Vec<P::Write>,
+    metadata: Option<Vec<u8>>,
     /// The numbers of active faults that keep the machine down, suspend it and stall its disk.
     held_down: u32,
     paused: u32,
@@ -72,6 +76,10 @@ struct Process<P: Protocol> {
     /// The writes that are not durable yet. The sync in flight covers the first `syncing`.
     pending: VecDeque<P::Write>,
     syncing: usize,
+    /// The metadata records that are not durable yet.
+    pending_metadata: VecDeque<Vec<u8>>,
+    /// The peers that were reported to the protocol as connected, by their index.
+    peers: Vec<Option<Peer>>,
     /// The effects that wait until the disk holds the given number of writes.
     held: VecDeque<(usize, Effect<P>)>,
     /// The latest result of [`Protocol::trace_state`].
@@ -132,6 +140,7 @@ impl<P: Protocol> Cluster<P> {
             process: None,
             starts: 0,
             disk: Vec::new(),
+            metadata: None,
             held_down: 1,
             paused: 0,
             stalled: 0,
@@ -293,7 +302,9 @@ impl<P: Protocol> Cluster<P> {
                 self.poll(hop, segment);
                 return Ok(());
             }
-            Event::Tick(member, start) | Event::Synced(member, start) => {
+            Event::Tick(member, start)
+            | Event::Synced(member, start)
+            | Event::MetadataSynced(member, start) => {
                 // Ignore the events of an earlier process.
                 if self.machines[member].starts != start {
                     return Ok(());
@@ -317,21 +328,36 @@ impl<P: Protocol> Cluster<P> {
             return Ok(());
         }
 
-        if machine.paused > 0 || (machine.stalled > 0 && matches!(event, Event::Synced(..))) {
+        let is_sync = matches!(event, Event::Synced(..) | Event::MetadataSynced(..));
+        if machine.paused > 0 || (machine.stalled > 0 && is_sync) {
             machine.deferred.push(event);
             return Ok(());
         }
 
         match event {
-            Event::Deliver(Envelope { line, from, message, .. }) => {
-                self.connections[from][member].delivered_at = self.now;
-                self.trace.set_delivery_time(line, self.now);
-                self.trace.record(self.now, || TraceEvent::Delivered { id: line as u64 });
-                self.step(member, |protocol, out| protocol.receive(from as u64 + 1, message, out))
-            }
+            Event::Deliver(envelope) => self.deliver(envelope),
             Event::Synced(..) => self.finish_sync(member),
+            Event::MetadataSynced(..) => self.finish_metadata_sync(member),
             _ => self.tick(member),
         }
+    }
+
+    /// Passes a message to its receiver, which is running.
+    fn deliver(&mut self, envelope: Envelope<P::Message>) -> Result<(), Violation> {
+        let Envelope { line, from, to, frame, .. } = envelope;
+
+        // The sender may have restarted since the receiver's last tick.
+        self.report_connection(to, from)?;
+
+        self.connections[from][to].delivered_at = self.now;
+        self.trace.set_delivery_time(line, self.now);
+        self.trace.record(self.now, || TraceEvent::Delivered { id: line as u64 });
+
+        let sender = from as u64 + 1;
+        self.step(to, |protocol, out| match frame {
+            Frame::Message(message) => protocol.receive(sender, message, out),
+            Frame::Control(data) => protocol.receive_control(sender, data, out),
+        })
     }
 
     /// Starts a process from the disk of the machine with the index `member`, whose id is one more.
@@ -352,11 +378,13 @@ impl<P: Protocol> Cluster<P> {
             pre_vote: settings.pre_vote == 1,
             adaptive: settings.variation() >= Variation::Adaptive,
             lease_reads: self.options.lease_reads,
+            metadata: self.machines[member].metadata.clone(),
         };
 
         // A random phase keeps the members from ticking in lockstep.
         let first_tick = self.now + random.between(1, settings.tick);
 
+        let peers = vec![None; self.machines.len()];
         let machine = &mut self.machines[member];
         let mut out = Output(Vec::new());
         machine.process = Some(Process {
@@ -364,6 +392,8 @@ impl<P: Protocol> Cluster<P> {
             ticks: 0,
             pending: VecDeque::new(),
             syncing: 0,
+            pending_metadata: VecDeque::new(),
+            peers,
             held: VecDeque::new(),
             traced: Default::default(),
         });
@@ -378,12 +408,17 @@ impl<P: Protocol> Cluster<P> {
         self.step(member, |_, output| *output = out)
     }
 
-    /// Delivers a tick to a running member, sometimes preceded by measurements of its links.
+    /// Delivers a tick to a running member, preceded by any changes of its connections, and
+    /// sometimes by measurements of its links.
     fn tick(&mut self, member: usize) -> Result<(), Violation> {
         let _scope = active_member::enter(member);
         let now = self.now;
         let next = Event::Tick(member, self.machines[member].starts);
         self.schedule(now + self.plan.settings.tick, next);
+
+        for peer in 0..self.machines.len() {
+            self.report_connection(member, peer)?;
+        }
 
         let process = self.machines[member].process.as_mut().expect("the member is running");
         let is_measurement_due = process.ticks.is_multiple_of(CONNECTED_TICKS);
@@ -427,6 +462,7 @@ impl<P: Protocol> Cluster<P> {
             let writes = machine.disk.len() + process.pending.len();
             match effect {
                 Effect::Persist(write) => process.pending.push_back(write),
+                Effect::SaveMetadata(_) => immediate.push(effect),
                 Effect::WaitForDisk => awaited_writes = writes,
                 _ if awaited_writes > machine.disk.len() => {
                     process.held.push_back((awaited_writes, effect));
@@ -454,7 +490,8 @@ impl<P: Protocol> Cluster<P> {
         match effect {
             Effect::Commit(command) => return self.observer.on_commit(from, &command),
             Effect::FinishRead(number) => return self.observer.on_read(from, number),
-            Effect::Send { to, message, payload_bytes, is_urgent } => {
+            Effect::SaveMetadata(record) => self.start_metadata_sync(from, record),
+            Effect::Send { to, frame, payload_bytes, is_urgent } => {
                 assert!((1..=self.machines.len() as u64).contains(&to), "there is no member {to}");
                 let to = index_of_member(to);
                 let bytes = HEADER_BYTES + payload_bytes;
@@ -462,15 +499,7 @@ impl<P: Protocol> Cluster<P> {
 
                 // The message's id is the index that its `Sent` event gets in the trace.
                 let line = self.trace.lines().len();
-                self.send(Envelope {
-                    line,
-                    from,
-                    to,
-                    message,
-                    bytes,
-                    is_urgent,
-                    route: Vec::new(),
-                });
+                self.send(Envelope { line, from, to, frame, bytes, is_urgent, route: Vec::new() });
             }
             Effect::Persist(_) | Effect::WaitForDisk => unreachable!("`step` has handled these"),
         }
@@ -486,10 +515,15 @@ impl<P: Protocol> Cluster<P> {
         }
 
         process.syncing = process.pending.len();
+        let event = Event::Synced(member, machine.starts);
+        self.schedule_sync(member, event);
+    }
+
+    /// Schedules `event` for the end of a sync that begins now.
+    fn schedule_sync(&mut self, member: usize, event: Event<P::Message>) {
         let settings = &self.plan.settings;
         let random = self.streams.stream(member, self.now);
         let duration = random.between(settings.disk_low, settings.disk_high);
-        let event = Event::Synced(member, machine.starts);
         self.schedule(self.now + duration, event);
     }
 
@@ -517,5 +551,24 @@ impl<P: Protocol> Cluster<P> {
             self.step(member, P::persisted)?;
         }
         Ok(())
+    }
+
+    /// Starts to store a metadata record, concurrently with the member's other writes.
+    fn start_metadata_sync(&mut self, member: usize, record: Vec<u8>) {
+        let machine = &mut self.machines[member];
+        let process = machine.process.as_mut().expect("the member is running");
+        process.pending_metadata.push_back(record);
+
+        let event = Event::MetadataSynced(member, machine.starts);
+        self.schedule_sync(member, event);
+    }
+
+    /// Makes the oldest pending metadata record durable.
+    fn finish_metadata_sync(&mut self, member: usize) -> Result<(), Violation> {
+        let machine = &mut self.machines[member];
+        let process = machine.process.as_mut().expect("the member is running");
+        machine.metadata = process.pending_metadata.pop_front();
+
+        self.step(member, P::metadata_saved)
     }
 }

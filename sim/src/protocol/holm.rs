@@ -4,16 +4,16 @@ use super::{Output, Protocol, Setup};
 use crate::trace::State;
 use bytes::Bytes;
 use holm_raft_core::{
-    Body, Boot, Config, Configuration, Entry, EntryKind, Event, Incarnation, Index, LogStart,
-    Member, MemberId, Message, NodeId, Outbound, PeerLink, Persist, Raft, Ready, RequestNumber,
-    Restored, Switch, WriteNumber,
+    Body, Boot, Config, Configuration, Entry, EntryKind, Incarnation, Index, Input, LogStart,
+    Member, MemberId, Message, Metadata, NodeId, Outbound, PeerLink, Persist, Raft, RequestNumber,
+    Restored, Stored, Switch, WriteNumber,
 };
 use std::collections::VecDeque;
 
 /// The election timeouts after which a write counts as stalled.
 const STALLED_WRITE_TIMEOUTS: u32 = 4;
 
-/// Holm's Raft core.
+/// Holm's Raft core, with the same safety features as in a node.
 pub struct Holm {
     raft: Raft,
     entries: Vec<Entry>,
@@ -51,16 +51,17 @@ fn send(message: Message, out: &mut Output<Holm>) {
 }
 
 impl Holm {
-    /// Passes an event to the core, and executes the resulting work.
-    fn handle(&mut self, event: Event, out: &mut Output<Self>) {
-        self.raft.handle(event);
-        loop {
-            let ready = self.raft.ready();
-            if ready.is_empty() {
-                break;
-            }
-            self.execute(ready, out);
+    /// Passes an input to the core, and executes the resulting work.
+    fn handle(&mut self, input: Input, out: &mut Output<Self>) {
+        self.raft.step(input);
+        let mut work = holm_raft_core::Output::default();
+        while self.raft.poll(&mut work) {
+            self.execute(std::mem::take(&mut work), out);
         }
+
+        // No fault reverts a disk here, so any alarm is false.
+        assert_eq!(self.raft.rollbacks().next(), None, "an intact disk counts as reverted");
+        assert!(!self.raft.has_diverged(), "the only history counts as diverged");
 
         // `handed` is the last index that the core has output for applying.
         let is_applied =
@@ -71,26 +72,34 @@ impl Holm {
     }
 
     /// Executes one batch of the core's work.
-    fn execute(&mut self, ready: Ready, out: &mut Output<Self>) {
+    fn execute(&mut self, work: holm_raft_core::Output, out: &mut Output<Self>) {
         // A refused read has no index, and is dropped.
-        for (number, index) in ready.reads {
+        for (number, index) in work.reads {
             if let Some(index) = index {
                 self.reads.push((number.0, index));
             }
         }
 
         // The messages in `then` may be sent only once the write is durable.
-        if let Some(mut write) = ready.persist {
+        if let Some(mut write) = work.persist {
             apply(&write, &mut self.entries);
             self.writes.push_back((write.number, std::mem::take(&mut write.then)));
             out.persist(write);
         }
 
-        for outbound in ready.send {
+        if let Some(metadata) = work.metadata {
+            out.save_metadata(metadata.encode().into());
+        }
+
+        // Control messages go first, which saves a new leader a round trip.
+        for (to, data) in work.control {
+            out.send_control(to.node.0, data.into());
+        }
+        for outbound in work.send {
             send(self.fill(outbound), out);
         }
 
-        if let Some(range) = ready.committed {
+        if let Some(range) = work.committed {
             let committed = &self.entries[end_of(range.start().prev())..end_of(*range.end())];
             for entry in committed.iter().filter(|entry| entry.kind == EntryKind::Command) {
                 out.commit(entry.data.to_vec());
@@ -138,13 +147,18 @@ impl Protocol for Holm {
         for write in disk {
             apply(write, &mut entries);
         }
-        let restored = Restored {
+        let log = Restored {
             hard_state: disk.iter().rev().find_map(|write| write.hard_state).unwrap_or_default(),
             ..Restored::from_entries(LogStart::default(), &entries).expect("the log is intact")
         };
+        let metadata = match &setup.metadata {
+            Some(record) => Metadata::decode(record).expect("the metadata is intact"),
+            None => Metadata::default(),
+        };
+        let stored = Stored::new(log, metadata);
 
-        let mut raft = Raft::new(config, restored).expect("the settings are valid");
-        raft.adapt_to_links(switch(setup.adaptive));
+        let mut raft = Raft::start(config, stored).expect("the settings are valid");
+        raft.step(Input::AdaptToLinks(switch(setup.adaptive)));
         let mut holm = Self {
             raft,
             entries,
@@ -161,33 +175,33 @@ impl Protocol for Holm {
             if let Some(witness) = setup.witness {
                 voters = voters.with_witness(NodeId(witness));
             }
-            holm.handle(Event::Form(voters), out);
+            holm.handle(Input::Form(voters), out);
         }
         holm
     }
 
     fn tick(&mut self, now_millis: u64, out: &mut Output<Self>) {
-        self.handle(Event::Tick { now: now_millis }, out);
+        self.handle(Input::Tick { now: now_millis }, out);
     }
 
     fn receive(&mut self, _: u64, message: Message, out: &mut Output<Self>) {
-        self.handle(Event::Message(message), out);
+        self.handle(Input::Message(message), out);
     }
 
     fn propose(&mut self, command: Vec<u8>, out: &mut Output<Self>) {
         self.proposals += 1;
         let number = RequestNumber(self.proposals);
-        self.handle(Event::Propose { number, data: command.into() }, out);
+        self.handle(Input::Propose { number, data: command.into() }, out);
     }
 
     fn start_read(&mut self, number: u64, now: u64, out: &mut Output<Self>) {
         let number = RequestNumber(number);
-        let event = if self.lease_reads {
-            Event::ReadByLease { number, now }
+        let input = if self.lease_reads {
+            Input::ReadByLease { number, now }
         } else {
-            Event::Read { number }
+            Input::Read { number }
         };
-        self.handle(event, out);
+        self.handle(input, out);
     }
 
     fn persisted(&mut self, out: &mut Output<Self>) {
@@ -195,21 +209,28 @@ impl Protocol for Holm {
         for message in messages {
             send(message, out);
         }
-        self.handle(Event::Persisted(number), out);
+        self.handle(Input::Persisted(number), out);
     }
 
-    fn connected(&mut self, peers: &[(u64, u64)]) {
-        self.raft.set_links(peers.iter().map(|&(node, round_trip_millis)| {
-            let mut link = PeerLink::default();
-            link.round_trip_millis = round_trip_millis;
-            // Messages arrive whole, so nothing but a message shows that the peer is alive.
-            link.silence_millis = u64::MAX;
-            (NodeId(node), link)
-        }));
+    fn metadata_saved(&mut self, out: &mut Output<Self>) {
+        self.handle(Input::MetadataSaved, out);
+    }
+
+    fn receive_control(&mut self, from: u64, data: Vec<u8>, out: &mut Output<Self>) {
+        self.handle(Input::Control { from: member_id(from), data: data.into() }, out);
+    }
+
+    fn connection_opened(&mut self, peer: u64, out: &mut Output<Self>) {
+        self.handle(Input::Connected(member_id(peer)), out);
+    }
+
+    fn connection_closed(&mut self, peer: u64, out: &mut Output<Self>) {
+        self.handle(Input::Disconnected(member_id(peer)), out);
     }
 
     fn links_measured(&mut self, links: &[(u64, PeerLink)]) {
-        self.raft.set_links(links.iter().map(|(node, link)| (NodeId(*node), *link)));
+        let links = links.iter().map(|(node, link)| (NodeId(*node), *link));
+        self.raft.step(Input::Links(links.collect()));
     }
 
     fn leadership(&self) -> Option<u64> {

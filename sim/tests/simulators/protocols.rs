@@ -3,6 +3,8 @@
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::experiment::{Experiment, Subject};
 use holm_sim::protocol::{Holm, Output, Protocol, Setup, check, replay};
+use holm_sim::trace::TraceEvent;
+use std::sync::Mutex;
 
 #[test]
 fn holm_passes_and_repeats() {
@@ -123,4 +125,111 @@ fn stale_read_fails_an_experiment_and_ends_its_trace() {
     let stale = Subject::of::<Primary<READS_BEFORE_REPLAY>>();
     assert_eq!(experiment.run(&[stale]).err().unwrap().violation.checker, "linearizability");
     assert!(experiment.trace(stale, 0, 0).unwrap().text().contains("reads 0 of 3 acknowledged"));
+}
+
+#[test]
+fn holm_sends_control_messages_first_after_a_restart() {
+    let text = r#"
+        duration = "1s"
+        sites.a.members = 3
+        faults = [{ kind = "kill", target = "follower-1", at = "0.5s", duration = "1ms" }]"#;
+    let experiment = Experiment::parse(text).unwrap();
+    let trace = experiment.trace(Subject::of::<Holm>(), 0, 0).unwrap();
+
+    let mut restarted = None;
+    let mut kinds = Vec::new();
+    for line in trace.lines() {
+        match line.what {
+            TraceEvent::Down { node, .. } => restarted = Some(node),
+            TraceEvent::Sent { from, kind, .. } if restarted == Some(from) => kinds.push(kind),
+            _ => {}
+        }
+    }
+
+    assert_eq!(kinds.first(), Some(&"control"));
+    assert!(kinds.contains(&"appended"), "{kinds:?}");
+}
+
+/// What member 1 of [`StartCounter`] has observed.
+static OBSERVED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// A protocol that counts its starts in its metadata. Member 2 sends each saved count to member 1.
+struct StartCounter {
+    id: u64,
+    starts: u8,
+}
+
+impl StartCounter {
+    fn observe(&self, event: String) {
+        if self.id == 1 {
+            OBSERVED.lock().unwrap().push(event);
+        }
+    }
+}
+
+impl Protocol for StartCounter {
+    const NAME: &'static str = "start counter";
+    type Message = ();
+    type Write = ();
+
+    fn start(setup: &Setup, _: &[()], out: &mut Output<Self>) -> Self {
+        let starts = setup.metadata.as_ref().map_or(0, |record| record[0]) + 1;
+        out.save_metadata(vec![starts]);
+        Self { id: setup.id, starts }
+    }
+
+    fn metadata_saved(&mut self, out: &mut Output<Self>) {
+        if self.id == 2 {
+            out.send_control(1, vec![self.starts]);
+        }
+    }
+
+    fn receive_control(&mut self, from: u64, data: Vec<u8>, _: &mut Output<Self>) {
+        self.observe(format!("start {} of {from}", data[0]));
+    }
+
+    fn connection_opened(&mut self, peer: u64, _: &mut Output<Self>) {
+        self.observe(format!("opened {peer}"));
+    }
+
+    fn connection_closed(&mut self, peer: u64, _: &mut Output<Self>) {
+        self.observe(format!("closed {peer}"));
+    }
+
+    fn leadership(&self) -> Option<u64> {
+        (self.id == 1).then_some(1)
+    }
+
+    fn tick(&mut self, _: u64, _: &mut Output<Self>) {}
+    fn receive(&mut self, _: u64, (): (), _: &mut Output<Self>) {}
+    fn propose(&mut self, _: Vec<u8>, _: &mut Output<Self>) {}
+}
+
+#[test]
+fn restarts_and_cuts_renew_connections_and_keep_saved_metadata() {
+    let text = r#"
+        seeds = 1
+        sites.a.members = 2
+        settings = { tick = "100ms", election_timeout = "1s" }
+        faults = [
+            { kind = "kill", target = 2, at = "1s", duration = "1ms" },
+            { kind = "cut", target = 2, at = "2s", duration = "1s" },
+            { kind = "stall", target = 2, at = "4s", duration = "3s" },
+            { kind = "crash", target = 2, at = "5s", duration = "1ms" },
+            { kind = "crash", target = 2, at = "6s", duration = "1ms" },
+        ]"#;
+    let experiment = Experiment::parse(text).unwrap();
+    assert!(experiment.run(&[Subject::of::<StartCounter>()]).is_ok());
+
+    let expected = [
+        "opened 2, start 1 of 2",
+        // The restart takes less than a tick.
+        "closed 2, opened 2, start 2 of 2",
+        // The cut.
+        "closed 2, opened 2",
+        // The disk is stalled, so the next crash loses the count of this start.
+        "closed 2, opened 2",
+        "closed 2, opened 2, start 3 of 2",
+    ];
+    assert_eq!(OBSERVED.lock().unwrap().join(", "), expected.join(", "));
 }

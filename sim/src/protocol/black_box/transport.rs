@@ -8,7 +8,7 @@
 use super::{Cluster, Event};
 use crate::common::units::MILLISECOND;
 use crate::core_sim::network::{Loss, OVERTAKING_MICROS, RELAY_MICROS, SendOutcome};
-use crate::protocol::Protocol;
+use crate::protocol::{Frame, Protocol};
 use crate::trace::TraceEvent;
 use holm_raft_core::PeerLink;
 use serde::Deserialize;
@@ -48,7 +48,7 @@ pub(super) struct Envelope<M> {
     pub(super) line: usize,
     pub(super) from: usize,
     pub(super) to: usize,
-    pub(super) message: M,
+    pub(super) frame: Frame<M>,
     pub(super) bytes: u64,
     pub(super) is_urgent: bool,
     /// The rest of the path, beginning with the member that holds the message.
@@ -113,7 +113,7 @@ impl<P: Protocol> Cluster<P> {
         envelope.route = self.network.route(from, to).unwrap_or_default();
 
         self.trace.record(self.now, || {
-            let (kind, term, says) = P::trace_message(&envelope.message);
+            let (kind, term, says) = Self::trace_frame(&envelope.frame);
             let relays = envelope.route.iter().filter(|member| ![from, to].contains(member));
             let via = relays.map(|relay| *relay as u64 + 1).collect();
             let from = from as u64 + 1;
@@ -139,9 +139,17 @@ impl<P: Protocol> Cluster<P> {
         }
     }
 
+    /// Returns a frame's kind, term and content, for traces.
+    fn trace_frame(frame: &Frame<P::Message>) -> (&'static str, u64, String) {
+        match frame {
+            Frame::Message(message) => P::trace_message(message),
+            Frame::Control(data) => ("control", 0, format!("{} bytes", data.len())),
+        }
+    }
+
     pub(super) fn trace_loss(&mut self, envelope: &Envelope<P::Message>, why: &'static str) {
         self.trace.record(self.now, || {
-            let (kind, ..) = P::trace_message(&envelope.message);
+            let (kind, ..) = Self::trace_frame(&envelope.frame);
             let from = envelope.from as u64 + 1;
             let to = envelope.to as u64 + 1;
             TraceEvent::Lost { id: envelope.line as u64, kind, from, to, why }
