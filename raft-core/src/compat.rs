@@ -6,9 +6,9 @@
 
 mod interface;
 
-use crate::message::NUMBER_MAX;
-use crate::promise::{PromiseStatus, Round};
-use crate::repair::Withdrawal;
+use crate::extensions::promise::{PromiseStatus, Round};
+use crate::extensions::repair::Withdrawal;
+use crate::vocabulary::message::NUMBER_MAX;
 use crate::{
     Body, ChangeError, Configuration, EntryId, Index, Member, MemberId, MemberRole, Partial, Raft,
     StatusSummary, Term,

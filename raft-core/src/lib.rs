@@ -101,79 +101,47 @@ macro_rules! names {
 }
 
 mod compat;
-mod config;
-mod configuration;
-mod divergence;
-mod election;
-mod exchange;
-#[cfg(any(test, feature = "fuzzing"))]
-mod fuzzing;
-mod history;
-mod input;
-mod install_snapshot;
+mod extensions;
 mod interface;
-#[doc(hidden)]
-pub mod limit;
-mod log;
-mod membership;
-mod message;
-#[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
-mod mutation;
-mod pacing;
-mod peers;
-mod priority;
-#[doc(hidden)]
-pub mod probe;
-mod progress;
-mod promise;
-pub mod quorum;
-mod raft;
-mod random;
-mod ready;
-mod repair;
-mod replication;
-mod requests;
-mod rollback;
-mod snapshot;
-mod start;
-mod step;
-mod stored;
+mod protocol;
+mod support;
+mod vocabulary;
+
+// `bug!` expects this path in every crate that uses it.
+use support::mutation;
 #[cfg(any(test, feature = "fuzzing"))]
-#[allow(dead_code, reason = "the integration tests use the rest")]
-mod testing;
-mod throttle;
-mod timeouts;
-mod types;
-mod witness;
-mod writes;
+use support::testing;
 
 pub use compat::root::*;
-pub use config::{Config, ConfigError, Restored, Switch};
-pub use configuration::{Configuration, ConfigurationError, Leave, Member, MemberRole};
-pub use exchange::Report;
-#[cfg(any(test, feature = "fuzzing"))]
-pub use fuzzing::{Forged, Outcome, fuzz_events, fuzz_forged};
-pub use input::Input;
-pub use interface::{
+pub use extensions::exchange::Report;
+pub use extensions::peers::{Announcement, PeerLink};
+pub use extensions::rollback::Rollback;
+pub use extensions::witness::WitnessStatus;
+pub use interface::input::Input;
+pub use interface::output::{
     Dropped, FollowerStatus, LogStart, Outbound, Output, Persist, ProposalOutcome, Status,
     StatusSummary,
 };
-pub use membership::{ChangeError, Step};
-pub use message::{Ballot, Body, Cause, Message};
-#[cfg(feature = "mutations")]
-pub use mutation::{Mutation, on as mutation_is_on, with as with_mutation};
-pub use peers::{Announcement, PeerLink};
-pub use raft::Raft;
+pub use interface::stored::{Metadata, Stored};
+pub use protocol::membership::{ChangeError, Step};
+pub use protocol::quorum;
+pub use protocol::raft::Raft;
 #[doc(hidden)]
-pub use random::split_mix;
-pub use rollback::Rollback;
-pub use snapshot::{Chunk, Partial, SnapshotId, SnapshotMeta};
-pub use stored::{Metadata, Stored};
-pub use types::{
+pub use protocol::random::split_mix;
+pub use protocol::snapshot::{Chunk, Partial, SnapshotId, SnapshotMeta};
+#[cfg(any(test, feature = "fuzzing"))]
+pub use support::fuzzing::{Forged, Outcome, fuzz_events, fuzz_forged};
+#[cfg(feature = "mutations")]
+pub use support::mutation::{Mutation, on as mutation_is_on, with as with_mutation};
+#[doc(hidden)]
+pub use support::{limit, probe};
+pub use vocabulary::config::{Config, ConfigError, Restored, Switch};
+pub use vocabulary::configuration::{Configuration, ConfigurationError, Leave, Member, MemberRole};
+pub use vocabulary::message::{Ballot, Body, Cause, Message};
+pub use vocabulary::types::{
     Boot, Entry, EntryId, EntryKind, HardState, Incarnation, Index, LogTime, MemberId, NodeId,
     RequestNumber, Term, WriteNumber,
 };
-pub use witness::WitnessStatus;
 
 /// The README's example, compiled and run.
 #[cfg(doctest)]

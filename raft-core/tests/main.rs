@@ -4,7 +4,7 @@ mod exhaustive;
 mod paper;
 mod scripts;
 #[allow(dead_code, reason = "the unit tests use the rest")]
-#[path = "../src/testing/mod.rs"]
+#[path = "../src/support/testing/mod.rs"]
 mod testing;
 #[path = "../examples/three_members.rs"]
 mod three_members;

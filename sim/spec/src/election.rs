@@ -1,5 +1,5 @@
 //! Elections (§5.2, §5.4.1) and leadership transfer (thesis §3.10). Holm implements them in
-//! `raft-core/src/election.rs`.
+//! `raft-core/src/protocol/election.rs`.
 
 use crate::{Bound, Check, Cluster, Entry, Guard, Id, Leadership, Member, Record, Role};
 use crate::{Term, require};

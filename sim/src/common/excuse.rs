@@ -21,7 +21,7 @@ macro_rules! excuses {
 
 excuses! {
     // Limits on the protocol.
-    LeaseWithoutPromises: "raft-core/src/requests.rs",
+    LeaseWithoutPromises: "raft-core/src/protocol/requests.rs",
         "The voters' promises, which further limit the lease if members exchange promises.";
     ManyTerms: "docs/guide/guarantees.md",
         "A reverted member notices a loss only in the first 64 terms that it leaves \
@@ -119,7 +119,7 @@ excuses! {
         "The witness is new or has a new key, and the returning member reaches no data member \
          without it";
     ChangePending: "node/runtime/src/cluster/members.rs", "Another change is in progress";
-    NoPreVote: "raft-core/src/config.rs",
+    NoPreVote: "raft-core/src/vocabulary/config.rs",
         "so that a member that rejoins after a partition does not disrupt the cluster";
 }
 

@@ -1,0 +1,65 @@
+//! The leaderships that wrote a log, by which members tell two histories apart.
+//!
+//! Entry ids are not enough. After a rollback, a term can have a second leader, whose entries get
+//! the same ids, and compaction discards the ids that would differ. Each leader therefore records a
+//! random id and the entry that precedes its first one. The records of a log form a chain, which
+//! is kept when the entries are compacted. A leader that made no record ends the chain.
+
+use crate::mutation::bug;
+use crate::vocabulary::types::{EntryId, Term};
+use alloc::collections::BTreeMap;
+
+/// The number of leaderships that a member remembers.
+pub(crate) const LEADERSHIPS_MAX: usize = 1_024;
+
+/// The record of one term's leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Leadership {
+    pub(crate) id: u64,
+    /// The last entry of the leader's log at its election.
+    pub(crate) prev: EntryId,
+}
+
+/// Leaderships by term. Invariant: each `prev` is of an earlier term.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct History(pub(crate) BTreeMap<Term, Leadership>);
+
+impl History {
+    /// Returns the leaderships of a log whose last entry is of `term`, newest first.
+    pub(crate) fn chain(&self, term: Term) -> impl Iterator<Item = (Term, Leadership)> {
+        let get = |term| Some((term, *self.0.get(&term)?));
+        core::iter::successors(get(term), move |(_, leadership)| get(leadership.prev.term))
+    }
+
+    /// Adds leaderships, and forgets the oldest beyond the limit. Returns whether any was new.
+    pub(crate) fn extend(&mut self, chain: impl IntoIterator<Item = (Term, Leadership)>) -> bool {
+        let mut has_changed = false;
+        for (term, leadership) in chain {
+            has_changed |= self.0.insert(term, leadership) != Some(leadership);
+        }
+        while self.0.len() > LEADERSHIPS_MAX {
+            self.0.pop_first();
+        }
+        has_changed
+    }
+
+    /// Whether the log that ends in `last` provably neither contains `entry` nor can grow to
+    /// contain it.
+    pub(crate) fn excludes(&self, last: EntryId, entry: EntryId) -> bool {
+        bug!(TermBoundariesNotCompared => return false);
+        // Within one log, terms never decrease.
+        let is_out_of_order = |a: EntryId, b: EntryId| a.index <= b.index && a.term > b.term;
+        let boundaries = self.chain(last.term).flat_map(|(term, Leadership { prev, .. })| {
+            [prev, EntryId::new(term, prev.index.next())]
+        });
+        boundaries.chain([last]).any(|id| is_out_of_order(id, entry) || is_out_of_order(entry, id))
+    }
+
+    /// Whether two logs, whose last entries are of these terms, have different leaderships of one
+    /// term.
+    pub(crate) fn differs(&self, term: Term, other: &Self, other_term: Term) -> bool {
+        bug!(LeadershipsNotCompared => return false);
+        let others: BTreeMap<_, _> = other.chain(other_term).collect();
+        self.chain(term).any(|(term, own)| others.get(&term).is_some_and(|other| *other != own))
+    }
+}

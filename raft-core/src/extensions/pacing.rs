@@ -1,0 +1,223 @@
+//! Adapts a leader's traffic to each follower's link: the heartbeat interval, the limits on data in
+//! flight, retransmissions, and the test whether the follower has caught up. For a follower without
+//! measurements, the configured values apply.
+
+use crate::extensions::peers::PeerLink;
+use crate::protocol::install_snapshot::ChunkLimits;
+use crate::protocol::log::GAP_BYTES_MAX;
+use crate::protocol::progress::{InflightLimits, Progress};
+use crate::protocol::raft::Core;
+use crate::protocol::replication::Leader;
+use crate::quorum;
+use crate::vocabulary::types::{Index, NodeId};
+
+/// The configured number of appends in flight applies once for each such part of a round trip.
+const APPEND_WINDOW_MILLIS: u64 = 16;
+const APPEND_WINDOW_FACTOR_MAX: u64 = 32;
+/// The largest window of entries or snapshot chunks that a measurement can cause, in bytes.
+const WINDOW_BYTES_MAX: u64 = 64 << 20;
+/// The maximum size of the entries in a probe. A probe may be rejected or repeated, so larger
+/// entries wait until the logs are known to match, and then cross the link once.
+const PROBE_BYTES_MAX: u64 = 1 << 10;
+/// While data is in transit, an append counts as lost only after this many heartbeat rounds.
+const OVERTAKING_ROUNDS: u64 = 32;
+/// Below this rate, 1 Mbit/s, a link that is carrying data gets half as many heartbeats.
+const THIN_BYTES_PER_SECOND: u64 = 125_000;
+/// The rate that is assumed for a link until its rate is known: 128 kbit/s.
+pub(crate) const ASSUMED_BYTES_PER_SECOND: u64 = 16_000;
+
+/// A leader's timers for one follower. They run only if the leader adapts to its links.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Pacing {
+    /// Ticks since the last heartbeat to the follower, or `None` before the first one.
+    heartbeat_age_ticks: Option<u32>,
+    /// The leader's last index at the start of the current catch-up round (thesis §4.2.1).
+    catch_up_target: Index,
+    /// Ticks since the start of that round.
+    catch_up_ticks: u32,
+    /// Whether the follower completes its catch-up rounds within an election timeout.
+    pub(crate) keeps_up: bool,
+}
+
+impl Pacing {
+    pub(crate) const NEW: Self = Self {
+        heartbeat_age_ticks: None,
+        catch_up_target: Index(0),
+        catch_up_ticks: 0,
+        keeps_up: false,
+    };
+}
+
+impl Core {
+    /// Advances the timers of all followers by one tick.
+    pub(crate) fn tick_followers(&self, leader: &mut Leader) {
+        for (node, progress) in &mut leader.followers {
+            if self.timeouts.is_adaptive() {
+                self.tick_pacing(progress);
+            }
+            if let Some(sender) = progress.snapshot_sender_mut() {
+                sender.wait_for_transmission(self.chunk_transmission_ticks(*node));
+                sender.tick(self.timeout_with(*node), self.chunk_limits(*node));
+                leader.dirty = true;
+            }
+        }
+    }
+
+    fn tick_pacing(&self, progress: &mut Progress) {
+        let pacing = &mut progress.pacing;
+        pacing.heartbeat_age_ticks = pacing.heartbeat_age_ticks.map(|age| age.saturating_add(1));
+        pacing.catch_up_ticks = pacing.catch_up_ticks.saturating_add(1);
+        let is_in_time = pacing.catch_up_ticks <= self.timeout_with(progress.member.node);
+        pacing.keeps_up &= is_in_time;
+        if progress.matched >= pacing.catch_up_target {
+            pacing.keeps_up = is_in_time && pacing.catch_up_target > Index(0);
+            (pacing.catch_up_target, pacing.catch_up_ticks) = (self.log.last().index, 0);
+        }
+    }
+
+    /// Returns the interval between heartbeat rounds in ticks: the shortest that a follower needs.
+    pub(crate) fn round_interval(&self, leader: &Leader) -> u32 {
+        let own = self.config.heartbeat_for(self.timeouts.effective_ticks);
+        if !self.timeouts.is_adaptive() {
+            return own;
+        }
+        leader
+            .followers
+            .values()
+            .map(|progress| self.heartbeat_interval(progress))
+            .fold(own, u32::min)
+    }
+
+    /// Returns a follower's heartbeat interval in ticks. A follower without an announcement may run
+    /// an older version, whose timeout is fixed.
+    fn heartbeat_interval(&self, progress: &Progress) -> u32 {
+        let (config, node) = (&self.config, progress.member.node);
+        let Some(announcement) = self.peers.announcements.get(&node) else {
+            return config.heartbeat_ticks;
+        };
+        let requested = u32::try_from(announcement.heartbeat_millis / config.tick_millis);
+        let needed = if self.configuration().is_voter(progress.member) {
+            // Check-quorum needs the voter's responses.
+            config.heartbeat_for(self.timeouts.effective_ticks)
+        } else if progress.matched < self.log.last().index {
+            // The responses reveal lost appends.
+            config.heartbeat_for(self.timeout_with(node))
+        } else {
+            u32::MAX
+        };
+        let interval = requested.unwrap_or(u32::MAX).clamp(1, needed);
+        // On a thin link, heartbeats take a noticeable share from the data, which itself shows the
+        // follower that the leader is alive.
+        let is_thin = |link: &PeerLink| {
+            link.bytes_per_second.is_some_and(|rate| rate < THIN_BYTES_PER_SECOND)
+        };
+        let is_busy = self.adaptive_link(node).is_some_and(|link| link.is_sending && is_thin(link));
+        let timeout =
+            config.ticks(announcement.effective_timeout_millis).min(self.timeouts.effective_ticks);
+        if is_busy { interval.saturating_mul(2).min(timeout / 2).max(interval) } else { interval }
+    }
+
+    /// Whether a follower can't wait for the heartbeat round after this one.
+    pub(crate) fn is_heartbeat_due(&self, progress: &Progress, round_interval: u32) -> bool {
+        let age = progress.pacing.heartbeat_age_ticks;
+        age.is_none_or(|age| age.saturating_add(round_interval) > self.heartbeat_interval(progress))
+    }
+
+    /// Selects the voters that confirm the pending reads: returns the round that they must have
+    /// acknowledged, and their number. On a local network, the quorum that responded first to the
+    /// previous round suffices. If one of these fails, the reads wait for the next heartbeats.
+    pub(crate) fn voters_for_reads(&self, leader: &Leader) -> (u64, usize) {
+        let configuration = self.configuration();
+        if !leader.reads.is_confirming() {
+            return (0, 0);
+        }
+        let is_local = |link: &PeerLink| link.round_trip_millis < self.config.tick_millis;
+        let is_simple = !configuration.is_joint() && configuration.is_voter(self.config.me);
+        if !is_simple || !self.peers.links.values().all(is_local) {
+            return (0, usize::MAX);
+        }
+        (self.confirmed_round(leader), quorum::majority(configuration.voters().count()) - 1)
+    }
+
+    pub(crate) const fn record_heartbeat(&self, progress: &mut Progress) {
+        if self.timeouts.is_adaptive() {
+            progress.pacing.heartbeat_age_ticks = Some(0);
+        }
+    }
+
+    /// Returns the number of heartbeat rounds that may overtake an append to `follower`.
+    pub(crate) fn overtaking_rounds(&self, follower: NodeId) -> u64 {
+        let is_sending = self.adaptive_link(follower).is_some_and(|link| link.is_sending);
+        if is_sending { OVERTAKING_ROUNDS } else { 0 }
+    }
+
+    /// Returns the limits on the appends in flight to `follower`.
+    pub(crate) fn inflight_limits(&self, follower: NodeId) -> InflightLimits {
+        let limits = self.config.inflight_limits();
+        let Some(link) = self.adaptive_link(follower) else { return limits };
+        let factor = link.round_trip_millis.div_ceil(APPEND_WINDOW_MILLIS);
+        let factor = usize::try_from(factor.clamp(1, APPEND_WINDOW_FACTOR_MAX)).unwrap_or(1);
+        // The log's size estimates are too coarse for a window below `GAP_BYTES_MAX`.
+        let bytes_min = limits.bytes_max.min(GAP_BYTES_MAX);
+        InflightLimits {
+            appends_max: limits.appends_max.saturating_mul(factor),
+            bytes_max: window_bytes(link, limits.bytes_max).max(bytes_min),
+            probe_bytes_max: Some(PROBE_BYTES_MAX),
+            ..limits
+        }
+    }
+
+    /// Returns the limits on the snapshot chunks in flight to `follower`.
+    pub(crate) fn chunk_limits(&self, follower: NodeId) -> ChunkLimits {
+        let limits = self.config.chunk_limits();
+        let Some(link) = self.adaptive_link(follower) else { return limits };
+        let mut inflight_max = window_bytes(link, limits.inflight_max);
+        // An older version, which announces nothing, buffers only the configured window.
+        if !self.peers.announcements.contains_key(&follower) {
+            inflight_max = inflight_max.min(limits.inflight_max);
+        }
+        ChunkLimits { inflight_max, ..limits }
+    }
+
+    /// Returns the number of snapshot bytes from `leader` that this follower buffers for its disk,
+    /// at least `configured`. A leader that adapts to its links may have a larger window.
+    pub(crate) fn snapshot_buffer_bytes(&self, leader: NodeId, configured: u64) -> u64 {
+        let is_measured = self.peers.links.contains_key(&leader);
+        if is_measured { configured.max(WINDOW_BYTES_MAX) } else { configured }
+    }
+
+    /// Returns for how many ticks unacknowledged data may be in transit to a follower. That data
+    /// may get only half of the link's rate.
+    pub(crate) fn transmission_ticks(&self, progress: &Progress) -> u32 {
+        let entry_bytes = self.weights.between(progress.matched, progress.next.prev());
+        let bytes = match progress.snapshot_sender() {
+            // The first chunk may wait behind a window of entries that were compacted since.
+            Some(_) => entry_bytes
+                .min(self.inflight_limits(progress.member.node).bytes_max)
+                .saturating_add(self.config.snapshot_chunk_bytes),
+            None if progress.pipelined_appends().is_none() => 0,
+            None => entry_bytes,
+        };
+        let rate = self.peers.links.get(&progress.member.node).and_then(|it| it.bytes_per_second);
+        self.config.ticks(
+            bytes.saturating_mul(2_000) / rate.unwrap_or(0).max(ASSUMED_BYTES_PER_SECOND / 2),
+        )
+    }
+
+    /// Returns for how many ticks a snapshot chunk may be in transit to `follower`, or 0 if nothing
+    /// is in transit. The chunk may get only half of the link's rate.
+    fn chunk_transmission_ticks(&self, follower: NodeId) -> u32 {
+        let Some(link) = self.adaptive_link(follower).filter(|link| link.is_sending) else {
+            return 0;
+        };
+        let rate = link.bytes_per_second.unwrap_or(ASSUMED_BYTES_PER_SECOND).max(1);
+        self.config.ticks(self.config.snapshot_chunk_bytes.saturating_mul(2_000) / rate)
+    }
+}
+
+/// Returns the number of bytes to keep in flight on `link`. The window of a direct link is at least
+/// the `configured` one, because acknowledgements also wait for the follower's disk.
+fn window_bytes(link: &PeerLink, configured: u64) -> u64 {
+    let measured = link.window_bytes.min(WINDOW_BYTES_MAX);
+    if link.is_relayed { measured } else { measured.max(configured) }
+}

@@ -1,0 +1,91 @@
+//! What a member knows about its peers beyond the Raft protocol: the driver's measurements of each
+//! link ([`PeerLink`]), and each peer's timeouts and priority ([`Announcement`]).
+//!
+//! Both inputs are optional, and safety depends on neither. A wrong or outdated value can only cost
+//! time.
+
+use crate::protocol::raft::Raft;
+use crate::vocabulary::types::NodeId;
+use alloc::collections::BTreeMap;
+
+/// The driver's measurements of the path to a connected peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct PeerLink {
+    /// A high percentile of the recent round-trip times, in milliseconds.
+    pub round_trip_millis: u64,
+    /// The time since any bytes arrived from the peer, in milliseconds.
+    pub silence_millis: u64,
+    /// The delivery rate towards the peer, if known.
+    pub bytes_per_second: Option<u64>,
+    /// The number of bytes in flight that keeps the path busy.
+    pub window_bytes: u64,
+    /// Whether the path has a relay, whose queue would overflow beyond `window_bytes`.
+    pub is_relayed: bool,
+    /// Whether data for the peer is queued or in transit. Heartbeats may overtake that data.
+    pub is_sending: bool,
+    /// Whether a message from the peer has partly arrived.
+    pub is_receiving: bool,
+}
+
+/// The timeouts and the priority that a member tells its peers. The driver delivers announcements
+/// outside the Raft protocol, from [`Raft::announcement`] to [`Raft::set_announcement`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Announcement {
+    /// The configured election timeout, in milliseconds.
+    pub base_timeout_millis: u64,
+    /// The effective election timeout, in milliseconds.
+    pub effective_timeout_millis: u64,
+    /// The longest heartbeat interval that suits the effective timeout, in milliseconds.
+    pub heartbeat_millis: u64,
+    /// The member's [priority](Raft::set_priority).
+    pub priority: u8,
+    /// Whether the member is healthy and connected to a quorum.
+    pub can_lead: bool,
+    /// The target of a recent manual leadership transfer by this member.
+    pub chosen_leader: Option<NodeId>,
+    /// Whether a quorum can rely on the member. A driver may clear `can_lead` alone, for a problem
+    /// that only matters in a leader.
+    pub can_follow: bool,
+}
+
+/// The latest measurements and announcements.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Peers {
+    pub(crate) links: BTreeMap<NodeId, PeerLink>,
+    pub(crate) announcements: BTreeMap<NodeId, Announcement>,
+}
+
+impl Raft {
+    /// Records or forgets a peer's announcement.
+    pub(crate) fn on_announcement(&mut self, peer: NodeId, announcement: Option<Announcement>) {
+        match announcement {
+            Some(announcement) => self.core.peers.announcements.insert(peer, announcement),
+            None => self.core.peers.announcements.remove(&peer),
+        };
+    }
+
+    /// Returns a peer's latest announcement.
+    #[must_use]
+    pub fn announcement_of(&self, peer: NodeId) -> Option<Announcement> {
+        self.core.peers.announcements.get(&peer).copied()
+    }
+
+    /// Returns this member's current announcement. The driver sends it to the leader and, if this
+    /// member is a voter, to the other voters.
+    #[must_use]
+    pub fn announcement(&self) -> Announcement {
+        let core = &self.core;
+        let millis = |ticks: u32| u64::from(ticks).saturating_mul(core.config.tick_millis);
+        Announcement {
+            base_timeout_millis: millis(core.config.election_ticks),
+            effective_timeout_millis: millis(core.timeouts.effective_ticks),
+            heartbeat_millis: millis(self.requested_heartbeat_ticks()),
+            priority: core.preference.priority,
+            can_lead: core.can_lead(),
+            chosen_leader: core.preference.chosen_leader(),
+            can_follow: core.can_lead(),
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Leader leases among members with different settings (thesis §6.4.1). A voter that acknowledges a
+//! heartbeat *promises* not to help elect another leader for a stated time. The leader's lease is
+//! valid only while the promises of a quorum are valid.
+
+use crate::compat::PROMISE_MILLIS_MAX;
+use crate::mutation::bug;
+use crate::protocol::raft::{Core, Raft};
+use crate::protocol::requests::ROUNDS_MAX;
+use crate::quorum;
+use crate::vocabulary::config::Config;
+use crate::vocabulary::message::Body;
+use crate::vocabulary::types::MemberId;
+use alloc::collections::{BTreeMap, VecDeque};
+
+/// A heartbeat round, in a heartbeat or in its response.
+#[derive(Clone, Copy)]
+pub(crate) struct Round {
+    /// The number of the round within the leader's term.
+    pub(crate) number: u64,
+    pub(crate) promise: PromiseStatus,
+}
+
+/// What a heartbeat or its response says about the follower's promise.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PromiseStatus {
+    NotRequested,
+    /// The leader requests a promise. A follower that makes no promises echoes the request.
+    Requested,
+    Given {
+        millis: u64,
+    },
+}
+
+/// The promise that this member makes to leaders in its heartbeat responses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Promise {
+    /// The duration of each promise, in milliseconds of real time.
+    pub(crate) millis: u64,
+    /// Ticks until the promises from before the restart have expired.
+    pub(crate) earlier_ticks: u64,
+    /// The duration that the durable record must have, to cover those promises and the new ones.
+    pub(crate) record_millis: u64,
+}
+
+/// The promises that a leader has received in its term.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Promises {
+    /// The most recent heartbeat rounds, each with the leader's clock reading when the round was
+    /// sent.
+    sent_rounds: VecDeque<(u64, u64)>,
+    /// The expiry of each member's promise, on the leader's clock.
+    expiry: BTreeMap<MemberId, u64>,
+}
+
+impl Config {
+    /// Returns the minimum real time in milliseconds for which leader stickiness holds after a
+    /// heartbeat, assuming a fast local clock. Without check-quorum, the result is 0.
+    fn promise_millis(&self) -> u64 {
+        let local_millis = if self.check_quorum.is_on() { self.stickiness_millis() } else { 0 };
+        let real_millis = local_millis.saturating_mul(1000) / (1000 + self.clock_drift_permille);
+        real_millis.min(PROMISE_MILLIS_MAX)
+    }
+
+    /// Returns a number of ticks that lasts at least `millis` of real time, even if the local clock
+    /// is fast. Two extra ticks allow for a late tick and its successor arriving together.
+    fn ticks_covering(&self, millis: u64) -> u64 {
+        let local_millis = millis.saturating_mul(1000 + self.clock_drift_permille).div_ceil(1000);
+        if millis == 0 { 0 } else { local_millis.div_ceil(self.tick_millis) + 2 }
+    }
+}
+
+impl Raft {
+    /// Starts exchanging promises. The member neither votes nor campaigns for the durably
+    /// `recorded_millis`, and promises no longer time until a new record is saved.
+    pub(crate) fn enable_promises(&mut self, recorded_millis: u64) {
+        let config = &self.core.config;
+        let millis = config.promise_millis().min(recorded_millis);
+        let mut earlier_ticks = config.ticks_covering(recorded_millis.min(PROMISE_MILLIS_MAX));
+        bug!(PromiseShortenedByRestart => earlier_ticks = 0);
+        let record_millis = config.promise_millis().max(recorded_millis);
+        self.core.promise = Some(Promise { millis, earlier_ticks, record_millis });
+    }
+
+    /// Returns the real time in milliseconds after a heartbeat during which this member neither
+    /// votes nor campaigns, even if its clock is fast. At most 16,383.
+    #[must_use]
+    pub fn promise_millis(&self) -> u64 {
+        self.core.config.promise_millis()
+    }
+
+    /// Whether this member may still be bound by a promise, made to a leader before the restart,
+    /// not to vote or campaign.
+    #[must_use]
+    pub fn keeps_earlier_promise(&self) -> bool {
+        self.core.promise.is_some_and(|promise| promise.earlier_ticks > 0)
+    }
+}
+
+impl Core {
+    /// Counts down the ticks for which promises from before the restart forbid voting.
+    pub(crate) fn tick_promise(&mut self) {
+        if let Some(promise) = &mut self.promise {
+            if promise.earlier_ticks == 1 {
+                promise.record_millis = self.config.promise_millis();
+            }
+            promise.earlier_ticks = promise.earlier_ticks.saturating_sub(1);
+        }
+    }
+
+    /// Raises the promises to their configured duration, which every issued record covers.
+    pub(crate) fn on_promise_recorded(&mut self) {
+        if let Some(promise) = &mut self.promise {
+            promise.millis = self.config.promise_millis();
+        }
+    }
+
+    /// Records the start of a heartbeat round, which requests promises if they are enabled.
+    pub(crate) fn request_promises(&mut self, number: u64) -> Round {
+        if self.promise.is_none() {
+            return Round { number, promise: PromiseStatus::NotRequested };
+        }
+        let sent_rounds = &mut self.lease.promises.sent_rounds;
+        if sent_rounds.len() == ROUNDS_MAX {
+            sent_rounds.pop_front();
+        }
+        sent_rounds.push_back((number, self.now));
+        Round { number, promise: PromiseStatus::Requested }
+    }
+
+    /// Builds the response to a heartbeat, with a promise if the leader has requested one.
+    pub(crate) const fn heartbeat_ack(&self, mut round: Round) -> Body {
+        if let (PromiseStatus::Requested, Some(promise)) = (round.promise, self.promise) {
+            round.promise = PromiseStatus::Given { millis: promise.millis };
+        }
+        Body::HeartbeatAck { round: round.encode() }
+    }
+
+    /// Whether a response refers to a request for promises that this leader never makes.
+    pub(crate) fn is_unsolicited(&self, round: Round) -> bool {
+        self.promise.is_none() && round.promise != PromiseStatus::NotRequested
+    }
+
+    /// Records, on the leader, the promise in a heartbeat response.
+    pub(crate) fn record_promise(&mut self, from: MemberId, round: Round) {
+        let Promises { sent_rounds, expiry } = &mut self.lease.promises;
+        if let PromiseStatus::Given { millis } = round.promise
+            && let Some((_, sent_at)) = sent_rounds.iter().rfind(|(sent, _)| *sent == round.number)
+        {
+            // Shorten the promise by the maximum drift, because the leader's clock may be slow.
+            let duration_millis = millis * (1000 - self.config.clock_drift_permille) / 1000;
+            let expiry = expiry.entry(from).or_default();
+            *expiry = sent_at.saturating_add(duration_millis).max(*expiry);
+        }
+    }
+
+    /// Whether a quorum's promises to reject other candidates are still valid at `now`. Always true
+    /// if promises are disabled. The quorum is taken from the current configuration, because
+    /// different voters may elect a leader after a membership change.
+    pub(crate) fn quorum_has_promised(&self, now: u64) -> bool {
+        bug!(LeaseIgnoresPromises => return true);
+        let (configuration, expiry) = (self.configuration(), &self.lease.promises.expiry);
+        let expiry_of = |node| match configuration.member(node) {
+            // The leader ends its lease before it votes for another member.
+            _ if node == self.config.me.node => u64::MAX,
+            member => member.and_then(|member| expiry.get(&member.id)).copied().unwrap_or(0),
+        };
+        self.promise.is_none() || now < quorum::majority_value(configuration, expiry_of)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,268 @@
+//! Election timeouts that follow the measured round-trip times (paper §5.6; thesis §9.2).
+//!
+//! The *base timeout* is [`Config::election_ticks`]. Leases, promises and the refusal of votes
+//! depend only on the base timeout. The *effective timeout* is derived from measurements, and is
+//! never shorter. It applies to campaigns, the refusal of pre-votes, check-quorum, leadership
+//! transfers and retransmissions, so a wrong measurement costs time but never safety.
+
+#[cfg(test)]
+mod tests;
+
+use crate::extensions::peers::PeerLink;
+use crate::mutation::bug;
+use crate::protocol::raft::{Core, Raft, Role};
+use crate::quorum;
+use crate::vocabulary::config::{Config, Switch};
+use crate::vocabulary::configuration::MemberRole;
+use crate::vocabulary::types::{EntryId, NodeId, Term};
+use alloc::vec::Vec;
+
+/// The effective timeout, as a multiple of the round-trip time.
+const ROUND_TRIPS: u64 = 4;
+/// The longest effective timeout, unless the base timeout is longer.
+const TIMEOUT_MILLIS_MAX: u64 = 10_000;
+/// Once per interval, a timeout that is longer than necessary loses this fraction of its excess.
+const DECAY_INTERVAL_MILLIS: u64 = 1_000;
+const DECAY_DIVISOR: u32 = 8;
+/// The shortest timeout of a learner that is connected to its leader. A failover does not wait for
+/// learners, so they need few heartbeats.
+const LEARNER_TIMEOUT_MILLIS: u64 = 3_000;
+/// The number of heartbeats per timeout that such a learner requests at most.
+const LEARNER_HEARTBEATS: u32 = 5;
+
+/// The state from which the effective timeout is derived. Durations are in ticks. Invariant:
+/// `election_ticks ≤ measured_ticks ≤ effective_ticks`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Timeouts {
+    pub(crate) adaptation: Switch,
+    /// The timeout that the round-trip times and failed elections require.
+    measured_ticks: u32,
+    /// The timeout in effect: `measured_ticks`, or the longer timeout of a learner.
+    pub(crate) effective_ticks: u32,
+    /// The lower bound that failed elections have set, until a leader is known.
+    backoff_ticks: u32,
+    /// Ticks since `measured_ticks` last changed or was necessary.
+    decay_ticks: u32,
+    /// The term in which this member has yielded to a rival, until a leader is known.
+    yielded_term: Option<Term>,
+    /// The ticks by which the wait for a disconnected leader is shortened, until a leader is heard.
+    pub(crate) shortened_ticks: u32,
+}
+
+impl Timeouts {
+    pub(crate) const fn new(base_ticks: u32) -> Self {
+        Self {
+            adaptation: Switch::Off,
+            measured_ticks: base_ticks,
+            effective_ticks: base_ticks,
+            backoff_ticks: 0,
+            decay_ticks: 0,
+            yielded_term: None,
+            shortened_ticks: 0,
+        }
+    }
+
+    pub(crate) const fn is_adaptive(&self) -> bool {
+        self.adaptation.is_on()
+    }
+
+    pub(crate) fn check(&self, config: &Config) {
+        let longest = config.timeout_for(u64::MAX);
+        let ascending = [config.election_ticks, self.measured_ticks, self.effective_ticks, longest];
+        assert!(ascending.is_sorted(), "the effective timeout is within its bounds");
+    }
+}
+
+impl Config {
+    /// Converts milliseconds to ticks, rounding up.
+    pub(crate) fn ticks(&self, millis: u64) -> u32 {
+        u32::try_from(millis.div_ceil(self.tick_millis)).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the election timeout in ticks that a round-trip time requires.
+    fn timeout_for(&self, round_trip_millis: u64) -> u32 {
+        let millis = round_trip_millis.saturating_mul(ROUND_TRIPS).min(TIMEOUT_MILLIS_MAX);
+        self.ticks(millis).max(self.election_ticks)
+    }
+
+    /// Returns the heartbeat interval that keeps the configured ratio to `timeout_ticks`.
+    pub(crate) fn heartbeat_for(&self, timeout_ticks: u32) -> u32 {
+        let scaled = u64::from(self.heartbeat_ticks) * u64::from(timeout_ticks);
+        u32::try_from(scaled / u64::from(self.election_ticks)).unwrap_or(u32::MAX)
+    }
+}
+
+impl Raft {
+    /// Returns the minimum election timeout in effect, in ticks.
+    #[must_use]
+    pub const fn effective_election_ticks(&self) -> u32 {
+        self.core.timeouts.effective_ticks
+    }
+
+    /// Returns the round-trip time in milliseconds to the farthest connected voter that a quorum
+    /// needs after any one voter fails, or to the leader if that is longer.
+    #[must_use]
+    pub fn quorum_round_trip_millis(&self) -> u64 {
+        let (configuration, me) = (self.core.configuration(), self.core.config.me);
+        let round_trip = |node| Some(self.core.peers.links.get(&node)?.round_trip_millis);
+        let voters = || configuration.voters().map(|member| member.id.node);
+        let mut round_trips: Vec<u64> = voters().filter_map(round_trip).collect();
+        round_trips.sort_unstable();
+        // A joint configuration needs two majorities, so allow for all of its voters.
+        if !configuration.is_joint() {
+            let needed =
+                quorum::majority(voters().count()) - usize::from(configuration.is_voter(me));
+            round_trips.truncate(needed + 1);
+        }
+        // The first heartbeat of an elected candidate arrives a round trip after the vote.
+        let leader = self.leader().or(self.core.vote);
+        let to_leader = leader.and_then(|leader| round_trip(leader.node));
+        round_trips.last().copied().max(to_leader).unwrap_or(0)
+    }
+
+    /// Updates the effective timeout from the latest measurements. Called on each tick.
+    pub(crate) fn tick_timeouts(&mut self) {
+        bug!(TimeoutIgnoresRoundTrips => return);
+        if self.core.timeouts.is_adaptive() {
+            self.adapt_timeout();
+        }
+    }
+
+    fn adapt_timeout(&mut self) {
+        let required_ticks = self.core.config.timeout_for(self.quorum_round_trip_millis());
+        let (has_leader, is_quiet_learner) = (self.leader().is_some(), self.is_quiet_learner());
+        let Core { config, timeouts, .. } = &mut self.core;
+        if has_leader {
+            (timeouts.backoff_ticks, timeouts.yielded_term) = (0, None);
+        }
+        let required_ticks = required_ticks.max(timeouts.backoff_ticks);
+        timeouts.decay_ticks += 1;
+        if required_ticks >= timeouts.measured_ticks {
+            (timeouts.measured_ticks, timeouts.decay_ticks) = (required_ticks, 0);
+        } else if timeouts.decay_ticks >= config.ticks(DECAY_INTERVAL_MILLIS) {
+            let excess = timeouts.measured_ticks - required_ticks;
+            timeouts.measured_ticks -= excess.div_ceil(DECAY_DIVISOR);
+            timeouts.decay_ticks = 0;
+        }
+        let floor = if is_quiet_learner { config.ticks(LEARNER_TIMEOUT_MILLIS) } else { 0 };
+        let effective_ticks = timeouts.measured_ticks.max(floor);
+        self.core.set_effective_timeout(effective_ticks);
+        self.postpone_election_during_transmission();
+        self.shorten_wait_for_disconnected_leader();
+    }
+
+    /// Halves the part of the timeout that allows for delayed heartbeats, once no path to the
+    /// leader remains. Voters that still reach the leader refuse the pre-vote.
+    fn shorten_wait_for_disconnected_leader(&mut self) {
+        let Some(leader) = self.leader() else { return };
+        let Core { config, timeouts, peers, elapsed_ticks, .. } = &mut self.core;
+        let is_disconnected = leader != config.me && !peers.links.contains_key(&leader.node);
+        if is_disconnected && config.pre_vote.is_on() && timeouts.shortened_ticks == 0 {
+            timeouts.shortened_ticks = (timeouts.measured_ticks - config.election_ticks) / 2;
+            *elapsed_ticks = elapsed_ticks.saturating_add(timeouts.shortened_ticks);
+        }
+    }
+
+    /// Whether this member is a permanent learner that is connected to its leader.
+    fn is_quiet_learner(&self) -> bool {
+        let core = &self.core;
+        core.configuration().role(core.config.me) == Some(MemberRole::Learner)
+            && self.leader().is_some_and(|leader| core.adaptive_link(leader.node).is_some())
+    }
+
+    /// Returns the heartbeat interval in ticks that this member requests from its leader.
+    pub(crate) fn requested_heartbeat_ticks(&self) -> u32 {
+        let timeout_ticks = self.core.timeouts.effective_ticks;
+        let floor = if self.is_quiet_learner() { timeout_ticks / LEARNER_HEARTBEATS } else { 0 };
+        self.core.config.heartbeat_for(timeout_ticks).max(floor)
+    }
+
+    /// Doubles the effective timeout if this candidate has timed out although it won its pre-vote,
+    /// because the votes take longer than the measurements suggest. A refused vote instead
+    /// indicates a split vote, which a longer timeout would only prolong, unless the deciding vote
+    /// may still be on its way from a voter beyond the reach of the timeout.
+    pub(crate) fn back_off_after_failed_election(&mut self) {
+        let Role::Candidate(candidate) = &self.role else { return };
+        let is_far = |node| self.core.timeout_with(node) > self.core.timeouts.effective_ticks;
+        let is_late = |node: NodeId| !candidate.votes.contains_key(&node) && is_far(node);
+        let is_too_short = candidate.votes.values().all(|granted| *granted)
+            || self.core.configuration().voters().any(|voter| is_late(voter.id.node));
+        let Core { config, timeouts, .. } = &mut self.core;
+        if config.pre_vote.is_on() && is_too_short {
+            let doubled = timeouts.measured_ticks.saturating_mul(2);
+            timeouts.backoff_ticks = doubled.min(config.timeout_for(u64::MAX));
+        }
+    }
+
+    /// Abandons this member's pre-vote round after it has granted a pre-vote to a `rival` with a
+    /// newer log or a lower id. Otherwise both would win their pre-votes and split the vote, which
+    /// on a long link is likely and costs seconds. A member yields only once until the term changes
+    /// or a leader is known, because a rival that cannot win would otherwise abort every round.
+    pub(crate) fn yield_to_rival(&mut self, rival: NodeId, last: EntryId) {
+        let Core { config, timeouts, log, term, .. } = &self.core;
+        let is_long_link = timeouts.measured_ticks > config.election_ticks;
+        let is_outranked = last > log.last() || rival < config.me.node;
+        let may_yield = is_long_link && timeouts.yielded_term != Some(*term);
+        if may_yield && is_outranked && matches!(self.role, Role::PreCandidate(_)) {
+            self.core.timeouts.yielded_term = Some(self.core.term);
+            self.become_follower(self.core.term, None);
+        }
+    }
+
+    /// Counts the election timer from the leader's last byte while a long message from the leader
+    /// is arriving, because the heartbeats may be queued behind that message.
+    fn postpone_election_during_transmission(&mut self) {
+        if let Some(silence_ticks) = self.leader_transmission_silence() {
+            self.core.elapsed_ticks = self.core.elapsed_ticks.min(silence_ticks);
+        }
+    }
+
+    /// Returns the ticks since the last byte from the leader, if a message from the leader has
+    /// partly arrived. The result is `None` after the longest timeout without a whole message.
+    pub(crate) fn leader_transmission_silence(&self) -> Option<u32> {
+        let core = &self.core;
+        let link = core.adaptive_link(self.leader()?.node)?;
+        let is_recent = core.ticks_since_leader < core.config.ticks(TIMEOUT_MILLIS_MAX);
+        (link.is_receiving && is_recent).then(|| core.config.ticks(link.silence_millis))
+    }
+}
+
+impl Core {
+    /// Returns the measurements of the link to `peer`, if this member adapts to them.
+    pub(crate) fn adaptive_link(&self, peer: NodeId) -> Option<&PeerLink> {
+        self.peers.links.get(&peer).filter(|_| self.timeouts.is_adaptive())
+    }
+
+    /// Returns the timeout in ticks for an exchange with `peer`, which may be farther away than the
+    /// quorum.
+    pub(crate) fn timeout_with(&self, peer: NodeId) -> u32 {
+        let round_trip_millis = self.adaptive_link(peer).map_or(0, |link| link.round_trip_millis);
+        self.config.timeout_for(round_trip_millis).max(self.timeouts.effective_ticks)
+    }
+
+    /// Whether data is in transit to or from `peer`, and bytes from the peer keep arriving. The
+    /// peer is then alive, although its responses may be queued behind the data.
+    pub(crate) fn is_transmitting_with(&self, peer: NodeId) -> bool {
+        self.adaptive_link(peer).is_some_and(|link| {
+            (link.is_sending || link.is_receiving)
+                && self.config.ticks(link.silence_millis) < self.timeouts.effective_ticks
+        })
+    }
+
+    /// Draws the duration of the election timer in ticks: the effective timeout, plus up to half of
+    /// that timeout or up to the base timeout, whichever is longer.
+    pub(crate) fn draw_election_timeout(&mut self) -> u32 {
+        let ticks = self.timeouts.effective_ticks;
+        let spread = (ticks / 2).max(self.config.election_ticks);
+        self.rng.sample_up_to_twice(spread).saturating_add(ticks - spread)
+    }
+
+    /// Changes the effective timeout, and scales the running election timer by the same factor.
+    fn set_effective_timeout(&mut self, ticks: u32) {
+        let previous = core::mem::replace(&mut self.timeouts.effective_ticks, ticks);
+        if previous != ticks {
+            let scaled = u64::from(self.timeout_ticks) * u64::from(ticks) / u64::from(previous);
+            self.timeout_ticks = u32::try_from(scaled).unwrap_or(u32::MAX);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! [`Raft::start`]: the constructor.
+
+use crate::interface::poll::IssuedMetadata;
+use crate::mutation::bug;
+use crate::{Config, ConfigError, Metadata, Raft, Stored};
+
+impl Raft {
+    /// Creates a follower from its stored state, with every safety feature enabled.
+    ///
+    /// # Errors
+    /// Fails if the settings are invalid.
+    ///
+    /// # Panics
+    /// Panics if `stored.log` is inconsistent, which means that the log is corrupt.
+    pub fn start(config: Config, stored: Stored) -> Result<Self, ConfigError> {
+        let Stored { log, metadata, committed, lost } = stored;
+        let mut raft = Self::restore(config, log)?;
+
+        // A committed entry can prove that the loss was repaired before, so those come first.
+        for last in committed {
+            raft.restore_commit(last);
+        }
+        raft.begin_repair(lost);
+
+        raft.restore_metadata(metadata);
+        Ok(raft)
+    }
+
+    fn restore_metadata(&mut self, mut metadata: Metadata) {
+        bug!(StoredHistoryIgnored => metadata.history.clear());
+        bug!(StoredAlarmIgnored => metadata.has_diverged = false; metadata.rollback = None);
+        let Metadata { promise_millis, history, has_diverged, rollback } = metadata;
+
+        self.enable_promises(promise_millis);
+        self.enable_reports(&history);
+
+        // The peer that revealed a fault may be gone, so an alarm outlasts the restart.
+        self.core.has_diverged = has_diverged;
+        if let Some(rollback) = rollback {
+            self.core.exchange.rollbacks.insert(self.core.config.me, rollback);
+        }
+
+        let is_withdrawn = self.core.is_withdrawn();
+        self.core.issued_metadata = IssuedMetadata { promise_millis, is_withdrawn };
+    }
+}

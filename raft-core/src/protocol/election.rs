@@ -1,0 +1,437 @@
+//! Leader election: pre-votes, votes and vote counting (paper §5.2, §5.4.1; thesis §4.2.3, §9.6),
+//! and randomized election timeouts. Also leadership transfer (thesis §3.10), which happens on
+//! request or when the leader's disk is stalled or full.
+
+use crate::interface::output::Outbound;
+use crate::mutation::bug;
+use crate::protocol::raft::{Core, Raft, Role};
+use crate::protocol::writes::FULL_DISK_TRANSFER_TICKS;
+use crate::quorum::{self, Tally};
+use crate::vocabulary::message::{Ballot, Body, Cause, Message};
+use crate::vocabulary::types::{EntryId, MemberId, NodeId, Term, WriteNumber};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+/// A learner may campaign after this many election timeouts without contact with a leader. Voters
+/// campaign after one or two timeouts, so voters get the first chance.
+const LEARNER_CANDIDACY_TIMEOUTS: u32 = 4;
+
+/// The state of a pre-candidate, which checks whether it could win an election before it increments
+/// its term (thesis §9.6).
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct PreCandidate {
+    pub(crate) votes: BTreeMap<NodeId, bool>,
+}
+
+/// The state of a candidate. The candidate's own vote counts once the write `own_vote` is durable.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Candidate {
+    pub(crate) own_vote: WriteNumber,
+    pub(crate) votes: BTreeMap<NodeId, bool>,
+}
+
+/// A member's eligibility to campaign.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Candidacy {
+    /// The member may not campaign now.
+    None,
+    /// The member is a voter, or was a voter before a change that may still be uncommitted.
+    Voter,
+    /// The member is a learner that has had no contact with a leader for a long time.
+    Learner,
+}
+
+impl Raft {
+    /// Handles an election timeout: starts a pre-vote or an election if this member may campaign. A
+    /// restarted member may not campaign while a leader's lease may still rely on its earlier
+    /// [promise](crate::extensions::promise).
+    pub(crate) fn on_election_timeout(&mut self) {
+        self.back_off_after_failed_election();
+        match if self.keeps_earlier_promise() { Candidacy::None } else { self.core.candidacy() } {
+            Candidacy::None => {
+                // This member cannot campaign. It forgets the leader, so that callers learn of the
+                // loss.
+                if self.leader().is_some() {
+                    self.become_follower(self.core.term, None);
+                }
+            }
+            // This candidate's previous vote requests are still waiting for its own vote to become
+            // durable. Start no new election, so that a stalled disk does not drive up the term.
+            _ if self.is_own_vote_pending() => {}
+            Candidacy::Voter if !self.core.config.pre_vote.is_on() => {
+                self.campaign(Cause::Timeout);
+            }
+            // A learner always uses pre-vote, so that it cannot disrupt the voters.
+            Candidacy::Voter | Candidacy::Learner => self.pre_campaign(),
+        }
+    }
+
+    /// Whether this member is a candidate whose vote for itself is not durable yet.
+    fn is_own_vote_pending(&self) -> bool {
+        let Role::Candidate(candidate) = &self.role else { return false };
+        self.core.writes.is_pending(candidate.own_vote)
+    }
+
+    /// Handles `TimeoutNow`, the last step of a leadership transfer: campaigns without a pre-vote
+    /// (thesis §3.10).
+    pub(crate) fn on_timeout_now(&mut self, from: MemberId) {
+        if self.core.candidacy() == Candidacy::Voter && self.leader() == Some(from) {
+            self.campaign(Cause::Transfer);
+        } else {
+            self.core.dropped.outdated += 1;
+        }
+    }
+
+    /// Starts a pre-vote round. No term changes, so the round cannot disrupt a leader.
+    fn pre_campaign(&mut self) {
+        bug!(PreVoteSkipped => return self.campaign(Cause::Timeout));
+        let me = self.core.config.me;
+        let votes = BTreeMap::from([(me.node, true)]);
+        self.become_role(Role::PreCandidate(PreCandidate { votes }));
+        let (term, last) = (self.core.term.next(), self.core.log.last());
+        for to in self.core.other_voters() {
+            let message = Message { from: me, to, term, body: Body::PreVote { last } };
+            self.core.out.send.push(Outbound::Message(message));
+        }
+        self.count_pre_votes();
+    }
+
+    /// Starts an election in the next term. The vote requests are sent once the new term and this
+    /// member's own vote are durable.
+    fn campaign(&mut self, cause: Cause) {
+        let me = self.core.config.me;
+        self.core.elections += 1;
+        self.core.advance_term(self.core.term.next());
+        self.core.vote = Some(me);
+        self.core.writes.set_hard_state(self.core.hard_state());
+        let own_vote = self.core.writes.next_number();
+        self.become_role(Role::Candidate(Candidate { own_vote, votes: BTreeMap::new() }));
+        let last = self.core.log.last();
+        for to in self.core.other_voters() {
+            self.core.send_after_write(to, Body::Vote { last, cause });
+        }
+    }
+
+    /// Handles a pre-vote request for `term` from a member whose log ends with `last`. Changes no
+    /// local state.
+    pub(crate) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: EntryId) {
+        let granted = term > self.core.term && self.grants_pre_vote(from, last);
+        // A grant echoes the proposed term, and a refusal carries this member's own term.
+        let (term, ballot) =
+            if granted { (term, Ballot::Granted) } else { (self.core.term, Ballot::Refused) };
+        let body = Body::PreVoted(ballot);
+        let message = Message { from: self.core.config.me, to: from, term, body };
+        self.core.out.send.push(Outbound::Message(message));
+        if granted {
+            self.yield_to_rival(from.node, last);
+        }
+    }
+
+    /// Whether this member would vote for `candidate`, whose log ends with `last`, in a later term.
+    fn grants_pre_vote(&self, candidate: MemberId, last: EntryId) -> bool {
+        bug!(PriorityAffectsVote => if self.core.outranks(candidate) { return false });
+        let is_free =
+            !self.is_bound_to_leader() && !self.expects_leader() && self.core.has_vote_record();
+        bug!(PreVoteByLength => return is_free && last.index >= self.core.last_required().index);
+        is_free && is_up_to_date(last, self.core.last_required())
+    }
+
+    /// Handles `RequestVote` in the current term (§5.2).
+    pub(crate) fn on_vote(&mut self, from: MemberId, last: EntryId, cause: Cause) {
+        if !(self.can_vote_for(from, cause) && self.core.accepts_candidate_log(last)) {
+            return self.core.send_now(from, Body::Voted(Ballot::Refused));
+        }
+        self.core.grant_vote(from);
+        // A pre-candidate that has granted its vote lets the other candidate try first.
+        if matches!(self.role, Role::PreCandidate(_)) {
+            self.become_follower(self.core.term, None);
+        }
+    }
+
+    /// Whether this term's vote is still available to `candidate`. Leader stickiness applies even
+    /// in a new term: another message may have advanced the term just after the previous leader's
+    /// last heartbeat, and that leader's lease still relies on this member not voting.
+    fn can_vote_for(&self, candidate: MemberId, cause: Cause) -> bool {
+        bug!(DoubleVote => if self.core.vote.is_some() { return true });
+        bug!(PriorityAffectsVote => if self.core.outranks(candidate) { return false });
+        match self.core.vote {
+            None => self.leader().is_none() && !self.has_promised(cause),
+            Some(vote) => vote == candidate,
+        }
+    }
+
+    /// Counts a pre-vote response, unless the response belongs to an earlier pre-vote round.
+    pub(crate) fn on_pre_voted(&mut self, from: MemberId, term: Term, ballot: Ballot) {
+        let granted = ballot == Ballot::Granted;
+        bug!(PreVoteCountsAsVote => self.count_vote(from.node, granted));
+        // A grant is valid only for the term that this round proposed.
+        match &mut self.role {
+            Role::PreCandidate(candidate) if !granted || term == self.core.term.next() => {
+                candidate.votes.insert(from.node, granted);
+                self.count_pre_votes();
+            }
+            _ => self.core.dropped.outdated += 1,
+        }
+    }
+
+    /// Starts the election if the pre-vote is won, and becomes a follower if the pre-vote is lost.
+    fn count_pre_votes(&mut self) {
+        let Role::PreCandidate(candidate) = &self.role else { return };
+        match quorum::tally(self.core.configuration(), &candidate.votes) {
+            // A member with a full disk must not become leader.
+            Tally::Won if self.core.writes.is_full() => self.become_follower(self.core.term, None),
+            Tally::Won => self.campaign(Cause::Timeout),
+            Tally::Lost => self.become_follower(self.core.term, None),
+            Tally::Open => {}
+        }
+    }
+
+    pub(crate) fn on_voted(&mut self, from: MemberId, ballot: Ballot) {
+        self.count_vote(from.node, ballot == Ballot::Granted);
+    }
+
+    /// Counts a candidate's own vote once the write that holds the vote is durable.
+    pub(crate) fn count_own_vote(&mut self, persisted: WriteNumber) {
+        if let Role::Candidate(candidate) = &self.role
+            && candidate.own_vote <= persisted
+        {
+            self.count_vote(self.core.config.me.node, true);
+        }
+    }
+
+    /// Records a vote response, and becomes leader or follower once the election is decided.
+    fn count_vote(&mut self, from: NodeId, granted: bool) {
+        let Role::Candidate(candidate) = &mut self.role else { return };
+        candidate.votes.insert(from, granted);
+        match quorum::tally(self.core.configuration(), &candidate.votes) {
+            // A peer has reported a committed entry since the campaign began.
+            Tally::Won if self.core.lacks_entries() => self.become_follower(self.core.term, None),
+            Tally::Won => {
+                let votes = core::mem::take(&mut candidate.votes);
+                self.become_leader(&votes);
+            }
+            Tally::Lost => self.become_follower(self.core.term, None),
+            Tally::Open => {}
+        }
+    }
+
+    /// Whether this member must ignore a vote request because it recently had contact with a leader
+    /// (leader stickiness). A request caused by a leadership transfer is exempt.
+    pub(crate) fn has_promised(&self, cause: Cause) -> bool {
+        bug!(PromiseForgottenWithTheTerm => return false);
+        cause == Cause::Timeout && self.is_bound_to_leader()
+    }
+
+    /// Leader stickiness (§6; thesis §4.2.3): whether this member has had contact with a leader
+    /// within an election timeout, and so must not help to replace that leader. Also true shortly
+    /// after a restart, because a lease may still rely on this member.
+    fn is_bound_to_leader(&self) -> bool {
+        let config = &self.core.config;
+        let has_recent_contact = self.core.ticks_since_leader < config.election_ticks;
+        let is_sticky = config.check_quorum.is_on()
+            && (has_recent_contact || matches!(self.role, Role::Leader(_)));
+        is_sticky || self.keeps_earlier_promise()
+    }
+
+    /// Whether a whole or partial message from a leader has arrived within the effective timeout.
+    /// This member then refuses pre-votes. No lease relies on that refusal.
+    fn expects_leader(&self) -> bool {
+        let core = &self.core;
+        let silence_ticks = self.leader_transmission_silence().unwrap_or(u32::MAX);
+        let wait_ticks =
+            core.timeouts.effective_ticks.saturating_sub(core.timeouts.shortened_ticks);
+        core.config.check_quorum.is_on() && core.ticks_since_leader.min(silence_ticks) < wait_ticks
+    }
+}
+
+/// The election restriction (§5.4.1): whether a candidate's log, which ends with `last`, is at
+/// least as up to date as the voter's log, which ends with `own`.
+fn is_up_to_date(last: EntryId, own: EntryId) -> bool {
+    bug!(IndexComparedBeforeTerm => return (last.index, last.term) >= (own.index, own.term));
+    bug!(NoUpToDateCheck => return true);
+    // Entry ids are ordered by term, and then by index.
+    last >= own
+}
+
+impl Core {
+    /// Returns whether this member may campaign. A member may not campaign while its disk is full,
+    /// while its log lacks required entries, or after a divergence or a rollback. A witness never
+    /// may.
+    ///
+    /// A voter may campaign. So may a removed or demoted member, until the change is known to be
+    /// committed: that member may be the only one that can win, although its own vote does not
+    /// count (thesis §4.2.2, figure 4.6). A restarted member may not know its commit index, so
+    /// every configuration in its log counts.
+    ///
+    /// A learner may campaign after a long time without a leader, to resolve a deadlock. Members
+    /// with an older configuration may regard the learner as a voter and need its vote, but the
+    /// learner refuses that vote because its own log is newer. Learner candidacy is safe: every
+    /// candidate needs a majority of its configuration, and a learner's own vote does not count.
+    /// Removed members receive no entries, so their logs never cause this deadlock.
+    fn candidacy(&self) -> Candidacy {
+        let (me, current) = (self.config.me, self.configuration());
+        if !self.may_lead() || self.writes.is_full() || self.is_withdrawn() || self.lacks_entries()
+        {
+            return Candidacy::None;
+        }
+        let mut configurations = self.membership.possibly_committed(self.log.committed());
+        if configurations.any(|configuration| configuration.is_voter(me)) || current.is_voter(me) {
+            return Candidacy::Voter;
+        }
+        // Without check-quorum, the voters would let a learner replace a healthy leader.
+        let learner_timeout =
+            self.timeouts.effective_ticks.saturating_mul(LEARNER_CANDIDACY_TIMEOUTS);
+        let has_timed_out =
+            self.config.check_quorum.is_on() && self.ticks_since_leader >= learner_timeout;
+        if current.contains(me) && has_timed_out { Candidacy::Learner } else { Candidacy::None }
+    }
+
+    fn may_lead(&self) -> bool {
+        bug!(WitnessMayCampaign => return true);
+        !self.is_witness()
+    }
+
+    fn lacks_entries(&self) -> bool {
+        self.log.last() < self.last_required()
+    }
+
+    /// Whether this member can be sure that it has not forgotten a vote. A member without a
+    /// configuration cannot: its disk is empty, and may have been wiped after a vote. The exception
+    /// is a member that is repairing a corrupt log, which keeps its vote even if every entry is
+    /// lost.
+    fn has_vote_record(&self) -> bool {
+        !self.configuration().is_empty() || self.repair.is_some()
+    }
+
+    /// Whether this member's stored state permits a vote for a log that ends with `last`.
+    fn accepts_candidate_log(&self, last: EntryId) -> bool {
+        bug!(WipedDiskVotesAgain => return is_up_to_date(last, self.last_required()));
+        self.has_vote_record() && is_up_to_date(last, self.last_required())
+    }
+
+    /// Votes for `candidate`, resets the election timer, and responds once the vote is durable.
+    fn grant_vote(&mut self, candidate: MemberId) {
+        if self.vote.is_none() {
+            self.vote = Some(candidate);
+            let mut hard_state = self.hard_state();
+            bug!(VoteNotWritten => hard_state.vote = None);
+            self.writes.set_hard_state(hard_state);
+        }
+        self.elapsed_ticks = 0;
+        bug!(VoteSentBeforeItIsDurable => self.send_now(candidate, Body::Voted(Ballot::Granted)));
+        self.send_after_write(candidate, Body::Voted(Ballot::Granted));
+    }
+
+    fn other_voters(&self) -> Vec<MemberId> {
+        let voters = self.configuration().voters().map(|member| member.id);
+        voters.filter(|id| id.node != self.config.me.node).collect()
+    }
+}
+
+/// A leadership transfer is aborted after this many election timeouts.
+const TRANSFER_TIMEOUTS: u32 = 2;
+
+/// A leadership transfer in progress. The leader refuses proposals during the transfer, so that the
+/// target can catch up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Transfer {
+    pub(crate) to: MemberId,
+    /// Ticks since the transfer started.
+    ticks: u32,
+    /// Whether `TimeoutNow` has been sent to the target.
+    timeout_now_sent: bool,
+}
+
+impl Raft {
+    /// Starts a leadership transfer to the data voter `to`. The transfer ends the lease for the
+    /// rest of the term, because the target may be elected at any time despite leader stickiness.
+    pub(crate) fn transfer(&mut self, to: NodeId) {
+        bug!(TransferIgnored => return);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let is_voter = self.core.configuration().data_voters().any(|node| node == to);
+        let Some(progress) = leader.followers.get(&to).filter(|_| is_voter) else { return };
+        let to = progress.member;
+        if leader.transfer.is_none_or(|transfer| transfer.to != to) {
+            leader.transfer = Some(Transfer { to, ticks: 0, timeout_now_sent: false });
+            self.core.lease.revoke();
+        }
+        self.send_timeout_now();
+    }
+
+    /// Sends `TimeoutNow` to the transfer target, once the target has acknowledged the whole log.
+    pub(crate) fn send_timeout_now(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(transfer) = &mut leader.transfer else { return };
+        let last = self.core.log.last().index;
+        let target = leader.followers.get(&transfer.to.node);
+        let mut is_caught_up = target.is_some_and(|progress| progress.matched == last);
+        bug!(TimeoutNowSentEarly => is_caught_up = true);
+        if is_caught_up && !transfer.timeout_now_sent {
+            transfer.timeout_now_sent = true;
+            self.core.send_now(transfer.to, Body::TimeoutNow);
+        }
+    }
+
+    /// Steps down because this leader is no longer a voter. If a successor holds the whole log,
+    /// sends `TimeoutNow` to the successor first.
+    pub(crate) fn resign(&mut self) {
+        let last = self.core.log.last().index;
+        if let Role::Leader(leader) = &self.role
+            && let Some(node) = self.best_successor(|node| leader.followers[&node].matched == last)
+        {
+            self.core.send_now(leader.followers[&node].member, Body::TimeoutNow);
+        }
+        self.become_follower(self.core.term, None);
+    }
+
+    /// Aborts a leadership transfer that has timed out, so that the leader accepts proposals again.
+    pub(crate) fn tick_transfer(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if let Some(transfer) = &mut leader.transfer {
+            transfer.ticks += 1;
+            let timeout_ticks =
+                self.core.timeout_with(transfer.to.node).saturating_mul(TRANSFER_TIMEOUTS);
+            if transfer.ticks >= timeout_ticks {
+                leader.transfer = None;
+            }
+        }
+    }
+
+    /// Transfers leadership if the leader's disk is stalled or full. Otherwise the leader's
+    /// heartbeats would prevent the election of a leader that can write. If the transfer does not
+    /// succeed within an election timeout, the leader steps down. Returns whether the leader
+    /// stepped down.
+    pub(crate) fn step_aside_for_failing_disk(&mut self) -> bool {
+        let timeout_ticks = u64::from(self.core.timeouts.effective_ticks);
+        let stall_limit = u64::from(self.core.config.stalled_write_ticks);
+        // For each kind of failure: the ticks since the transfer became due, or `None` if no
+        // transfer is due.
+        let stalled_overdue = self.core.writes.oldest_write_age_ticks().checked_sub(stall_limit);
+        let full_overdue = self
+            .core
+            .writes
+            .full_for_ticks()
+            .and_then(|ticks| ticks.checked_sub(FULL_DISK_TRANSFER_TICKS));
+        bug!(StalledLeaderStays => if full_overdue.is_none() { return false });
+        if stalled_overdue.is_none() && full_overdue.is_none() {
+            return false;
+        }
+        let successor = self.best_successor(|_| true);
+        let has_transfer_failed =
+            |overdue: Option<u64>| overdue.is_some_and(|ticks| ticks >= timeout_ticks);
+        // With a full disk and no other voter, stepping down does not help.
+        if has_transfer_failed(stalled_overdue)
+            || has_transfer_failed(full_overdue) && successor.is_some()
+        {
+            self.become_follower(self.core.term, None);
+            return true;
+        }
+        // Start the transfer only on the tick at which it becomes due.
+        if (stalled_overdue == Some(0) || full_overdue == Some(0))
+            && let Some(node) = successor
+        {
+            self.transfer(node);
+        }
+        false
+    }
+}

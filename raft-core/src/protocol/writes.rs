@@ -1,0 +1,421 @@
+//! Asynchronous writes to the log. [`Writes`] collects the next [`Persist`], and tracks up to which
+//! index each write in flight makes the log durable. A leader may commit an entry before its own
+//! disk holds the entry (thesis §10.2.1), but no member acknowledges an entry before the entry is
+//! durable.
+//!
+//! If the disk is full ([`DiskSpace`]), the refused write is merged back into the next write. The
+//! log reserves space for terms, votes, truncations and compactions, so these records are still
+//! written. Entries wait in memory, and the whole write is retried periodically.
+
+use crate::interface::output::{LogStart, Persist};
+use crate::limit::{self, Limit};
+use crate::mutation::bug;
+use crate::protocol::snapshot::SnapshotMeta;
+use crate::vocabulary::message::{Body, Message};
+use crate::vocabulary::types::{Entry, HardState, Index, MemberId, Term, WriteNumber};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+/// The maximum number of messages that are queued while the disk is full.
+const WAITING_MESSAGES_MAX: usize = 64;
+/// The interval in ticks between retries of a write that a full disk refused, about one heartbeat.
+const RETRY_TICKS: u64 = 3;
+/// A leader transfers leadership once its disk has been full for this many ticks, which allows for
+/// one failed retry.
+pub(crate) const FULL_DISK_TRANSFER_TICKS: u64 = RETRY_TICKS + 1;
+
+/// The next write, and the writes in flight.
+///
+/// Invariants: the numbers of the writes in flight are consecutive, and their end indexes ascend. A
+/// truncation caps every end index. Otherwise an old write could complete, and mark as durable the
+/// new entries that have replaced its entries at the same indexes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Writes {
+    next: Persist,
+    /// Whether `next` has data or messages. A write with only messages is still issued, because the
+    /// messages must wait for the earlier writes.
+    dirty: bool,
+    /// The last log index in the writes issued so far.
+    written: Index,
+    inflight: VecDeque<PendingWrite>,
+    last_number: WriteNumber,
+    /// The receiver, term and index of the latest queued acknowledgement. `pending_ack_write` is
+    /// the write that the acknowledgement waits for.
+    pub(crate) pending_ack: Option<(MemberId, Term, Index)>,
+    pending_ack_write: WriteNumber,
+    ticks: u64,
+    space: DiskSpace,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct PendingWrite {
+    number: WriteNumber,
+    /// The last log index that this write makes durable.
+    end: Index,
+    /// The tick at which the write was issued.
+    issued_at_tick: u64,
+    /// The last log index in the writes before this one.
+    previous_end: Index,
+}
+
+impl Writes {
+    pub(crate) fn restore(written: Index) -> Self {
+        Self { written, ..Self::default() }
+    }
+
+    /// Returns the number that the next write will get.
+    pub(crate) const fn next_number(&self) -> WriteNumber {
+        WriteNumber(self.last_number.0 + 1)
+    }
+
+    /// Sets the term and vote of the next write, replacing any value that is not issued yet.
+    pub(crate) fn set_hard_state(&mut self, mut hard_state: HardState) {
+        bug!(VoteLostOnTermChange => if self.next.hard_state.is_some() { hard_state.vote = None });
+        self.next.hard_state = Some(hard_state);
+        self.dirty = true;
+    }
+
+    pub(crate) fn push_entry(&mut self, entry: Entry) {
+        self.next.entries.push(entry);
+        self.dirty = true;
+    }
+
+    /// Adds entries to the next write.
+    pub(crate) fn push_entries(&mut self, mut entries: Vec<Entry>) {
+        if self.next.entries.is_empty() {
+            self.next.entries = entries;
+        } else {
+            self.next.entries.append(&mut entries);
+        }
+        self.dirty = true;
+    }
+
+    /// Queues `message` to be sent once all writes so far are durable. Drops a duplicate of a
+    /// pending acknowledgement, so that a leader's retries do not pile up messages behind a stalled
+    /// disk.
+    pub(crate) fn push_message(&mut self, message: Message) {
+        // Identify an acknowledgement by its receiver, term and index.
+        let ack = match message.body {
+            Body::Appended { matched } => Some((message.to, message.term, matched)),
+            _ => None,
+        };
+        if ack.is_some() {
+            if self.pending_ack == ack && self.is_pending(self.pending_ack_write) {
+                return;
+            }
+            (self.pending_ack, self.pending_ack_write) = (ack, self.next_number());
+        }
+        // `then` holds the messages to send after the write. While the disk is full, that queue is
+        // bounded, and the oldest message is dropped.
+        if self.is_full()
+            && limit::is_reached(Limit::WaitingMessages, self.next.then.len(), WAITING_MESSAGES_MAX)
+        {
+            self.next.then.remove(0);
+        }
+        self.next.then.push(message);
+        self.dirty = true;
+    }
+
+    /// Discards the entries from index `from` on. Entries that were already issued need a
+    /// truncation record, and writes in flight must no longer count as making those indexes
+    /// durable.
+    pub(crate) fn truncate(&mut self, from: Index) {
+        self.next.entries.retain(|entry| entry.id.index < from);
+        if from <= self.written {
+            let earlier_truncation = self.next.truncate.unwrap_or(from);
+            self.next.truncate = Some(earlier_truncation.min(from));
+            bug!(LaterTruncationWins => self.next.truncate = Some(from));
+            self.dirty = true;
+        }
+        bug!(AckByIndex => return);
+        for write in &mut self.inflight {
+            write.end = write.end.min(from.prev());
+        }
+    }
+
+    /// Queues a compaction up to `start`, which must be an entry of the log.
+    pub(crate) fn compact(&mut self, start: LogStart) {
+        self.next.compact = Some(start);
+        self.dirty = true;
+    }
+
+    /// Queues the replacement of the log with a snapshot. `received` is the metadata of a snapshot
+    /// from the leader, or `None` for a snapshot that was already installed on disk.
+    pub(crate) fn install(&mut self, start: LogStart, received: Option<SnapshotMeta>) {
+        self.next.compact = Some(start);
+        self.next.snapshot = received;
+        self.next.truncate = None;
+        self.next.entries.clear();
+        self.written = start.id.index;
+        self.dirty = true;
+        bug!(InstallLeavesWritesInFlight => return);
+        // The writes in flight belong to the replaced log, so they make no index durable.
+        for write in &mut self.inflight {
+            write.end = Index(0);
+        }
+    }
+
+    /// Moves the next write into `slot`, for the driver to execute. `log_end` is the log's last
+    /// index. While the disk is full, only the parts that the disk can still store are issued. The
+    /// slot becomes `None` if nothing can be issued.
+    #[inline]
+    pub(crate) fn take_next(&mut self, log_end: Index, slot: &mut Option<Persist>) {
+        /// Gives the allocation of `recycled` to `next`, unless `next` already has one.
+        fn recycle<T>(recycled: &mut Vec<T>, next: &mut Vec<T>) {
+            if next.capacity() == 0 {
+                recycled.clear();
+                core::mem::swap(recycled, next);
+            }
+        }
+        if let Some(recycled) = slot {
+            recycle(&mut recycled.entries, &mut self.next.entries);
+            recycle(&mut recycled.then, &mut self.next.then);
+            *slot = None;
+        }
+        if !self.dirty {
+            return;
+        }
+        match self.space.writable() {
+            Writable::Nothing => {}
+            Writable::AllButEntries if !self.next.entries.is_empty() => {
+                *slot = self.take_all_but_entries();
+            }
+            Writable::AllButEntries | Writable::All => self.issue_whole(log_end, slot),
+        }
+    }
+
+    /// Issues the next write in full. After a refusal by a full disk, this is a retry.
+    #[inline]
+    fn issue_whole(&mut self, log_end: Index, slot: &mut Option<Persist>) {
+        self.space.on_whole_write_issued();
+        self.dirty = false;
+        let persist = slot.insert(core::mem::take(&mut self.next));
+        bug!(TermAndVoteApart => self.next.hard_state = persist.split_off_vote());
+        persist.number = self.issue(log_end);
+    }
+
+    /// Issues the part of the next write that a full disk can still store: everything except the
+    /// entries and the messages that must wait for those entries. Returns `None` if that part is
+    /// empty.
+    #[cold]
+    fn take_all_but_entries(&mut self) -> Option<Persist> {
+        let next = &mut self.next;
+        let written = next.entries.first().expect("checked by the caller").id.index.prev();
+        // Vote responses and acknowledgements of already written entries need not wait for the held
+        // entries.
+        let (then, held_messages) =
+            core::mem::take(&mut next.then).into_iter().partition(|message| match message.body {
+                Body::Voted(_) => true,
+                Body::Appended { matched } => matched <= written,
+                _ => false,
+            });
+        next.then = held_messages;
+        let persist = Persist {
+            hard_state: next.hard_state.take(),
+            snapshot: next.snapshot.take(),
+            compact: next.compact.take(),
+            truncate: next.truncate.take(),
+            then,
+            ..Persist::default()
+        };
+        if persist == Persist::default() {
+            return None;
+        }
+        // An acknowledgement of the held entries now waits for the write after this one.
+        if self.pending_ack_write == self.next_number()
+            && self.pending_ack.is_some_and(|(_, _, matched)| matched > written)
+        {
+            self.pending_ack_write.0 += 1;
+        }
+        Some(Persist { number: self.issue(written), ..persist })
+    }
+
+    /// Registers a write in flight that makes the log durable up to `end`, and returns the write's
+    /// number.
+    #[inline]
+    fn issue(&mut self, end: Index) -> WriteNumber {
+        self.last_number.0 += 1;
+        let (number, issued_at_tick) = (self.last_number, self.ticks);
+        self.inflight.push_back(PendingWrite {
+            number,
+            end,
+            issued_at_tick,
+            previous_end: self.written,
+        });
+        self.written = end;
+        number
+    }
+
+    /// Handles a write that a full disk refused: merges the write back into the next write, as if
+    /// it had never been issued.
+    ///
+    /// # Panics
+    /// Panics if `persist` is not the most recent write, or if state was added to the next write in
+    /// the meantime.
+    pub(crate) fn on_disk_full(&mut self, persist: Persist) {
+        let write = self.inflight.pop_back().expect("a write that was issued");
+        assert!(
+            write.number == persist.number && persist.number == self.last_number,
+            "only the last write can be refused"
+        );
+        let next = &self.next;
+        let is_next_untouched = next.hard_state.is_none()
+            && next.compact.is_none()
+            && next.truncate.is_none()
+            && (next.entries.is_empty() || persist.entries.is_empty());
+        assert!(is_next_untouched, "a refusal is reported before anything else");
+        // If even a write without entries was refused, the disk accepts nothing.
+        let writable =
+            if persist.entries.is_empty() { Writable::Nothing } else { Writable::AllButEntries };
+        self.space.on_refused(self.ticks, writable);
+        self.last_number.0 -= 1;
+        // The refused write's number is reused, so a queued acknowledgement now waits for that
+        // number at the latest.
+        self.pending_ack_write = self.pending_ack_write.min(persist.number);
+        self.written = write.previous_end;
+        self.requeue(persist);
+    }
+
+    /// Puts a write that a full disk has refused in front of the next write's entries and messages.
+    fn requeue(&mut self, mut refused: Persist) {
+        bug!(RefusedWriteLosesItsVote => refused.hard_state = None);
+        refused.entries.append(&mut self.next.entries);
+        refused.then.append(&mut self.next.then);
+        (self.next, self.dirty) = (refused, true);
+    }
+
+    /// Whether any data or messages are waiting for the next write.
+    pub(crate) const fn is_dirty(&self) -> bool {
+        self.dirty
+    }
+
+    /// Whether the disk was too full for the most recent attempt to write.
+    pub(crate) const fn is_full(&self) -> bool {
+        matches!(self.space, DiskSpace::Full { .. })
+    }
+
+    /// Returns the number of ticks for which the disk has been full, or `None` if the disk is not
+    /// full.
+    pub(crate) fn full_for_ticks(&self) -> Option<u64> {
+        match self.space {
+            DiskSpace::Full { since, .. } => Some(self.ticks - since),
+            DiskSpace::Available | DiskSpace::Retried { .. } => None,
+        }
+    }
+
+    /// Returns the last log index in the writes issued so far.
+    pub(crate) const fn written(&self) -> Index {
+        self.written
+    }
+
+    /// Returns the entry at `index` if the entry is waiting in the next write.
+    pub(crate) fn unwritten_entry(&self, index: Index) -> Option<&Entry> {
+        let first = self.next.entries.first()?.id.index;
+        self.next.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.ticks += 1;
+        self.space.tick(self.ticks, self.dirty);
+    }
+
+    /// Whether the write with this number is not durable yet.
+    pub(crate) fn is_pending(&self, number: WriteNumber) -> bool {
+        number > self.last_number
+            || self.inflight.front().is_some_and(|write| write.number <= number)
+    }
+
+    /// The age in ticks of the oldest unacknowledged write.
+    pub(crate) fn oldest_write_age_ticks(&self) -> u64 {
+        self.inflight.front().map_or(0, |write| self.ticks - write.issued_at_tick)
+    }
+
+    /// Records that all writes up to `number` are durable. Returns the log index up to which these
+    /// writes reach, or `None` for a duplicate acknowledgement.
+    ///
+    /// # Panics
+    /// Panics if `number` was never issued, because such a driver bug would lose data.
+    pub(crate) fn on_persisted(&mut self, number: WriteNumber) -> Option<Index> {
+        assert!(number <= self.last_number, "write {number} was never issued");
+        let mut end = None;
+        while let Some(write) = self.inflight.front().copied() {
+            if write.number > number {
+                break;
+            }
+            end = Some(write.end);
+            self.inflight.pop_front();
+        }
+        end
+    }
+}
+
+/// The core's knowledge of whether the disk is full.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum DiskSpace {
+    /// No write has been refused recently.
+    #[default]
+    Available,
+    /// The last write was refused.
+    Full {
+        /// The tick of the first refusal.
+        since: u64,
+        writable: Writable,
+    },
+    /// The whole write was issued again after a refusal, and may be refused again.
+    Retried { since: u64 },
+}
+
+/// The parts of the next write that may be issued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Writable {
+    Nothing,
+    /// The parts for which the log reserves space.
+    AllButEntries,
+    All,
+}
+
+impl DiskSpace {
+    /// Returns the parts of the next write that the disk is expected to accept.
+    const fn writable(self) -> Writable {
+        match self {
+            Self::Full { writable, .. } => writable,
+            Self::Available | Self::Retried { .. } => Writable::All,
+        }
+    }
+
+    /// Records that the pending write was issued in full, with no part held back. If the disk had
+    /// no space before, that write is a retry.
+    const fn on_whole_write_issued(&mut self) {
+        *self = match *self {
+            Self::Full { since, .. } => Self::Retried { since },
+            Self::Available | Self::Retried { .. } => Self::Available,
+        };
+    }
+
+    /// Records that a write was refused at tick `now`. `writable` specifies the parts that may
+    /// still be written.
+    const fn on_refused(&mut self, now: u64, writable: Writable) {
+        let since = match *self {
+            Self::Full { since, .. } | Self::Retried { since } => since,
+            Self::Available => now,
+        };
+        *self = Self::Full { since, writable };
+    }
+
+    /// Advances to tick `now`. While the disk is full, allows a retry of the whole pending write
+    /// every `RETRY_TICKS`. The disk counts as available again if nothing is left to retry, or if
+    /// the retry was not refused.
+    const fn tick(&mut self, now: u64, has_pending_write: bool) {
+        *self = match *self {
+            Self::Full { since, .. } if (now - since).is_multiple_of(RETRY_TICKS) => {
+                if has_pending_write {
+                    Self::Full { since, writable: Writable::All }
+                } else {
+                    Self::Available
+                }
+            }
+            Self::Retried { .. } => Self::Available,
+            other => other,
+        };
+    }
+}

@@ -1,0 +1,486 @@
+//! An in-memory cluster of cores for randomized tests. The network loses, duplicates and reorders
+//! messages, disks lose unacknowledged writes, and the safety properties are checked after every
+//! event.
+
+use crate::mutation::bug;
+use crate::testing::node::Node;
+use crate::vocabulary::configuration::Configuration;
+use crate::{
+    Boot, Config, Entry, EntryId, EntryKind, Event, Incarnation, Index, Member, MemberId, Message,
+    NodeId, RequestNumber, Switch, Term,
+};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::AddAssign;
+use std::vec::Vec;
+
+/// The cores, the messages in flight, and the history needed to check safety.
+pub(crate) struct Cluster {
+    pub(super) nodes: Vec<Node>,
+    pub(super) network: Vec<Message>,
+    /// The isolated member, whose messages are lost in both directions.
+    pub(super) isolated: Option<MemberId>,
+    /// Every entry that any member has applied. State Machine Safety requires one entry per index.
+    pub(super) ledger: BTreeMap<Index, Entry>,
+    /// For each entry, the term of the first member that applied the entry. The entry was committed
+    /// no later than that term.
+    commit_terms: BTreeMap<Index, Term>,
+    leaders: BTreeMap<Term, MemberId>,
+    /// The latest configuration that any member has applied, with the index of its entry.
+    pub(super) configuration: (Index, Configuration),
+    pub(super) last_seen_terms: Vec<Term>,
+    /// The highest committed index at the start of each pending read.
+    read_floors: BTreeMap<RequestNumber, Index>,
+    pub(super) now: u64,
+    requests: u64,
+    pub(super) outcome: Outcome,
+    /// The number of writes that full disks have refused.
+    pub(super) refused_writes: u64,
+}
+
+/// The time by which the shared clock advances when one member ticks.
+pub(super) const TICK_MILLIS: u64 = 3;
+const MESSAGES_MAX: usize = 200;
+
+impl Cluster {
+    /// The action byte of a fault-free step.
+    #[cfg(test)]
+    pub(crate) const HEALTHY_STEP: u8 = 255;
+
+    /// Creates `count` members. The first `formed` members bootstrap a cluster, and the others wait
+    /// to be added.
+    #[must_use]
+    pub(crate) fn new(count: u64, formed: u64, seed: u64) -> Self {
+        let id = |node| MemberId::new(NodeId(node), Self::first_incarnation(NodeId(node)));
+        let members = (1..=formed).map(|node| Member { id: id(node), info: Bytes::new() });
+        let configuration = Configuration::new(members);
+        let nodes: Vec<Node> = (1..=count).map(|node| Node::seeded(id(node), seed)).collect();
+        let mut cluster = Self {
+            last_seen_terms: nodes.iter().map(|_| Term(0)).collect(),
+            nodes,
+            network: Vec::new(),
+            isolated: None,
+            ledger: BTreeMap::new(),
+            commit_terms: BTreeMap::new(),
+            leaders: BTreeMap::new(),
+            configuration: (Index(0), configuration.clone()),
+            read_floors: BTreeMap::new(),
+            now: 0,
+            requests: 0,
+            outcome: Outcome::default(),
+            refused_writes: 0,
+        };
+        for position in 0..usize::try_from(formed).expect("a few") {
+            // Bootstrap the member, and complete the resulting write.
+            cluster.handle(position, Event::Form(configuration.clone()));
+            cluster.acknowledge(position);
+        }
+        cluster
+    }
+
+    /// Returns the incarnation that a member has until its disk is wiped.
+    pub(super) fn first_incarnation(node: NodeId) -> Incarnation {
+        Incarnation(node.0 * 1000)
+    }
+
+    /// Returns the statistics of the run so far.
+    #[must_use]
+    pub(crate) fn outcome(&self) -> Outcome {
+        let committed = self.ledger.len() as u64;
+        Outcome { committed, leaders: self.leaders.len() as u64, ..self.outcome }
+    }
+
+    /// Executes one step of a schedule. `action` selects the kind of step, and `target` selects the
+    /// member or message.
+    pub(crate) fn step(&mut self, action: u8, target: u8) {
+        let target = usize::from(target);
+        let position = target % self.nodes.len();
+        match action {
+            0..40 => self.tick(position),
+            40..80 => self.deliver(target, Duplicate::No),
+            80..90 => self.deliver(target, Duplicate::Yes),
+            90..105 => self.lose(target),
+            105..130 => self.acknowledge(position),
+            130..150 => self.acknowledge_oldest(position),
+            150..175 => self.propose(position),
+            175..182 => self.read(position),
+            182..186 => self.read_by_lease(position),
+            186..190 => self.crash(position, target),
+            190..195 => self.snapshot(position),
+            195..199 => self.change(target),
+            199 => self.transfer(position),
+            200..203 => self.isolated = Some(self.nodes[position].me),
+            203..206 => self.isolate_leader(),
+            206..208 => self.isolated = None,
+            208..212 => self.tick_until_next_term(position),
+            212 => self.wipe(position),
+            213..216 => _ = self.replace(target),
+            216.. => self.healthy_step(position),
+        }
+    }
+
+    /// Ticks a member until its term increases, for at most 40 ticks.
+    pub(super) fn tick_until_next_term(&mut self, position: usize) {
+        let term = |cluster: &Self| cluster.nodes[position].raft.status_summary().term;
+        let before = term(self);
+        for _ in 0..40 {
+            self.tick(position);
+            if term(self) > before {
+                break;
+            }
+        }
+    }
+
+    /// Isolates the leader and gives it two proposals, which no other member will receive.
+    fn isolate_leader(&mut self) {
+        if let Some(position) = self.leader() {
+            self.isolated = Some(self.nodes[position].me);
+            self.propose(position);
+            self.propose(position);
+        }
+    }
+
+    /// Returns the position of the leader with the highest term.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let is_leader =
+            |position: &usize| self.nodes[*position].raft.status_summary().role == "leader";
+        let term = |position: &usize| self.nodes[*position].raft.status_summary().term;
+        (0..self.nodes.len()).filter(is_leader).max_by_key(term)
+    }
+
+    /// Ticks one member, then completes writes and delivers a few messages without faults.
+    fn healthy_step(&mut self, position: usize) {
+        self.now += 1;
+        self.tick(position);
+        // Six deliveries per step is an arbitrary choice.
+        for _ in 0..6 {
+            self.deliver_next();
+        }
+    }
+
+    /// Completes all pending writes, and delivers the oldest message. Returns whether a message was
+    /// in flight.
+    pub(super) fn deliver_next(&mut self) -> bool {
+        for position in 0..self.nodes.len() {
+            self.acknowledge(position);
+        }
+        if self.network.is_empty() {
+            return false;
+        }
+        self.deliver(0, Duplicate::No);
+        true
+    }
+
+    pub(super) fn tick(&mut self, position: usize) {
+        self.now += TICK_MILLIS;
+        self.handle(position, Event::Tick { now: self.now });
+    }
+
+    /// Delivers the message in flight that `selector` picks, unless its sender or receiver is
+    /// isolated.
+    fn deliver(&mut self, selector: usize, duplicate: Duplicate) {
+        if self.network.is_empty() {
+            return;
+        }
+        let selector = selector % self.network.len();
+        let message = match duplicate {
+            Duplicate::Yes => self.network[selector].clone(),
+            Duplicate::No => self.network.remove(selector),
+        };
+        if self.isolated.is_some_and(|isolated| message.from == isolated || message.to == isolated)
+        {
+            return;
+        }
+        if let Some(position) = self.nodes.iter().position(|node| node.me.node == message.to.node) {
+            self.handle(position, Event::Message(message));
+        }
+    }
+
+    /// Drops the message in flight that `selector` picks.
+    fn lose(&mut self, selector: usize) {
+        if !self.network.is_empty() {
+            let selector = selector % self.network.len();
+            self.network.remove(selector);
+        }
+    }
+
+    pub(super) fn propose(&mut self, position: usize) {
+        let number = self.next_request();
+        let data = Bytes::copy_from_slice(&number.0.to_le_bytes());
+        self.handle(position, Event::Propose { number, data });
+    }
+
+    fn read(&mut self, position: usize) {
+        let number = self.begin_read();
+        self.handle(position, Event::Read { number });
+    }
+
+    /// Requests a lease read, and counts the read if the member serves it immediately.
+    pub(super) fn read_by_lease(&mut self, position: usize) {
+        let number = self.begin_read();
+        let served = self.outcome.reads;
+        self.handle(position, Event::ReadByLease { number, now: self.now });
+        self.outcome.leased += self.outcome.reads - served;
+    }
+
+    /// Allocates a request number for a read, and records the commit index that the read must
+    /// observe.
+    fn begin_read(&mut self) -> RequestNumber {
+        let number = self.next_request();
+        let committed = self.last_committed();
+        self.read_floors.insert(number, committed);
+        number
+    }
+
+    /// Returns the highest index that any member has applied.
+    pub(super) fn last_committed(&self) -> Index {
+        self.ledger.last_key_value().map_or(Index(0), |(index, _)| *index)
+    }
+
+    pub(super) fn next_request(&mut self) -> RequestNumber {
+        self.requests += 1;
+        RequestNumber(self.requests)
+    }
+
+    /// Makes all writes durable, then sends their messages.
+    pub(super) fn acknowledge(&mut self, position: usize) {
+        self.acknowledge_some(position, usize::MAX);
+    }
+
+    /// Makes only the oldest write durable.
+    pub(super) fn acknowledge_oldest(&mut self, position: usize) {
+        self.acknowledge_some(position, 1);
+    }
+
+    /// Makes a member's oldest `count` writes and snapshot chunks durable, and reports the
+    /// completions to the core.
+    fn acknowledge_some(&mut self, position: usize, count: usize) {
+        let node = &mut self.nodes[position];
+        if node.pending_writes.is_empty() && node.pending_chunks.is_empty() {
+            return;
+        }
+        let (messages, event) = node.complete_writes(count);
+        self.network.extend(messages);
+        if let Some(event) = event {
+            self.handle(position, event);
+        }
+        if let Some(event) = self.nodes[position].store_chunks(count) {
+            let is_mismatch = matches!(event, Event::Stored { stored: None, .. });
+            assert!(!is_mismatch, "the snapshot's checksum matches");
+            self.handle(position, event);
+        }
+    }
+
+    /// Crashes and restarts a member. `surviving_seed` selects how many writes in flight survive.
+    pub(super) fn crash(&mut self, position: usize, surviving_seed: usize) {
+        self.outcome.crashes += 1;
+        self.nodes[position].crash_and_restart(surviving_seed);
+        // Count the restarts that find a partially received snapshot on disk.
+        self.outcome.resumed += u64::from(self.nodes[position].durable.partial.is_some());
+        self.process_ready(position);
+    }
+
+    /// Makes a member snapshot its applied state and compact its log. The snapshot's padding
+    /// depends on the member, so that some members produce different bytes for the same state.
+    pub(super) fn snapshot(&mut self, position: usize) {
+        if let Some(entry) = self.ledger.get(&self.nodes[position].applied) {
+            let event = self.nodes[position].save_padded_snapshot(entry, 1 + position % 2);
+            self.handle(position, event);
+        }
+    }
+
+    pub(super) fn handle(&mut self, position: usize, event: Event) {
+        self.nodes[position].raft.handle(event);
+        self.process_ready(position);
+    }
+
+    /// Executes a member's pending work, records the results, and checks State Machine Safety and
+    /// read freshness.
+    pub(super) fn process_ready(&mut self, position: usize) {
+        let batch = self.nodes[position].process_ready();
+        self.refused_writes += batch.refused.len() as u64;
+        if let Some(persist) = &batch.ready.persist {
+            let kinds = persist.entries.iter().map(|entry| entry.kind);
+            self.outcome.changed +=
+                kinds.filter(|kind| *kind == EntryKind::Configuration).count() as u64;
+            self.outcome.truncated += u64::from(persist.truncate.is_some());
+        }
+        if let Some(snapshot) = batch.installed {
+            self.outcome.installed += 1;
+            let index = snapshot.meta.last.index.0.to_le_bytes();
+            assert!(snapshot.data.ends_with(&index), "the data belongs to the snapshot");
+        }
+        let term = self.nodes[position].raft.status_summary().term;
+        for entry in batch.applied {
+            let index = entry.id.index;
+            self.commit_terms.entry(index).or_insert(term);
+            if let Some(first_applied) = self.ledger.get(&index) {
+                assert_eq!(*first_applied, entry, "state-machine safety (figure 3)");
+            } else {
+                if entry.kind == EntryKind::Configuration {
+                    let configuration = Configuration::decode(entry.data.clone());
+                    self.record_configuration((index, configuration.expect("written by a core")));
+                }
+                self.ledger.insert(index, entry);
+            }
+        }
+        for (number, index) in batch.ready.reads {
+            if let (Some(min_index), Some(index)) = (self.read_floors.remove(&number), index) {
+                self.outcome.reads += 1;
+                assert!(
+                    index >= min_index,
+                    "a read misses entries committed before the read started"
+                );
+            }
+        }
+        self.network.extend(batch.sent);
+        self.network.truncate(MESSAGES_MAX);
+        self.check(position);
+    }
+
+    /// Checks a member's term for monotonicity, and a leader for Election Safety and Leader
+    /// Completeness.
+    fn check(&mut self, position: usize) {
+        let status = self.nodes[position].raft.status_summary();
+        let previous_term = core::mem::replace(&mut self.last_seen_terms[position], status.term);
+        // A member that has restarted is exempt, because a crash may lose an unsynced term.
+        assert!(
+            status.term >= previous_term || self.nodes[position].boots > 1,
+            "terms never decrease"
+        );
+        if status.role == "leader" {
+            let me = self.nodes[position].me;
+            assert_eq!(
+                *self.leaders.entry(status.term).or_insert(me),
+                me,
+                "election safety (figure 3)"
+            );
+            self.check_completeness(position);
+        }
+    }
+
+    /// Checks Leader Completeness (figure 3) for the latest 20 committed entries: a leader holds
+    /// every entry that was *committed* in an earlier term.
+    fn check_completeness(&self, position: usize) {
+        let node = &self.nodes[position];
+        let term = node.raft.status_summary().term;
+        for (index, entry) in self.ledger.iter().rev().take(20) {
+            let is_earlier_term = self.commit_terms[index] < term;
+            // Skip the entries that the leader has compacted.
+            if is_earlier_term && *index > node.written.start.id.index {
+                let leader_entry = node.entry(*index);
+                assert_eq!(leader_entry, Some(entry), "leader completeness (figure 3)");
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Starts a member whose settings are derived from the bits of `seed`.
+    pub(super) fn seeded(me: MemberId, seed: u64) -> Self {
+        Self::new(me, move |me, boot: Boot| Config {
+            // Without pre-vote, and with one entry per append, leaderships are short and
+            // replication is often partial.
+            pre_vote: if seed & 1 == 0 { Switch::On } else { Switch::Off },
+            check_quorum: if seed & 3 == 3 { Switch::Off } else { Switch::On },
+            append_entries_max: if seed & 4 == 0 { 3 } else { 1 },
+            inflight_appends_max: 3,
+            snapshot_chunk_bytes: if seed & 8 == 0 { 4 } else { 64 },
+            snapshot_inflight_bytes_max: 8,
+            install_log_bytes_max: if seed & 16 == 0 { 200 } else { 1 << 30 },
+            tick_millis: TICK_MILLIS,
+            // All members share one clock, so leases can have their maximum length.
+            clock_drift_permille: 0,
+            ..Config::new(me, boot, seed ^ (boot.0 << 32) ^ (me.node.0 << 8))
+        })
+    }
+
+    /// Simulates a power cut and a restart. `surviving_seed` selects how many of the writes in
+    /// flight reach the disk.
+    pub(super) fn crash_and_restart(&mut self, surviving_seed: usize) {
+        self.crash(surviving_seed % (self.pending_writes.len() + 1));
+        let last_applied = self.durable.entry(self.applied).map(|entry| entry.id);
+        self.restart();
+        // On every second boot, the driver has a record of the commit index.
+        if let Some(last) = last_applied.filter(|_| self.boots.is_multiple_of(2)) {
+            self.raft.recall_commit(last);
+        }
+    }
+
+    /// Erases the member's disk, and restarts the member as a new incarnation.
+    pub(super) fn wipe_and_restart(&mut self) {
+        self.wipe();
+        bug!(WipedDiskVotesAgain => self.me.incarnation.0 -= 1);
+        self.restart();
+    }
+
+    /// Saves a snapshot after the applied entry `last`, whose data is `padding` filler bytes and
+    /// the entry's index. Returns the event that lets the core compact its log.
+    pub(super) fn save_padded_snapshot(&mut self, last: &Entry, padding: usize) -> Event {
+        let mut data = std::vec![u8::try_from(padding).expect("a few bytes"); padding];
+        data.extend(last.id.index.0.to_le_bytes());
+        self.save_snapshot(last, data.into())
+    }
+}
+
+/// Whether a delivered message also stays in the network, to be delivered again.
+enum Duplicate {
+    Yes,
+    No,
+}
+
+impl core::fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        for node in &self.nodes {
+            writeln!(f, "{}", node.raft.status())?;
+        }
+        let last = self.ledger.last_key_value().map_or(EntryId::ZERO, |(_, entry)| entry.id);
+        write!(f, "committed up to {last}, {} messages in flight", self.network.len())
+    }
+}
+
+/// Statistics of a randomized run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Outcome {
+    /// Entries that were committed.
+    pub committed: u64,
+    /// Terms that had a leader.
+    pub leaders: u64,
+    /// Crashes with a restart.
+    pub crashes: u64,
+    /// Linearizable reads that were served.
+    pub reads: u64,
+    /// Lease reads that were served without a heartbeat round.
+    pub leased: u64,
+    /// Snapshots that were installed.
+    pub installed: u64,
+    /// Restarts with a partially received snapshot.
+    pub resumed: u64,
+    /// Log truncations.
+    pub truncated: u64,
+    /// Configurations that were appended.
+    pub changed: u64,
+    /// Wiped disks.
+    pub wiped: u64,
+    /// Committed changes that added a wiped member back as a learner.
+    pub replaced: u64,
+    /// Committed changes that made a wiped member a voter again.
+    pub returned: u64,
+}
+
+impl AddAssign for Outcome {
+    fn add_assign(&mut self, other: Self) {
+        self.committed += other.committed;
+        self.leaders += other.leaders;
+        self.crashes += other.crashes;
+        self.reads += other.reads;
+        self.leased += other.leased;
+        self.installed += other.installed;
+        self.resumed += other.resumed;
+        self.truncated += other.truncated;
+        self.changed += other.changed;
+        self.wiped += other.wiped;
+        self.replaced += other.replaced;
+        self.returned += other.returned;
+    }
+}
