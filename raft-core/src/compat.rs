@@ -6,9 +6,7 @@
 
 mod interface;
 
-use crate::extensions::promise::{PromiseStatus, Round};
-use crate::extensions::repair::Withdrawal;
-use crate::vocabulary::message::NUMBER_MAX;
+use crate::vocabulary::{NUMBER_MAX, PromiseStatus, Round, Withdrawal};
 use crate::{
     Body, ChangeError, Configuration, EntryId, Index, Member, MemberId, MemberRole, Partial, Raft,
     StatusSummary, Term,

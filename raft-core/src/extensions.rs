@@ -1,14 +1,62 @@
-//! Holm's additions to Raft.
+//! Holm's additions to Raft. Each extension keeps its state in private fields, so the protocol and
+//! the other extensions can only call it. These are the calls that affect the protocol's decisions;
+//! the others only inform an extension of an event.
+//!
+//! | extension | calls | in plain Raft |
+//! |---|---|---|
+//! | [`exchange`]: reverted disks | `screen_message`, `accept_leader` | every message counts |
+//! | | `awaits_new_peer`, `is_withdrawn`, `contradicts`, `contradicts_commit` | false |
+//! | | `checked_read_index` | the leader's read index |
+//! | [`repair`]: lost entries | `last_required` | the last entry of the log |
+//! | | `is_repairing`, `verified_index`, `on_withdrawal` | nothing is ever lost |
+//! | [`promise`]: leases with mixed settings | `quorum_has_promised` | true |
+//! | | `keeps_earlier_promise`, `is_unsolicited` | false |
+//! | [`witness`]: a voter without data | `witness_limit` | no limit |
+//! | | `is_witness`, `has_witness_caught_up`, `catches_up_from_log` | false |
+//! | [`priority`]: the preferred leader | `best_successor` | the voter with the longest log |
+//! | [`timeouts`]: slow links | `effective_ticks`, `timeout_with` | the election timeout |
+//! | | `draw_election_timeout` | one to two election timeouts |
+//! | | `expects_leader`, `is_transmitting_with`, `yield_to_rival` | no effect |
+//! | [`pacing`]: traffic | `round_interval`, `inflight_limits`, `chunk_limits` | as configured |
+//! | | `is_heartbeat_due`, `voters_for_reads` | each round goes to all followers |
+//! | | `keeps_up`, `overtaking_rounds`, `snapshot_buffer_bytes` | no effect |
+//!
+//! [`peers`] holds the measurements and announcements that several extensions read.
 
-pub(crate) mod divergence;
-pub(crate) mod exchange;
-pub(crate) mod history;
-pub(crate) mod pacing;
-pub(crate) mod peers;
-pub(crate) mod priority;
-pub(crate) mod promise;
-pub(crate) mod repair;
-pub(crate) mod rollback;
-pub(crate) mod throttle;
-pub(crate) mod timeouts;
-pub(crate) mod witness;
+mod exchange;
+mod pacing;
+mod peers;
+mod priority;
+mod promise;
+mod repair;
+mod timeouts;
+mod witness;
+
+pub use exchange::{Report, Rollback};
+pub use peers::{Announcement, PeerLink};
+pub use witness::WitnessStatus;
+
+pub(crate) use exchange::{Exchange, History, report};
+pub(crate) use pacing::Pacing;
+pub(crate) use peers::Peers;
+pub(crate) use priority::{Eligibility, Preference};
+pub(crate) use promise::{Promise, Promises};
+pub(crate) use repair::Repair;
+pub(crate) use timeouts::Timeouts;
+pub(crate) use witness::{Throttle, Witness};
+
+use crate::probe::Probe;
+use crate::protocol::raft::Raft;
+
+impl Raft {
+    /// Advances the extensions by one tick, before the protocol acts on its own timers.
+    pub(crate) fn tick_extensions(&mut self, observe: &mut impl FnMut(Probe<'_>)) {
+        self.core.tick_promise();
+
+        // The effective timeout comes first, because the others measure time by it.
+        self.tick_timeouts();
+        self.tick_priority();
+        self.tick_exchange();
+        self.advance_exchange(observe);
+    }
+}

@@ -1,6 +1,22 @@
-//! The values that all other parts share.
+//! The values that all other parts share: ids, entries, messages, settings and configurations.
+//! Nothing here knows the state of a member, or imports from another part.
 
-pub(crate) mod config;
-pub(crate) mod configuration;
-pub(crate) mod message;
-pub(crate) mod types;
+mod change;
+mod config;
+mod configuration;
+mod effects;
+mod message;
+mod restored;
+mod snapshot;
+mod status;
+mod types;
+
+pub use change::*;
+pub use config::*;
+pub use configuration::*;
+pub use effects::*;
+pub use message::*;
+pub use restored::*;
+pub use snapshot::*;
+pub use status::*;
+pub use types::*;

@@ -2,6 +2,8 @@
 //! and the library's dependency budget. `deny.toml` has the rules for licences, duplicate crates
 //! and crates with entropy of their own.
 
+#[path = "tidy/core_layout.rs"]
+mod core_layout;
 #[path = "tidy/guarantees.rs"]
 mod guarantees;
 #[path = "tidy/manual.rs"]

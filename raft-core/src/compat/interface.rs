@@ -115,7 +115,7 @@ impl Raft {
     #[doc(hidden)]
     #[deprecated = "use `Raft::start`"]
     pub fn exchange_reports(&mut self, history: &[u8]) {
-        self.enable_reports(history);
+        self.core.exchange.enable_reports(history);
     }
 
     #[doc(hidden)]
@@ -188,32 +188,35 @@ impl Raft {
     #[doc(hidden)]
     #[deprecated = "use `Input::SetPriority`"]
     pub const fn set_priority(&mut self, priority: u8) {
-        self.core.preference.priority = priority;
+        self.core.preference.set_priority(priority);
     }
 
     #[doc(hidden)]
     #[deprecated = "use `Input::AdaptToLinks`"]
     pub const fn adapt_to_links(&mut self, switch: Switch) {
-        self.core.timeouts.adaptation = switch;
+        self.core.timeouts.set_adaptation(switch);
     }
 
     #[doc(hidden)]
     #[deprecated = "use `Stored::metadata`"]
     pub const fn recall_divergence(&mut self) {
-        self.core.has_diverged = true;
+        self.core.exchange.restore_divergence();
     }
 
     #[doc(hidden)]
     #[deprecated = "use `Output::control`"]
     pub fn take_reports(&mut self) -> Vec<(NodeId, Report)> {
-        self.core.exchange.outbox.drain(..).map(|(to, report)| (to.node, report)).collect()
+        self.core.exchange.take_reports().map(|(to, report)| (to.node, report)).collect()
     }
 
     #[doc(hidden)]
     #[deprecated = "use `Output::metadata`"]
     pub fn take_history(&mut self) -> Option<Bytes> {
         let exchange = &mut self.core.exchange;
-        take(&mut exchange.has_unsaved_history).then(|| exchange.history.encode())
+        if !exchange.has_unsaved_history() {
+            return None;
+        }
+        Some(exchange.issue_history().encode())
     }
 
     #[doc(hidden)]

@@ -1,6 +1,9 @@
-//! The exchange of [`Report`]s, which reveals a [rollback](crate::extensions::rollback) before an election and
-//! a [divergence](crate::extensions::divergence) before replication. A rollback implies a restart, and so a new
+//! Detects reverted disks. Members exchange [`Report`]s, which reveal a [`rollback`] before an
+//! election and a [`divergence`] before replication. A rollback implies a restart, and so a new
 //! connection; established connections are therefore not checked again.
+//!
+//! A member's *position* is the part of its state that never decreases. A *bound* is a position
+//! that the member is known to have reached.
 //!
 //! 1. When a peer connects, a member *polls* it for its bounds. If the peer may vote, the member
 //!    polls its other peers too. Election messages wait for these responses, up to a timeout.
@@ -12,23 +15,29 @@
 //!    sends its report ahead of its first entry, so a failover takes no extra round trip.
 //! 5. A peer deposes no leader unless its committed entries are known to agree.
 
+mod divergence;
+mod history;
 pub(crate) mod report;
+mod rollback;
 #[cfg(test)]
 mod tests;
+mod view;
 
-pub(crate) use report::Kind;
+pub(crate) use history::History;
 pub use report::Report;
+pub use rollback::Rollback;
 
-use crate::extensions::history::{History, LEADERSHIPS_MAX};
-use crate::extensions::rollback::{Position, Rollback};
 use crate::mutation::bug;
 use crate::probe::Probe;
-use crate::protocol::raft::{Core, Raft, Role};
-use crate::vocabulary::configuration::{Configuration, MemberRole};
-use crate::vocabulary::message::{Ballot, Body, Message};
-use crate::vocabulary::types::{EntryId, MemberId, Term};
+use crate::protocol::raft::{Core, Raft};
+use crate::vocabulary::{
+    Ballot, Body, Configuration, EntryId, MemberId, MemberRole, Message, Term,
+};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use history::LEADERSHIPS_MAX;
+use report::{Kind, RequestId};
+use rollback::{Position, TermEnd};
 
 /// The longest time for which a silent peer delays elections, unless its round trips take longer.
 const POLL_TIMEOUT_MILLIS: u64 = 1_000;
@@ -41,35 +50,40 @@ const BUSY_LINK_FACTOR: u32 = 8;
 /// count the votes of learners and former members.
 const OTHER_BOUNDS_MAX: usize = 8;
 /// The number of leaderships in a report, unless a follower requests more.
-pub(crate) const RECENT_LEADERSHIPS: usize = 8;
+const RECENT_LEADERSHIPS: usize = 8;
+/// Beyond this number of bounds, those of former members are discarded.
+const BOUNDS_MAX: usize = 2 * Configuration::MEMBERS_MAX;
 
 /// A member's state for the exchange of reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Exchange {
-    pub(crate) is_on: bool,
-    /// The first terms that this member has entered since its start, each with its position before.
-    pub(crate) past_terms: Vec<(Term, Position)>,
+    /// False only under the interface of earlier releases.
+    is_on: bool,
+    /// Whether a leader's history has contradicted this member's.
+    has_diverged: bool,
+    /// The first terms that this member has left since its start.
+    past_terms: Vec<TermEnd>,
     /// Whether this member has accepted a leader's message since its start.
-    pub(crate) has_followed: bool,
+    has_followed: bool,
     /// Rises on each tick in which a new peer's response is awaited, and otherwise falls.
-    pub(crate) waited_ticks: u32,
-    pub(crate) bounds: BTreeMap<MemberId, Position>,
-    pub(crate) rollbacks: BTreeMap<MemberId, Rollback>,
-    pub(crate) history: History,
-    pub(crate) has_unsaved_history: bool,
-    pub(crate) connections: BTreeMap<MemberId, Connection>,
+    waited_ticks: u32,
+    bounds: BTreeMap<MemberId, Position>,
+    rollbacks: BTreeMap<MemberId, Rollback>,
+    history: History,
+    has_unsaved_history: bool,
+    connections: BTreeMap<MemberId, Connection>,
     /// The number in current requests. Each poll and each check raises it.
     round: u64,
-    pub(crate) outbox: Vec<(MemberId, Report)>,
+    outbox: Vec<(MemberId, Report)>,
 }
 
 /// The state of the exchange with one connected peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Connection {
+struct Connection {
     /// The rounds in which the peer connected, was last polled, and has last responded.
-    pub(crate) first_round: u64,
+    first_round: u64,
     poll_round: u64,
-    pub(crate) response_round: u64,
+    response_round: u64,
     /// The round of the open check, or `None` if the peer has passed.
     check_round: Option<u64>,
     /// The peer's bound at the start of the latest check.
@@ -77,40 +91,42 @@ pub(crate) struct Connection {
     /// Whether a response has failed the open check.
     is_suspect: bool,
     /// Whether the peer runs a version that exchanges no reports.
-    pub(crate) is_outdated: bool,
+    is_outdated: bool,
     /// The term in which the peer leads, with a history that agrees with this member's.
-    pub(crate) verified_term: Term,
+    verified_term: Term,
     /// The last entry that the peer has reported as committed, if that agrees with this member.
     committed: Option<EntryId>,
     /// The peer's latest election message that may not count yet.
     held: Option<Message>,
-    pub(crate) age_ticks: u32,
+    age_ticks: u32,
     /// The ticks until a request may be repeated.
     retry_ticks: u32,
 }
 
 impl Raft {
-    /// Enables the detection of reverted disks and of a second history.
-    pub(crate) fn enable_reports(&mut self, history: &[u8]) {
-        self.core.exchange.is_on = true;
-        self.core.exchange.history = History::decode(history).unwrap_or_default();
-    }
-
     /// Polls the peers, and checks the one that has connected.
     pub(crate) fn on_connected(&mut self, peer: MemberId) {
         self.record_progress();
+
+        // Any peer may remember what the new one has forgotten. That matters only if this member
+        // may count the new peer's vote.
         let is_learner = |id| self.configuration().role(id) == Some(MemberRole::Learner);
-        let may_count_vote =
-            !is_learner(peer) && (!is_learner(self.core.config.me) || self.leader().is_none());
+        let may_campaign = !is_learner(self.core.config.me) || self.leader().is_none();
+        let may_count_vote = may_campaign && !is_learner(peer);
+
+        // The connection replaces that of any incarnation of the same node.
         let exchange = &mut self.core.exchange;
         let first_round = exchange.round + 1;
         exchange.connections.retain(|member, _| member.node != peer.node);
         exchange.connections.insert(peer, Connection { first_round, ..Connection::default() });
+
         for (member, connection) in &mut exchange.connections {
             if may_count_vote || *member == peer {
-                (connection.poll_round, connection.retry_ticks) = (first_round, 0);
+                connection.poll_round = first_round;
+                connection.retry_ticks = 0;
             }
         }
+
         self.core.begin_check(peer);
         self.core.forget_former_members();
     }
@@ -134,47 +150,87 @@ impl Raft {
             return;
         }
         self.record_progress();
-        let me = self.core.config.me;
+
         // The positions of two histories are not comparable.
-        let is_comparable = !self.core.has_diverged && !self.core.is_forked(report);
-        if let Some(bound) = report.bounds.get(&me).filter(|_| is_comparable) {
+        let is_comparable = !self.core.has_diverged() && !self.core.is_forked(report);
+        if is_comparable && let Some(bound) = report.bounds.get(&self.core.config.me) {
             self.check_own_position(*bound);
         }
         if let Some(connection) = self.core.exchange.connections.get_mut(&from) {
             connection.committed = is_comparable.then_some(report.committed);
         }
+
+        // Round numbers start again at each boot, so a response to an earlier boot proves nothing.
+        let is_for_this_boot = report.request.boot == self.core.config.boot;
         match report.kind {
             Kind::Request => self.send_report(from, Kind::Response, Some(report)),
-            Kind::Response | Kind::Substitute if report.request.0 == self.core.config.boot => {
-                let content = is_comparable.then_some(report);
-                self.core.on_response(from, report.request.1, content);
+            Kind::Response | Kind::Substitute if is_for_this_boot => {
+                let comparable_report = is_comparable.then_some(report);
+                self.core.on_response(from, report.request.round, comparable_report);
             }
             _ => {}
         }
+
         self.compare_history(from, report);
     }
 
+    /// Returns the message if the protocol may handle it now, given what is known about rollbacks
+    /// and divergence.
+    pub(crate) fn screen_message(&mut self, message: Message) -> Option<Message> {
+        let message = self.admit(message)?;
+
+        // A diverged member only keeps track of the leader, and must not depose it.
+        if self.core.has_diverged()
+            && (message.term < self.core.term || !message.body.is_from_leader())
+        {
+            return None;
+        }
+        Some(message)
+    }
+
+    /// Handles a message from a leader whose history may differ, without accepting its content.
+    pub(crate) fn on_unverified_leader(&mut self, message: &Message) {
+        self.on_leader_contact(message.from);
+
+        // A read index from another history means nothing in this log, so refuse the read.
+        if let Body::ReadAt { boot, number, .. } = message.body {
+            self.core.on_read_at(boot, number, None);
+        }
+
+        if !self.core.has_diverged() {
+            self.request_report(message.from);
+        }
+    }
+
     /// Returns the message if it may be handled now. An election message may be held until later.
-    pub(crate) fn admit(&mut self, message: Message) -> Option<Message> {
-        let (core, from, body) = (&self.core, message.from, &message.body);
+    fn admit(&mut self, message: Message) -> Option<Message> {
+        let core = &self.core;
+        let from = message.from;
+        let body = &message.body;
         if !core.exchange.is_on {
             return Some(message);
         }
+
+        // A member with a reverted disk could vote twice, or help to overwrite committed entries.
         if core.is_rolled_back(from) || core.is_rolled_back(message.to) {
             return None;
         }
+
+        // `advance_exchange` tries again once the sender's check has made progress.
         if body.is_for_election() && !core.counts_in_elections(from) {
             self.core.exchange.connections.get_mut(&from)?.held = Some(message);
             return None;
         }
-        let affects_leader =
-            body.is_from_leader() || (message.term > core.term && self.leader().is_some());
-        let agrees =
-            || core.exchange.connections.get(&from).is_some_and(|it| it.committed.is_some());
-        if affects_leader && !agrees() && !core.has_diverged {
+
+        // A peer with another history must neither lead this member nor depose its leader.
+        let deposes_leader = message.term > core.term && self.leader().is_some();
+        let affects_leader = body.is_from_leader() || deposes_leader;
+        if affects_leader && !core.exchange.agrees_with(from) && !core.has_diverged() {
             self.request_report(from);
             return None;
         }
+
+        // Remember each vote, in case the voter forgets it. A candidate has voted for itself.
         match body {
             Body::Vote { .. } => self.core.record_vote(from, message.term, from),
             Body::Voted(Ballot::Granted) => self.core.record_vote(from, message.term, message.to),
@@ -183,13 +239,18 @@ impl Raft {
         Some(message)
     }
 
+    /// Advances the timers of the exchange by one tick.
     pub(crate) fn tick_exchange(&mut self) {
+        // The count rises beyond the grace period, so that a short pause between new connections
+        // does not let them delay elections again.
         let core = &mut self.core;
         core.exchange.waited_ticks = if core.has_new_peer() {
-            core.exchange.waited_ticks.min(core.grace_ticks().saturating_mul(2) - 1) + 1
+            let waited_ticks_max = core.grace_ticks().saturating_mul(2);
+            core.exchange.waited_ticks.saturating_add(1).min(waited_ticks_max)
         } else {
             core.exchange.waited_ticks.saturating_sub(1)
         };
+
         for connection in self.core.exchange.connections.values_mut() {
             connection.age_ticks = connection.age_ticks.saturating_add(1);
             connection.retry_ticks = connection.retry_ticks.saturating_sub(1);
@@ -199,15 +260,16 @@ impl Raft {
     /// Sends the requests that are due, and handles the held messages that now count.
     pub(crate) fn advance_exchange(&mut self, observe: &mut impl FnMut(Probe<'_>)) {
         observe(Probe::Exchanging(self));
-        let connections = self.core.exchange.connections.iter();
-        let is_open = |it: &Connection| it.check_round.is_some() || it.awaits(u64::MAX);
-        let pending = connections.filter(|(_, it)| is_open(it) || it.held.is_some());
-        for peer in pending.map(|(peer, _)| *peer).collect::<Vec<_>>() {
+
+        for peer in self.core.exchange.pending_peers() {
             let Some(connection) = self.core.exchange.connections.get_mut(&peer) else { continue };
             let held = connection.held.take();
-            if is_open(connection) {
+
+            if connection.needs_response() {
                 self.request_report(peer);
             }
+
+            // `admit` holds the message again if it still may not count.
             if let Some(message) = held {
                 observe(Probe::Releasing(self, &message));
                 self.on_message(message);
@@ -217,42 +279,56 @@ impl Raft {
     }
 
     /// Requests a peer's report, unless a recent request may still be in flight.
-    pub(crate) fn request_report(&mut self, peer: MemberId) {
+    fn request_report(&mut self, peer: MemberId) {
         let factor = if self.core.is_transmitting_with(peer.node) { BUSY_LINK_FACTOR } else { 1 };
         let retry_ticks = self.core.timeout_with(peer.node).saturating_mul(factor);
-        let connection = self.core.exchange.connections.get_mut(&peer);
-        if let Some(connection) = connection.filter(|it| it.retry_ticks == 0) {
+
+        if let Some(connection) = self.core.exchange.connections.get_mut(&peer)
+            && connection.retry_ticks == 0
+        {
             connection.retry_ticks = retry_ticks;
             self.send_report(peer, Kind::Request, None);
         }
     }
 
-    pub(crate) fn notify_peers(&mut self) {
+    /// Sends this member's report to all connected peers.
+    fn notify_peers(&mut self) {
         for peer in self.core.exchange.connections.keys().copied().collect::<Vec<_>>() {
             self.send_report(peer, Kind::Notification, None);
         }
     }
 
+    /// Queues this member's report for a peer. `request` is the report that it responds to, if any.
     fn send_report(&mut self, to: MemberId, kind: Kind, request: Option<&Report>) {
-        let (is_leader, core) = (matches!(self.role, Role::Leader(_)), &mut self.core);
-        let mut report = Report { kind, is_leader, position: core.position(), ..Report::default() };
-        report.sender = core.config.me.incarnation;
-        report.request = request.map_or((core.config.boot, core.exchange.round), |it| it.request);
+        let is_leader = self.is_leader();
+        let core = &mut self.core;
+        let own_request = RequestId { boot: core.config.boot, round: core.exchange.round };
+        let mut report = Report {
+            kind,
+            sender: core.config.me.incarnation,
+            request: request.map_or(own_request, |request| request.request),
+            is_leader,
+            position: core.position(),
+            ..Report::default()
+        };
+
         // What a diverged member remembers must not stop the history that continues.
-        if !core.has_diverged {
+        if !core.has_diverged() {
             report.committed = core.last_committed();
             report.bounds = core.bounds_for(to);
-            let oldest = request.filter(|_| is_leader).map(|request| request.committed.term);
-            let chain = (0..LEADERSHIPS_MAX).zip(core.exchange.history.chain(core.log.last().term));
-            let needed = chain.take_while(|(count, (term, _))| {
-                *count < RECENT_LEADERSHIPS || oldest.is_some_and(|oldest| *term >= oldest)
-            });
-            report.history = History(needed.map(|(_, leadership)| leadership).collect());
+
+            // A follower needs its leader's history back to its own last committed entry.
+            let follower_request = request.filter(|_| is_leader);
+            let oldest_needed = follower_request.map(|request| request.committed.term);
+            report.history = core.history_for_report(oldest_needed);
         }
+
+        // A member that knows of its own rollback reports the evidence, so that every check fails.
         if let Some(Rollback { bound, position }) = core.exchange.rollbacks.get(&core.config.me) {
             report.position = *position;
             report.bounds.insert(core.config.me, *bound);
         }
+
         core.exchange.outbox.push((to, report));
     }
 }
@@ -262,13 +338,19 @@ impl Connection {
     fn awaits(&self, round: u64) -> bool {
         self.response_round < self.poll_round.min(round)
     }
+
+    /// Whether a check or a poll of the peer is open.
+    const fn needs_response(&self) -> bool {
+        self.check_round.is_some() || self.response_round < self.poll_round
+    }
 }
 
 impl Core {
     /// Returns the newest entry that a connected peer has reported as committed.
     pub(crate) fn last_committed_by_peers(&self) -> EntryId {
         bug!(PeerCommitsIgnored => return EntryId::ZERO);
-        self.exchange.connections.values().filter_map(|it| it.committed).max().unwrap_or_default()
+        let connections = self.exchange.connections.values();
+        connections.filter_map(|connection| connection.committed).max().unwrap_or_default()
     }
 
     /// Whether elections wait for the first response of a peer that has just connected.
@@ -282,66 +364,110 @@ impl Core {
         bug!(FollowerSkipsReports => self.exchange.has_followed = true);
         let is_accepted = self.shares_history_with(leader)
             && (self.exchange.has_followed || !self.awaits_new_peer());
-        self.exchange.has_followed |= is_accepted && self.exchange.is_on;
+
+        if is_accepted && self.exchange.is_on {
+            self.exchange.has_followed = true;
+        }
         is_accepted
     }
 
-    pub(crate) fn grace_ticks(&self) -> u32 {
-        let timeout = self.timeouts.effective_ticks.max(self.config.ticks(POLL_TIMEOUT_MILLIS));
+    /// Returns the grace period of [`GRACE_TIMEOUTS`] in ticks.
+    fn grace_ticks(&self) -> u32 {
+        let timeout = self.timeouts.effective_ticks().max(self.config.ticks(POLL_TIMEOUT_MILLIS));
         timeout.saturating_mul(GRACE_TIMEOUTS)
     }
 
+    /// Whether a peer that has recently connected has yet to respond for the first time.
     fn has_new_peer(&self) -> bool {
-        self.exchange.connections.iter().any(|(peer, it)| self.awaits_poll((*peer, it), it))
+        let mut connections = self.exchange.connections.iter();
+        connections.any(|(peer, connection)| self.awaits_poll(*peer, connection, connection))
     }
 
-    /// Whether the poll that the connection `cause` has started still waits for `peer`.
-    fn awaits_poll(&self, (peer, polled): (MemberId, &Connection), cause: &Connection) -> bool {
+    /// Whether the poll that the connection `cause` has started still waits for `peer`, whose own
+    /// connection is `polled`. A silent peer is awaited only up to a timeout.
+    fn awaits_poll(&self, peer: MemberId, polled: &Connection, cause: &Connection) -> bool {
         let timeout = self.timeout_with(peer.node).max(self.config.ticks(POLL_TIMEOUT_MILLIS));
         polled.awaits(cause.first_round) && cause.age_ticks < timeout
     }
 
+    /// Whether the election messages of `sender` may be handled: it has passed its check, and no
+    /// response that could reveal a rollback is outstanding.
     fn counts_in_elections(&self, sender: MemberId) -> bool {
         bug!(ElectionSkipsReports => return true);
         let connections = &self.exchange.connections;
-        connections.get(&sender).is_some_and(|sender| {
-            sender.check_round.is_none()
-                && !self.awaits_new_peer()
-                && !connections.iter().any(|(peer, it)| self.awaits_poll((*peer, it), sender))
-        })
+        let Some(connection) = connections.get(&sender) else { return false };
+        if connection.check_round.is_some() || self.awaits_new_peer() {
+            return false;
+        }
+
+        !connections.iter().any(|(peer, polled)| self.awaits_poll(*peer, polled, connection))
     }
 
     /// Starts checking a connected peer against its current bound.
     fn begin_check(&mut self, peer: MemberId) {
-        let (expected, exchange) = (self.bound_of(peer), &mut self.exchange);
+        let expected = self.bound_of(peer);
+        let exchange = &mut self.exchange;
         let Some(connection) = exchange.connections.get_mut(&peer) else { return };
+
+        // Only a response to the new round is certain to be newer than the bound.
         exchange.round += 1;
-        (connection.check_round, connection.expected) = (Some(exchange.round), expected);
-        (connection.is_suspect, connection.retry_ticks) = (false, 0);
+        connection.check_round = Some(exchange.round);
+        connection.expected = expected;
+        connection.is_suspect = false;
+        connection.retry_ticks = 0;
     }
 
-    /// Handles a response to a request of `round`. `report` is `None` for another history.
+    /// Handles a peer's response to the request that this member sent in `round`. `report` is
+    /// `None` if the peer has another history, so that its positions mean nothing here.
     fn on_response(&mut self, from: MemberId, round: u64, report: Option<&Report>) {
         let exchange = &mut self.exchange;
         let Some(connection) = exchange.connections.get_mut(&from) else { return };
+
+        // A response from before this connection may describe the peer before its restart.
         if !(connection.first_round..=exchange.round).contains(&round) {
             return;
         }
+
         let is_poll = connection.awaits(round);
         connection.response_round = connection.response_round.max(round);
         connection.is_outdated = report.is_some_and(|report| report.kind == Kind::Substitute);
+
         if connection.check_round.is_some_and(|check_round| round >= check_round) {
             exchange.finish_check(from, report);
         }
+
         // Bounds rise all the time under load, so checks would start each other without end if
         // their responses counted as polls.
-        for (member, bound) in report.iter().filter(|_| is_poll).flat_map(|it| &it.bounds) {
-            self.raise_bound(*member, *bound);
-            let connection = self.exchange.connections.get(member).filter(|_| *member != from);
-            if connection.is_some_and(|it| it.expected.is_behind(*bound)) {
-                self.begin_check(*member);
+        if is_poll && let Some(report) = report {
+            self.adopt_bounds(from, report);
+        }
+    }
+
+    /// Raises the bounds to those that the peer `from` reports. Any other peer that was checked
+    /// against a lower bound is checked again.
+    fn adopt_bounds(&mut self, from: MemberId, report: &Report) {
+        for (&member, &bound) in &report.bounds {
+            self.raise_bound(member, bound);
+
+            if member != from
+                && let Some(connection) = self.exchange.connections.get(&member)
+                && connection.expected.is_behind(bound)
+            {
+                self.begin_check(member);
             }
         }
+    }
+
+    /// Selects the leaderships for a report: the recent ones, and all from `oldest_needed` on.
+    fn history_for_report(&self, oldest_needed: Option<Term>) -> History {
+        let is_needed = |term| oldest_needed.is_some_and(|oldest| term >= oldest);
+        let newest_first = self.exchange.history.chain(self.log.last().term).take(LEADERSHIPS_MAX);
+
+        let selected = newest_first
+            .enumerate()
+            .take_while(|(count, (term, _))| *count < RECENT_LEADERSHIPS || is_needed(*term))
+            .map(|(_, leadership)| leadership);
+        History(selected.collect())
     }
 
     /// Selects the bounds for a report: those of both ends, of the voters, and the newest others.
@@ -349,13 +475,14 @@ impl Core {
         let is_needed = |id| id == to || id == self.config.me || self.configuration().is_voter(id);
         let (needed, mut others): (Vec<_>, Vec<_>) =
             self.exchange.bounds.clone().into_iter().partition(|(id, _)| is_needed(*id));
+
         others.sort_by_key(|(_, bound)| core::cmp::Reverse((bound.voted, bound.progress)));
         needed.into_iter().chain(others.into_iter().take(OTHER_BOUNDS_MAX)).collect()
     }
 
     /// Limits the memory for the bounds of former members.
     fn forget_former_members(&mut self) {
-        if self.exchange.bounds.len() > 2 * Configuration::MEMBERS_MAX {
+        if self.exchange.bounds.len() > BOUNDS_MAX {
             let configuration = self.configuration().clone();
             self.exchange.bounds.retain(|member, _| configuration.contains(*member));
         }
@@ -363,29 +490,85 @@ impl Core {
 }
 
 impl Exchange {
+    /// Enables the detection of reverted disks and of a second history.
+    pub(crate) fn enable_reports(&mut self, stored_history: &[u8]) {
+        self.is_on = true;
+        self.history = History::decode(stored_history).unwrap_or_default();
+    }
+
+    /// Whether reports are waiting to be sent.
+    pub(crate) const fn has_reports(&self) -> bool {
+        !self.outbox.is_empty()
+    }
+
+    /// Removes the reports to send, each with its recipient.
+    pub(crate) fn take_reports(&mut self) -> impl Iterator<Item = (MemberId, Report)> {
+        self.outbox.drain(..)
+    }
+
+    pub(crate) const fn has_unsaved_history(&self) -> bool {
+        self.has_unsaved_history
+    }
+
+    /// Returns the history for the driver to store, and considers it saved.
+    pub(crate) const fn issue_history(&mut self) -> &History {
+        self.has_unsaved_history = false;
+        &self.history
+    }
+
+    /// Whether a peer's committed entries are known to agree with this member's.
+    fn agrees_with(&self, peer: MemberId) -> bool {
+        self.connections.get(&peer).is_some_and(|connection| connection.committed.is_some())
+    }
+
+    /// Returns the peers with an outstanding response or a held message.
+    fn pending_peers(&self) -> Vec<MemberId> {
+        self.connections
+            .iter()
+            .filter(|(_, connection)| connection.needs_response() || connection.held.is_some())
+            .map(|(peer, _)| *peer)
+            .collect()
+    }
+
     /// Evaluates a peer's response to its open check. A failed check is repeated.
     fn finish_check(&mut self, peer: MemberId, mut report: Option<&Report>) {
         bug!(PeerRollbackIgnored => report = None);
+        let rollback = report.and_then(|report| self.find_rollback(peer, report));
         let Some(connection) = self.connections.get_mut(&peer) else { return };
-        let rollback = report.map(|report| {
-            let mut bound = report.bounds.get(&peer).copied().unwrap_or_default();
-            // A peer of an older version keeps running, and a leader may bring it up to date. It
-            // must still not vote in the term whose vote it may have lost.
-            if connection.is_suspect && self.rollbacks.contains_key(&peer) {
-                bound.voted = connection.expected.progress.0.max(connection.expected.voted).next();
-            }
-            Rollback { bound: bound.join(connection.expected), position: report.position }
-        });
-        let Some(rollback) = rollback.filter(|it| it.position.is_behind(it.bound)) else {
-            (connection.check_round, connection.retry_ticks) = (None, 0);
+
+        let Some(rollback) = rollback else {
+            // The peer has passed.
+            connection.check_round = None;
+            connection.retry_ticks = 0;
             self.rollbacks.remove(&peer);
             return;
         };
-        // A substitute may be slightly stale, so it takes a second one.
-        if core::mem::replace(&mut connection.is_suspect, true) || !connection.is_outdated {
+
+        // A substitute may be slightly stale, so only a second failure raises the alarm.
+        if connection.is_suspect || !connection.is_outdated {
             self.rollbacks.entry(peer).or_insert(rollback);
         }
+        connection.is_suspect = true;
+
         self.round += 1;
         connection.check_round = Some(self.round);
+    }
+
+    /// Returns the evidence if a peer reports a position behind the bound of its open check, or
+    /// behind the bound that it reports for itself.
+    fn find_rollback(&self, peer: MemberId, report: &Report) -> Option<Rollback> {
+        let connection = self.connections.get(&peer)?;
+        let expected = connection.expected;
+        let mut bound = report.bounds.get(&peer).copied().unwrap_or_default();
+
+        // A peer of an older version keeps running, and a leader may bring it up to date. It must
+        // still not vote in the term whose vote it may have lost.
+        if connection.is_suspect && self.rollbacks.contains_key(&peer) {
+            bound.voted = expected.progress.term.max(expected.voted).next();
+        }
+
+        let bound = bound.join(expected);
+        let position = report.position;
+        position.is_behind(bound).then_some(Rollback { bound, position })
     }
 }

@@ -2,14 +2,14 @@
 //! flight, retransmissions, and the test whether the follower has caught up. For a follower without
 //! measurements, the configured values apply.
 
-use crate::extensions::peers::PeerLink;
+use crate::extensions::peers::{ASSUMED_BYTES_PER_SECOND, PeerLink};
 use crate::protocol::install_snapshot::ChunkLimits;
-use crate::protocol::log::GAP_BYTES_MAX;
 use crate::protocol::progress::{InflightLimits, Progress};
+use crate::protocol::quorum;
 use crate::protocol::raft::Core;
 use crate::protocol::replication::Leader;
-use crate::quorum;
-use crate::vocabulary::types::{Index, NodeId};
+use crate::protocol::weights::GAP_BYTES_MAX;
+use crate::vocabulary::{Index, MILLIS_PER_SECOND, NodeId};
 
 /// The configured number of appends in flight applies once for each such part of a round trip.
 const APPEND_WINDOW_MILLIS: u64 = 16;
@@ -23,8 +23,6 @@ const PROBE_BYTES_MAX: u64 = 1 << 10;
 const OVERTAKING_ROUNDS: u64 = 32;
 /// Below this rate, 1 Mbit/s, a link that is carrying data gets half as many heartbeats.
 const THIN_BYTES_PER_SECOND: u64 = 125_000;
-/// The rate that is assumed for a link until its rate is known: 128 kbit/s.
-pub(crate) const ASSUMED_BYTES_PER_SECOND: u64 = 16_000;
 
 /// A leader's timers for one follower. They run only if the leader adapts to its links.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -36,7 +34,7 @@ pub(crate) struct Pacing {
     /// Ticks since the start of that round.
     catch_up_ticks: u32,
     /// Whether the follower completes its catch-up rounds within an election timeout.
-    pub(crate) keeps_up: bool,
+    keeps_up: bool,
 }
 
 impl Pacing {
@@ -46,6 +44,33 @@ impl Pacing {
         catch_up_ticks: 0,
         keeps_up: false,
     };
+
+    pub(crate) const fn keeps_up(&self) -> bool {
+        self.keeps_up
+    }
+}
+
+/// The voters that a heartbeat round still has to include, in order to confirm pending reads.
+pub(crate) struct ReadVoters {
+    /// The round that a voter must have acknowledged to be selected.
+    round_min: u64,
+    remaining: usize,
+}
+
+impl ReadVoters {
+    const NONE: Self = Self { round_min: 0, remaining: 0 };
+    const ALL: Self = Self { round_min: 0, remaining: usize::MAX };
+
+    /// Returns whether the round needs this follower, and if so counts it.
+    pub(crate) fn select(&mut self, core: &Core, progress: &Progress) -> bool {
+        let is_needed = self.remaining > 0
+            && progress.round >= self.round_min
+            && core.configuration().is_voter(progress.member);
+        if is_needed {
+            self.remaining -= 1;
+        }
+        is_needed
+    }
 }
 
 impl Core {
@@ -55,6 +80,7 @@ impl Core {
             if self.timeouts.is_adaptive() {
                 self.tick_pacing(progress);
             }
+
             if let Some(sender) = progress.snapshot_sender_mut() {
                 sender.wait_for_transmission(self.chunk_transmission_ticks(*node));
                 sender.tick(self.timeout_with(*node), self.chunk_limits(*node));
@@ -63,24 +89,31 @@ impl Core {
         }
     }
 
+    /// Advances a follower's timers, and judges whether it keeps up with the log (thesis §4.2.1).
     fn tick_pacing(&self, progress: &mut Progress) {
         let pacing = &mut progress.pacing;
         pacing.heartbeat_age_ticks = pacing.heartbeat_age_ticks.map(|age| age.saturating_add(1));
         pacing.catch_up_ticks = pacing.catch_up_ticks.saturating_add(1);
+
+        // A catch-up round fails as soon as it has taken longer than an election timeout.
         let is_in_time = pacing.catch_up_ticks <= self.timeout_with(progress.member.node);
         pacing.keeps_up &= is_in_time;
+
+        // A completed round starts the next one. The first round has no target, and proves nothing.
         if progress.matched >= pacing.catch_up_target {
             pacing.keeps_up = is_in_time && pacing.catch_up_target > Index(0);
-            (pacing.catch_up_target, pacing.catch_up_ticks) = (self.log.last().index, 0);
+            pacing.catch_up_target = self.log.last().index;
+            pacing.catch_up_ticks = 0;
         }
     }
 
     /// Returns the interval between heartbeat rounds in ticks: the shortest that a follower needs.
     pub(crate) fn round_interval(&self, leader: &Leader) -> u32 {
-        let own = self.config.heartbeat_for(self.timeouts.effective_ticks);
+        let own = self.config.heartbeat_for(self.timeouts.effective_ticks());
         if !self.timeouts.is_adaptive() {
             return own;
         }
+
         leader
             .followers
             .values()
@@ -91,14 +124,16 @@ impl Core {
     /// Returns a follower's heartbeat interval in ticks. A follower without an announcement may run
     /// an older version, whose timeout is fixed.
     fn heartbeat_interval(&self, progress: &Progress) -> u32 {
-        let (config, node) = (&self.config, progress.member.node);
-        let Some(announcement) = self.peers.announcements.get(&node) else {
+        let config = &self.config;
+        let node = progress.member.node;
+        let Some(announcement) = self.peers.announcement(node) else {
             return config.heartbeat_ticks;
         };
+
         let requested = u32::try_from(announcement.heartbeat_millis / config.tick_millis);
         let needed = if self.configuration().is_voter(progress.member) {
             // Check-quorum needs the voter's responses.
-            config.heartbeat_for(self.timeouts.effective_ticks)
+            config.heartbeat_for(self.timeouts.effective_ticks())
         } else if progress.matched < self.log.last().index {
             // The responses reveal lost appends.
             config.heartbeat_for(self.timeout_with(node))
@@ -106,15 +141,22 @@ impl Core {
             u32::MAX
         };
         let interval = requested.unwrap_or(u32::MAX).clamp(1, needed);
+
         // On a thin link, heartbeats take a noticeable share from the data, which itself shows the
         // follower that the leader is alive.
         let is_thin = |link: &PeerLink| {
             link.bytes_per_second.is_some_and(|rate| rate < THIN_BYTES_PER_SECOND)
         };
         let is_busy = self.adaptive_link(node).is_some_and(|link| link.is_sending && is_thin(link));
-        let timeout =
-            config.ticks(announcement.effective_timeout_millis).min(self.timeouts.effective_ticks);
-        if is_busy { interval.saturating_mul(2).min(timeout / 2).max(interval) } else { interval }
+        if !is_busy {
+            return interval;
+        }
+
+        // Double the interval, as far as two heartbeats still fit into the timeouts of both
+        // members.
+        let follower_timeout = config.ticks(announcement.effective_timeout_millis);
+        let timeout = follower_timeout.min(self.timeouts.effective_ticks());
+        interval.saturating_mul(2).min(timeout / 2).max(interval)
     }
 
     /// Whether a follower can't wait for the heartbeat round after this one.
@@ -123,22 +165,27 @@ impl Core {
         age.is_none_or(|age| age.saturating_add(round_interval) > self.heartbeat_interval(progress))
     }
 
-    /// Selects the voters that confirm the pending reads: returns the round that they must have
-    /// acknowledged, and their number. On a local network, the quorum that responded first to the
-    /// previous round suffices. If one of these fails, the reads wait for the next heartbeats.
-    pub(crate) fn voters_for_reads(&self, leader: &Leader) -> (u64, usize) {
+    /// Selects the voters that confirm the pending reads. On a local network, the quorum that
+    /// responded first to the previous round suffices. If one of these fails, the reads wait for
+    /// the next heartbeats.
+    pub(crate) fn voters_for_reads(&self, leader: &Leader) -> ReadVoters {
         let configuration = self.configuration();
         if !leader.reads.is_confirming() {
-            return (0, 0);
+            return ReadVoters::NONE;
         }
+
         let is_local = |link: &PeerLink| link.round_trip_millis < self.config.tick_millis;
         let is_simple = !configuration.is_joint() && configuration.is_voter(self.config.me);
-        if !is_simple || !self.peers.links.values().all(is_local) {
-            return (0, usize::MAX);
+        if !is_simple || !self.peers.links().values().all(is_local) {
+            return ReadVoters::ALL;
         }
-        (self.confirmed_round(leader), quorum::majority(configuration.voters().count()) - 1)
+
+        // The leader itself is one member of the quorum.
+        let remaining = quorum::majority(configuration.voters().count()) - 1;
+        ReadVoters { round_min: self.confirmed_round(leader), remaining }
     }
 
+    /// Restarts a follower's heartbeat timer.
     pub(crate) const fn record_heartbeat(&self, progress: &mut Progress) {
         if self.timeouts.is_adaptive() {
             progress.pacing.heartbeat_age_ticks = Some(0);
@@ -155,8 +202,11 @@ impl Core {
     pub(crate) fn inflight_limits(&self, follower: NodeId) -> InflightLimits {
         let limits = self.config.inflight_limits();
         let Some(link) = self.adaptive_link(follower) else { return limits };
+
+        // A longer round trip needs more appends in flight for the same throughput.
         let factor = link.round_trip_millis.div_ceil(APPEND_WINDOW_MILLIS);
         let factor = usize::try_from(factor.clamp(1, APPEND_WINDOW_FACTOR_MAX)).unwrap_or(1);
+
         // The log's size estimates are too coarse for a window below `GAP_BYTES_MAX`.
         let bytes_min = limits.bytes_max.min(GAP_BYTES_MAX);
         InflightLimits {
@@ -172,8 +222,9 @@ impl Core {
         let limits = self.config.chunk_limits();
         let Some(link) = self.adaptive_link(follower) else { return limits };
         let mut inflight_max = window_bytes(link, limits.inflight_max);
+
         // An older version, which announces nothing, buffers only the configured window.
-        if !self.peers.announcements.contains_key(&follower) {
+        if self.peers.announcement(follower).is_none() {
             inflight_max = inflight_max.min(limits.inflight_max);
         }
         ChunkLimits { inflight_max, ..limits }
@@ -182,7 +233,7 @@ impl Core {
     /// Returns the number of snapshot bytes from `leader` that this follower buffers for its disk,
     /// at least `configured`. A leader that adapts to its links may have a larger window.
     pub(crate) fn snapshot_buffer_bytes(&self, leader: NodeId, configured: u64) -> u64 {
-        let is_measured = self.peers.links.contains_key(&leader);
+        let is_measured = self.peers.is_connected(leader);
         if is_measured { configured.max(WINDOW_BYTES_MAX) } else { configured }
     }
 
@@ -198,10 +249,9 @@ impl Core {
             None if progress.pipelined_appends().is_none() => 0,
             None => entry_bytes,
         };
-        let rate = self.peers.links.get(&progress.member.node).and_then(|it| it.bytes_per_second);
-        self.config.ticks(
-            bytes.saturating_mul(2_000) / rate.unwrap_or(0).max(ASSUMED_BYTES_PER_SECOND / 2),
-        )
+
+        let rate = self.peers.link(progress.member.node).and_then(|link| link.bytes_per_second);
+        self.ticks_at_half_rate(bytes, rate.unwrap_or(0).max(ASSUMED_BYTES_PER_SECOND / 2))
     }
 
     /// Returns for how many ticks a snapshot chunk may be in transit to `follower`, or 0 if nothing
@@ -210,8 +260,14 @@ impl Core {
         let Some(link) = self.adaptive_link(follower).filter(|link| link.is_sending) else {
             return 0;
         };
+
         let rate = link.bytes_per_second.unwrap_or(ASSUMED_BYTES_PER_SECOND).max(1);
-        self.config.ticks(self.config.snapshot_chunk_bytes.saturating_mul(2_000) / rate)
+        self.ticks_at_half_rate(self.config.snapshot_chunk_bytes, rate)
+    }
+
+    /// Returns the ticks that `bytes` take on a link that they share equally with other traffic.
+    fn ticks_at_half_rate(&self, bytes: u64, bytes_per_second: u64) -> u32 {
+        self.config.ticks(bytes.saturating_mul(2 * MILLIS_PER_SECOND) / bytes_per_second)
     }
 }
 

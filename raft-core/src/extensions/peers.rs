@@ -5,8 +5,11 @@
 //! time.
 
 use crate::protocol::raft::Raft;
-use crate::vocabulary::types::NodeId;
+use crate::vocabulary::NodeId;
 use alloc::collections::BTreeMap;
+
+/// The rate that is assumed for a link until its rate is known: 128 kbit/s.
+pub(super) const ASSUMED_BYTES_PER_SECOND: u64 = 16_000;
 
 /// The driver's measurements of the path to a connected peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -29,7 +32,8 @@ pub struct PeerLink {
 }
 
 /// The timeouts and the priority that a member tells its peers. The driver delivers announcements
-/// outside the Raft protocol, from [`Raft::announcement`] to [`Raft::set_announcement`].
+/// outside the Raft protocol, from [`Raft::announcement`] to
+/// [`Input::Announcement`](crate::Input::Announcement).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Announcement {
@@ -39,7 +43,7 @@ pub struct Announcement {
     pub effective_timeout_millis: u64,
     /// The longest heartbeat interval that suits the effective timeout, in milliseconds.
     pub heartbeat_millis: u64,
-    /// The member's [priority](Raft::set_priority).
+    /// The member's [priority](crate::Input::SetPriority).
     pub priority: u8,
     /// Whether the member is healthy and connected to a quorum.
     pub can_lead: bool,
@@ -53,8 +57,39 @@ pub struct Announcement {
 /// The latest measurements and announcements.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Peers {
-    pub(crate) links: BTreeMap<NodeId, PeerLink>,
-    pub(crate) announcements: BTreeMap<NodeId, Announcement>,
+    links: BTreeMap<NodeId, PeerLink>,
+    announcements: BTreeMap<NodeId, Announcement>,
+}
+
+impl Peers {
+    pub(crate) fn set_links(&mut self, links: BTreeMap<NodeId, PeerLink>) {
+        self.links = links;
+    }
+
+    pub(crate) const fn links(&self) -> &BTreeMap<NodeId, PeerLink> {
+        &self.links
+    }
+
+    /// Whether the driver has measured any link.
+    pub(super) fn has_links(&self) -> bool {
+        !self.links.is_empty()
+    }
+
+    pub(super) fn link(&self, peer: NodeId) -> Option<&PeerLink> {
+        self.links.get(&peer)
+    }
+
+    pub(super) fn is_connected(&self, peer: NodeId) -> bool {
+        self.links.contains_key(&peer)
+    }
+
+    pub(super) fn announcement(&self, peer: NodeId) -> Option<&Announcement> {
+        self.announcements.get(&peer)
+    }
+
+    pub(super) fn announcements(&self) -> impl Iterator<Item = &Announcement> {
+        self.announcements.values()
+    }
 }
 
 impl Raft {
@@ -69,7 +104,7 @@ impl Raft {
     /// Returns a peer's latest announcement.
     #[must_use]
     pub fn announcement_of(&self, peer: NodeId) -> Option<Announcement> {
-        self.core.peers.announcements.get(&peer).copied()
+        self.core.peers.announcement(peer).copied()
     }
 
     /// Returns this member's current announcement. The driver sends it to the leader and, if this
@@ -77,12 +112,12 @@ impl Raft {
     #[must_use]
     pub fn announcement(&self) -> Announcement {
         let core = &self.core;
-        let millis = |ticks: u32| u64::from(ticks).saturating_mul(core.config.tick_millis);
+        let millis = |ticks| core.config.millis(ticks);
         Announcement {
             base_timeout_millis: millis(core.config.election_ticks),
-            effective_timeout_millis: millis(core.timeouts.effective_ticks),
+            effective_timeout_millis: millis(core.timeouts.effective_ticks()),
             heartbeat_millis: millis(self.requested_heartbeat_ticks()),
-            priority: core.preference.priority,
+            priority: core.preference.priority(),
             can_lead: core.can_lead(),
             chosen_leader: core.preference.chosen_leader(),
             can_follow: core.can_lead(),

@@ -11,9 +11,9 @@
 mod tests;
 
 use crate::protocol::progress::Progress;
+use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft, Role};
-use crate::quorum;
-use crate::vocabulary::types::NodeId;
+use crate::vocabulary::{Index, NodeId};
 use core::cmp::Reverse;
 
 /// The bounds of the hold time. The hold time halves after each `HOLD_MILLIS_MAX` without a change.
@@ -27,18 +27,64 @@ const CHOICE_MILLIS: u64 = 10_000;
 /// A member's priority, and the state that delays transfers by priority.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Preference {
-    pub(crate) priority: u8,
+    priority: u8,
     hold_millis: u64,
     /// Ticks until the hold time halves.
     hold_decay_ticks: u32,
-    /// The latest leader whose priority was known, and that priority.
-    last_leader: Option<(NodeId, u8)>,
+    /// The latest leader whose priority was known.
+    last_leader: Option<KnownLeader>,
     /// The target of this member's transfer by priority, until the outcome is known.
     attempted: Option<NodeId>,
-    /// The target of this member's manual transfer, and the ticks for which it is still announced.
-    chosen: Option<(NodeId, u32)>,
+    chosen: Option<ManualChoice>,
     /// Ticks until this member may transfer leadership by priority again.
     suspended_ticks: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct KnownLeader {
+    node: NodeId,
+    priority: u8,
+}
+
+/// The target of this member's manual transfer, and the ticks for which it is still announced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct ManualChoice {
+    leader: NodeId,
+    ticks_left: u32,
+}
+
+/// The time for which a follower has been eligible as the preferred leader without interruption.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Eligibility {
+    ticks: u32,
+}
+
+impl Eligibility {
+    pub(crate) const NEW: Self = Self { ticks: 0 };
+
+    /// Makes the follower wait for a whole hold time again.
+    pub(crate) const fn restart(&mut self) {
+        self.ticks = 0;
+    }
+}
+
+/// Orders the possible targets of any transfer. Earlier fields count first; the greatest wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SuccessorRank {
+    is_responsive: bool,
+    is_healthy: bool,
+    /// `None` unless the voter is up to date.
+    priority: Option<u8>,
+    matched: Index,
+    node: Reverse<NodeId>,
+}
+
+/// Orders the possible targets of a transfer by priority, in the same way.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PreferenceRank {
+    priority: Option<u8>,
+    eligible_ticks: u32,
+    node: NodeId,
 }
 
 impl Preference {
@@ -52,8 +98,29 @@ impl Preference {
         suspended_ticks: 0,
     };
 
+    pub(crate) const fn priority(&self) -> u8 {
+        self.priority
+    }
+
+    pub(crate) const fn set_priority(&mut self, priority: u8) {
+        self.priority = priority;
+    }
+
+    /// Returns the target of this member's recent manual transfer.
     pub(crate) fn chosen_leader(&self) -> Option<NodeId> {
-        self.chosen.map(|(node, _)| node)
+        self.chosen.map(|choice| choice.leader)
+    }
+
+    /// Records the current leader. Returns whether that is a setback: a transfer to another member
+    /// has failed, or the previous leader had a higher priority.
+    fn observe_leader(&mut self, node: NodeId, priority: Option<u8>) -> bool {
+        let has_transfer_failed = self.attempted.take().is_some_and(|target| target != node);
+        let Some(priority) = priority else { return has_transfer_failed };
+
+        let previous = self.last_leader.replace(KnownLeader { node, priority });
+        let is_less_preferred =
+            previous.is_some_and(|previous| previous.node != node && previous.priority > priority);
+        has_transfer_failed || is_less_preferred
     }
 }
 
@@ -63,7 +130,8 @@ impl Raft {
 
     /// Keeps the `leader` that an operator has chosen, whatever its priority.
     pub(crate) fn on_leader_chosen(&mut self, leader: NodeId) {
-        self.core.preference.chosen = Some((leader, self.core.config.ticks(CHOICE_MILLIS)));
+        let ticks_left = self.core.config.ticks(CHOICE_MILLIS);
+        self.core.preference.chosen = Some(ManualChoice { leader, ticks_left });
     }
 
     /// Returns the target of the transfer by priority that this member has started, until the
@@ -79,26 +147,44 @@ impl Raft {
     /// longest log.
     #[must_use]
     pub fn best_successor(&self, is_candidate: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let (Role::Leader(leader), core) = (&self.role, &self.core) else { return None };
-        let rank = |node| {
-            let progress = leader.followers.get(&node).filter(|_| is_candidate(node))?;
-            // Each quorum check resets `active`, which would favour the nearest voter.
-            let is_responsive = match core.peers.links.get(&node) {
-                Some(link) => core.config.ticks(link.silence_millis) < core.timeout_with(node),
-                None => core.peers.links.is_empty() && progress.active,
-            };
-            // A transfer has little time, and on a thin link even a few entries take long.
-            let is_up_to_date = if core.timeouts.is_adaptive() {
-                progress.pacing.keeps_up || progress.matched >= core.log.committed()
-            } else {
-                core.has_caught_up(progress)
-            };
-            let priority =
-                is_up_to_date.then(|| core.priority_of(node).unwrap_or(Self::DEFAULT_PRIORITY));
-            let is_healthy = self.is_healthy_follower(node);
-            Some((is_responsive, is_healthy, priority, progress.matched, Reverse(node)))
+        let Role::Leader(leader) = &self.role else { return None };
+
+        let best = self
+            .configuration()
+            .data_voters()
+            .filter_map(|node| leader.followers.get(&node))
+            .filter(|progress| is_candidate(progress.member.node))
+            .max_by_key(|progress| self.successor_rank(progress))?;
+        Some(best.member.node)
+    }
+
+    /// Rates a follower as the target of a leadership transfer.
+    fn successor_rank(&self, progress: &Progress) -> SuccessorRank {
+        let core = &self.core;
+        let node = progress.member.node;
+
+        // Prefer measurements: each quorum check resets `active`, which favours the nearest voter.
+        let is_responsive = if core.peers.has_links() {
+            core.responsive_link(node).is_some()
+        } else {
+            progress.active
         };
-        core.configuration().data_voters().filter_map(rank).max().map(|(.., node)| node.0)
+
+        // A transfer has little time, and on a thin link even a few entries take long.
+        let is_up_to_date = if core.timeouts.is_adaptive() {
+            progress.pacing.keeps_up() || progress.matched >= core.log.committed()
+        } else {
+            core.has_caught_up(progress)
+        };
+        let priority = core.priority_of(node).unwrap_or(Self::DEFAULT_PRIORITY);
+
+        SuccessorRank {
+            is_responsive,
+            is_healthy: self.is_healthy_follower(node),
+            priority: is_up_to_date.then_some(priority),
+            matched: progress.matched,
+            node: Reverse(node),
+        }
     }
 
     /// Returns whether `node` needs no snapshot from this leader, and has not announced that it
@@ -113,9 +199,12 @@ impl Raft {
     /// one is due. Called on each tick.
     pub(crate) fn tick_priority(&mut self) {
         self.core.tick_suspension();
-        if self.core.peers.links.is_empty() {
+
+        // Without measurements, no follower is known to be connected.
+        if !self.core.peers.has_links() {
             return;
         }
+
         self.tick_hold_time();
         if let Some(successor) = self.preferred_successor() {
             self.core.preference.attempted = Some(successor);
@@ -126,18 +215,17 @@ impl Raft {
     /// Doubles the hold time after a failed transfer or a change to a less preferred leader, and
     /// lets the hold time decay otherwise.
     fn tick_hold_time(&mut self) {
+        // The outcome of a transfer is known only once it has ended and there is a leader.
         let is_transferring = matches!(&self.role, Role::Leader(state) if state.transfer.is_some());
-        let leader = self.leader().map(|leader| leader.node).filter(|_| !is_transferring);
-        let priority = leader.and_then(|leader| self.core.priority_of(leader));
+        let is_setback = match self.leader() {
+            Some(leader) if !is_transferring => {
+                let priority = self.core.priority_of(leader.node);
+                self.core.preference.observe_leader(leader.node, priority)
+            }
+            _ => false,
+        };
+
         let Core { config, preference, .. } = &mut self.core;
-        let mut is_setback = false;
-        if let Some(leader) = leader {
-            is_setback |= preference.attempted.take().is_some_and(|target| target != leader);
-        }
-        if let Some((leader, priority)) = leader.zip(priority) {
-            let previous = preference.last_leader.replace((leader, priority));
-            is_setback |= previous.is_some_and(|(node, was)| node != leader && was > priority);
-        }
         preference.hold_decay_ticks = preference.hold_decay_ticks.saturating_sub(1);
         if is_setback || preference.hold_decay_ticks == 0 {
             let millis = preference.hold_millis;
@@ -154,19 +242,28 @@ impl Raft {
             self.check_can_change().is_ok() && self.core.preference.suspended_ticks == 0;
         let Role::Leader(leader) = &mut self.role else { return None };
         let hold_ticks = self.core.config.ticks(self.core.preference.hold_millis);
+
         let mut best = None;
         for (node, progress) in &mut leader.followers {
             let priority = self.core.priority_if_eligible(progress);
-            progress.eligible_ticks =
-                priority.map_or(0, |_| progress.eligible_ticks.saturating_add(1));
+            let eligible_ticks =
+                if priority.is_some() { progress.eligibility.ticks.saturating_add(1) } else { 0 };
+            progress.eligibility.ticks = eligible_ticks;
+
             // Wait for a better voter only once it is halfway there, because it may be unstable.
-            if progress.eligible_ticks >= hold_ticks / 2 {
-                best = best.max(Some((priority, progress.eligible_ticks, *node)));
+            if eligible_ticks >= hold_ticks / 2 {
+                best = best.max(Some(PreferenceRank { priority, eligible_ticks, node: *node }));
             }
         }
-        let (.., node) = best.filter(|(_, ticks, _)| may_transfer && *ticks >= hold_ticks)?;
-        leader.followers.get_mut(&node)?.eligible_ticks = 0;
-        Some(node)
+
+        let best = best?;
+        if !may_transfer || best.eligible_ticks < hold_ticks {
+            return None;
+        }
+
+        // If the transfer fails, the next attempt waits for another hold time.
+        leader.followers.get_mut(&best.node)?.eligibility.restart();
+        Some(best.node)
     }
 }
 
@@ -174,10 +271,11 @@ impl Core {
     /// Whether this member holds data, is healthy, and is connected to a quorum.
     pub(crate) fn can_lead(&self) -> bool {
         let is_connected =
-            |node| u64::from(node == self.config.me.node || self.peers.links.contains_key(&node));
+            |node| u64::from(node == self.config.me.node || self.peers.is_connected(node));
         let is_stalled =
             self.writes.oldest_write_age_ticks() >= u64::from(self.config.stalled_write_ticks);
-        let is_faulty = self.writes.is_full() || self.repair.is_some() || self.is_withdrawn();
+        let is_faulty = self.writes.is_full() || self.is_repairing() || self.is_withdrawn();
+
         !self.is_witness()
             && !is_stalled
             && !is_faulty
@@ -189,7 +287,7 @@ impl Core {
         if node == self.config.me.node {
             return Some(self.preference.priority);
         }
-        self.peers.announcements.get(&node).map(|announcement| announcement.priority)
+        self.peers.announcement(node).map(|announcement| announcement.priority)
     }
 
     /// Returns a follower's priority, if the priority is higher than this leader's and the follower
@@ -197,10 +295,11 @@ impl Core {
     /// unknown.
     fn priority_if_eligible(&self, progress: &Progress) -> Option<u8> {
         let node = progress.member.node;
-        let announcement = self.peers.announcements.get(&node)?;
+        let announcement = self.peers.announcement(node)?;
+
         let is_eligible = announcement.priority > self.preference.priority
             && announcement.can_lead
-            && self.peers.links.contains_key(&node)
+            && self.peers.is_connected(node)
             && self.configuration().data_voters().any(|voter| voter == node)
             && self.has_caught_up(progress);
         is_eligible.then_some(announcement.priority)
@@ -209,14 +308,18 @@ impl Core {
     /// Restarts the suspension while any member announces this member as the operator's choice.
     fn tick_suspension(&mut self) {
         let preference = &mut self.preference;
-        let announced = self.peers.announcements.values().map(|peer| peer.chosen_leader);
+        let announced = self.peers.announcements().map(|peer| peer.chosen_leader);
         let mut choices = announced.chain([preference.chosen_leader()]).flatten();
         preference.suspended_ticks = if choices.any(|node| node == self.config.me.node) {
             self.config.ticks(SUSPENSION_MILLIS)
         } else {
             preference.suspended_ticks.saturating_sub(1)
         };
-        preference.chosen =
-            preference.chosen.and_then(|(node, ticks)| Some((node, ticks.checked_sub(1)?)));
+
+        // This member announces its own choice only for a limited time.
+        match &mut preference.chosen {
+            Some(choice) if choice.ticks_left > 0 => choice.ticks_left -= 1,
+            _ => preference.chosen = None,
+        }
     }
 }

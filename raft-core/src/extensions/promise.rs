@@ -4,50 +4,42 @@
 
 use crate::compat::PROMISE_MILLIS_MAX;
 use crate::mutation::bug;
+use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft};
-use crate::protocol::requests::ROUNDS_MAX;
-use crate::quorum;
-use crate::vocabulary::config::Config;
-use crate::vocabulary::message::Body;
-use crate::vocabulary::types::MemberId;
+use crate::protocol::reads::{ROUNDS_MAX, SentRound};
+use crate::vocabulary::{Body, Config, MemberId, PERMILLE, PromiseStatus, Round, TICK_MARGIN};
 use alloc::collections::{BTreeMap, VecDeque};
-
-/// A heartbeat round, in a heartbeat or in its response.
-#[derive(Clone, Copy)]
-pub(crate) struct Round {
-    /// The number of the round within the leader's term.
-    pub(crate) number: u64,
-    pub(crate) promise: PromiseStatus,
-}
-
-/// What a heartbeat or its response says about the follower's promise.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PromiseStatus {
-    NotRequested,
-    /// The leader requests a promise. A follower that makes no promises echoes the request.
-    Requested,
-    Given {
-        millis: u64,
-    },
-}
 
 /// The promise that this member makes to leaders in its heartbeat responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Promise {
     /// The duration of each promise, in milliseconds of real time.
-    pub(crate) millis: u64,
+    millis: u64,
     /// Ticks until the promises from before the restart have expired.
-    pub(crate) earlier_ticks: u64,
+    earlier_ticks: u64,
     /// The duration that the durable record must have, to cover those promises and the new ones.
-    pub(crate) record_millis: u64,
+    record_millis: u64,
+}
+
+impl Promise {
+    pub(crate) const fn millis(self) -> u64 {
+        self.millis
+    }
+
+    pub(crate) const fn earlier_ticks(self) -> u64 {
+        self.earlier_ticks
+    }
+
+    pub(crate) const fn record_millis(self) -> u64 {
+        self.record_millis
+    }
 }
 
 /// The promises that a leader has received in its term.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Promises {
-    /// The most recent heartbeat rounds, each with the leader's clock reading when the round was
-    /// sent.
-    sent_rounds: VecDeque<(u64, u64)>,
+    /// The most recent heartbeat rounds.
+    sent_rounds: VecDeque<SentRound>,
     /// The expiry of each member's promise, on the leader's clock.
     expiry: BTreeMap<MemberId, u64>,
 }
@@ -57,15 +49,19 @@ impl Config {
     /// heartbeat, assuming a fast local clock. Without check-quorum, the result is 0.
     fn promise_millis(&self) -> u64 {
         let local_millis = if self.check_quorum.is_on() { self.stickiness_millis() } else { 0 };
-        let real_millis = local_millis.saturating_mul(1000) / (1000 + self.clock_drift_permille);
+        let real_millis = local_millis.saturating_mul(PERMILLE) / self.fast_clock_permille();
         real_millis.min(PROMISE_MILLIS_MAX)
     }
 
     /// Returns a number of ticks that lasts at least `millis` of real time, even if the local clock
     /// is fast. Two extra ticks allow for a late tick and its successor arriving together.
     fn ticks_covering(&self, millis: u64) -> u64 {
-        let local_millis = millis.saturating_mul(1000 + self.clock_drift_permille).div_ceil(1000);
-        if millis == 0 { 0 } else { local_millis.div_ceil(self.tick_millis) + 2 }
+        if millis == 0 {
+            return 0;
+        }
+
+        let local_millis = millis.saturating_mul(self.fast_clock_permille()).div_ceil(PERMILLE);
+        local_millis.div_ceil(self.tick_millis) + TICK_MARGIN
     }
 }
 
@@ -75,8 +71,11 @@ impl Raft {
     pub(crate) fn enable_promises(&mut self, recorded_millis: u64) {
         let config = &self.core.config;
         let millis = config.promise_millis().min(recorded_millis);
+
         let mut earlier_ticks = config.ticks_covering(recorded_millis.min(PROMISE_MILLIS_MAX));
         bug!(PromiseShortenedByRestart => earlier_ticks = 0);
+
+        // The record must cover both the earlier promises and the new ones.
         let record_millis = config.promise_millis().max(recorded_millis);
         self.core.promise = Some(Promise { millis, earlier_ticks, record_millis });
     }
@@ -100,6 +99,7 @@ impl Core {
     /// Counts down the ticks for which promises from before the restart forbid voting.
     pub(crate) fn tick_promise(&mut self) {
         if let Some(promise) = &mut self.promise {
+            // Once the earlier promises expire, the record needs to cover only the new ones.
             if promise.earlier_ticks == 1 {
                 promise.record_millis = self.config.promise_millis();
             }
@@ -119,17 +119,21 @@ impl Core {
         if self.promise.is_none() {
             return Round { number, promise: PromiseStatus::NotRequested };
         }
+
         let sent_rounds = &mut self.lease.promises.sent_rounds;
         if sent_rounds.len() == ROUNDS_MAX {
             sent_rounds.pop_front();
         }
-        sent_rounds.push_back((number, self.now));
+        sent_rounds.push_back(SentRound { number, sent_at: self.now });
+
         Round { number, promise: PromiseStatus::Requested }
     }
 
     /// Builds the response to a heartbeat, with a promise if the leader has requested one.
     pub(crate) const fn heartbeat_ack(&self, mut round: Round) -> Body {
-        if let (PromiseStatus::Requested, Some(promise)) = (round.promise, self.promise) {
+        if matches!(round.promise, PromiseStatus::Requested)
+            && let Some(promise) = self.promise
+        {
             round.promise = PromiseStatus::Given { millis: promise.millis };
         }
         Body::HeartbeatAck { round: round.encode() }
@@ -143,14 +147,15 @@ impl Core {
     /// Records, on the leader, the promise in a heartbeat response.
     pub(crate) fn record_promise(&mut self, from: MemberId, round: Round) {
         let Promises { sent_rounds, expiry } = &mut self.lease.promises;
-        if let PromiseStatus::Given { millis } = round.promise
-            && let Some((_, sent_at)) = sent_rounds.iter().rfind(|(sent, _)| *sent == round.number)
-        {
-            // Shorten the promise by the maximum drift, because the leader's clock may be slow.
-            let duration_millis = millis * (1000 - self.config.clock_drift_permille) / 1000;
-            let expiry = expiry.entry(from).or_default();
-            *expiry = sent_at.saturating_add(duration_millis).max(*expiry);
-        }
+        let PromiseStatus::Given { millis } = round.promise else { return };
+        let Some(sent) = sent_rounds.iter().rfind(|sent| sent.number == round.number) else {
+            return;
+        };
+
+        // Shorten the promise by the maximum drift, because the leader's clock may be slow.
+        let duration_millis = millis * self.config.slow_clock_permille() / PERMILLE;
+        let expiry = expiry.entry(from).or_default();
+        *expiry = sent.sent_at.saturating_add(duration_millis).max(*expiry);
     }
 
     /// Whether a quorum's promises to reject other candidates are still valid at `now`. Always true
@@ -158,13 +163,20 @@ impl Core {
     /// different voters may elect a leader after a membership change.
     pub(crate) fn quorum_has_promised(&self, now: u64) -> bool {
         bug!(LeaseIgnoresPromises => return true);
-        let (configuration, expiry) = (self.configuration(), &self.lease.promises.expiry);
-        let expiry_of = |node| match configuration.member(node) {
+        if self.promise.is_none() {
+            return true;
+        }
+
+        let configuration = self.configuration();
+        let expiry_of = |node| {
             // The leader ends its lease before it votes for another member.
-            _ if node == self.config.me.node => u64::MAX,
-            member => member.and_then(|member| expiry.get(&member.id)).copied().unwrap_or(0),
+            if node == self.config.me.node {
+                return u64::MAX;
+            }
+            let Some(member) = configuration.member(node) else { return 0 };
+            self.lease.promises.expiry.get(&member.id).copied().unwrap_or(0)
         };
-        self.promise.is_none() || now < quorum::majority_value(configuration, expiry_of)
+        now < quorum::majority_value(configuration, expiry_of)
     }
 }
 

@@ -13,15 +13,8 @@
 //!    replication sends the lost entries again.
 
 use crate::mutation::bug;
-use crate::protocol::raft::{Core, Raft, Role};
-use crate::vocabulary::types::{EntryId, Index, MemberId};
-
-/// A follower's report that it has lost entries, and that its acknowledgements beyond `verified`
-/// no longer hold.
-#[derive(Clone, Copy)]
-pub(crate) struct Withdrawal {
-    pub(crate) verified: Index,
-}
+use crate::protocol::raft::{Core, Raft};
+use crate::vocabulary::{EntryId, Index, MemberId, Withdrawal};
 
 /// A repair in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -44,7 +37,7 @@ impl Raft {
     }
 
     /// Whether this member waits for a leader to replace lost entries: see
-    /// [`recall_loss`](Self::recall_loss).
+    /// [`Stored::lost`](crate::Stored::lost).
     #[must_use]
     pub const fn is_repairing(&self) -> bool {
         self.core.repair.is_some()
@@ -59,17 +52,18 @@ impl Raft {
         let verified = self.core.verified_index();
         let is_complete = self.core.log.id(verified).is_some_and(|id| id >= repair.lost)
             && verified >= repair.leader_commit;
-        if is_complete || matches!(self.role, Role::Leader(_)) {
+
+        if is_complete || self.is_leader() {
             self.core.repair = None;
         }
     }
 
     /// Resets the follower's progress, so that the leader probes the follower again.
-    pub(crate) fn on_withdrawal(&mut self, from: MemberId, Withdrawal { verified }: Withdrawal) {
+    pub(crate) fn on_withdrawal(&mut self, from: MemberId, withdrawal: Withdrawal) {
         let next = self.core.log.last().index.next();
         bug!(WithdrawalIgnored => return);
-        if let Some(progress) =
-            self.progress_mut(from).filter(|follower| follower.matched > verified)
+        if let Some(progress) = self.progress_mut(from)
+            && progress.matched > withdrawal.verified
         {
             progress.restart(next);
         }
@@ -77,6 +71,10 @@ impl Raft {
 }
 
 impl Core {
+    pub(crate) const fn is_repairing(&self) -> bool {
+        self.repair.is_some()
+    }
+
     /// Returns the entry that a candidate's log must reach: the last one that this member may have
     /// acknowledged, even if it is lost, or a later one that a peer has committed.
     pub(crate) fn last_required(&self) -> EntryId {
@@ -102,8 +100,10 @@ impl Core {
     /// the repair must reach.
     pub(crate) fn record_verified(&mut self, matched: Index, leader_commit: Index) {
         let Some(repair) = &mut self.repair else { return };
+
         // The append may have truncated entries that an earlier leader verified.
         repair.verified = repair.verified.min(self.log.last().index).max(matched);
+
         if repair.leader_commit == Index(0) {
             repair.leader_commit = leader_commit;
         }

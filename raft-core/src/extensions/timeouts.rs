@@ -10,11 +10,9 @@ mod tests;
 
 use crate::extensions::peers::PeerLink;
 use crate::mutation::bug;
+use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft, Role};
-use crate::quorum;
-use crate::vocabulary::config::{Config, Switch};
-use crate::vocabulary::configuration::MemberRole;
-use crate::vocabulary::types::{EntryId, NodeId, Term};
+use crate::vocabulary::{Config, EntryId, MemberRole, NodeId, Switch, Term};
 use alloc::vec::Vec;
 
 /// The effective timeout, as a multiple of the round-trip time.
@@ -34,11 +32,11 @@ const LEARNER_HEARTBEATS: u32 = 5;
 /// `election_ticks ≤ measured_ticks ≤ effective_ticks`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Timeouts {
-    pub(crate) adaptation: Switch,
+    adaptation: Switch,
     /// The timeout that the round-trip times and failed elections require.
     measured_ticks: u32,
     /// The timeout in effect: `measured_ticks`, or the longer timeout of a learner.
-    pub(crate) effective_ticks: u32,
+    effective_ticks: u32,
     /// The lower bound that failed elections have set, until a leader is known.
     backoff_ticks: u32,
     /// Ticks since `measured_ticks` last changed or was necessary.
@@ -46,7 +44,7 @@ pub(crate) struct Timeouts {
     /// The term in which this member has yielded to a rival, until a leader is known.
     yielded_term: Option<Term>,
     /// The ticks by which the wait for a disconnected leader is shortened, until a leader is heard.
-    pub(crate) shortened_ticks: u32,
+    shortened_ticks: u32,
 }
 
 impl Timeouts {
@@ -66,17 +64,46 @@ impl Timeouts {
         self.adaptation.is_on()
     }
 
+    pub(crate) const fn set_adaptation(&mut self, switch: Switch) {
+        self.adaptation = switch;
+    }
+
+    /// Returns the minimum election timeout in effect.
+    pub(crate) const fn effective_ticks(&self) -> u32 {
+        self.effective_ticks
+    }
+
+    /// Restores the full wait for the leader, from which a message has arrived.
+    pub(crate) const fn on_leader_contact(&mut self) {
+        self.shortened_ticks = 0;
+    }
+
+    /// Moves the measured timeout towards `required_ticks`. It rises immediately, to prevent
+    /// needless elections, and falls slowly, because the delays may return.
+    fn approach(&mut self, required_ticks: u32, config: &Config) {
+        self.decay_ticks += 1;
+
+        if required_ticks >= self.measured_ticks {
+            self.measured_ticks = required_ticks;
+            self.decay_ticks = 0;
+        } else if self.decay_ticks >= config.ticks(DECAY_INTERVAL_MILLIS) {
+            let excess = self.measured_ticks - required_ticks;
+            self.measured_ticks -= excess.div_ceil(DECAY_DIVISOR);
+            self.decay_ticks = 0;
+        }
+    }
+
     pub(crate) fn check(&self, config: &Config) {
-        let longest = config.timeout_for(u64::MAX);
+        let longest = config.longest_timeout();
         let ascending = [config.election_ticks, self.measured_ticks, self.effective_ticks, longest];
         assert!(ascending.is_sorted(), "the effective timeout is within its bounds");
     }
 }
 
 impl Config {
-    /// Converts milliseconds to ticks, rounding up.
-    pub(crate) fn ticks(&self, millis: u64) -> u32 {
-        u32::try_from(millis.div_ceil(self.tick_millis)).unwrap_or(u32::MAX)
+    /// Returns the upper bound of the effective timeout, in ticks.
+    fn longest_timeout(&self) -> u32 {
+        self.timeout_for(u64::MAX)
     }
 
     /// Returns the election timeout in ticks that a round-trip time requires.
@@ -103,17 +130,23 @@ impl Raft {
     /// needs after any one voter fails, or to the leader if that is longer.
     #[must_use]
     pub fn quorum_round_trip_millis(&self) -> u64 {
-        let (configuration, me) = (self.core.configuration(), self.core.config.me);
-        let round_trip = |node| Some(self.core.peers.links.get(&node)?.round_trip_millis);
+        let configuration = self.core.configuration();
+        let me = self.core.config.me;
+        let round_trip = |node| Some(self.core.peers.link(node)?.round_trip_millis);
         let voters = || configuration.voters().map(|member| member.id.node);
+
         let mut round_trips: Vec<u64> = voters().filter_map(round_trip).collect();
         round_trips.sort_unstable();
+
         // A joint configuration needs two majorities, so allow for all of its voters.
         if !configuration.is_joint() {
             let needed =
                 quorum::majority(voters().count()) - usize::from(configuration.is_voter(me));
+
+            // One more peer replaces the voter that fails.
             round_trips.truncate(needed + 1);
         }
+
         // The first heartbeat of an elected candidate arrives a round trip after the vote.
         let leader = self.leader().or(self.core.vote);
         let to_leader = leader.and_then(|leader| round_trip(leader.node));
@@ -128,25 +161,25 @@ impl Raft {
         }
     }
 
+    /// Derives the effective timeout from the round-trip times, and adjusts the election timer.
     fn adapt_timeout(&mut self) {
         let required_ticks = self.core.config.timeout_for(self.quorum_round_trip_millis());
-        let (has_leader, is_quiet_learner) = (self.leader().is_some(), self.is_quiet_learner());
+        let has_leader = self.leader().is_some();
+        let is_quiet_learner = self.is_quiet_learner();
         let Core { config, timeouts, .. } = &mut self.core;
+
+        // A known leader ends the measures against failed elections.
         if has_leader {
-            (timeouts.backoff_ticks, timeouts.yielded_term) = (0, None);
+            timeouts.backoff_ticks = 0;
+            timeouts.yielded_term = None;
         }
-        let required_ticks = required_ticks.max(timeouts.backoff_ticks);
-        timeouts.decay_ticks += 1;
-        if required_ticks >= timeouts.measured_ticks {
-            (timeouts.measured_ticks, timeouts.decay_ticks) = (required_ticks, 0);
-        } else if timeouts.decay_ticks >= config.ticks(DECAY_INTERVAL_MILLIS) {
-            let excess = timeouts.measured_ticks - required_ticks;
-            timeouts.measured_ticks -= excess.div_ceil(DECAY_DIVISOR);
-            timeouts.decay_ticks = 0;
-        }
+        timeouts.approach(required_ticks.max(timeouts.backoff_ticks), config);
+
+        // No failover waits for a learner, so a longer timeout saves heartbeats at no cost.
         let floor = if is_quiet_learner { config.ticks(LEARNER_TIMEOUT_MILLIS) } else { 0 };
         let effective_ticks = timeouts.measured_ticks.max(floor);
         self.core.set_effective_timeout(effective_ticks);
+
         self.postpone_election_during_transmission();
         self.shorten_wait_for_disconnected_leader();
     }
@@ -156,7 +189,8 @@ impl Raft {
     fn shorten_wait_for_disconnected_leader(&mut self) {
         let Some(leader) = self.leader() else { return };
         let Core { config, timeouts, peers, elapsed_ticks, .. } = &mut self.core;
-        let is_disconnected = leader != config.me && !peers.links.contains_key(&leader.node);
+        let is_disconnected = leader != config.me && !peers.is_connected(leader.node);
+
         if is_disconnected && config.pre_vote.is_on() && timeouts.shortened_ticks == 0 {
             timeouts.shortened_ticks = (timeouts.measured_ticks - config.election_ticks) / 2;
             *elapsed_ticks = elapsed_ticks.saturating_add(timeouts.shortened_ticks);
@@ -187,10 +221,11 @@ impl Raft {
         let is_late = |node: NodeId| !candidate.votes.contains_key(&node) && is_far(node);
         let is_too_short = candidate.votes.values().all(|granted| *granted)
             || self.core.configuration().voters().any(|voter| is_late(voter.id.node));
+
         let Core { config, timeouts, .. } = &mut self.core;
         if config.pre_vote.is_on() && is_too_short {
             let doubled = timeouts.measured_ticks.saturating_mul(2);
-            timeouts.backoff_ticks = doubled.min(config.timeout_for(u64::MAX));
+            timeouts.backoff_ticks = doubled.min(config.longest_timeout());
         }
     }
 
@@ -203,6 +238,7 @@ impl Raft {
         let is_long_link = timeouts.measured_ticks > config.election_ticks;
         let is_outranked = last > log.last() || rival < config.me.node;
         let may_yield = is_long_link && timeouts.yielded_term != Some(*term);
+
         if may_yield && is_outranked && matches!(self.role, Role::PreCandidate(_)) {
             self.core.timeouts.yielded_term = Some(self.core.term);
             self.become_follower(self.core.term, None);
@@ -217,9 +253,20 @@ impl Raft {
         }
     }
 
+    /// Whether a whole or partial message from a leader has arrived within the effective timeout.
+    /// This member then refuses pre-votes. No lease relies on that refusal.
+    pub(crate) fn expects_leader(&self) -> bool {
+        let Core { config, timeouts, ticks_since_leader, .. } = &self.core;
+        let ticks_since_last_byte = self.leader_transmission_silence().unwrap_or(u32::MAX);
+        let silence_ticks = ticks_since_last_byte.min(*ticks_since_leader);
+
+        let wait_ticks = timeouts.effective_ticks.saturating_sub(timeouts.shortened_ticks);
+        config.check_quorum.is_on() && silence_ticks < wait_ticks
+    }
+
     /// Returns the ticks since the last byte from the leader, if a message from the leader has
     /// partly arrived. The result is `None` after the longest timeout without a whole message.
-    pub(crate) fn leader_transmission_silence(&self) -> Option<u32> {
+    fn leader_transmission_silence(&self) -> Option<u32> {
         let core = &self.core;
         let link = core.adaptive_link(self.leader()?.node)?;
         let is_recent = core.ticks_since_leader < core.config.ticks(TIMEOUT_MILLIS_MAX);
@@ -230,7 +277,13 @@ impl Raft {
 impl Core {
     /// Returns the measurements of the link to `peer`, if this member adapts to them.
     pub(crate) fn adaptive_link(&self, peer: NodeId) -> Option<&PeerLink> {
-        self.peers.links.get(&peer).filter(|_| self.timeouts.is_adaptive())
+        self.peers.link(peer).filter(|_| self.timeouts.is_adaptive())
+    }
+
+    /// Returns the measurements of the link to `peer`, unless it has been silent for a timeout.
+    pub(super) fn responsive_link(&self, peer: NodeId) -> Option<&PeerLink> {
+        let link = self.peers.link(peer)?;
+        (self.config.ticks(link.silence_millis) < self.timeout_with(peer)).then_some(link)
     }
 
     /// Returns the timeout in ticks for an exchange with `peer`, which may be farther away than the

@@ -1,10 +1,9 @@
 //! [`Input`]: everything that a driver tells the core.
 
-use crate::{
-    Announcement, Configuration, EntryId, Index, Leave, LogStart, Member, MemberId, Message,
-};
-use crate::{
-    NodeId, PeerLink, Persist, Report, RequestNumber, SnapshotId, Step, Switch, WriteNumber,
+use crate::extensions::{Announcement, PeerLink, Report};
+use crate::vocabulary::{
+    Configuration, EntryId, Index, Leave, LogStart, Member, MemberId, Message, NodeId, Persist,
+    RequestNumber, SnapshotId, Step, Switch, WriteNumber,
 };
 #[cfg(doc)]
 use crate::{Output, Raft, SnapshotMeta, Stored};
@@ -61,7 +60,7 @@ pub enum Input {
     /// The disk is too full for the most recent write, and no part of the write was stored. The
     /// driver must send this input before any other input.
     ///
-    /// The core treats the write as never issued and reuses its number. The next [`Output`] contains
+    /// The core treats the write as never issued and reuses its number. The next [`Output`] has
     /// only the parts that need little space, and the core retries the whole write after a few
     /// ticks. Until the write succeeds, this member refuses proposals, and a leader transfers its
     /// leadership. If the driver has already installed the write's snapshot, the driver must clear

@@ -1,34 +1,15 @@
-//! Collects the effects of events, and returns the effects to the driver as one [`Output`] per
-//! batch.
+//! [`Raft::poll`]: returns the effects of a batch of inputs as one [`Output`].
 
-use crate::Metadata;
-use crate::interface::output::{Outbound, Output, ProposalOutcome};
+use crate::interface::output::Output;
+use crate::interface::stored::Metadata;
 use crate::mutation::bug;
 use crate::probe::{self, Probe};
-use crate::protocol::membership::ChangeError;
+use crate::protocol::outbox::{IssuedMetadata, Outbox};
 use crate::protocol::raft::{Raft, Role};
-use crate::protocol::snapshot::Chunk;
-use crate::vocabulary::types::{EntryId, Index, RequestNumber};
+use crate::vocabulary::Index;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::RangeInclusive;
-
-/// The contents of the next [`Output`], except for the write and the committed entries.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Outbox {
-    pub(crate) send: Vec<Outbound>,
-    pub(crate) chunks: Vec<Chunk>,
-    pub(crate) proposals: Vec<(RequestNumber, ProposalOutcome)>,
-    pub(crate) reads: Vec<(RequestNumber, Option<Index>)>,
-    pub(crate) changes: Vec<(RequestNumber, Result<EntryId, ChangeError>)>,
-}
-
-/// The values in the latest [`Metadata`] that the driver has, apart from the history.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct IssuedMetadata {
-    pub(crate) promise_millis: u64,
-    pub(crate) is_withdrawn: bool,
-}
 
 impl Raft {
     /// Replaces `output` with the work that has accumulated since the last call, and returns
@@ -37,7 +18,7 @@ impl Raft {
         output.metadata = self.take_metadata();
 
         output.control.clear();
-        for (to, report) in self.core.exchange.outbox.drain(..) {
+        for (to, report) in self.core.exchange.take_reports() {
             output.control.push((to, report.encode()));
         }
 
@@ -49,18 +30,16 @@ impl Raft {
     /// [`poll`](Self::poll). O(1).
     #[must_use]
     pub fn has_output(&self) -> bool {
-        self.has_protocol_output()
-            || self.has_new_metadata()
-            || !self.core.exchange.outbox.is_empty()
+        self.has_protocol_output() || self.has_new_metadata() || self.core.exchange.has_reports()
     }
 
     fn has_new_metadata(&self) -> bool {
-        self.core.exchange.has_unsaved_history || self.core.issued_metadata != self.due_metadata()
+        self.core.exchange.has_unsaved_history() || self.core.issued_metadata != self.due_metadata()
     }
 
     fn due_metadata(&self) -> IssuedMetadata {
         IssuedMetadata {
-            promise_millis: self.core.promise.map_or(0, |promise| promise.record_millis),
+            promise_millis: self.core.promise.map_or(0, |promise| promise.record_millis()),
             is_withdrawn: self.core.is_withdrawn(),
         }
     }
@@ -72,15 +51,14 @@ impl Raft {
         }
 
         self.core.issued_metadata = self.due_metadata();
-        self.core.exchange.has_unsaved_history = false;
+        let history = self.core.exchange.issue_history();
+        let history = if history.is_empty() { Bytes::new() } else { history.encode() };
 
-        let core = &self.core;
-        let history = &core.exchange.history;
         Some(Metadata {
-            promise_millis: core.issued_metadata.promise_millis,
-            history: if history.0.is_empty() { Bytes::new() } else { history.encode() },
-            has_diverged: core.has_diverged,
-            rollback: core.exchange.rollbacks.get(&core.config.me).copied(),
+            promise_millis: self.core.issued_metadata.promise_millis,
+            history,
+            has_diverged: self.core.has_diverged(),
+            rollback: self.core.own_rollback(),
         })
     }
 
@@ -106,16 +84,19 @@ impl Raft {
                 core::mem::swap(target, source);
             }
         }
+
         // A leader generates its appends only now, so that a batch of proposals shares messages.
         self.send_appends();
         output.committed = self.take_committed();
-        let out = &mut self.core.out;
         self.core.writes.take_next(self.core.log.last().index, &mut output.persist);
+
+        let out = &mut self.core.out;
         refill(&mut output.send, &mut out.send);
         refill(&mut output.chunks, &mut out.chunks);
         refill(&mut output.proposals, &mut out.proposals);
         refill(&mut output.reads, &mut out.reads);
         refill(&mut output.changes, &mut out.changes);
+
         probe::emit(|| Probe::Output(self, output));
     }
 

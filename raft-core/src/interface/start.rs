@@ -1,8 +1,10 @@
 //! [`Raft::start`]: the constructor.
 
-use crate::interface::poll::IssuedMetadata;
+use crate::interface::stored::{Metadata, Stored};
 use crate::mutation::bug;
-use crate::{Config, ConfigError, Metadata, Raft, Stored};
+use crate::protocol::outbox::IssuedMetadata;
+use crate::protocol::raft::Raft;
+use crate::vocabulary::{Config, ConfigError};
 
 impl Raft {
     /// Creates a follower from its stored state, with every safety feature enabled.
@@ -32,12 +34,14 @@ impl Raft {
         let Metadata { promise_millis, history, has_diverged, rollback } = metadata;
 
         self.enable_promises(promise_millis);
-        self.enable_reports(&history);
+        self.core.exchange.enable_reports(&history);
 
         // The peer that revealed a fault may be gone, so an alarm outlasts the restart.
-        self.core.has_diverged = has_diverged;
+        if has_diverged {
+            self.core.exchange.restore_divergence();
+        }
         if let Some(rollback) = rollback {
-            self.core.exchange.rollbacks.insert(self.core.config.me, rollback);
+            self.core.restore_rollback(rollback);
         }
 
         let is_withdrawn = self.core.is_withdrawn();

@@ -1,7 +1,8 @@
 //! [`Raft::step`]: passes each [`Input`] to the part of the core that handles it.
 
+use crate::interface::input::Input;
 use crate::probe::{self, Probe};
-use crate::{Input, Raft};
+use crate::protocol::raft::Raft;
 
 impl Raft {
     /// Handles one input. The next call of [`poll`](Self::poll) returns the resulting work.
@@ -48,7 +49,7 @@ impl Raft {
             Input::Substitute { from, report } => self.receive_report(from, &report),
             Input::Connected(peer) => self.on_connected(peer),
             Input::Disconnected(peer) => self.on_disconnected(peer),
-            Input::Links(links) => self.core.peers.links = links,
+            Input::Links(links) => self.core.peers.set_links(links),
             Input::Announcement { from, announcement } => self.on_announcement(from, announcement),
             Input::MatchIndex { member, matched } => self.on_match_index(member, matched),
             Input::SnapshotHeldBack { to } => self.on_snapshot_held_back(to),
@@ -87,8 +88,8 @@ impl Raft {
 
             // Settings.
             Input::ForwardProposals(switch) => self.core.forwarding = switch,
-            Input::AdaptToLinks(switch) => self.core.timeouts.adaptation = switch,
-            Input::SetPriority(priority) => self.core.preference.priority = priority,
+            Input::AdaptToLinks(switch) => self.core.timeouts.set_adaptation(switch),
+            Input::SetPriority(priority) => self.core.preference.set_priority(priority),
             Input::SetElectionTimeout { ticks } => self.core.timeout_ticks = ticks.max(1),
         }
     }

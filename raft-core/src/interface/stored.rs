@@ -7,9 +7,9 @@
 //! version = 1 │ promise │ has diverged │ is rolled back │ if so: bound │ position │ history
 //! ```
 
-use crate::extensions::exchange::report::{get, get_position, put, put_position};
-use crate::extensions::history::History;
-use crate::{EntryId, Restored, Rollback};
+use crate::extensions::report::{get, put};
+use crate::extensions::{History, Rollback};
+use crate::vocabulary::{EntryId, Restored};
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 
@@ -72,9 +72,8 @@ impl Metadata {
         put(&mut buffer, &[VERSION, self.promise_millis]);
         put(&mut buffer, &[self.has_diverged.into(), self.rollback.is_some().into()]);
 
-        if let Some(Rollback { bound, position }) = self.rollback {
-            put_position(&mut buffer, bound);
-            put_position(&mut buffer, position);
+        if let Some(rollback) = self.rollback {
+            rollback.encode(&mut buffer);
         }
 
         buffer.extend_from_slice(&self.history);
@@ -88,11 +87,7 @@ impl Metadata {
         let [VERSION, promise_millis] = get(bytes)? else { return None };
         let [has_diverged @ 0..=1, is_rolled_back @ 0..=1] = get(bytes)? else { return None };
 
-        let rollback = if is_rolled_back == 1 {
-            Some(Rollback { bound: get_position(bytes)?, position: get_position(bytes)? })
-        } else {
-            None
-        };
+        let rollback = if is_rolled_back == 1 { Some(Rollback::decode(bytes)?) } else { None };
 
         // A new member has no history.
         if !bytes.is_empty() {

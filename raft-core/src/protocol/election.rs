@@ -1,14 +1,11 @@
-//! Leader election: pre-votes, votes and vote counting (paper §5.2, §5.4.1; thesis §4.2.3, §9.6),
-//! and randomized election timeouts. Also leadership transfer (thesis §3.10), which happens on
-//! request or when the leader's disk is stalled or full.
+//! Leader election: pre-votes, votes and vote counting (paper §5.2, §5.4.1; thesis §4.2.3, §9.6).
 
-use crate::interface::output::Outbound;
 use crate::mutation::bug;
+use crate::protocol::quorum::{self, Tally};
 use crate::protocol::raft::{Core, Raft, Role};
-use crate::protocol::writes::FULL_DISK_TRANSFER_TICKS;
-use crate::quorum::{self, Tally};
-use crate::vocabulary::message::{Ballot, Body, Cause, Message};
-use crate::vocabulary::types::{EntryId, MemberId, NodeId, Term, WriteNumber};
+use crate::vocabulary::{
+    Ballot, Body, Cause, EntryId, MemberId, Message, NodeId, Outbound, Term, WriteNumber,
+};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -44,10 +41,13 @@ enum Candidacy {
 impl Raft {
     /// Handles an election timeout: starts a pre-vote or an election if this member may campaign. A
     /// restarted member may not campaign while a leader's lease may still rely on its earlier
-    /// [promise](crate::extensions::promise).
+    /// [promise](Raft::promise_millis).
     pub(crate) fn on_election_timeout(&mut self) {
         self.back_off_after_failed_election();
-        match if self.keeps_earlier_promise() { Candidacy::None } else { self.core.candidacy() } {
+
+        let candidacy =
+            if self.keeps_earlier_promise() { Candidacy::None } else { self.core.candidacy() };
+        match candidacy {
             Candidacy::None => {
                 // This member cannot campaign. It forgets the leader, so that callers learn of the
                 // loss.
@@ -88,11 +88,15 @@ impl Raft {
         let me = self.core.config.me;
         let votes = BTreeMap::from([(me.node, true)]);
         self.become_role(Role::PreCandidate(PreCandidate { votes }));
-        let (term, last) = (self.core.term.next(), self.core.log.last());
+
+        let term = self.core.term.next();
+        let last = self.core.log.last();
         for to in self.core.other_voters() {
             let message = Message { from: me, to, term, body: Body::PreVote { last } };
             self.core.out.send.push(Outbound::Message(message));
         }
+
+        // A single voter needs no response.
         self.count_pre_votes();
     }
 
@@ -104,8 +108,11 @@ impl Raft {
         self.core.advance_term(self.core.term.next());
         self.core.vote = Some(me);
         self.core.writes.set_hard_state(self.core.hard_state());
+
+        // The own vote counts only once it is durable, or a crash could allow a second vote.
         let own_vote = self.core.writes.next_number();
         self.become_role(Role::Candidate(Candidate { own_vote, votes: BTreeMap::new() }));
+
         let last = self.core.log.last();
         for to in self.core.other_voters() {
             self.core.send_after_write(to, Body::Vote { last, cause });
@@ -116,12 +123,14 @@ impl Raft {
     /// local state.
     pub(crate) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: EntryId) {
         let granted = term > self.core.term && self.grants_pre_vote(from, last);
+
         // A grant echoes the proposed term, and a refusal carries this member's own term.
-        let (term, ballot) =
-            if granted { (term, Ballot::Granted) } else { (self.core.term, Ballot::Refused) };
+        let term = if granted { term } else { self.core.term };
+        let ballot = if granted { Ballot::Granted } else { Ballot::Refused };
         let body = Body::PreVoted(ballot);
         let message = Message { from: self.core.config.me, to: from, term, body };
         self.core.out.send.push(Outbound::Message(message));
+
         if granted {
             self.yield_to_rival(from.node, last);
         }
@@ -141,7 +150,9 @@ impl Raft {
         if !(self.can_vote_for(from, cause) && self.core.accepts_candidate_log(last)) {
             return self.core.send_now(from, Body::Voted(Ballot::Refused));
         }
+
         self.core.grant_vote(from);
+
         // A pre-candidate that has granted its vote lets the other candidate try first.
         if matches!(self.role, Role::PreCandidate(_)) {
             self.become_follower(self.core.term, None);
@@ -164,6 +175,7 @@ impl Raft {
     pub(crate) fn on_pre_voted(&mut self, from: MemberId, term: Term, ballot: Ballot) {
         let granted = ballot == Ballot::Granted;
         bug!(PreVoteCountsAsVote => self.count_vote(from.node, granted));
+
         // A grant is valid only for the term that this round proposed.
         match &mut self.role {
             Role::PreCandidate(candidate) if !granted || term == self.core.term.next() => {
@@ -203,6 +215,7 @@ impl Raft {
     fn count_vote(&mut self, from: NodeId, granted: bool) {
         let Role::Candidate(candidate) = &mut self.role else { return };
         candidate.votes.insert(from, granted);
+
         match quorum::tally(self.core.configuration(), &candidate.votes) {
             // A peer has reported a committed entry since the campaign began.
             Tally::Won if self.core.lacks_entries() => self.become_follower(self.core.term, None),
@@ -228,19 +241,8 @@ impl Raft {
     fn is_bound_to_leader(&self) -> bool {
         let config = &self.core.config;
         let has_recent_contact = self.core.ticks_since_leader < config.election_ticks;
-        let is_sticky = config.check_quorum.is_on()
-            && (has_recent_contact || matches!(self.role, Role::Leader(_)));
+        let is_sticky = config.check_quorum.is_on() && (has_recent_contact || self.is_leader());
         is_sticky || self.keeps_earlier_promise()
-    }
-
-    /// Whether a whole or partial message from a leader has arrived within the effective timeout.
-    /// This member then refuses pre-votes. No lease relies on that refusal.
-    fn expects_leader(&self) -> bool {
-        let core = &self.core;
-        let silence_ticks = self.leader_transmission_silence().unwrap_or(u32::MAX);
-        let wait_ticks =
-            core.timeouts.effective_ticks.saturating_sub(core.timeouts.shortened_ticks);
-        core.config.check_quorum.is_on() && core.ticks_since_leader.min(silence_ticks) < wait_ticks
     }
 }
 
@@ -249,6 +251,7 @@ impl Raft {
 fn is_up_to_date(last: EntryId, own: EntryId) -> bool {
     bug!(IndexComparedBeforeTerm => return (last.index, last.term) >= (own.index, own.term));
     bug!(NoUpToDateCheck => return true);
+
     // Entry ids are ordered by term, and then by index.
     last >= own
 }
@@ -269,18 +272,21 @@ impl Core {
     /// candidate needs a majority of its configuration, and a learner's own vote does not count.
     /// Removed members receive no entries, so their logs never cause this deadlock.
     fn candidacy(&self) -> Candidacy {
-        let (me, current) = (self.config.me, self.configuration());
+        let me = self.config.me;
+        let current = self.configuration();
         if !self.may_lead() || self.writes.is_full() || self.is_withdrawn() || self.lacks_entries()
         {
             return Candidacy::None;
         }
+
         let mut configurations = self.membership.possibly_committed(self.log.committed());
         if configurations.any(|configuration| configuration.is_voter(me)) || current.is_voter(me) {
             return Candidacy::Voter;
         }
+
         // Without check-quorum, the voters would let a learner replace a healthy leader.
         let learner_timeout =
-            self.timeouts.effective_ticks.saturating_mul(LEARNER_CANDIDACY_TIMEOUTS);
+            self.timeouts.effective_ticks().saturating_mul(LEARNER_CANDIDACY_TIMEOUTS);
         let has_timed_out =
             self.config.check_quorum.is_on() && self.ticks_since_leader >= learner_timeout;
         if current.contains(me) && has_timed_out { Candidacy::Learner } else { Candidacy::None }
@@ -291,6 +297,7 @@ impl Core {
         !self.is_witness()
     }
 
+    /// Whether the log ends before an entry that this member has lost, or a peer has committed.
     fn lacks_entries(&self) -> bool {
         self.log.last() < self.last_required()
     }
@@ -300,7 +307,7 @@ impl Core {
     /// is a member that is repairing a corrupt log, which keeps its vote even if every entry is
     /// lost.
     fn has_vote_record(&self) -> bool {
-        !self.configuration().is_empty() || self.repair.is_some()
+        !self.configuration().is_empty() || self.is_repairing()
     }
 
     /// Whether this member's stored state permits a vote for a log that ends with `last`.
@@ -317,6 +324,7 @@ impl Core {
             bug!(VoteNotWritten => hard_state.vote = None);
             self.writes.set_hard_state(hard_state);
         }
+
         self.elapsed_ticks = 0;
         bug!(VoteSentBeforeItIsDurable => self.send_now(candidate, Body::Voted(Ballot::Granted)));
         self.send_after_write(candidate, Body::Voted(Ballot::Granted));
@@ -325,113 +333,5 @@ impl Core {
     fn other_voters(&self) -> Vec<MemberId> {
         let voters = self.configuration().voters().map(|member| member.id);
         voters.filter(|id| id.node != self.config.me.node).collect()
-    }
-}
-
-/// A leadership transfer is aborted after this many election timeouts.
-const TRANSFER_TIMEOUTS: u32 = 2;
-
-/// A leadership transfer in progress. The leader refuses proposals during the transfer, so that the
-/// target can catch up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Transfer {
-    pub(crate) to: MemberId,
-    /// Ticks since the transfer started.
-    ticks: u32,
-    /// Whether `TimeoutNow` has been sent to the target.
-    timeout_now_sent: bool,
-}
-
-impl Raft {
-    /// Starts a leadership transfer to the data voter `to`. The transfer ends the lease for the
-    /// rest of the term, because the target may be elected at any time despite leader stickiness.
-    pub(crate) fn transfer(&mut self, to: NodeId) {
-        bug!(TransferIgnored => return);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let is_voter = self.core.configuration().data_voters().any(|node| node == to);
-        let Some(progress) = leader.followers.get(&to).filter(|_| is_voter) else { return };
-        let to = progress.member;
-        if leader.transfer.is_none_or(|transfer| transfer.to != to) {
-            leader.transfer = Some(Transfer { to, ticks: 0, timeout_now_sent: false });
-            self.core.lease.revoke();
-        }
-        self.send_timeout_now();
-    }
-
-    /// Sends `TimeoutNow` to the transfer target, once the target has acknowledged the whole log.
-    pub(crate) fn send_timeout_now(&mut self) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(transfer) = &mut leader.transfer else { return };
-        let last = self.core.log.last().index;
-        let target = leader.followers.get(&transfer.to.node);
-        let mut is_caught_up = target.is_some_and(|progress| progress.matched == last);
-        bug!(TimeoutNowSentEarly => is_caught_up = true);
-        if is_caught_up && !transfer.timeout_now_sent {
-            transfer.timeout_now_sent = true;
-            self.core.send_now(transfer.to, Body::TimeoutNow);
-        }
-    }
-
-    /// Steps down because this leader is no longer a voter. If a successor holds the whole log,
-    /// sends `TimeoutNow` to the successor first.
-    pub(crate) fn resign(&mut self) {
-        let last = self.core.log.last().index;
-        if let Role::Leader(leader) = &self.role
-            && let Some(node) = self.best_successor(|node| leader.followers[&node].matched == last)
-        {
-            self.core.send_now(leader.followers[&node].member, Body::TimeoutNow);
-        }
-        self.become_follower(self.core.term, None);
-    }
-
-    /// Aborts a leadership transfer that has timed out, so that the leader accepts proposals again.
-    pub(crate) fn tick_transfer(&mut self) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        if let Some(transfer) = &mut leader.transfer {
-            transfer.ticks += 1;
-            let timeout_ticks =
-                self.core.timeout_with(transfer.to.node).saturating_mul(TRANSFER_TIMEOUTS);
-            if transfer.ticks >= timeout_ticks {
-                leader.transfer = None;
-            }
-        }
-    }
-
-    /// Transfers leadership if the leader's disk is stalled or full. Otherwise the leader's
-    /// heartbeats would prevent the election of a leader that can write. If the transfer does not
-    /// succeed within an election timeout, the leader steps down. Returns whether the leader
-    /// stepped down.
-    pub(crate) fn step_aside_for_failing_disk(&mut self) -> bool {
-        let timeout_ticks = u64::from(self.core.timeouts.effective_ticks);
-        let stall_limit = u64::from(self.core.config.stalled_write_ticks);
-        // For each kind of failure: the ticks since the transfer became due, or `None` if no
-        // transfer is due.
-        let stalled_overdue = self.core.writes.oldest_write_age_ticks().checked_sub(stall_limit);
-        let full_overdue = self
-            .core
-            .writes
-            .full_for_ticks()
-            .and_then(|ticks| ticks.checked_sub(FULL_DISK_TRANSFER_TICKS));
-        bug!(StalledLeaderStays => if full_overdue.is_none() { return false });
-        if stalled_overdue.is_none() && full_overdue.is_none() {
-            return false;
-        }
-        let successor = self.best_successor(|_| true);
-        let has_transfer_failed =
-            |overdue: Option<u64>| overdue.is_some_and(|ticks| ticks >= timeout_ticks);
-        // With a full disk and no other voter, stepping down does not help.
-        if has_transfer_failed(stalled_overdue)
-            || has_transfer_failed(full_overdue) && successor.is_some()
-        {
-            self.become_follower(self.core.term, None);
-            return true;
-        }
-        // Start the transfer only on the tick at which it becomes due.
-        if (stalled_overdue == Some(0) || full_overdue == Some(0))
-            && let Some(node) = successor
-        {
-            self.transfer(node);
-        }
-        false
     }
 }

@@ -10,16 +10,20 @@
 //! are stored, the snapshot replaces the log. A new leader resumes the previous leader's transfer
 //! if its own snapshot has identical bytes.
 
-use crate::interface::output::Outbound;
 use crate::mutation::bug;
 use crate::protocol::raft::{Core, Raft, Role};
-use crate::protocol::snapshot::{Chunk, Partial, SnapshotId, SnapshotMeta};
-use crate::vocabulary::message::Body;
-use crate::vocabulary::types::{EntryId, Index, MemberId, Term};
+use crate::vocabulary::{
+    Body, Chunk, Config, EntryId, Index, MemberId, Outbound, Partial, SnapshotId, SnapshotMeta,
+    Term,
+};
 use alloc::boxed::Box;
 
 /// The maximum retransmission backoff, as a multiple of the election timeout.
 const BACKOFF_FACTOR_MAX: u32 = 16;
+/// A response to a retransmission is prompt if it takes less than this fraction of the whole stall.
+const PROMPT_RESPONSE_DIVISOR: u32 = 8;
+/// With each response, the estimate of the chunk latency loses this fraction.
+const LATENCY_DECAY_DIVISOR: u32 = 4;
 
 /// The leader's state of a snapshot transfer to one follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -78,6 +82,15 @@ pub(crate) struct ChunkLimits {
     pub(crate) inflight_max: u64,
 }
 
+impl Config {
+    pub(crate) const fn chunk_limits(&self) -> ChunkLimits {
+        ChunkLimits {
+            bytes_max: self.snapshot_chunk_bytes,
+            inflight_max: self.snapshot_inflight_bytes_max,
+        }
+    }
+}
+
 impl SnapshotSender {
     pub(crate) const fn new(log_at_start: LogPosition) -> Self {
         let state = Phase::Offer { sent: false };
@@ -107,6 +120,7 @@ impl SnapshotSender {
             Phase::Transfer { snapshot, stored, next } => {
                 let offset = *next;
                 let end = snapshot.length.min(offset.saturating_add(limits.bytes_max));
+
                 // A chunk may always be sent if no other chunk is in flight. Further chunks must
                 // fit into the byte limit, which is 0 after a retransmission.
                 let is_only_chunk = offset <= *stored;
@@ -115,6 +129,7 @@ impl SnapshotSender {
                 if offset == snapshot.length || (!is_only_chunk && end - *stored > inflight_max) {
                     return None;
                 }
+
                 *next = end;
                 Some((Some(*snapshot), offset))
             }
@@ -125,16 +140,19 @@ impl SnapshotSender {
     /// transfer state changed.
     pub(crate) fn on_received(&mut self, snapshot: SnapshotId, stored_bytes: u64) -> bool {
         self.on_any_response();
+
         // An empty snapshot has no next chunk to send. Stay in the offer phase, which repeats the
         // only chunk until the follower has installed the snapshot.
         if snapshot.length == 0 {
             return false;
         }
+
         match &mut self.state {
             Phase::Transfer { snapshot: current, stored, next } if *current == snapshot => {
                 if stored_bytes == *stored {
                     return false;
                 }
+
                 // A lower count than before means that the follower may have lost chunks, so resume
                 // from that count. If the response was merely delayed, a few chunks are sent twice.
                 *next = if stored_bytes < *stored { stored_bytes } else { stored_bytes.max(*next) };
@@ -152,29 +170,39 @@ impl SnapshotSender {
                 self.state = Phase::Transfer { snapshot, stored: stored_bytes, next: stored_bytes };
             }
         }
-        // A prompt response to a retransmission indicates a loss, which must not count as latency.
-        if self.window == ChunkWindow::SingleChunk
-            && self.retry_elapsed.saturating_mul(8) < self.stalled_ticks
-        {
-            self.stalled_ticks = self.retry_elapsed;
-        }
-        // Update the estimate of the chunk latency. The old estimate decays by a quarter.
-        self.slowest_ticks = self.stalled_ticks.max(self.slowest_ticks - self.slowest_ticks / 4);
-        (self.window, self.retry_elapsed, self.stalled_ticks) = (ChunkWindow::Open, 0, 0);
-        self.transmission_ticks = 0;
+
+        self.record_latency();
+        self.window = ChunkWindow::Open;
         true
+    }
+
+    /// Updates the estimate of the chunk latency after progress, and restarts the timers.
+    fn record_latency(&mut self) {
+        // A prompt response to a retransmission indicates a loss, which must not count as latency.
+        let was_lost = self.window == ChunkWindow::SingleChunk
+            && self.retry_elapsed.saturating_mul(PROMPT_RESPONSE_DIVISOR) < self.stalled_ticks;
+        let latency_ticks = if was_lost { self.retry_elapsed } else { self.stalled_ticks };
+
+        let decayed_ticks = self.slowest_ticks - self.slowest_ticks / LATENCY_DECAY_DIVISOR;
+        self.slowest_ticks = latency_ticks.max(decayed_ticks);
+
+        self.retry_elapsed = 0;
+        self.stalled_ticks = 0;
+        self.transmission_ticks = 0;
     }
 
     /// Records a response of any kind from the follower, such as a heartbeat response, and resets
     /// the backoff.
     pub(crate) const fn on_any_response(&mut self) {
-        (self.backoff_ticks, self.silent_ticks) = (0, 0);
+        self.backoff_ticks = 0;
+        self.silent_ticks = 0;
     }
 
     /// Records that chunks are still queued on this member. Queued chunks are neither lost nor
     /// slow, so the timers restart.
     pub(crate) const fn on_backpressure(&mut self) {
-        (self.retry_elapsed, self.stalled_ticks) = (0, 0);
+        self.retry_elapsed = 0;
+        self.stalled_ticks = 0;
     }
 
     /// Pauses the timers, unless the next chunk has had `ticks_max` ticks to cross the link.
@@ -182,8 +210,10 @@ impl SnapshotSender {
     pub(crate) const fn wait_for_transmission(&mut self, ticks_max: u32) {
         if self.transmission_ticks < ticks_max {
             self.transmission_ticks += 1;
+
             // The timer only pauses, because any control message counts as data in transit.
-            (self.retry_elapsed, self.stalled_ticks) = (self.retry_elapsed.saturating_sub(1), 0);
+            self.retry_elapsed = self.retry_elapsed.saturating_sub(1);
+            self.stalled_ticks = 0;
         }
     }
 
@@ -193,21 +223,28 @@ impl SnapshotSender {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         self.retry_elapsed += 1;
         let backoff_max = election_ticks.saturating_mul(BACKOFF_FACTOR_MAX);
+
         // Wait for the longest of the backoff, one election timeout, and twice the latency of
-        // recent chunks. After that, allow only one chunk in flight and double the backoff.
+        // recent chunks.
         let timeout_ticks = self.slowest_ticks.saturating_mul(2).clamp(election_ticks, backoff_max);
+
         // Time without progress counts as chunk latency only while the follower is responsive, and
         // only up to two timeouts, because a single long pause says little about the next chunk.
         let is_responsive = self.silent_ticks <= election_ticks;
         let stalled_max = if is_responsive { timeout_ticks.saturating_mul(2) } else { 0 };
         self.stalled_ticks = stalled_max.min(self.stalled_ticks + 1);
+
         if self.retry_elapsed < self.backoff_ticks.max(timeout_ticks) {
             return;
         }
-        (self.window, self.retry_elapsed, self.transmission_ticks) =
-            (ChunkWindow::SingleChunk, 0, 0);
+
+        // The chunks may only be delayed, so retransmit a single one, and double the backoff.
+        self.window = ChunkWindow::SingleChunk;
+        self.retry_elapsed = 0;
+        self.transmission_ticks = 0;
         self.backoff_ticks =
             self.backoff_ticks.max(election_ticks).saturating_mul(2).min(backoff_max);
+
         match &mut self.state {
             Phase::Offer { sent } => *sent = false,
             Phase::Transfer { snapshot, stored, next } => {
@@ -243,10 +280,15 @@ impl SnapshotSender {
         let silent_ticks_max = election_ticks.saturating_mul(BACKOFF_FACTOR_MAX);
         let is_within_limit =
             appended_bytes - self.log_at_start.appended_bytes <= retained_bytes_max;
-        (is_within_limit && self.silent_ticks <= silent_ticks_max).then_some(match self.state {
-            Phase::Transfer { snapshot, .. } => snapshot.last.index,
-            Phase::Offer { .. } => self.log_at_start.log_start,
-        })
+
+        if !is_within_limit || self.silent_ticks > silent_ticks_max {
+            return None;
+        }
+
+        match self.state {
+            Phase::Transfer { snapshot, .. } => Some(snapshot.last.index),
+            Phase::Offer { .. } => Some(self.log_at_start.log_start),
+        }
     }
 }
 
@@ -260,10 +302,18 @@ impl Core {
     pub(crate) fn send_chunk(&mut self, to: MemberId, sender: &mut SnapshotSender) -> bool {
         let limits = self.chunk_limits(to.node);
         let Some((snapshot, offset)) = sender.next_chunk(limits) else { return false };
-        let (term, bytes_max) = (self.term, limits.bytes_max);
+        let term = self.term;
+        let bytes_max = limits.bytes_max;
         self.out.send.push(Outbound::Snapshot { to, term, snapshot, offset, bytes_max });
         true
     }
+}
+
+/// A chunk that the driver is storing: its snapshot, and the offset of its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct PendingChunk {
+    snapshot: SnapshotId,
+    end: u64,
 }
 
 /// The follower's state of a snapshot transfer. Invariant: `stored ≤ accepted ≤ id.length`.
@@ -282,14 +332,16 @@ pub(crate) struct SnapshotReceiver {
 
 impl SnapshotReceiver {
     fn begin(chunk: &Chunk, term: Term) -> Self {
-        let (id, meta) = (chunk.id(), chunk.meta.clone());
+        let id = chunk.id();
+        let meta = chunk.meta.clone();
         Self { id, meta, term, accepted: 0, stored: None }
     }
 
     /// Resumes a transfer from the bytes stored before a restart. `Term(0)` means that no leader
     /// has sent a chunk since the restart.
     pub(crate) fn restore(partial: Partial) -> Self {
-        let (id, stored) = (partial.id(), partial.stored);
+        let id = partial.id();
+        let stored = partial.stored;
         Self { id, meta: partial.meta, term: Term(0), accepted: stored, stored: Some(stored) }
     }
 
@@ -305,16 +357,19 @@ impl SnapshotReceiver {
     /// Accepts a chunk and returns its new part. Returns `None` if the chunk has no new bytes,
     /// leaves a gap, or would buffer more than `inflight_max` bytes for the disk.
     fn accept(&mut self, mut chunk: Chunk, inflight_max: u64) -> Option<Chunk> {
-        let buffered_bytes = self.accepted - self.stored_bytes();
         let end = chunk.end();
-        let is_new = self.is_contiguous(&chunk) && end > self.accepted;
-        // An empty buffer accepts a chunk of any size, so that the transfer always advances.
-        if !is_new
-            || (buffered_bytes > 0
-                && buffered_bytes.saturating_add(end - self.accepted) > inflight_max)
-        {
+        if !self.is_contiguous(&chunk) || end <= self.accepted {
             return None;
         }
+
+        // An empty buffer accepts a chunk of any size, so that the transfer always advances.
+        let buffered_bytes = self.accepted - self.stored_bytes();
+        let new_bytes = end - self.accepted;
+        if buffered_bytes > 0 && buffered_bytes.saturating_add(new_bytes) > inflight_max {
+            return None;
+        }
+
+        // Cut off the bytes that the driver already has.
         let overlap = self.accepted.saturating_sub(chunk.offset);
         chunk.data = chunk.data.split_off(usize::try_from(overlap).ok()?);
         chunk.offset += overlap;
@@ -353,53 +408,70 @@ impl Core {
     /// snapshot's entries, acknowledges them instead. Otherwise continues the snapshot's transfer,
     /// or starts a new transfer at offset 0.
     pub(crate) fn on_snapshot(&mut self, leader: MemberId, chunk: Chunk) {
-        let (id, last) = (chunk.id(), chunk.meta.last);
+        let id = chunk.id();
+        let last = chunk.meta.last;
         if self.contradicts_commit(last) {
             self.record_divergence();
             return;
         }
+
         // A snapshot covers only committed entries. A log that holds the snapshot's last entry can
         // commit up to that entry and needs no snapshot.
         if last.index > self.log.committed() && self.log.contains(last) {
             self.log.commit(last.index);
         }
+
         if !self.needs_snapshot(last) {
             self.discard_obsolete_snapshot();
             let matched = self.log.committed();
             self.send_after_write(leader, Body::Appended { matched });
             return;
         }
-        if !self.snapshot_receiver.as_ref().is_some_and(|receiver| receiver.is_receiving(id)) {
-            if self.has_received_snapshot() {
-                return self.install_received(leader);
-            }
-            if let Some(receiver) = self.superseding_transfer(&chunk) {
-                // Repeat the report on the current transfer, which the leader may have missed.
-                let (snapshot, stored) = (receiver.id, receiver.stored_bytes());
-                self.send_now(leader, Body::Received { snapshot, stored });
-                self.dropped.outdated += 1;
-                return;
-            }
-            if chunk.offset > 0 {
-                // A transfer cannot start in the middle. Reporting 0 bytes rewinds the leader.
-                self.send_now(leader, Body::Received { snapshot: id, stored: 0 });
-                return;
-            }
-            if self.pending_chunk.is_some() {
-                // Start no new transfer until the driver has reported the storage of all earlier
-                // chunks. The driver's report names only the snapshot, so a late report from an
-                // earlier transfer of the same snapshot would count as progress of the new
-                // transfer. The leader will retransmit this chunk.
-                return;
-            }
-            self.snapshot_receiver = Some(Box::new(SnapshotReceiver::begin(&chunk, self.term)));
-            if chunk.length == 0 {
-                // An empty snapshot has no bytes, but the driver must still store the snapshot.
-                self.issue_chunk(chunk);
-                return;
-            }
+
+        if self.snapshot_receiver.as_ref().is_some_and(|receiver| receiver.is_receiving(id)) {
+            self.accept_chunk(leader, chunk);
+        } else {
+            self.begin_receiving(leader, chunk);
         }
-        self.accept_chunk(leader, chunk);
+    }
+
+    /// Handles a chunk of a snapshot that is not being received yet, and starts its transfer if
+    /// nothing prevents that.
+    fn begin_receiving(&mut self, leader: MemberId, chunk: Chunk) {
+        if self.has_received_snapshot() {
+            return self.install_received(leader);
+        }
+
+        if let Some(receiver) = self.superseding_transfer(&chunk) {
+            // Repeat the report on the current transfer, which the leader may have missed.
+            let snapshot = receiver.id;
+            let stored = receiver.stored_bytes();
+            self.send_now(leader, Body::Received { snapshot, stored });
+            self.dropped.outdated += 1;
+            return;
+        }
+
+        if chunk.offset > 0 {
+            // A transfer cannot start in the middle. Reporting 0 bytes rewinds the leader.
+            self.send_now(leader, Body::Received { snapshot: chunk.id(), stored: 0 });
+            return;
+        }
+
+        if self.pending_chunk.is_some() {
+            // Start no new transfer until the driver has reported the storage of all earlier
+            // chunks. The driver's report names only the snapshot, so a late report from an
+            // earlier transfer of the same snapshot would count as progress of the new
+            // transfer. The leader will retransmit this chunk.
+            return;
+        }
+
+        self.snapshot_receiver = Some(Box::new(SnapshotReceiver::begin(&chunk, self.term)));
+        if chunk.length == 0 {
+            // An empty snapshot has no bytes, but the driver must still store the snapshot.
+            self.issue_chunk(chunk);
+        } else {
+            self.accept_chunk(leader, chunk);
+        }
     }
 
     /// Whether the log lacks entries of the snapshot that ends with `last`.
@@ -417,9 +489,12 @@ impl Core {
         let scale = (chunk.data.len() as u64).div_ceil(self.config.snapshot_chunk_bytes).max(1);
         let inflight_max = self.config.snapshot_inflight_bytes_max.saturating_mul(scale);
         let inflight_max = self.snapshot_buffer_bytes(leader.node, inflight_max);
+
         let Some(receiver) = &mut self.snapshot_receiver else { return };
-        let (snapshot, stored) = (chunk.id(), receiver.stored_bytes());
+        let snapshot = chunk.id();
+        let stored = receiver.stored_bytes();
         let accepted = receiver.on_chunk(self.term, chunk, inflight_max);
+
         if receiver.is_complete() {
             self.install_received(leader);
         } else if accepted.is_none() {
@@ -432,7 +507,7 @@ impl Core {
 
     /// Passes a chunk to the driver to store, and records that the driver's report is outstanding.
     fn issue_chunk(&mut self, chunk: Chunk) {
-        self.pending_chunk = Some((chunk.id(), chunk.end()));
+        self.pending_chunk = Some(PendingChunk { snapshot: chunk.id(), end: chunk.end() });
         self.out.chunks.push(chunk);
     }
 
@@ -449,7 +524,8 @@ impl Core {
     /// with the same index is not stale, because the leader may have replaced a corrupt snapshot.
     fn superseding_transfer(&self, chunk: &Chunk) -> Option<&SnapshotReceiver> {
         let receiver = self.snapshot_receiver.as_deref()?;
-        let (index, current) = (chunk.meta.last.index, receiver.id.last.index);
+        let index = chunk.meta.last.index;
+        let current = receiver.id.last.index;
         let is_stale = index < current || (index == current && chunk.offset > 0);
         (receiver.term == self.term && is_stale).then_some(receiver)
     }
@@ -457,11 +533,8 @@ impl Core {
     /// Discards a partially received snapshot once the commit index has reached the snapshot's last
     /// entry.
     pub(crate) fn discard_obsolete_snapshot(&mut self) {
-        let committed = self.log.committed();
-        if self
-            .snapshot_receiver
-            .as_ref()
-            .is_some_and(|receiver| receiver.id.last.index <= committed)
+        if let Some(receiver) = &self.snapshot_receiver
+            && receiver.id.last.index <= self.log.committed()
         {
             self.snapshot_receiver = None;
         }
@@ -478,6 +551,7 @@ impl Core {
                 self.log.commit(last.index);
             }
         }
+
         let matched = self.log.committed();
         self.send_after_write(leader, Body::Appended { matched });
     }
@@ -493,23 +567,30 @@ impl Raft {
     /// Handles the driver's report of how many bytes of a snapshot are stored. `None` means that
     /// the driver has discarded the snapshot, so the transfer must restart at offset 0.
     pub(crate) fn on_stored(&mut self, snapshot: SnapshotId, stored: Option<u64>) {
-        let is_last_report =
-            |(id, end)| id == snapshot && stored.is_none_or(|stored| stored == end);
-        if self.core.pending_chunk.is_some_and(is_last_report) {
+        // Once the driver has stored or discarded the last issued chunk, another transfer may
+        // start.
+        if let Some(pending) = self.core.pending_chunk
+            && pending.snapshot == snapshot
+            && stored.is_none_or(|stored| stored == pending.end)
+        {
             self.core.pending_chunk = None;
         }
-        let Some(receiver) = &mut self.core.snapshot_receiver else { return };
+
         // Ignore reports on a transfer that has been superseded.
+        let Some(receiver) = &mut self.core.snapshot_receiver else { return };
         if receiver.id != snapshot || stored.is_some_and(|stored| stored > receiver.accepted) {
             return;
         }
+
         receiver.stored = stored;
-        let (is_complete, stored_bytes) = (receiver.is_complete(), receiver.stored_bytes());
+        let is_complete = receiver.is_complete();
+        let stored_bytes = receiver.stored_bytes();
         let is_current_term = receiver.term == self.core.term;
         if stored.is_none() {
             self.core.snapshot_receiver = None;
             self.core.out.chunks.retain(|chunk| chunk.id() != snapshot);
         }
+
         // Only the leader that sent the chunk gets a report, because a later leader may not have
         // this snapshot. Otherwise the progress is reported in response to the next chunk.
         if let Role::Follower(follower) = &self.role

@@ -4,12 +4,12 @@
 //! then *replicates* with a window of appends in flight, so `next` runs ahead of `matched`. If the
 //! entries that the follower needs are compacted, the leader sends a *snapshot* (paper §7).
 
-use crate::extensions::pacing::Pacing;
+use crate::extensions::{Eligibility, Pacing};
 use crate::limit::{self, Limit};
 use crate::mutation::bug;
 use crate::protocol::install_snapshot::{LogPosition, SnapshotSender};
-use crate::protocol::log::Weights;
-use crate::vocabulary::types::{Index, MemberId};
+use crate::protocol::weights::Weights;
+use crate::vocabulary::{Config, Index, MemberId};
 use alloc::collections::VecDeque;
 
 /// The replication progress of one follower. Invariant, asserted by [`Progress::check`]:
@@ -31,8 +31,7 @@ pub(crate) struct Progress {
     /// Whether the follower has responded since the last quorum check.
     pub(crate) active: bool,
     pub(crate) pacing: Pacing,
-    /// The number of ticks for which the follower has been eligible as the preferred leader.
-    pub(crate) eligible_ticks: u32,
+    pub(crate) eligibility: Eligibility,
     state: ProgressState,
 }
 
@@ -48,6 +47,17 @@ pub(crate) struct InflightLimits {
     pub(crate) bytes_max: u64,
     /// The maximum size of the entries in a probe, if probes have a limit of their own.
     pub(crate) probe_bytes_max: Option<u64>,
+}
+
+impl Config {
+    pub(crate) const fn inflight_limits(&self) -> InflightLimits {
+        InflightLimits {
+            appends_max: self.inflight_appends_max,
+            entries_max: self.append_entries_max,
+            bytes_max: self.inflight_bytes_max,
+            probe_bytes_max: None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -74,14 +84,16 @@ impl Progress {
             last_append_round: 0,
             active: true,
             pacing: Pacing::NEW,
-            eligible_ticks: 0,
+            eligibility: Eligibility::NEW,
             state: ProgressState::Probe { in_flight: false },
         }
     }
 
     /// Resets the progress of a follower that has lost entries, and probes again from `next`.
     pub(crate) fn restart(&mut self, next: Index) {
-        (self.matched, self.next, self.commit_sent) = (Index(0), next, Index(0));
+        self.matched = Index(0);
+        self.next = next;
+        self.commit_sent = Index(0);
         self.pacing = Pacing::NEW;
         self.state = ProgressState::Probe { in_flight: false };
     }
@@ -125,21 +137,29 @@ impl Progress {
         weights: &Weights,
     ) -> Index {
         let prev = self.next.prev();
+
         // The entries after `window_start` count against the byte limit.
         let window_start = match &self.state {
             ProgressState::Replicate { suspects_loss: true, .. } => return prev,
             ProgressState::Replicate { inflight, .. } if !inflight.is_empty() => self.matched,
             _ => prev,
         };
+
         let end_max = log_end.min(Index(prev.0 + window.entries_max));
         limit::is_hit(Limit::AppendEntries, end_max < log_end);
-        if let (ProgressState::Probe { .. }, Some(bytes)) = (&self.state, window.probe_bytes_max) {
+
+        // A probe may be rejected, so it should not carry much data.
+        if matches!(self.state, ProgressState::Probe { .. })
+            && let Some(bytes) = window.probe_bytes_max
+        {
             return end_max.min(weights.last_index_within(prev, bytes)).max(prev);
         }
+
         // A single entry may be in flight regardless of its size.
         if end_max <= window_start.next() {
             return end_max;
         }
+
         // With no entries in flight, send at least one entry. Otherwise the append may be empty.
         let end_min = if window_start == prev { prev.next() } else { prev };
         let end = end_max.min(weights.last_index_within(window_start, window.bytes_max));
@@ -161,6 +181,7 @@ impl Progress {
     pub(crate) fn on_append_sent(&mut self, last: Index, commit: Index, round: u64) {
         self.last_append_round = round;
         self.commit_sent = self.commit_sent.max(commit);
+
         match &mut self.state {
             ProgressState::Probe { in_flight } => *in_flight = true,
             ProgressState::Replicate { inflight, suspects_loss } => {
@@ -180,6 +201,7 @@ impl Progress {
         let has_advanced = matched > self.matched;
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched.next());
+
         match &mut self.state {
             ProgressState::Replicate { inflight, .. } => {
                 while inflight.front().is_some_and(|last| *last <= matched) {
@@ -200,6 +222,7 @@ impl Progress {
                     ProgressState::Replicate { inflight: Inflight::new(), suspects_loss: false };
             }
         }
+
         has_advanced
     }
 
@@ -217,6 +240,7 @@ impl Progress {
         if is_stale {
             return false;
         }
+
         // Retry after the hint, but no later than the rejected index and always above `matched`.
         self.next = match_hint.next().min(prev).max(self.matched.next());
         self.state = ProgressState::Probe { in_flight: false };
@@ -232,10 +256,12 @@ impl Progress {
             sender.on_any_response();
             return false;
         }
+
         // A heartbeat that preceded the last append reveals nothing about that append.
         if round <= self.last_append_round + overtaking_rounds {
             return false;
         }
+
         match &mut self.state {
             ProgressState::Probe { in_flight } => *in_flight = false,
             ProgressState::Replicate { inflight, suspects_loss } => {
@@ -275,8 +301,8 @@ impl Progress {
 mod tests {
     use super::*;
     use crate::protocol::install_snapshot::ChunkLimits;
-    use crate::protocol::snapshot::SnapshotId;
-    use crate::vocabulary::types::{EntryId, Incarnation, NodeId, Term};
+    use crate::vocabulary::SnapshotId;
+    use crate::vocabulary::{EntryId, Incarnation, NodeId, Term};
 
     const START: LogPosition = LogPosition { appended_bytes: 0, log_start: Index(0) };
     const WINDOW: InflightLimits =

@@ -3,12 +3,22 @@
 //! §6).
 
 use crate::mutation::bug;
-use crate::vocabulary::configuration::{Configuration, MemberRole};
-use crate::vocabulary::types::{Index, NodeId};
+use crate::vocabulary::{Configuration, Index, MemberRole, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 pub use crate::compat::quorum::*;
+
+/// The number of members up to which [`majority_value`] does not allocate.
+const INLINE_MEMBERS: usize = 8;
+
+/// A member's value, and the halves of the configuration in which it counts.
+#[derive(Clone, Copy, Default)]
+struct VoterValue {
+    value: u64,
+    in_new: bool,
+    in_old: bool,
+}
 
 /// The state of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,11 +45,11 @@ pub fn tally(configuration: &Configuration, votes: &BTreeMap<NodeId, bool>) -> T
     let all_voters = || configuration.voters().map(|member| member.id.node);
     bug!(JointQuorumOverTheUnion => return tally_half(all_voters(), votes));
     bug!(OnlyTheNewHalfVotes => return tally_half(configuration.new_voters(), votes));
+
     // The halves are equal unless the configuration is joint.
-    match (
-        tally_half(configuration.new_voters(), votes),
-        tally_half(configuration.old_voters(), votes),
-    ) {
+    let new_half = tally_half(configuration.new_voters(), votes);
+    let old_half = tally_half(configuration.old_voters(), votes);
+    match (new_half, old_half) {
         (Tally::Won, Tally::Won) => Tally::Won,
         (Tally::Lost, _) | (_, Tally::Lost) => Tally::Lost,
         _ => Tally::Open,
@@ -48,7 +58,9 @@ pub fn tally(configuration: &Configuration, votes: &BTreeMap<NodeId, bool>) -> T
 
 /// Returns the state of an election within one set of voters.
 fn tally_half(voters: impl Iterator<Item = NodeId>, votes: &BTreeMap<NodeId, bool>) -> Tally {
-    let (mut granted, mut refused, mut total) = (0, 0, 0);
+    let mut granted = 0;
+    let mut refused = 0;
+    let mut total = 0;
     for voter in voters {
         total += 1;
         match votes.get(&voter) {
@@ -57,6 +69,7 @@ fn tally_half(voters: impl Iterator<Item = NodeId>, votes: &BTreeMap<NodeId, boo
             None => {}
         }
     }
+
     let needed = majority(total);
     if total == 0 {
         Tally::Open
@@ -76,33 +89,38 @@ pub fn majority_value(
     configuration: &Configuration,
     mut value_of: impl FnMut(NodeId) -> u64,
 ) -> u64 {
-    // Collect `(value, is new voter, is old voter)` for each voter. This function runs on every
-    // acknowledgement, so up to eight members are kept on the stack.
-    let (mut inline, mut spilled) = ([(0, false, false); 8], Vec::new());
+    // This function runs on every acknowledgement, so a small cluster is kept on the stack.
+    let mut inline = [VoterValue::default(); INLINE_MEMBERS];
+    let mut spilled = Vec::new();
     let member_count = configuration.members.len();
-    let voters = inline.get_mut(..member_count).unwrap_or_else(|| {
-        spilled.resize(member_count, (0, false, false));
-        &mut spilled
-    });
-    let (mut new_count, mut old_count) = (0, 0);
+    let voters = if member_count <= INLINE_MEMBERS {
+        &mut inline[..member_count]
+    } else {
+        spilled.resize(member_count, VoterValue::default());
+        &mut spilled[..]
+    };
+
+    // Collect the values, and the size of each half. A learner counts in neither.
+    let mut new_count = 0;
+    let mut old_count = 0;
     for (voter, (node, (_, role))) in voters.iter_mut().zip(&configuration.members) {
         let (in_new, in_old) = halves(*role);
         if in_new || in_old {
-            *voter = (value_of(*node), in_new, in_old);
-            (new_count, old_count) =
-                (new_count + usize::from(in_new), old_count + usize::from(in_old));
+            *voter = VoterValue { value: value_of(*node), in_new, in_old };
+            new_count += usize::from(in_new);
+            old_count += usize::from(in_old);
         }
     }
-    voters.sort_unstable_by_key(|(value, ..)| *value);
+
     // Walk down from the highest value until both halves have a majority.
-    let mut missing_votes = (majority(new_count), majority(old_count));
-    for &(value, in_new, in_old) in voters.iter().rev() {
-        missing_votes = (
-            missing_votes.0.saturating_sub(in_new.into()),
-            missing_votes.1.saturating_sub(in_old.into()),
-        );
-        if missing_votes == (0, 0) {
-            return value;
+    voters.sort_unstable_by_key(|voter| voter.value);
+    let mut new_missing = majority(new_count);
+    let mut old_missing = majority(old_count);
+    for voter in voters.iter().rev() {
+        new_missing = new_missing.saturating_sub(voter.in_new.into());
+        old_missing = old_missing.saturating_sub(voter.in_old.into());
+        if new_missing == 0 && old_missing == 0 {
+            return voter.value;
         }
     }
     0
@@ -110,7 +128,8 @@ pub fn majority_value(
 
 /// Returns whether a member counts among the new voters, and whether among the old voters.
 fn halves(role: MemberRole) -> (bool, bool) {
-    let (in_new, in_old) = (role.is_new_voter(), role.is_old_voter());
+    let in_new = role.is_new_voter();
+    let in_old = role.is_old_voter();
     bug!(JointQuorumOverTheUnion => return (in_new || in_old, in_new || in_old));
     (in_new, in_old)
 }
@@ -123,8 +142,8 @@ pub fn committed(configuration: &Configuration, mut matched: impl FnMut(NodeId) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::vocabulary::configuration::{Member, MemberRole};
-    use crate::vocabulary::types::{Incarnation, MemberId};
+    use crate::vocabulary::{Incarnation, MemberId};
+    use crate::vocabulary::{Member, MemberRole};
     use bytes::Bytes;
 
     fn member(node: u64) -> Member {

@@ -1,36 +1,33 @@
 //! The Raft state machine, [`Raft`]. This file holds the parts that all roles share (paper §5.1):
 //! the state, the only term comparison, the only role transition, and message dispatch.
 
-use crate::extensions::exchange::Exchange;
-use crate::extensions::peers::Peers;
-use crate::extensions::priority::Preference;
-use crate::extensions::promise::Round;
-use crate::extensions::repair::{Repair, Withdrawal};
-use crate::extensions::throttle::Throttle;
-use crate::extensions::timeouts::Timeouts;
-use crate::interface::output::{Dropped, LogStart, Outbound};
-use crate::interface::poll::{IssuedMetadata, Outbox};
+#[cfg(doc)]
+use crate::Input;
+use crate::extensions::{Exchange, Peers, Preference, Promise, Repair, Throttle, Timeouts};
 use crate::mutation::bug;
 use crate::probe::Probe;
 use crate::protocol::election::{Candidate, PreCandidate};
-use crate::protocol::install_snapshot::SnapshotReceiver;
-use crate::protocol::log::{Log, Weights};
+use crate::protocol::install_snapshot::{PendingChunk, SnapshotReceiver};
+use crate::protocol::log::Log;
 use crate::protocol::membership::Membership;
+use crate::protocol::outbox::{IssuedMetadata, Outbox};
 use crate::protocol::random::Rng;
+use crate::protocol::reads::Lease;
 use crate::protocol::replication::Leader;
-use crate::protocol::requests::{Dedup, Forwarded, Lease};
-use crate::protocol::snapshot::SnapshotId;
+use crate::protocol::requests::{Dedup, Forwarded};
+use crate::protocol::weights::Weights;
 use crate::protocol::writes::Writes;
-use crate::vocabulary::config::{Config, ConfigError, Restored, Switch};
-use crate::vocabulary::message::{Ballot, Body, Message};
-use crate::vocabulary::types::{EntryId, HardState, MemberId, Term, WriteNumber};
+use crate::vocabulary::{
+    Ballot, Body, Config, ConfigError, Dropped, EntryId, HardState, LogStart, MemberId, Message,
+    Outbound, Restored, Round, Switch, Term, Withdrawal, WriteNumber,
+};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
 /// One member of a Raft cluster, as a deterministic state machine over [`Input`]s.
 ///
-/// A driver calls [`handle`](Self::handle) for each event of a batch, calls [`ready`](Self::ready)
-/// once, executes the returned work, and repeats. Equal instances that handle equal events produce
+/// A driver calls [`step`](Self::step) for each input of a batch, calls [`poll`](Self::poll)
+/// once, executes the returned work, and repeats. Equal instances that handle equal inputs produce
 /// equal results, so any run can be replayed. The [crate documentation](crate) has an example.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Raft {
@@ -64,16 +61,10 @@ pub(crate) struct Core {
     pub(crate) membership: Membership,
     /// The snapshot that this member is receiving.
     pub(crate) snapshot_receiver: Option<Box<SnapshotReceiver>>,
-    /// The snapshot id and end offset of the last chunk issued to the driver, until the driver has
-    /// reported on that chunk.
-    pub(crate) pending_chunk: Option<(SnapshotId, u64)>,
+    /// The last chunk issued to the driver, until the driver has reported on that chunk.
+    pub(crate) pending_chunk: Option<PendingChunk>,
     /// A compaction that waits until no follower needs the entries.
     pub(crate) deferred_compaction: Option<LogStart>,
-    /// The repair in progress, until a leader has replaced the entries that this log lost.
-    pub(crate) repair: Option<Repair>,
-    /// Whether a leader's history has contradicted this member's.
-    pub(crate) has_diverged: bool,
-    pub(crate) exchange: Exchange,
     pub(crate) writes: Writes,
     pub(crate) out: Outbox,
     pub(crate) issued_metadata: IssuedMetadata,
@@ -86,11 +77,6 @@ pub(crate) struct Core {
     pub(crate) dedup: Option<BTreeMap<MemberId, Dedup>>,
     /// The leader lease. Empty unless this member is the leader.
     pub(crate) lease: Lease,
-    pub(crate) promise: Option<crate::extensions::promise::Promise>,
-    pub(crate) peers: Peers,
-    pub(crate) timeouts: Timeouts,
-    pub(crate) throttle: Throttle,
-    pub(crate) preference: Preference,
     pub(crate) rng: Rng,
     /// The latest clock reading, in milliseconds.
     pub(crate) now: u64,
@@ -103,6 +89,15 @@ pub(crate) struct Core {
     pub(crate) ticks_since_leader: u32,
     pub(crate) elections: u64,
     pub(crate) dropped: Dropped,
+
+    // The state of the extensions, which is private to each of them.
+    pub(crate) exchange: Exchange,
+    pub(crate) peers: Peers,
+    pub(crate) preference: Preference,
+    pub(crate) promise: Option<Promise>,
+    pub(crate) repair: Option<Repair>,
+    pub(crate) throttle: Throttle,
+    pub(crate) timeouts: Timeouts,
 }
 
 impl Raft {
@@ -115,10 +110,12 @@ impl Raft {
         config.check()?;
         let start = log_start(&restored);
         let snapshot = restored.snapshot.unwrap_or_default();
+
         // The entries that the snapshot or a compaction covers count as applied. A snapshot may end
         // beyond the log, hence the cap. `restore_snapshot` below then replaces the log.
         let applied = snapshot.last.index.max(restored.start.index).min(restored.last);
         let log = Log::restore(start, restored.terms, restored.last, restored.last_time, applied);
+
         let mut core = Core {
             term: restored.hard_state.term,
             vote: restored.hard_state.vote,
@@ -129,7 +126,6 @@ impl Raft {
             pending_chunk: None,
             deferred_compaction: None,
             repair: None,
-            has_diverged: false,
             exchange: Exchange::default(),
             writes: Writes::restore(log.last().index),
             log,
@@ -154,9 +150,12 @@ impl Raft {
             dropped: Dropped::default(),
             config,
         };
+
+        // A crash may have interrupted the installation of a snapshot.
         core.restore_snapshot(&snapshot);
         core.discard_obsolete_snapshot();
         core.reset_timer();
+
         let raft = Self { core, role: Role::Follower(Follower::default()) };
         raft.check();
         Ok(raft)
@@ -176,19 +175,17 @@ impl Raft {
         self.update_clock(now);
         self.core.elapsed_ticks = self.core.elapsed_ticks.saturating_add(1);
         self.core.ticks_since_leader = self.core.ticks_since_leader.saturating_add(1);
-        self.core.tick_promise();
         self.core.writes.tick();
-        self.tick_timeouts();
-        self.tick_priority();
-        self.tick_exchange();
-        self.advance_exchange(observe);
-        if matches!(self.role, Role::Leader(_)) {
+        self.tick_extensions(observe);
+
+        if self.is_leader() {
             self.tick_leader();
         } else if self.core.elapsed_ticks >= self.core.timeout_ticks && !self.core.awaits_new_peer()
         {
             self.core.reset_timer();
             self.on_election_timeout();
         }
+
         self.tick_throttle();
     }
 
@@ -211,6 +208,7 @@ impl Raft {
         if let Some(end) = self.core.writes.on_persisted(number) {
             self.core.log.mark_durable(end);
         }
+
         self.count_own_vote(number);
         self.advance_commit();
     }
@@ -223,13 +221,10 @@ impl Raft {
             self.core.dropped.count(reason);
             return;
         }
-        let Some(message) = self.admit(message) else { return };
-        // A diverged member only keeps track of the leader, and must not depose it.
-        if self.core.has_diverged
-            && (message.term < self.core.term || !message.body.is_from_leader())
-        {
-            return;
-        }
+
+        // Drop or hold back the message if a reverted disk may be involved.
+        let Some(message) = self.screen_message(message) else { return };
+
         if message.term > self.core.term {
             match message.body {
                 // A pre-vote carries a future term, which must not advance the current term.
@@ -246,33 +241,29 @@ impl Raft {
             self.core.respond_to_stale(&message);
             return;
         }
-        let is_leader = matches!(self.role, Role::Leader(_));
-        if !is_leader && message.body.is_from_leader() && !self.core.accept_leader(message.from) {
+
+        // The consistency check is sound only if the leader's log has the same origin as this one.
+        if !self.is_leader()
+            && message.body.is_from_leader()
+            && !self.core.accept_leader(message.from)
+        {
             return self.on_unverified_leader(&message);
         }
-        self.dispatch(message);
-    }
 
-    /// Handles a message from a leader whose history may differ, without accepting its content.
-    fn on_unverified_leader(&mut self, message: &Message) {
-        self.on_leader_contact(message.from);
-        if let Body::ReadAt { boot, number, .. } = message.body {
-            self.core.on_read_at(boot, number, None);
-        }
-        if !self.core.has_diverged {
-            self.request_report(message.from);
-        }
+        self.dispatch(message);
     }
 
     /// Passes a message of the current term, or a pre-vote message of any term, to the handler for
     /// the current role.
     fn dispatch(&mut self, message: Message) {
         let Message { from, term, body, .. } = message;
+
         // A message may give a leader something new to send, which the dirty flag records. For the
         // frequent heartbeat responses, `on_heartbeat_ack` sets the flag only when necessary.
         if !matches!(body, Body::HeartbeatAck { .. }) {
             self.mark_dirty();
         }
+
         match (&mut self.role, body) {
             (_, Body::PreVote { last }) => self.on_pre_vote(from, term, last),
             (_, Body::PreVoted(ballot)) => self.on_pre_voted(from, term, ballot),
@@ -341,14 +332,15 @@ impl Raft {
 
     /// Records a message from the current term's leader: becomes a follower of that leader and
     /// resets the election timer.
-    fn on_leader_contact(&mut self, leader: MemberId) {
+    pub(crate) fn on_leader_contact(&mut self, leader: MemberId) {
         match &mut self.role {
             Role::Follower(follower) if follower.leader == Some(leader) => {}
             _ => self.become_follower(self.core.term, Some(leader)),
         }
+
         self.core.elapsed_ticks = 0;
         self.core.ticks_since_leader = 0;
-        self.core.timeouts.shortened_ticks = 0;
+        self.core.timeouts.on_leader_contact();
     }
 
     /// Becomes a follower in `term`.
@@ -360,21 +352,30 @@ impl Raft {
     /// Changes the role. Every role change goes through this function, which also resolves the old
     /// role's pending reads and forwarded requests.
     pub(crate) fn become_role(&mut self, role: Role) {
+        // The detection of rollbacks needs a leader's match indexes, which end with the role.
         self.record_progress();
+
         // Only a leader or a granted vote resets a follower's timer (figure 2). Otherwise
         // candidates that cannot win would keep the best log from campaigning.
         let mut keeps_timer = matches!((&self.role, &role), (Role::Follower(_), Role::Follower(_)));
         bug!(NewTermResetsTheTimer => keeps_timer = false);
         let elapsed_ticks = if keeps_timer { self.core.elapsed_ticks } else { 0 };
+
         let old = core::mem::replace(&mut self.role, role);
         if let Role::Leader(leader) = old {
             self.core.abort_reads(leader.reads);
+
             // Run any log compaction that the leader had deferred for its followers.
             self.compact_deferred();
         }
+
         self.core.resolve_forwarded();
         self.core.reset_timer();
         self.core.elapsed_ticks = elapsed_ticks;
+    }
+
+    pub(crate) const fn is_leader(&self) -> bool {
+        matches!(self.role, Role::Leader(_))
     }
 
     /// Returns the leader of the current term, if known.
@@ -401,6 +402,7 @@ impl Raft {
             snapshot_receiver.check();
         }
         assert!(self.core.log.last().term <= self.core.term, "no entry is from a later term");
+
         if let Role::Leader(leader) = &self.role {
             assert!(!self.core.is_witness(), "a witness never leads");
             for progress in leader.followers.values() {
@@ -413,6 +415,7 @@ impl Raft {
     }
 }
 
+/// Returns the last compacted entry of a restored log.
 fn log_start(restored: &Restored) -> EntryId {
     let Restored { start, terms, .. } = restored;
     bug!(StartOfTheNextTerm =>
@@ -440,6 +443,7 @@ impl Core {
             self.record_term_end(term);
             self.term = term;
             self.vote = None;
+
             // The record of forwarded proposals, for detecting duplicates, covers one term.
             self.dedup = None;
             self.writes.set_hard_state(self.hard_state());
@@ -452,6 +456,7 @@ impl Core {
         self.log.term(self.log.committed()) == Some(self.term)
     }
 
+    /// Restarts the election timer with a new random timeout.
     pub(crate) fn reset_timer(&mut self) {
         self.elapsed_ticks = 0;
         self.timeout_ticks = self.draw_election_timeout();

@@ -2,18 +2,17 @@
 //! commits the entries that a quorum holds. A follower runs the consistency check, appends the
 //! entries, and acknowledges them once they are durable.
 
-use crate::extensions::promise::Round;
-use crate::extensions::witness::Witness;
-use crate::interface::output::Outbound;
+use crate::extensions::Witness;
 use crate::mutation::bug;
-use crate::protocol::election::Transfer;
 use crate::protocol::progress::Progress;
+use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft, Role};
-use crate::protocol::requests::ReadQueue;
-use crate::quorum;
-use crate::vocabulary::configuration::Configuration;
-use crate::vocabulary::message::Body;
-use crate::vocabulary::types::{Entry, EntryId, EntryKind, Index, LogTime, MemberId, NodeId};
+use crate::protocol::reads::ReadQueue;
+use crate::protocol::transfer::Transfer;
+use crate::vocabulary::{
+    Body, Configuration, Entry, EntryId, EntryKind, Index, LogTime, MemberId, NodeId, Outbound,
+    Round,
+};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -36,6 +35,13 @@ pub(crate) struct Leader {
     /// Whether there may be something to send. The flag saves an idle leader from scanning its
     /// followers on every tick.
     pub(crate) dirty: bool,
+}
+
+/// The last index that a follower may receive for now, although the log may be longer.
+#[derive(Clone, Copy)]
+pub(crate) struct SendLimit {
+    pub(crate) node: NodeId,
+    pub(crate) last: Index,
 }
 
 impl Leader {
@@ -63,13 +69,16 @@ impl Raft {
             dirty: true,
         };
         self.become_role(Role::Leader(leader));
+
         // Start detecting duplicates among forwarded proposals, and abandon any partly received
         // snapshot.
         self.core.dedup = Some(BTreeMap::new());
         self.core.snapshot_receiver = None;
+
         let prev = self.core.log.last();
         self.append(EntryKind::Noop, Bytes::new());
         self.record_leadership(prev);
+
         self.start_witness(votes);
         self.broadcast_heartbeat();
     }
@@ -82,6 +91,7 @@ impl Raft {
         let leadership_millis = self.core.now - leader.elected_at;
         let time = LogTime(leader.time_base.0.saturating_add(leadership_millis))
             .max(self.core.log.last_time());
+
         let id = EntryId::new(self.core.term, self.core.log.last().index.next());
         self.core.append_entry(Entry { id, time, kind, data });
         self.mark_dirty();
@@ -102,22 +112,26 @@ impl Raft {
         self.core.tick_followers(leader);
         let round_interval = self.core.round_interval(leader);
         self.compact_deferred();
+
         self.tick_transfer();
         if self.step_aside_for_failing_disk() {
             return;
         }
+
         self.promote_caught_up();
         if let Role::Leader(leader) = &mut self.role {
             self.core.tick_witness(leader);
         }
+
         // On a leader, `elapsed_ticks` counts the ticks since the last quorum check.
-        if self.core.elapsed_ticks >= self.core.timeouts.effective_ticks {
+        if self.core.elapsed_ticks >= self.core.timeouts.effective_ticks() {
             self.core.elapsed_ticks = 0;
             if self.core.config.check_quorum.is_on() && !self.check_quorum_active() {
                 self.become_follower(self.core.term, None);
                 return;
             }
         }
+
         if self.core.elapsed_ticks.is_multiple_of(round_interval) {
             self.broadcast_heartbeat();
         }
@@ -130,11 +144,13 @@ impl Raft {
             return false;
         };
         let is_active = self.core.is_quorum_active(leader);
+
         for progress in leader.followers.values_mut() {
             // A follower that has not responded starts its hold time as the preferred leader again.
-            if !core::mem::replace(&mut progress.active, false) {
-                progress.eligible_ticks = 0;
+            if !progress.active {
+                progress.eligibility.restart();
             }
+            progress.active = false;
         }
         is_active
     }
@@ -145,25 +161,26 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.round += 1;
         self.core.lease.round_sent(leader.round, self.core.now);
+
         let committed = self.core.log.committed();
         if self.core.can_serve_reads() {
             leader.begin_reads(committed);
         }
+
         let round = self.core.request_promises(leader.round).encode();
         let round_interval = self.core.round_interval(leader);
-        let (round_min, mut voters_left) = self.core.voters_for_reads(leader);
+        let mut read_voters = self.core.voters_for_reads(leader);
         for progress in leader.followers.values_mut() {
-            let confirms_reads = voters_left > 0
-                && progress.round >= round_min
-                && self.core.configuration().is_voter(progress.member);
-            voters_left -= usize::from(confirms_reads);
+            let confirms_reads = read_voters.select(&self.core, progress);
             if !confirms_reads && !self.core.is_heartbeat_due(progress, round_interval) {
                 continue;
             }
+
             self.core.record_heartbeat(progress);
             let commit = self.core.heartbeat_commit(progress);
             self.core.send_now(progress.member, Body::Heartbeat { round, commit });
         }
+
         // A leader that is the only voter needs no response.
         self.confirm_reads();
     }
@@ -174,10 +191,12 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return };
         let core = &mut self.core;
         let durable = core.log.durable();
+
         // The leader is not among the followers, and counts with its own durable index.
         let quorum_index = quorum::committed(core.configuration(), |node| {
             leader.followers.get(&node).map_or(durable, |progress| progress.matched)
         });
+
         if quorum_index > core.log.committed() && core.is_of_current_term(quorum_index) {
             core.log.commit(quorum_index);
             self.after_commit();
@@ -191,6 +210,7 @@ impl Raft {
         let log_position = self.core.log_position();
         let Some(progress) = self.progress_mut(from) else { return };
         progress.active = true;
+
         if matched > end {
             self.core.dropped.impossible += 1;
         } else if progress.on_appended(matched, log_position) {
@@ -204,10 +224,13 @@ impl Raft {
     /// Handles a follower's rejection of an append: moves the follower's next index back to where
     /// the logs may match.
     pub(crate) fn on_rejected(&mut self, from: MemberId, prev: Index, hint: EntryId) {
-        let match_hint = self.core.log.at_or_below(hint).index;
         // A hint before the start of the log means that the follower needs a snapshot.
-        let match_hint =
-            if hint.index < self.core.log.start().index { hint.index } else { match_hint };
+        let match_hint = if hint.index < self.core.log.start().index {
+            hint.index
+        } else {
+            self.core.log.at_or_below(hint).index
+        };
+
         if let Some(progress) = self.progress_mut(from) {
             progress.active = true;
             progress.on_rejected(prev, match_hint);
@@ -223,12 +246,15 @@ impl Raft {
             self.core.dropped.impossible += 1;
             return;
         }
+
         let overtaking_rounds = self.core.overtaking_rounds(from.node);
         let Some(progress) = self.progress_mut(from) else { return };
         progress.active = true;
         let needs_probe = progress.on_heartbeat_ack(round.number, overtaking_rounds);
+
         if let Role::Leader(leader) = &mut self.role {
             leader.dirty |= needs_probe;
+
             // Without pending reads, the lease is extended lazily by the next lease read.
             if leader.reads.is_confirming() {
                 self.confirm_reads();
@@ -255,14 +281,18 @@ impl Raft {
         {
             self.broadcast_heartbeat();
         }
+
         let Role::Leader(leader) = &mut self.role else { return };
-        if !core::mem::replace(&mut leader.dirty, false) {
+        if !leader.dirty {
             return;
         }
-        let (last, witness_limit) = (self.core.log.last().index, self.core.witness_limit(leader));
+        leader.dirty = false;
+
+        let last = self.core.log.last().index;
+        let witness_limit = self.core.witness_limit(leader);
         for (node, progress) in &mut leader.followers {
             let limit = match witness_limit {
-                Some((witness, limit)) if witness == *node => limit,
+                Some(limit) if limit.node == *node => limit.last,
                 _ => last,
             };
             while self.core.send_append(progress, limit, leader.round) {}
@@ -279,10 +309,12 @@ impl Core {
         if let Some(sender) = progress.snapshot_sender_mut() {
             return self.send_chunk(to, sender);
         }
+
         let limits = self.inflight_limits(to.node);
         if !progress.can_send(limits) {
             return false;
         }
+
         // A probe is an append that must be sent even without entries, to learn where the
         // follower's log ends. With neither entries nor a probe to send, only the commit index is
         // sent.
@@ -291,17 +323,22 @@ impl Core {
             self.send_commit(progress);
             return false;
         }
+
         let Some(prev) = self.entry_before(progress.next) else {
             // The entries that the follower needs are compacted. The next call sends a chunk.
             progress.start_snapshot(self.log_position());
             return true;
         };
-        let (term, commit) = (self.term, self.log.committed());
+
+        // The limit on bytes in flight may leave no room for an entry.
+        let term = self.term;
+        let commit = self.log.committed();
         let end = progress.window_end(limit.max(prev.index), limits, &self.weights);
         if end == prev.index && !needs_probe {
             self.send_commit(progress);
             return false;
         }
+
         let last = self.log.id(end).expect("within the log");
         self.out.send.push(Outbound::Entries { to, term, prev, last, commit });
         progress.on_append_sent(end, commit.min(end), round);
@@ -336,16 +373,20 @@ impl Core {
         self.log.term(index) == Some(self.term)
     }
 
+    /// Returns the log time from which a new leader continues. Clocks of members are unrelated.
     fn initial_log_time(&self) -> LogTime {
         bug!(LogTimeOfTheLeadersClock => return LogTime(self.now));
         self.log.last_time()
     }
 
-    /// The leader is not among the followers, and always counts as active.
-    fn is_quorum_active(&self, Leader { followers, .. }: &Leader) -> bool {
+    /// Whether a quorum has shown signs of life since the last check. The leader is not among the
+    /// followers, and always counts as active.
+    fn is_quorum_active(&self, leader: &Leader) -> bool {
+        let followers = &leader.followers;
         bug!(LearnersInCheckQuorum =>
             let active = followers.values().filter(|progress| progress.active).count();
             return active + 1 >= quorum::majority(followers.len() + 1));
+
         let has_responded = |node| followers.get(&node).is_none_or(|progress| progress.active);
         let is_active = |node| u64::from(has_responded(node) || self.is_transmitting_with(node));
         quorum::majority_value(self.configuration(), is_active) == 1
@@ -369,15 +410,18 @@ impl Core {
             self.send_now(leader, Body::Rejected { prev: prev.index, hint });
             return;
         }
+
         // The leader's history differs from this member's, which only a faulty disk can cause.
         if self.contradicts(prev, &entries) {
             self.record_divergence();
             return;
         }
+
         if self.exceeds_full_disk_buffer(&entries) {
             self.dropped.full += 1;
             return;
         }
+
         let end = entries.last().map_or(prev, |entry| entry.id).index;
         self.accept_append(leader, entries, end, commit);
     }
@@ -387,10 +431,14 @@ impl Core {
         bug!(CommitAcknowledgedBeforeDurable => if end <= self.log.committed() {
             return self.send_now(leader, Body::Appended { matched: end });
         });
+
         self.append_new(entries);
+
+        // Entries beyond this append may differ from the leader's, and so must not be committed.
         let matched = end.max(self.log.committed());
         self.record_verified(matched, commit);
         self.log.commit(commit.min(matched).min(self.log.last().index));
+
         bug!(AckBeforeDurable => return self.send_now(leader, Body::Appended { matched }));
         self.send_after_write(leader, Body::Appended { matched });
     }
@@ -402,6 +450,7 @@ impl Core {
         if entries.is_empty() || !self.writes.is_full() {
             return false;
         }
+
         let buffered_bytes = self.weights.between(self.writes.written(), self.log.last().index);
         let bytes: u64 = entries.iter().map(Entry::weight).sum();
         buffered_bytes.saturating_add(bytes) > self.config.inflight_bytes_max.saturating_mul(2)
@@ -411,6 +460,7 @@ impl Core {
     /// append cannot remove entries that a newer append delivered (figure 2, receiver rule 3).
     fn append_new(&mut self, mut entries: Vec<Entry>) {
         let Some(first_new) = entries.iter().position(|entry| self.lacks(entry.id)) else { return };
+
         let index = entries[first_new].id.index;
         if index <= self.log.last().index {
             self.log.truncate(index);
@@ -418,6 +468,7 @@ impl Core {
             self.weights.truncate(index);
             self.writes.truncate(index);
         }
+
         // All entries after the first new entry are also new.
         entries.drain(..first_new);
         for entry in &entries {
@@ -426,6 +477,7 @@ impl Core {
         self.writes.push_entries(entries);
     }
 
+    /// Whether an entry from the leader is new to this log. Committed entries always match.
     fn lacks(&self, id: EntryId) -> bool {
         bug!(TruncateWithoutConflict => return id.index > self.log.committed());
         id.index > self.log.committed() && !self.log.contains(id)
@@ -445,6 +497,7 @@ impl Core {
                 Configuration::decode(entry.data.clone()).expect("validated on arrival");
             self.membership.append(entry.id.index, configuration);
         }
+
         self.log.append(entry.id, entry.time);
         self.weights.append(entry.id.index, entry.weight());
     }
@@ -462,6 +515,7 @@ impl Core {
     /// follower's match index.
     pub(crate) fn on_committed(&mut self, commit: Index) -> bool {
         let commit = commit.min(self.verified_index());
+
         let is_valid = commit <= self.log.last().index;
         if is_valid {
             self.log.commit(commit);

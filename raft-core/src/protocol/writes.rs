@@ -7,12 +7,12 @@
 //! log reserves space for terms, votes, truncations and compactions, so these records are still
 //! written. Entries wait in memory, and the whole write is retried periodically.
 
-use crate::interface::output::{LogStart, Persist};
 use crate::limit::{self, Limit};
 use crate::mutation::bug;
-use crate::protocol::snapshot::SnapshotMeta;
-use crate::vocabulary::message::{Body, Message};
-use crate::vocabulary::types::{Entry, HardState, Index, MemberId, Term, WriteNumber};
+use crate::vocabulary::{
+    Body, Entry, HardState, Index, LogStart, MemberId, Message, Persist, SnapshotMeta, Term,
+    WriteNumber,
+};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -39,12 +39,19 @@ pub(crate) struct Writes {
     written: Index,
     inflight: VecDeque<PendingWrite>,
     last_number: WriteNumber,
-    /// The receiver, term and index of the latest queued acknowledgement. `pending_ack_write` is
-    /// the write that the acknowledgement waits for.
-    pub(crate) pending_ack: Option<(MemberId, Term, Index)>,
+    /// The latest queued acknowledgement, and the write that it waits for.
+    pub(crate) pending_ack: Option<Acknowledgement>,
     pending_ack_write: WriteNumber,
     ticks: u64,
     space: DiskSpace,
+}
+
+/// Identifies an `Appended` message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Acknowledgement {
+    to: MemberId,
+    pub(crate) term: Term,
+    pub(crate) matched: Index,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -94,17 +101,15 @@ impl Writes {
     /// pending acknowledgement, so that a leader's retries do not pile up messages behind a stalled
     /// disk.
     pub(crate) fn push_message(&mut self, message: Message) {
-        // Identify an acknowledgement by its receiver, term and index.
-        let ack = match message.body {
-            Body::Appended { matched } => Some((message.to, message.term, matched)),
-            _ => None,
-        };
-        if ack.is_some() {
+        if let Body::Appended { matched } = message.body {
+            let ack = Some(Acknowledgement { to: message.to, term: message.term, matched });
             if self.pending_ack == ack && self.is_pending(self.pending_ack_write) {
                 return;
             }
-            (self.pending_ack, self.pending_ack_write) = (ack, self.next_number());
+            self.pending_ack = ack;
+            self.pending_ack_write = self.next_number();
         }
+
         // `then` holds the messages to send after the write. While the disk is full, that queue is
         // bounded, and the oldest message is dropped.
         if self.is_full()
@@ -112,6 +117,7 @@ impl Writes {
         {
             self.next.then.remove(0);
         }
+
         self.next.then.push(message);
         self.dirty = true;
     }
@@ -127,6 +133,7 @@ impl Writes {
             bug!(LaterTruncationWins => self.next.truncate = Some(from));
             self.dirty = true;
         }
+
         bug!(AckByIndex => return);
         for write in &mut self.inflight {
             write.end = write.end.min(from.prev());
@@ -149,6 +156,7 @@ impl Writes {
         self.written = start.id.index;
         self.dirty = true;
         bug!(InstallLeavesWritesInFlight => return);
+
         // The writes in flight belong to the replaced log, so they make no index durable.
         for write in &mut self.inflight {
             write.end = Index(0);
@@ -167,11 +175,13 @@ impl Writes {
                 core::mem::swap(recycled, next);
             }
         }
+
         if let Some(recycled) = slot {
             recycle(&mut recycled.entries, &mut self.next.entries);
             recycle(&mut recycled.then, &mut self.next.then);
             *slot = None;
         }
+
         if !self.dirty {
             return;
         }
@@ -189,6 +199,7 @@ impl Writes {
     fn issue_whole(&mut self, log_end: Index, slot: &mut Option<Persist>) {
         self.space.on_whole_write_issued();
         self.dirty = false;
+
         let persist = slot.insert(core::mem::take(&mut self.next));
         bug!(TermAndVoteApart => self.next.hard_state = persist.split_off_vote());
         persist.number = self.issue(log_end);
@@ -201,6 +212,7 @@ impl Writes {
     fn take_all_but_entries(&mut self) -> Option<Persist> {
         let next = &mut self.next;
         let written = next.entries.first().expect("checked by the caller").id.index.prev();
+
         // Vote responses and acknowledgements of already written entries need not wait for the held
         // entries.
         let (then, held_messages) =
@@ -210,6 +222,7 @@ impl Writes {
                 _ => false,
             });
         next.then = held_messages;
+
         let persist = Persist {
             hard_state: next.hard_state.take(),
             snapshot: next.snapshot.take(),
@@ -221,12 +234,14 @@ impl Writes {
         if persist == Persist::default() {
             return None;
         }
+
         // An acknowledgement of the held entries now waits for the write after this one.
         if self.pending_ack_write == self.next_number()
-            && self.pending_ack.is_some_and(|(_, _, matched)| matched > written)
+            && self.pending_ack.is_some_and(|ack| ack.matched > written)
         {
             self.pending_ack_write.0 += 1;
         }
+
         Some(Persist { number: self.issue(written), ..persist })
     }
 
@@ -235,13 +250,15 @@ impl Writes {
     #[inline]
     fn issue(&mut self, end: Index) -> WriteNumber {
         self.last_number.0 += 1;
-        let (number, issued_at_tick) = (self.last_number, self.ticks);
+        let number = self.last_number;
+        let issued_at_tick = self.ticks;
         self.inflight.push_back(PendingWrite {
             number,
             end,
             issued_at_tick,
             previous_end: self.written,
         });
+
         self.written = end;
         number
     }
@@ -258,17 +275,21 @@ impl Writes {
             write.number == persist.number && persist.number == self.last_number,
             "only the last write can be refused"
         );
+
         let next = &self.next;
         let is_next_untouched = next.hard_state.is_none()
             && next.compact.is_none()
             && next.truncate.is_none()
             && (next.entries.is_empty() || persist.entries.is_empty());
         assert!(is_next_untouched, "a refusal is reported before anything else");
+
         // If even a write without entries was refused, the disk accepts nothing.
         let writable =
             if persist.entries.is_empty() { Writable::Nothing } else { Writable::AllButEntries };
         self.space.on_refused(self.ticks, writable);
+
         self.last_number.0 -= 1;
+
         // The refused write's number is reused, so a queued acknowledgement now waits for that
         // number at the latest.
         self.pending_ack_write = self.pending_ack_write.min(persist.number);
@@ -281,7 +302,8 @@ impl Writes {
         bug!(RefusedWriteLosesItsVote => refused.hard_state = None);
         refused.entries.append(&mut self.next.entries);
         refused.then.append(&mut self.next.then);
-        (self.next, self.dirty) = (refused, true);
+        self.next = refused;
+        self.dirty = true;
     }
 
     /// Whether any data or messages are waiting for the next write.
@@ -311,7 +333,8 @@ impl Writes {
     /// Returns the entry at `index` if the entry is waiting in the next write.
     pub(crate) fn unwritten_entry(&self, index: Index) -> Option<&Entry> {
         let first = self.next.entries.first()?.id.index;
-        self.next.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
+        let offset = usize::try_from(index.0.checked_sub(first.0)?).ok()?;
+        self.next.entries.get(offset)
     }
 
     pub(crate) fn tick(&mut self) {
@@ -337,11 +360,11 @@ impl Writes {
     /// Panics if `number` was never issued, because such a driver bug would lose data.
     pub(crate) fn on_persisted(&mut self, number: WriteNumber) -> Option<Index> {
         assert!(number <= self.last_number, "write {number} was never issued");
+
         let mut end = None;
-        while let Some(write) = self.inflight.front().copied() {
-            if write.number > number {
-                break;
-            }
+        while let Some(write) = self.inflight.front()
+            && write.number <= number
+        {
             end = Some(write.end);
             self.inflight.pop_front();
         }

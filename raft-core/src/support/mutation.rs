@@ -284,12 +284,12 @@ mutations! {
 impl Core {
     /// Whether this member has a higher priority than `candidate`.
     pub(crate) fn outranks(&self, candidate: MemberId) -> bool {
-        self.priority_of(candidate.node).is_some_and(|other| other < self.preference.priority)
+        self.priority_of(candidate.node).is_some_and(|other| other < self.preference.priority())
     }
 
     /// Whether a lease that lasted for a raised election timeout would be valid at `now`.
     pub(crate) fn has_measured_lease(&self, now: u64) -> bool {
-        let election_ticks = self.timeouts.effective_ticks;
+        let election_ticks = self.timeouts.effective_ticks();
         let millis = Config { election_ticks, ..self.config.clone() }.lease_millis();
         election_ticks > self.config.election_ticks && self.lease.is_valid_at(now, millis)
     }

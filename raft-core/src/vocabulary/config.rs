@@ -1,23 +1,19 @@
-//! The inputs of [`Raft::new`](crate::Raft::new): [`Config`] (identity, timeouts and limits) and
-//! [`Restored`] (the durable state read from disk).
+//! [`Config`]: a member's identity, timeouts and limits.
 
-use crate::interface::output::LogStart;
-use crate::protocol::install_snapshot::ChunkLimits;
-use crate::protocol::progress::InflightLimits;
-use crate::protocol::snapshot::{Partial, SnapshotMeta};
-use crate::vocabulary::configuration::{Configuration, ConfigurationError};
-use crate::vocabulary::types::{
-    Boot, Entry, EntryId, EntryKind, HardState, Index, LogTime, MemberId,
-};
-use alloc::vec::Vec;
+use crate::vocabulary::{Boot, MemberId};
 use core::fmt;
+
+pub(crate) const MILLIS_PER_SECOND: u64 = 1_000;
+/// The rate of an exact clock, in thousandths.
+pub(crate) const PERMILLE: u64 = 1_000;
+/// The ticks that may pass in no time, because a late tick and its successor can arrive together.
+pub(crate) const TICK_MARGIN: u64 = 2;
 
 /// The identity, timeouts and limits of one Raft member. Start from [`Config::new`] and override
 /// individual fields.
 ///
-/// The members of a cluster may use different settings. Lease reads are then safe only with
-/// [`Raft::exchange_promises`](crate::Raft::exchange_promises), which makes each voter tell the
-/// leader for how long the voter will reject other candidates.
+/// The members of a cluster may use different settings. Lease reads remain safe, because each voter
+/// tells the leader [for how long](crate::Raft::promise_millis) it will reject other candidates.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
     /// The id of this member.
@@ -29,7 +25,7 @@ pub struct Config {
     pub seed: u64,
     /// The minimum election timeout, in ticks. Each timeout is sampled uniformly from
     /// `election_ticks..2 * election_ticks`. With
-    /// [`Raft::adapt_to_links`](crate::Raft::adapt_to_links), the timeout in effect may be longer.
+    /// [`Input::AdaptToLinks`](crate::Input::AdaptToLinks), the timeout in effect may be longer.
     pub election_ticks: u32,
     /// The heartbeat interval, in ticks. Must be less than `election_ticks`.
     pub heartbeat_ticks: u32,
@@ -121,27 +117,31 @@ impl Config {
         }
     }
 
-    pub(crate) const fn inflight_limits(&self) -> InflightLimits {
-        InflightLimits {
-            appends_max: self.inflight_appends_max,
-            entries_max: self.append_entries_max,
-            bytes_max: self.inflight_bytes_max,
-            probe_bytes_max: None,
-        }
+    /// Converts milliseconds to ticks, rounding up.
+    pub(crate) fn ticks(&self, millis: u64) -> u32 {
+        u32::try_from(millis.div_ceil(self.tick_millis)).unwrap_or(u32::MAX)
     }
 
-    pub(crate) const fn chunk_limits(&self) -> ChunkLimits {
-        ChunkLimits {
-            bytes_max: self.snapshot_chunk_bytes,
-            inflight_max: self.snapshot_inflight_bytes_max,
-        }
+    /// Converts ticks to milliseconds.
+    pub(crate) fn millis(&self, ticks: u32) -> u64 {
+        u64::from(ticks).saturating_mul(self.tick_millis)
+    }
+
+    /// Returns the rate of the slowest tolerated clock.
+    pub(crate) const fn slow_clock_permille(&self) -> u64 {
+        PERMILLE - self.clock_drift_permille
+    }
+
+    /// Returns the rate of the fastest tolerated clock.
+    pub(crate) const fn fast_clock_permille(&self) -> u64 {
+        PERMILLE + self.clock_drift_permille
     }
 
     /// Returns the minimum time, in milliseconds of its own clock, for which a voter rejects other
     /// candidates after a heartbeat. The time is two ticks less than `election_ticks`, because a
     /// late tick and the following tick may both arrive right after the heartbeat.
     pub(crate) const fn stickiness_millis(&self) -> u64 {
-        (self.election_ticks as u64).saturating_sub(2).saturating_mul(self.tick_millis)
+        (self.election_ticks as u64).saturating_sub(TICK_MARGIN).saturating_mul(self.tick_millis)
     }
 
     /// Returns the lease duration in milliseconds, provided that all voters have the same settings
@@ -149,8 +149,9 @@ impl Config {
     /// leader.
     pub(crate) const fn lease_millis(&self) -> u64 {
         let stickiness_millis = self.stickiness_millis();
-        let (slow_rate, fast_rate) =
-            (1000 - self.clock_drift_permille, 1000 + self.clock_drift_permille);
+        let slow_rate = self.slow_clock_permille();
+        let fast_rate = self.fast_clock_permille();
+
         // `stickiness_millis * slow_rate / fast_rate`, split up to avoid overflow.
         stickiness_millis / fast_rate * slow_rate
             + stickiness_millis % fast_rate * slow_rate / fast_rate
@@ -164,22 +165,26 @@ impl Config {
         if self.me.node.0 == 0 {
             return Err(ConfigError::NodeZero);
         }
+
         if self.heartbeat_ticks == 0 || self.election_ticks <= self.heartbeat_ticks {
             return Err(ConfigError::HeartbeatTooSlow {
                 heartbeat_ticks: self.heartbeat_ticks,
                 election_ticks: self.election_ticks,
             });
         }
+
         // Election timeouts are sampled up to twice `election_ticks`, which must fit into a `u32`.
         if self.election_ticks > u32::MAX / 2 {
             return Err(ConfigError::ElectionTooSlow { election_ticks: self.election_ticks });
         }
+
         if self.append_entries_max == 0
             || self.inflight_appends_max == 0
             || self.snapshot_chunk_bytes == 0
         {
             return Err(ConfigError::NothingMayBeSent);
         }
+
         if self.pre_vote.is_on() && !self.check_quorum.is_on() {
             return Err(ConfigError::PreVoteAlone);
         }
@@ -188,8 +193,9 @@ impl Config {
                 stalled_write_ticks: self.stalled_write_ticks,
             });
         }
+
         // A leader lease needs a tick duration, and a clock drift below 100%.
-        if self.tick_millis == 0 || self.clock_drift_permille >= 1000 {
+        if self.tick_millis == 0 || self.clock_drift_permille >= PERMILLE {
             return Err(ConfigError::NoLease);
         }
         Ok(())
@@ -231,6 +237,7 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NodeZero => write!(f, "node id 0 is reserved; choose one from 1"),
+
             Self::HeartbeatTooSlow { heartbeat_ticks, election_ticks } => write!(
                 f,
                 "a heartbeat every {heartbeat_ticks} ticks does not fit an election timeout \
@@ -239,6 +246,7 @@ impl fmt::Display for ConfigError {
             Self::ElectionTooSlow { election_ticks } => {
                 write!(f, "an election timeout of {election_ticks} ticks is too long; halve it")
             }
+
             Self::NothingMayBeSent => write!(
                 f,
                 "append_entries_max, inflight_appends_max and snapshot_chunk_bytes must be at least \
@@ -249,6 +257,7 @@ impl fmt::Display for ConfigError {
                 "pre_vote without check_quorum leaves a partitioned cluster without a leader; \
                  switch both on or pre_vote off"
             ),
+
             Self::StallTooShort { stalled_write_ticks } => write!(
                 f,
                 "stalled_write_ticks of {stalled_write_ticks} is less than an election timeout; \
@@ -262,61 +271,6 @@ impl fmt::Display for ConfigError {
 }
 
 impl core::error::Error for ConfigError {}
-
-/// The durable state that a driver reads from disk at startup. The default value describes a new
-/// node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Restored {
-    /// The latest durable term and vote.
-    pub hard_state: HardState,
-    /// The last compacted entry. The log starts after this entry.
-    pub start: EntryId,
-    /// The first entry of each run of equal terms after `start`, ascending.
-    pub terms: Vec<EntryId>,
-    /// The index of the last entry, or of `start` if the log is empty.
-    pub last: Index,
-    /// The log time (the cluster's clock, which leaders stamp on entries) of the last entry.
-    pub last_time: LogTime,
-    /// The configuration entries of the log, ascending.
-    pub configurations: Vec<(Index, Configuration)>,
-    /// The size of the log, as cumulative sums of [`Entry::weight`](crate::Entry::weight) up to the
-    /// listed indexes. Indexes and sums ascend, and the first sum is arbitrary. Entries outside the
-    /// listed range count as 0 bytes, so byte limits do not apply to them.
-    pub weights: Vec<(Index, u64)>,
-    /// The snapshot that the state machine was restored from.
-    pub snapshot: Option<SnapshotMeta>,
-    /// A partially received snapshot.
-    pub receiving: Option<Partial>,
-}
-
-impl Restored {
-    /// Builds the restored state from a log's start and entries. The driver adds the remaining
-    /// fields: `Restored { hard_state, snapshot, ..Restored::from_entries(start, &entries)? }`.
-    ///
-    /// # Errors
-    /// Fails if a configuration entry cannot be decoded.
-    pub fn from_entries<'a>(
-        start: LogStart,
-        entries: impl IntoIterator<Item = &'a Entry>,
-    ) -> Result<Self, ConfigurationError> {
-        let (id, last_time) = (start.id, start.time);
-        let mut log = Self { start: id, last: id.index, last_time, ..Self::default() };
-        let mut total_bytes = 0;
-        for entry in entries {
-            let index = entry.id.index;
-            if log.terms.last().is_none_or(|first| first.term < entry.id.term) {
-                log.terms.push(entry.id);
-            }
-            if entry.kind == EntryKind::Configuration {
-                log.configurations.push((index, Configuration::decode(entry.data.clone())?));
-            }
-            total_bytes += entry.weight();
-            log.weights.push((index, total_bytes));
-            (log.last, log.last_time) = (index, entry.time);
-        }
-        Ok(log)
-    }
-}
 
 #[cfg(test)]
 mod tests {

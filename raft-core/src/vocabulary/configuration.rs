@@ -10,8 +10,10 @@
 //! All numbers are little-endian, and members are ordered by id. A configuration with a witness
 //! has version 2, in which the witness's id (u64) follows the last member.
 
+#[cfg(doc)]
+use crate::Entry;
 use crate::mutation::bug;
-use crate::vocabulary::types::{Incarnation, MemberId, NodeId};
+use crate::vocabulary::{Incarnation, MemberId, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
@@ -226,6 +228,45 @@ impl Configuration {
         self.members.is_empty()
     }
 
+    /// Makes the member `node` the witness of an initial configuration. Has no effect if there is
+    /// no such member. At least one other member must be a voter.
+    ///
+    /// The driver has these duties:
+    ///
+    /// - Apply [`Entry::without_command`] to each [`Outbound::Entries`](crate::Outbound::Entries)
+    ///   for the witness, before the core handles further inputs.
+    /// - Send the witness snapshots without data.
+    /// - Pass no proposals or reads to a witness. Until its log holds its configuration, the
+    ///   witness would forward them, and the leader would drop them.
+    /// - Never use a witness's disk for a data member, nor the reverse. The core does not remember
+    ///   removed members.
+    #[must_use]
+    pub fn with_witness(mut self, node: NodeId) -> Self {
+        if self.members.contains_key(&node) {
+            self.witness = Some(node);
+        }
+        self
+    }
+
+    /// Returns the witness, which may have any role. A member stays the witness until its node id
+    /// is removed, even if it gets a new incarnation.
+    #[must_use]
+    pub fn witness(&self) -> Option<MemberId> {
+        self.member(self.witness?).map(|member| member.id)
+    }
+
+    /// Whether the member with this node id and incarnation is the witness.
+    #[must_use]
+    pub fn is_witness(&self, id: MemberId) -> bool {
+        self.witness == Some(id.node) && self.contains(id)
+    }
+
+    /// Returns the node ids of the [new voters](Self::new_voters) other than the witness. Only
+    /// these members can be the target of a leadership transfer.
+    pub fn data_voters(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.new_voters().filter(|node| self.witness != Some(*node))
+    }
+
     /// Encodes the configuration: the format version, a flag that is 1 if a joint configuration
     /// ends only on request (`Leave::Asked`), the member count, each member with its role and its
     /// opaque `info` bytes, and the witness, if any.
@@ -237,10 +278,12 @@ impl Configuration {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         assert!(self.members.len() <= Self::MEMBERS_MAX, "too many members");
+
         let mut bytes = Vec::new();
         bytes.put_u8(self.witness.map_or(Self::VERSION, |_| Self::VERSION_WITH_WITNESS));
         bytes.put_u8(u8::from(self.leave == Leave::Asked));
         bytes.put_u16_le(u16::try_from(self.members.len()).expect("bounded above"));
+
         for (member, role) in self.members.values() {
             assert!(member.info.len() <= Self::INFO_BYTES_MAX, "member info too long");
             bytes.put_u64_le(member.id.node.0);
@@ -249,6 +292,7 @@ impl Configuration {
             bytes.put_u32_le(u32::try_from(member.info.len()).expect("bounded above"));
             bytes.put_slice(&member.info);
         }
+
         if let Some(witness) = self.witness {
             bytes.put_u64_le(witness.0);
         }
@@ -261,16 +305,19 @@ impl Configuration {
     /// Fails if the bytes are malformed or have an unsupported format version.
     pub fn decode(mut bytes: Bytes) -> Result<Self, ConfigurationError> {
         use ConfigurationError::{Malformed, Version};
+
         let version = bytes.try_get_u8().map_err(|_| Malformed)?;
         if version != Self::VERSION && version != Self::VERSION_WITH_WITNESS {
             return Err(Version(version));
         }
+
         // Whether a joint configuration ends automatically or only on request.
         let leave = match bytes.try_get_u8() {
             Ok(0) => Leave::Automatic,
             Ok(1) => Leave::Asked,
             _ => return Err(Malformed),
         };
+
         let count = usize::from(bytes.try_get_u16_le().map_err(|_| Malformed)?);
         if count > Self::MEMBERS_MAX {
             return Err(Malformed);
@@ -279,16 +326,19 @@ impl Configuration {
         for _ in 0..count {
             let (member, role) = decode_member(&mut bytes).ok_or(Malformed)?;
             let node = member.id.node;
+
             // Node ids must be strictly ascending.
             if members.last_key_value().is_some_and(|(last, _)| *last >= node) {
                 return Err(Malformed);
             }
             members.insert(node, (member, role));
         }
+
         let witness = match version {
             Self::VERSION => None,
             _ => Some(NodeId(bytes.try_get_u64_le().map_err(|_| Malformed)?)),
         };
+
         let configuration = Self { members, leave, witness };
         let is_valid = bytes.is_empty() && configuration.is_well_formed();
         if is_valid { Ok(configuration) } else { Err(Malformed) }
@@ -317,6 +367,7 @@ fn decode_member(bytes: &mut Bytes) -> Option<(Member, MemberRole)> {
     let node = NodeId(bytes.try_get_u64_le().ok()?);
     let incarnation = Incarnation(bytes.try_get_u64_le().ok()?);
     let role = MemberRole::from_code(bytes.try_get_u8().ok()?)?;
+
     let length = usize::try_from(bytes.try_get_u32_le().ok()?).ok()?;
     if length > Configuration::INFO_BYTES_MAX || length > bytes.remaining() {
         return None;

@@ -1,15 +1,8 @@
-//! The messages between members (paper, figure 2): [`Message`], its [`Body`], and the validation
-//! that runs before any handler. Vote and replication requests are accepted from any sender and
-//! judged by term and log. Responses and forwarded requests are accepted only from current members.
+//! The messages between members (paper, figure 2): [`Message`] and its [`Body`].
 
-use crate::extensions::promise::Round;
-use crate::interface::output::DropReason;
 use crate::mutation::bug;
-use crate::protocol::raft::Core;
-use crate::protocol::snapshot::{Chunk, SnapshotId};
-use crate::vocabulary::configuration::Configuration;
-use crate::vocabulary::types::{
-    Boot, Entry, EntryId, EntryKind, Index, MemberId, RequestNumber, Term,
+use crate::vocabulary::{
+    Boot, Chunk, Entry, EntryId, Index, MemberId, RequestNumber, SnapshotId, Term,
 };
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -83,7 +76,7 @@ pub enum Body {
     /// leadership for reads (thesis §6.4).
     Heartbeat {
         /// The number of the heartbeat round within the leader's term, from 1. The upper bits may
-        /// request a [promise](crate::Raft::exchange_promises): the time for which the follower
+        /// request a [promise](crate::Raft::promise_millis): the time for which the follower
         /// will reject other candidates. [`Body::round`] omits those bits.
         round: u64,
         /// The leader's commit index, capped at the follower's match index.
@@ -177,6 +170,7 @@ impl fmt::Display for Body {
             Self::PreVote { last } => write!(f, "last={last}"),
             Self::Vote { last, cause } => write!(f, "last={last} {cause:?}"),
             Self::PreVoted(ballot) | Self::Voted(ballot) => write!(f, "{ballot:?}"),
+
             Self::Append { prev, entries, commit } => {
                 let last = entries.last().map_or(*prev, |entry| entry.id);
                 write!(f, "({prev}, {last}] commit={commit}")
@@ -189,11 +183,15 @@ impl fmt::Display for Body {
             }
             Self::HeartbeatAck { round } => write!(f, "round={}", Round::decode(*round).number),
             Self::TimeoutNow => Ok(()),
+
             Self::Snapshot(chunk) => {
-                let (last, offset, end) = (chunk.meta.last, chunk.offset, chunk.end());
+                let last = chunk.meta.last;
+                let offset = chunk.offset;
+                let end = chunk.end();
                 write!(f, "{last} {offset}..{end} of {}", chunk.length)
             }
             Self::Received { snapshot, stored } => write!(f, "{} {stored}", snapshot.last),
+
             Self::Propose { number, .. } | Self::Read { number, .. } => {
                 write!(f, "number={number}")
             }
@@ -229,50 +227,39 @@ pub enum Ballot {
     Refused,
 }
 
+/// A heartbeat round, in a heartbeat or in its response.
+#[derive(Clone, Copy)]
+pub(crate) struct Round {
+    /// The number of the round within the leader's term.
+    pub(crate) number: u64,
+    pub(crate) promise: PromiseStatus,
+}
+
+/// What a heartbeat or its response says about the follower's promise.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PromiseStatus {
+    NotRequested,
+    /// The leader requests a promise. A follower that makes no promises echoes the request.
+    Requested,
+    Given {
+        millis: u64,
+    },
+}
+
+/// A follower's report that it has lost entries, and that its acknowledgements beyond `verified`
+/// no longer hold.
+#[derive(Clone, Copy)]
+pub(crate) struct Withdrawal {
+    pub(crate) verified: Index,
+}
+
 /// An upper bound that no real term or index approaches. Larger numbers are corrupt or malicious,
 /// and rejecting them rules out arithmetic overflow.
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
-impl Core {
-    /// Validates an incoming message. The message must be addressed to this member and well formed.
-    /// A response or forwarded request must also come from a current member. A witness may only
-    /// respond.
-    pub(crate) fn validate(&self, message: &Message) -> Result<(), DropReason> {
-        if message.to != self.config.me || message.from.node == self.config.me.node {
-            return Err(DropReason::Misdirected);
-        }
-        let (configuration, from) = (self.configuration(), message.from);
-        if !is_well_formed(message)
-            || (configuration.is_witness(from) && !message.body.is_allowed_from_witness())
-        {
-            return Err(DropReason::Impossible);
-        }
-        if message.body.requires_membership() && !self.is_member(from) {
-            return Err(DropReason::NonMember);
-        }
-        Ok(())
-    }
-
-    fn is_member(&self, id: MemberId) -> bool {
-        bug!(ResponsesFromAnyIncarnation => return self.configuration().member(id.node).is_some());
-        self.configuration().contains(id)
-    }
-
-    /// Responds to a message from an earlier term, so that the stale leader or candidate learns the
-    /// current term.
-    pub(crate) fn respond_to_stale(&mut self, message: &Message) {
-        bug!(StaleAppendResetsTheTimer =>
-            if let Body::Append { .. } = message.body { self.elapsed_ticks = 0 });
-        match message.body.stale_response() {
-            Some(body) => self.send_now(message.from, body),
-            None => self.dropped.outdated += 1,
-        }
-    }
-}
-
 impl Body {
     /// Returns the refusal of this message, if it is a request.
-    const fn stale_response(&self) -> Option<Self> {
+    pub(crate) const fn stale_response(&self) -> Option<Self> {
         Some(match *self {
             Self::PreVote { .. } => Self::PreVoted(Ballot::Refused),
             Self::Vote { .. } => Self::Voted(Ballot::Refused),
@@ -313,6 +300,21 @@ impl Body {
         )
     }
 
+    /// Whether a witness may send this kind of message: a response to a candidate or a leader.
+    #[must_use]
+    pub fn is_allowed_from_witness(&self) -> bool {
+        bug!(WitnessMayCampaign => return true);
+        matches!(
+            self,
+            Self::PreVoted(_)
+                | Self::Voted(_)
+                | Self::Appended { .. }
+                | Self::Rejected { .. }
+                | Self::HeartbeatAck { .. }
+                | Self::Received { .. }
+        )
+    }
+
     /// Whether this kind of message is accepted only from a current member.
     pub(crate) const fn requires_membership(&self) -> bool {
         match self {
@@ -336,95 +338,3 @@ impl Body {
         }
     }
 }
-
-/// Whether a correct member could have sent this message, judging only by the message's own fields.
-fn is_well_formed(message: &Message) -> bool {
-    let term = message.term;
-    // A member in term 0 has no configuration yet, and sends nothing but pre-vote refusals.
-    let is_invalid_term_zero = term == Term(0) && !message.body.is_refused_pre_vote();
-    if is_invalid_term_zero || term.0 > NUMBER_MAX {
-        return false;
-    }
-    let is_valid_index = |index: Index| index.0 <= NUMBER_MAX;
-    let is_of_earlier_term = |id: EntryId| is_valid_index(id.index) && id.term < term;
-    let is_within_term = |id: EntryId| is_valid_index(id.index) && id.term <= term;
-    match &message.body {
-        // A candidate's log has no entry of the term for which the candidate campaigns.
-        Body::PreVote { last } | Body::Vote { last, .. } => is_of_earlier_term(*last),
-        Body::Append { prev, entries, commit } => {
-            is_within_term(*prev)
-                && is_valid_index(*commit)
-                && are_valid_entries(*prev, entries, term)
-        }
-        Body::Appended { matched } => is_valid_index(*matched),
-        Body::Committed { commit } => is_valid_index(*commit),
-        Body::Rejected { prev, hint } => {
-            is_valid_index(*prev) && is_valid_index(hint.index) && hint.index <= *prev
-        }
-        // Heartbeat rounds are numbered from 1.
-        Body::Heartbeat { round, commit } => {
-            *round > 0 && *round <= NUMBER_MAX && is_valid_index(*commit)
-        }
-        Body::HeartbeatAck { round } => *round <= NUMBER_MAX,
-        Body::Snapshot(chunk) => is_within_term(chunk.meta.last) && is_valid_chunk(chunk),
-        Body::Received { snapshot, stored } => {
-            is_within_term(snapshot.last)
-                && *stored <= snapshot.length
-                && snapshot.length <= NUMBER_MAX
-        }
-        Body::Proposed { appended, .. } => appended.is_none_or(is_within_term),
-        Body::ReadAt { index: read_index, .. } => read_index.is_none_or(is_valid_index),
-        Body::PreVoted(_)
-        | Body::Voted(_)
-        | Body::TimeoutNow
-        | Body::Propose { .. }
-        | Body::Read { .. } => true,
-    }
-}
-
-/// Whether a snapshot chunk's metadata and bounds are consistent. Only an empty snapshot has an
-/// empty chunk.
-fn is_valid_chunk(chunk: &Chunk) -> bool {
-    let meta = &chunk.meta;
-    meta.time.0 <= NUMBER_MAX
-        && meta.last.index > Index(0)
-        && meta.configuration_index <= meta.last.index
-        && !meta.configuration.is_empty()
-        && meta.configuration.is_well_formed()
-        && meta.configuration.is_within_limits()
-        && chunk.length <= NUMBER_MAX
-        && chunk.end() <= chunk.length
-        && chunk.data.is_empty() == (chunk.length == 0)
-}
-
-/// Whether `entries` can follow `prev` in the log of a leader of `term`: indexes are consecutive,
-/// terms and log times never decrease, and payloads are valid.
-fn are_valid_entries(prev: EntryId, entries: &[Entry], term: Term) -> bool {
-    let mut last = prev;
-    let mut last_time = None;
-    entries.iter().all(|entry| {
-        let is_valid_successor = entry.id.index == last.index.next()
-            && entry.id.index.0 <= NUMBER_MAX
-            && entry.id.term >= last.term
-            && entry.id.term > Term(0)
-            && entry.id.term <= term
-            && entry.time.0 <= NUMBER_MAX
-            && last_time.is_none_or(|previous_time| entry.time >= previous_time);
-        last = entry.id;
-        last_time = Some(entry.time);
-        is_valid_successor && has_valid_payload(entry)
-    })
-}
-
-/// Whether an entry's payload is valid for the entry's kind.
-fn has_valid_payload(entry: &Entry) -> bool {
-    match entry.kind {
-        EntryKind::Noop => entry.data.is_empty(),
-        EntryKind::Command => true,
-        EntryKind::Configuration => Configuration::decode(entry.data.clone())
-            .is_ok_and(|configuration| !configuration.is_empty()),
-    }
-}
-
-#[cfg(test)]
-mod tests;

@@ -197,6 +197,16 @@ impl Entry {
     pub fn weight(&self) -> u64 {
         Self::OVERHEAD + self.data.len() as u64
     }
+
+    /// Returns the entry as a witness receives it: a command becomes a no-op with the same id and
+    /// log time.
+    #[must_use]
+    pub fn without_command(self) -> Self {
+        match self.kind {
+            EntryKind::Command => Self { kind: EntryKind::Noop, data: Bytes::new(), ..self },
+            EntryKind::Noop | EntryKind::Configuration => self,
+        }
+    }
 }
 
 /// The type of an entry's payload.

@@ -1,5 +1,5 @@
 //! Linearizable reads by ReadIndex (thesis §6.4), and leases that rely on the voters' promises.
-//! Holm implements them in `raft-core/src/{requests,promise}.rs`.
+//! Holm implements them in `raft-core/src/{protocol/reads,extensions/promise}.rs`.
 //!
 //! Assumption: a leader's `clock`, corrected for the maximum drift, is never slower than real time.
 

@@ -1,5 +1,6 @@
 //! Replication (§5.3, §5.4.2), membership changes (§6), snapshots (§7) and the witness. Holm
-//! implements them in `raft-core/src/{replication,membership,install_snapshot,witness}.rs`.
+//! implements them in `raft-core/src/protocol/{replication,membership,install_snapshot}.rs` and
+//! `raft-core/src/extensions/witness.rs`.
 
 use crate::{Check, Cluster, Configuration, Entry, Guard, Id, Index, Member, Role};
 use crate::{Term, Time, require};

@@ -1,5 +1,5 @@
 //! The detection of a disk that was reverted to an older copy. Holm implements it in
-//! `raft-core/src/{rollback,exchange}.rs`.
+//! `raft-core/src/extensions/{exchange,exchange/rollback}.rs`.
 //!
 //! Votes and acknowledgements prove a lower *bound* on a member's state. A rollback implies a new
 //! connection, on which a member polls its peers for their bounds. If no connected peer remembers

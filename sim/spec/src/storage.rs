@@ -1,5 +1,5 @@
 //! Asynchronous writes (thesis §10.2), crashes, and the repair of a corrupt log. Holm implements
-//! them in `raft-core/src/{writes,repair}.rs`, in the log and in the driver.
+//! them in `raft-core/src/{protocol/writes,extensions/repair}.rs`, in the log and in the driver.
 
 use crate::{Check, Cluster, Entry, Guard, Id, Index, Member, Term, require};
 use std::{fmt, iter};

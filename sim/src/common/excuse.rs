@@ -21,7 +21,7 @@ macro_rules! excuses {
 
 excuses! {
     // Limits on the protocol.
-    LeaseWithoutPromises: "raft-core/src/protocol/requests.rs",
+    LeaseWithoutPromises: "raft-core/src/protocol/reads.rs",
         "The voters' promises, which further limit the lease if members exchange promises.";
     ManyTerms: "docs/guide/guarantees.md",
         "A reverted member notices a loss only in the first 64 terms that it leaves \

@@ -10,10 +10,9 @@
 //!
 //! Further bytes are ignored, so that a later version can add fields.
 
-use crate::extensions::history::{History, Leadership};
-use crate::extensions::rollback::Position;
-use crate::vocabulary::message::NUMBER_MAX;
-use crate::vocabulary::types::{Boot, EntryId, Incarnation, Index, MemberId, NodeId, Term};
+use super::history::{History, Leadership};
+use super::rollback::{LogProgress, Position, Rollback};
+use crate::vocabulary::{Boot, EntryId, Incarnation, Index, MemberId, NUMBER_MAX, NodeId, Term};
 use alloc::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -25,21 +24,28 @@ const VERSION: u64 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Report {
-    pub(crate) kind: Kind,
+    pub(super) kind: Kind,
     /// The sender's incarnation, which an unencrypted relay route may misstate after a restart.
-    pub(crate) sender: Incarnation,
-    /// The requester's boot id and round, which a response repeats.
-    pub(crate) request: (Boot, u64),
-    pub(crate) is_leader: bool,
-    pub(crate) position: Position,
-    pub(crate) committed: EntryId,
-    pub(crate) bounds: BTreeMap<MemberId, Position>,
+    pub(super) sender: Incarnation,
+    pub(super) request: RequestId,
+    pub(super) is_leader: bool,
+    pub(super) position: Position,
+    pub(super) committed: EntryId,
+    pub(super) bounds: BTreeMap<MemberId, Position>,
     /// The newest leaderships of the sender's log.
-    pub(crate) history: History,
+    pub(super) history: History,
 }
 
+/// Identifies a request by the requester's boot id and round. A response repeats the id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Kind {
+pub(super) struct RequestId {
+    pub(super) boot: Boot,
+    pub(super) round: u64,
+}
+
+/// The reason why a report is sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum Kind {
     /// The sender has become the leader, or has diverged.
     #[default]
     Notification = 0,
@@ -53,15 +59,24 @@ impl Report {
     /// Returns the id of this report if it requests a response.
     #[must_use]
     pub fn request(&self) -> Option<(Boot, u64)> {
-        (self.kind == Kind::Request).then_some(self.request)
+        (self.kind == Kind::Request).then_some((self.request.boot, self.request.round))
     }
 
     /// Creates the response to `request` for a peer of an older version, which exchanges no
     /// reports. The driver must have queried the peer's term and last index after the request.
     #[must_use]
     pub fn substitute(request: (Boot, u64), sender: Incarnation, term: Term, last: Index) -> Self {
-        let entry = EntryId::new(term, last);
-        let position = Position { progress: (term, last), voted: term, candidate: None, entry };
+        let (boot, round) = request;
+        let request = RequestId { boot, round };
+
+        // The peer's vote and the term of its last entry are unknown. Assume the highest possible
+        // values, which cause no false alarm.
+        let position = Position {
+            progress: LogProgress { term, last },
+            voted: term,
+            candidate: None,
+            entry: EntryId::new(term, last),
+        };
         Self { kind: Kind::Substitute, sender, request, position, ..Self::default() }
     }
 
@@ -69,14 +84,17 @@ impl Report {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
-        let Self { kind, sender, request: (boot, round), committed, .. } = *self;
-        put(&mut buffer, &[VERSION, kind as u64, sender.0, boot.0, round, self.is_leader.into()]);
+        put(&mut buffer, &[VERSION, self.kind as u64, self.sender.0]);
+        put(&mut buffer, &[self.request.boot.0, self.request.round, self.is_leader.into()]);
         put_position(&mut buffer, self.position);
-        put(&mut buffer, &[committed.term.0, committed.index.0, self.bounds.len() as u64]);
+        put(&mut buffer, &[self.committed.term.0, self.committed.index.0]);
+
+        put(&mut buffer, &[self.bounds.len() as u64]);
         for (member, bound) in &self.bounds {
             put(&mut buffer, &[member.node.0, member.incarnation.0]);
             put_position(&mut buffer, *bound);
         }
+
         buffer.put(self.history.encode());
         buffer.freeze()
     }
@@ -90,15 +108,23 @@ impl Report {
         };
         let kinds = [Kind::Notification, Kind::Request, Kind::Response];
         let kind = kinds.into_iter().find(|known| *known as u64 == kind)?;
-        let (position, committed, [count]) = (get_position(bytes)?, get_id(bytes)?, get(bytes)?);
-        let bound = |_| {
-            let [node, incarnation] = get(bytes)?;
-            Some((MemberId::new(NodeId(node), Incarnation(incarnation)), get_position(bytes)?))
-        };
-        let bounds = (0..count).map(bound).collect::<Option<_>>()?;
-        let (request, history) = ((Boot(boot), round), History::decode(bytes)?);
-        let (sender, is_leader) = (Incarnation(sender), is_leader == 1);
-        Some(Self { kind, sender, request, is_leader, position, committed, bounds, history })
+        let position = get_position(bytes)?;
+        let committed = get_id(bytes)?;
+
+        let [count] = get(bytes)?;
+        let bounds = (0..count).map(|_| get_bound(bytes)).collect::<Option<_>>()?;
+        let history = History::decode(bytes)?;
+
+        Some(Self {
+            kind,
+            sender: Incarnation(sender),
+            request: RequestId { boot: Boot(boot), round },
+            is_leader: is_leader == 1,
+            position,
+            committed,
+            bounds,
+            history,
+        })
     }
 }
 
@@ -114,36 +140,70 @@ impl History {
 
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let [count] = get(&mut bytes)?;
-        let leadership = |_| {
-            let ([term, id], prev) = (get(&mut bytes)?, get_id(&mut bytes)?);
-            (prev.term.0 < term).then_some((Term(term), Leadership { id, prev }))
-        };
-        (0..count).map(leadership).collect::<Option<_>>().map(Self)
+        let leaderships = (0..count).map(|_| get_leadership(&mut bytes)).collect::<Option<_>>()?;
+        Some(Self(leaderships))
     }
 }
 
-pub(crate) fn put(buffer: &mut BytesMut, words: &[u64]) {
-    words.iter().for_each(|word| buffer.put_u64_le(*word));
+impl Rollback {
+    pub(crate) fn encode(self, buffer: &mut BytesMut) {
+        put_position(buffer, self.bound);
+        put_position(buffer, self.position);
+    }
+
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        Some(Self { bound: get_position(bytes)?, position: get_position(bytes)? })
+    }
 }
 
-pub(crate) fn put_position(buffer: &mut BytesMut, position: Position) {
-    let Position { progress: (term, last), voted, candidate, entry } = position;
-    let candidate = candidate.unwrap_or_default();
-    put(buffer, &[term.0, last.0, voted.0, candidate.0, entry.term.0, entry.index.0]);
+/// Appends numbers to `buffer`.
+pub(crate) fn put(buffer: &mut BytesMut, numbers: &[u64]) {
+    for number in numbers {
+        buffer.put_u64_le(*number);
+    }
 }
 
+fn put_position(buffer: &mut BytesMut, position: Position) {
+    let Position { progress, voted, candidate, entry } = position;
+    put(buffer, &[progress.term.0, progress.last.0]);
+    put(buffer, &[voted.0, candidate.unwrap_or_default().0]);
+    put(buffer, &[entry.term.0, entry.index.0]);
+}
+
+/// Removes `N` numbers from the front of `bytes`. Returns `None` if there are fewer.
 pub(crate) fn get<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
-    (bytes.len() >= 8 * N).then(|| core::array::from_fn(|_| bytes.get_u64_le()))
+    if bytes.len() < N * size_of::<u64>() {
+        return None;
+    }
+    Some(core::array::from_fn(|_| bytes.get_u64_le()))
 }
 
+/// Decodes a term and an index, unless one is large enough to cause an overflow.
 fn get_id(bytes: &mut &[u8]) -> Option<EntryId> {
-    let [term, index] = get(bytes)?;
-    (term.max(index) <= NUMBER_MAX).then_some(EntryId::new(Term(term), Index(index)))
+    let [term @ 0..=NUMBER_MAX, index @ 0..=NUMBER_MAX] = get(bytes)? else { return None };
+    Some(EntryId::new(Term(term), Index(index)))
 }
 
-pub(crate) fn get_position(bytes: &mut &[u8]) -> Option<Position> {
-    let (last, voted, entry) = (get_id(bytes)?, get(bytes)?, get_id(bytes)?);
-    let [voted @ 0..=NUMBER_MAX, candidate] = voted else { return None };
+fn get_position(bytes: &mut &[u8]) -> Option<Position> {
+    let EntryId { term, index: last } = get_id(bytes)?;
+    let [voted @ 0..=NUMBER_MAX, candidate] = get(bytes)? else { return None };
+    let entry = get_id(bytes)?;
+
+    // Node ids start at 1, so 0 stands for an unknown candidate.
     let candidate = (candidate != 0).then_some(NodeId(candidate));
-    Some(Position { progress: (last.term, last.index), voted: Term(voted), candidate, entry })
+    Some(Position { progress: LogProgress { term, last }, voted: Term(voted), candidate, entry })
+}
+
+fn get_bound(bytes: &mut &[u8]) -> Option<(MemberId, Position)> {
+    let [node, incarnation] = get(bytes)?;
+    let member = MemberId::new(NodeId(node), Incarnation(incarnation));
+    Some((member, get_position(bytes)?))
+}
+
+fn get_leadership(bytes: &mut &[u8]) -> Option<(Term, Leadership)> {
+    let [term, id] = get(bytes)?;
+    let prev = get_id(bytes)?;
+
+    // Each leadership must point to an earlier term, or the chain could form a loop.
+    (prev.term.0 < term).then_some((Term(term), Leadership { id, prev }))
 }

@@ -1,5 +1,6 @@
 //! Tests of rollbacks and divergences, on members whose disks can be copied and reverted.
 
+use super::{history, rollback};
 use crate::testing::node::{Disk, Node};
 use crate::testing::timed::id;
 use crate::*;
@@ -185,7 +186,8 @@ fn later_term_does_not_hide_rollback() {
     cluster.connect(&[(1, 2)]);
     let matched = cluster.raft(1).status_summary().last.index;
     // Member 2 knows of the acknowledgement, but not of the commit.
-    let bound = rollback::Position { progress: (Term(2), matched), ..Default::default() };
+    let progress = rollback::LogProgress { term: Term(2), last: matched };
+    let bound = rollback::Position { progress, ..Default::default() };
     cluster.raft(2).core.exchange.bounds.insert(id(3), bound);
     cluster.raft(3).become_follower(Term(3), None);
     cluster.connect(&[(2, 3)]);

@@ -1,10 +1,10 @@
 //! Tests of the `promise` module.
 
 use super::*;
-use crate::vocabulary::config::Restored;
-use crate::vocabulary::configuration::{Configuration, Member};
-use crate::vocabulary::message::{Ballot, Cause, Message};
-use crate::vocabulary::types::{Boot, EntryId, Incarnation, Index, NodeId, RequestNumber, Term};
+use crate::vocabulary::Restored;
+use crate::vocabulary::{Ballot, Cause, Message};
+use crate::vocabulary::{Boot, EntryId, Incarnation, Index, NodeId, RequestNumber, Term};
+use crate::vocabulary::{Configuration, Member};
 use crate::{Event, Outbound};
 use bytes::Bytes;
 use std::vec::Vec;

@@ -1,12 +1,12 @@
 //! Tests of both sides of a snapshot transfer.
 
 use super::*;
-use crate::vocabulary::config::{Config, Restored};
-use crate::vocabulary::configuration::{Configuration, Member};
-use crate::vocabulary::message::Message;
-use crate::vocabulary::types::{
+use crate::vocabulary::Message;
+use crate::vocabulary::{
     Boot, Entry, EntryId, EntryKind, Incarnation, Index, LogTime, NodeId, Term,
 };
+use crate::vocabulary::{Config, Restored};
+use crate::vocabulary::{Configuration, Member};
 use crate::{Event, Ready};
 use bytes::Bytes;
 

@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::Event;
-use crate::vocabulary::config::{Config, Restored};
-use crate::vocabulary::configuration::Member;
-use crate::vocabulary::message::{Ballot, Message};
-use crate::vocabulary::types::{Boot, HardState, Incarnation, RequestNumber, Term};
+use crate::vocabulary::Member;
+use crate::vocabulary::{Ballot, Message};
+use crate::vocabulary::{Boot, HardState, Incarnation, RequestNumber, Term};
+use crate::vocabulary::{Config, Restored};
 use std::vec;
 
 fn single_leader() -> Raft {

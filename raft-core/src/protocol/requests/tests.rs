@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::Event;
-use crate::vocabulary::config::{Config, Restored, Switch};
-use crate::vocabulary::message::Message;
-use crate::vocabulary::types::{Incarnation, Index, NodeId, Term};
+use crate::protocol::reads::{Lease, ReadQueue, Reader};
+use crate::vocabulary::Message;
+use crate::vocabulary::{Config, Restored, Switch};
+use crate::vocabulary::{Incarnation, Index, NodeId, Term};
 use std::vec::Vec;
 
 #[test]

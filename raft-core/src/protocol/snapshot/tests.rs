@@ -1,11 +1,7 @@
 //! Tests of the `snapshot` module.
 
-use super::*;
-use crate::Event;
-use crate::vocabulary::config::{Config, Restored, Switch};
-use crate::vocabulary::configuration::Member;
-use crate::vocabulary::message::{Ballot, Body, Message};
-use crate::vocabulary::types::{Boot, Incarnation, RequestNumber, Term};
+use crate::*;
+use bytes::Bytes;
 
 fn id(node: u64) -> MemberId {
     MemberId::new(NodeId(node), Incarnation(node))

@@ -4,7 +4,7 @@
 
 use crate::mutation::bug;
 use crate::testing::node::Node;
-use crate::vocabulary::configuration::Configuration;
+use crate::vocabulary::Configuration;
 use crate::{
     Boot, Config, Entry, EntryId, EntryKind, Event, Incarnation, Index, Member, MemberId, Message,
     NodeId, RequestNumber, Switch, Term,

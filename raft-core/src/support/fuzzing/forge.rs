@@ -3,7 +3,7 @@
 //! validation.
 
 use crate::testing::node::{Node, Snapshot};
-use crate::vocabulary::configuration::{Configuration, Leave};
+use crate::vocabulary::{Configuration, Leave};
 use crate::{
     Ballot, Body, Boot, Cause, Chunk, Entry, EntryId, EntryKind, Incarnation, Index, LogTime,
     Member, MemberId, MemberRole, Message, NodeId, RequestNumber, SnapshotId, SnapshotMeta, Status,

@@ -10,7 +10,7 @@
 use super::cluster::TICK_MILLIS;
 use super::forge::Forge;
 use crate::testing::node::Node;
-use crate::vocabulary::configuration::Configuration;
+use crate::vocabulary::Configuration;
 use crate::{
     Entry, Event, Incarnation, Leave, Member, MemberId, Message, NodeId, RequestNumber, Status,
     Step,

@@ -9,7 +9,7 @@
 use super::cluster::Cluster;
 use crate::quorum::{self, Tally};
 use crate::testing::node::Node;
-use crate::vocabulary::configuration::Configuration;
+use crate::vocabulary::Configuration;
 use crate::{EntryId, Event, Leave, Member, MemberId, MemberRole, NodeId, Step};
 use bytes::Bytes;
 use std::collections::BTreeMap;

@@ -1,13 +1,13 @@
 //! Read-only access to the core's variables, for trace validation. No production code calls it.
 
-use crate::extensions::promise::{PromiseStatus, Round};
-use crate::extensions::repair::Withdrawal;
-use crate::extensions::rollback::Position;
+use crate::extensions::{PeerLink, WitnessStatus};
 use crate::protocol::progress::Progress;
-use crate::protocol::raft::Role;
+use crate::protocol::raft::{Raft, Role};
 use crate::protocol::replication::Leader;
-use crate::{Body, Config, EntryId, Index, MemberId, NodeId, Outbound, PeerLink, Raft};
-use crate::{RequestNumber, StatusSummary, Term, WitnessStatus};
+use crate::vocabulary::{
+    Body, Config, EntryId, Index, MemberId, NodeId, Outbound, PromiseStatus, RequestNumber, Round,
+    StatusSummary, Term, Withdrawal,
+};
 use alloc::collections::BTreeMap;
 
 #[derive(Clone, Copy)]
@@ -60,11 +60,11 @@ impl<'a> View<'a> {
             status: self.0.status_summary(),
             vote: core.vote,
             lost: core.last_lost(),
-            acknowledgement: core.writes.pending_ack.map(|(_, term, index)| (term, index)),
+            acknowledgement: core.writes.pending_ack.map(|ack| (ack.term, ack.matched)),
             round: self.round().unwrap_or(0),
             witness: self.0.witness_status(),
             keeps_earlier_promise: self.0.keeps_earlier_promise(),
-            has_followed: core.exchange.has_followed || !core.exchange.is_on,
+            has_followed: self.has_followed(),
             is_withdrawn: core.is_withdrawn(),
         }
     }
@@ -89,16 +89,18 @@ impl<'a> View<'a> {
     /// The milliseconds of each promise, and the ticks until those of earlier starts have expired.
     pub fn promise(self) -> Option<(u64, u32)> {
         let promise = self.0.core.promise?;
-        Some((promise.millis, u32::try_from(promise.earlier_ticks).unwrap_or(u32::MAX)))
+        Some((promise.millis(), u32::try_from(promise.earlier_ticks()).unwrap_or(u32::MAX)))
     }
 
     pub fn has_counted_vote(self, voter: NodeId) -> bool {
-        matches!(&self.0.role, Role::Candidate(it) if it.votes.get(&voter) == Some(&true))
+        let Role::Candidate(candidate) = &self.0.role else { return false };
+        candidate.votes.get(&voter) == Some(&true)
     }
 
     /// The member with this node id that a leader replicates to, and its match index.
     pub fn matched(self, follower: NodeId) -> Option<(MemberId, Index)> {
-        self.leader()?.followers.get(&follower).map(|it| (it.member, it.matched))
+        let progress = self.leader()?.followers.get(&follower)?;
+        Some((progress.member, progress.matched))
     }
 
     const fn leader(self) -> Option<&'a Leader> {
@@ -115,7 +117,7 @@ impl<'a> View<'a> {
     }
 
     pub fn followers(self) -> impl Iterator<Item = Follower> + 'a {
-        self.leader().into_iter().flat_map(|it| it.followers.values()).map(|progress| {
+        self.leader().into_iter().flat_map(|leader| leader.followers.values()).map(|progress| {
             let Progress { member, matched, next, round, .. } = *progress;
             Follower { member, matched, next, round, appends: progress.pipelined_appends() }
         })
@@ -137,40 +139,7 @@ impl<'a> View<'a> {
     }
 
     pub const fn links(self) -> &'a BTreeMap<NodeId, PeerLink> {
-        &self.0.core.peers.links
-    }
-
-    /// Whether a report, or the wait for one, keeps the member from campaigning.
-    pub fn defers_to_peers(self) -> bool {
-        let core = &self.0.core;
-        core.exchange.is_on
-            && (core.awaits_new_peer() || core.log.last() < core.last_committed_by_peers())
-    }
-
-    /// For how many ticks new peers have recently delayed elections.
-    pub const fn waited_ticks(self) -> u32 {
-        self.0.core.exchange.waited_ticks
-    }
-
-    pub fn connections(self) -> impl Iterator<Item = (MemberId, Connection)> + 'a {
-        self.0.core.exchange.connections.iter().map(|(peer, connection)| {
-            let crate::extensions::exchange::Connection { first_round, response_round, .. } =
-                *connection;
-            (*peer, Connection { first_round, response_round, age_ticks: connection.age_ticks })
-        })
-    }
-
-    /// Whether the member would stop if a peer remembered this acknowledgement.
-    pub fn is_stopped_by(self, progress: (Term, Index)) -> bool {
-        let mut copy = self.0.clone();
-        copy.check_own_position(Position { progress, ..Position::default() });
-        copy.core.is_withdrawn()
-    }
-
-    pub fn bounds(self) -> impl Iterator<Item = (MemberId, Bound)> + 'a {
-        self.0.core.exchange.bounds.iter().map(|(member, bound)| {
-            (*member, (bound.progress, bound.candidate.map(|it| (bound.voted, it)), bound.entry))
-        })
+        self.0.core.peers.links()
     }
 }
 

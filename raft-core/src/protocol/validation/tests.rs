@@ -1,13 +1,8 @@
 //! Tests of the `message` module.
 
-use super::*;
-use crate::Event;
-use crate::protocol::raft::Raft;
-use crate::protocol::snapshot::SnapshotMeta;
-use crate::vocabulary::config::{Config, Restored};
-use crate::vocabulary::configuration::{Member, MemberRole};
-use crate::vocabulary::types::{Incarnation, LogTime, NodeId};
+use crate::*;
 use alloc::vec;
+use bytes::Bytes;
 
 fn member(node: u64, info: &[u8]) -> Member {
     let id = MemberId::new(NodeId(node), Incarnation(node));

@@ -6,37 +6,42 @@
 //! is kept when the entries are compacted. A leader that made no record ends the chain.
 
 use crate::mutation::bug;
-use crate::vocabulary::types::{EntryId, Term};
+use crate::vocabulary::{EntryId, Term};
 use alloc::collections::BTreeMap;
 
 /// The number of leaderships that a member remembers.
-pub(crate) const LEADERSHIPS_MAX: usize = 1_024;
+pub(super) const LEADERSHIPS_MAX: usize = 1_024;
 
 /// The record of one term's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Leadership {
-    pub(crate) id: u64,
+pub(super) struct Leadership {
+    pub(super) id: u64,
     /// The last entry of the leader's log at its election.
-    pub(crate) prev: EntryId,
+    pub(super) prev: EntryId,
 }
 
 /// Leaderships by term. Invariant: each `prev` is of an earlier term.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct History(pub(crate) BTreeMap<Term, Leadership>);
+pub(crate) struct History(pub(super) BTreeMap<Term, Leadership>);
 
 impl History {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns the leaderships of a log whose last entry is of `term`, newest first.
-    pub(crate) fn chain(&self, term: Term) -> impl Iterator<Item = (Term, Leadership)> {
+    pub(super) fn chain(&self, term: Term) -> impl Iterator<Item = (Term, Leadership)> {
         let get = |term| Some((term, *self.0.get(&term)?));
         core::iter::successors(get(term), move |(_, leadership)| get(leadership.prev.term))
     }
 
     /// Adds leaderships, and forgets the oldest beyond the limit. Returns whether any was new.
-    pub(crate) fn extend(&mut self, chain: impl IntoIterator<Item = (Term, Leadership)>) -> bool {
+    pub(super) fn extend(&mut self, chain: impl IntoIterator<Item = (Term, Leadership)>) -> bool {
         let mut has_changed = false;
         for (term, leadership) in chain {
             has_changed |= self.0.insert(term, leadership) != Some(leadership);
         }
+
         while self.0.len() > LEADERSHIPS_MAX {
             self.0.pop_first();
         }
@@ -45,10 +50,13 @@ impl History {
 
     /// Whether the log that ends in `last` provably neither contains `entry` nor can grow to
     /// contain it.
-    pub(crate) fn excludes(&self, last: EntryId, entry: EntryId) -> bool {
+    pub(super) fn excludes(&self, last: EntryId, entry: EntryId) -> bool {
         bug!(TermBoundariesNotCompared => return false);
+
         // Within one log, terms never decrease.
         let is_out_of_order = |a: EntryId, b: EntryId| a.index <= b.index && a.term > b.term;
+
+        // Each leadership proves two entries of the log: its first one, and the one before.
         let boundaries = self.chain(last.term).flat_map(|(term, Leadership { prev, .. })| {
             [prev, EntryId::new(term, prev.index.next())]
         });
@@ -57,7 +65,7 @@ impl History {
 
     /// Whether two logs, whose last entries are of these terms, have different leaderships of one
     /// term.
-    pub(crate) fn differs(&self, term: Term, other: &Self, other_term: Term) -> bool {
+    pub(super) fn differs(&self, term: Term, other: &Self, other_term: Term) -> bool {
         bug!(LeadershipsNotCompared => return false);
         let others: BTreeMap<_, _> = other.chain(other_term).collect();
         self.chain(term).any(|(term, own)| others.get(&term).is_some_and(|other| *other != own))

@@ -1,0 +1,123 @@
+//! Leadership transfer (thesis §3.10), which happens on request, when the leader is removed, or
+//! when its disk is stalled or full.
+
+use crate::mutation::bug;
+use crate::protocol::raft::{Raft, Role};
+use crate::protocol::writes::FULL_DISK_TRANSFER_TICKS;
+use crate::vocabulary::{Body, MemberId, NodeId};
+
+/// A leadership transfer is aborted after this many election timeouts.
+const TRANSFER_TIMEOUTS: u32 = 2;
+
+/// A leadership transfer in progress. The leader refuses proposals during the transfer, so that the
+/// target can catch up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Transfer {
+    pub(crate) to: MemberId,
+    /// Ticks since the transfer started.
+    ticks: u32,
+    /// Whether `TimeoutNow` has been sent to the target.
+    timeout_now_sent: bool,
+}
+
+impl Raft {
+    /// Starts a leadership transfer to the data voter `to`. The transfer ends the lease for the
+    /// rest of the term, because the target may be elected at any time despite leader stickiness.
+    pub(crate) fn transfer(&mut self, to: NodeId) {
+        bug!(TransferIgnored => return);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(progress) = leader.followers.get(&to) else { return };
+        if !self.core.configuration().data_voters().any(|node| node == to) {
+            return;
+        }
+
+        // A repeated request must not extend the time for which proposals are refused.
+        let to = progress.member;
+        if leader.transfer.is_none_or(|transfer| transfer.to != to) {
+            leader.transfer = Some(Transfer { to, ticks: 0, timeout_now_sent: false });
+            self.core.lease.revoke();
+        }
+
+        self.send_timeout_now();
+    }
+
+    /// Sends `TimeoutNow` to the transfer target, once the target has acknowledged the whole log.
+    pub(crate) fn send_timeout_now(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(transfer) = &mut leader.transfer else { return };
+
+        let last = self.core.log.last().index;
+        let target = leader.followers.get(&transfer.to.node);
+        let mut is_caught_up = target.is_some_and(|progress| progress.matched == last);
+        bug!(TimeoutNowSentEarly => is_caught_up = true);
+
+        if is_caught_up && !transfer.timeout_now_sent {
+            transfer.timeout_now_sent = true;
+            self.core.send_now(transfer.to, Body::TimeoutNow);
+        }
+    }
+
+    /// Steps down because this leader is no longer a voter. If a successor holds the whole log,
+    /// sends `TimeoutNow` to the successor first.
+    pub(crate) fn resign(&mut self) {
+        let last = self.core.log.last().index;
+        if let Role::Leader(leader) = &self.role
+            && let Some(node) = self.best_successor(|node| leader.followers[&node].matched == last)
+        {
+            self.core.send_now(leader.followers[&node].member, Body::TimeoutNow);
+        }
+        self.become_follower(self.core.term, None);
+    }
+
+    /// Aborts a leadership transfer that has timed out, so that the leader accepts proposals again.
+    pub(crate) fn tick_transfer(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(transfer) = &mut leader.transfer else { return };
+        transfer.ticks += 1;
+
+        let timeout_ticks = self.core.timeout_with(transfer.to.node);
+        if transfer.ticks >= timeout_ticks.saturating_mul(TRANSFER_TIMEOUTS) {
+            leader.transfer = None;
+        }
+    }
+
+    /// Transfers leadership if the leader's disk is stalled or full. Otherwise the leader's
+    /// heartbeats would prevent the election of a leader that can write. If the transfer does not
+    /// succeed within an election timeout, the leader steps down. Returns whether the leader
+    /// stepped down.
+    pub(crate) fn step_aside_for_failing_disk(&mut self) -> bool {
+        let timeout_ticks = u64::from(self.core.timeouts.effective_ticks());
+        let stall_limit = u64::from(self.core.config.stalled_write_ticks);
+
+        // For each kind of failure: the ticks since the transfer became due, or `None` if no
+        // transfer is due.
+        let stalled_overdue = self.core.writes.oldest_write_age_ticks().checked_sub(stall_limit);
+        let full_ticks = self.core.writes.full_for_ticks();
+        let full_overdue = full_ticks.and_then(|ticks| ticks.checked_sub(FULL_DISK_TRANSFER_TICKS));
+        bug!(StalledLeaderStays => if full_overdue.is_none() { return false });
+
+        if stalled_overdue.is_none() && full_overdue.is_none() {
+            return false;
+        }
+
+        let successor = self.best_successor(|_| true);
+        let has_transfer_failed =
+            |overdue: Option<u64>| overdue.is_some_and(|ticks| ticks >= timeout_ticks);
+
+        // With a full disk and no other voter, stepping down does not help.
+        if has_transfer_failed(stalled_overdue)
+            || (has_transfer_failed(full_overdue) && successor.is_some())
+        {
+            self.become_follower(self.core.term, None);
+            return true;
+        }
+
+        // Start the transfer only on the tick at which it becomes due.
+        if (stalled_overdue == Some(0) || full_overdue == Some(0))
+            && let Some(node) = successor
+        {
+            self.transfer(node);
+        }
+        false
+    }
+}
