@@ -6,54 +6,80 @@
 
 use bytes::Bytes;
 use holm_raft_core::{
-    Body, Boot, Config, Configuration, Entry, EntryKind, Event, HardState, Incarnation, LogStart,
-    Member, MemberId, Message, NodeId, Outbound, Raft, RequestNumber, Restored,
+    Body, Boot, Config, Configuration, Entry, EntryKind, HardState, Incarnation, Input, LogStart,
+    Member, MemberId, Message, Metadata, NodeId, Outbound, Output, Raft, RequestNumber, Restored,
+    Stored,
 };
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 
 /// The state that survives a restart.
 #[derive(Default)]
 struct Disk {
     hard_state: HardState,
     log: Vec<Entry>,
+    /// A real driver stores the result of `Metadata::encode`.
+    metadata: Metadata,
 }
+
+/// The messages in flight, each with its recipient.
+type Network = VecDeque<(MemberId, Input)>;
 
 /// A running member: a core, its disk, and the commands that the member has applied.
 struct RunningMember {
+    me: MemberId,
     raft: Raft,
     disk: Disk,
     applied: Vec<Bytes>,
 }
 
 impl RunningMember {
-    fn start(me: MemberId, boot: u64, disk: Disk) -> Self {
+    fn start(me: MemberId, disk: Disk) -> Self {
         let log = Restored::from_entries(LogStart::default(), &disk.log);
         let restored = Restored { hard_state: disk.hard_state, ..log.expect("written by a core") };
-        let config = Config::new(me, Boot(boot), me.node.0);
-        let raft = Raft::new(config, restored).expect("the defaults work together");
-        Self { raft, disk, applied: Vec::new() }
+        let stored = Stored::new(restored, disk.metadata.clone());
+
+        // The boot id is random, because a counter would repeat after a restore from a backup.
+        let boot = Boot(RandomState::new().hash_one(me));
+        let config = Config::new(me, boot, me.node.0);
+
+        let raft = Raft::start(config, stored).expect("the defaults work together");
+        Self { me, raft, disk, applied: Vec::new() }
     }
 
-    /// Executes the core's pending work. Returns the messages to send.
-    fn process_ready(&mut self) -> Vec<Message> {
-        let mut messages = Vec::new();
-        loop {
-            let ready = self.raft.ready();
-            if ready.is_empty() {
-                return messages;
+    /// Executes the core's pending work.
+    fn process_output(&mut self, network: &mut Network) {
+        let mut output = Output::default();
+        while self.raft.poll(&mut output) {
+            // A real driver syncs the disk before each of the two acknowledgements.
+            if let Some(metadata) = output.metadata.take() {
+                self.disk.metadata = metadata;
+                self.raft.step(Input::MetadataSaved);
             }
-            if let Some(write) = ready.persist {
+
+            let mut messages = Vec::new();
+            if let Some(write) = output.persist.take() {
                 self.disk.hard_state = write.hard_state.unwrap_or(self.disk.hard_state);
                 if let Some(from) = write.truncate {
                     self.disk.log.retain(|entry| entry.id.index < from);
                 }
                 self.disk.log.extend(write.entries);
-                // A real driver syncs the disk before it acknowledges the write and sends `then`.
-                self.raft.handle(Event::Persisted(write.number));
-                messages.extend(write.then);
+                self.raft.step(Input::Persisted(write.number));
+
+                // These messages may be sent only now that the write is durable.
+                messages = write.then;
             }
-            messages.extend(ready.send.into_iter().map(|outbound| self.message(outbound)));
-            if let Some(range) = ready.committed {
+
+            // Sending the control messages first saves a new leader a round trip.
+            for (to, data) in output.control.drain(..) {
+                network.push_back((to, Input::Control { from: self.me, data }));
+            }
+            messages.extend(output.send.drain(..).map(|outbound| self.message(outbound)));
+            for message in messages {
+                network.push_back((message.to, Input::Message(message)));
+            }
+
+            if let Some(range) = &output.committed {
                 let entries = self.disk.log.iter().filter(|entry| range.contains(&entry.id.index));
                 let commands = entries.filter(|entry| entry.kind == EntryKind::Command);
                 self.applied.extend(commands.map(|entry| entry.data.clone()));
@@ -69,7 +95,7 @@ impl RunningMember {
                 let range = prev.index.next()..=last.index;
                 let entries = self.disk.log.iter().filter(|entry| range.contains(&entry.id.index));
                 let body = Body::Append { prev, entries: entries.cloned().collect(), commit };
-                Message { from: self.raft.status().me, to, term, body }
+                Message { from: self.me, to, term, body }
             }
             Outbound::Snapshot { .. } => unreachable!("no log is compacted, so none is needed"),
         }
@@ -80,16 +106,39 @@ impl RunningMember {
 #[derive(Default)]
 struct Cluster {
     running: BTreeMap<MemberId, RunningMember>,
-    network: VecDeque<Message>,
+    network: Network,
     now: u64,
 }
 
 impl Cluster {
-    fn handle(&mut self, member: MemberId, event: Event) {
+    /// Starts a member, and reports its new connections at both ends.
+    fn start(&mut self, member: MemberId, disk: Disk) {
+        let peers = self.members();
+        self.running.insert(member, RunningMember::start(member, disk));
+        for peer in peers {
+            self.handle(member, Input::Connected(peer));
+            self.handle(peer, Input::Connected(member));
+        }
+    }
+
+    /// Stops a member, and returns its disk.
+    fn crash(&mut self, member: MemberId) -> Disk {
+        let stopped = self.running.remove(&member).expect("the member is running");
+        for peer in self.members() {
+            self.handle(peer, Input::Disconnected(member));
+        }
+        stopped.disk
+    }
+
+    fn members(&self) -> Vec<MemberId> {
+        self.running.keys().copied().collect()
+    }
+
+    fn handle(&mut self, member: MemberId, input: Input) {
         // Messages to a member that is down are lost.
         if let Some(running) = self.running.get_mut(&member) {
-            running.raft.handle(event);
-            self.network.extend(running.process_ready());
+            running.raft.step(input);
+            running.process_output(&mut self.network);
         }
     }
 
@@ -98,12 +147,11 @@ impl Cluster {
     fn run(&mut self, commands: usize) -> MemberId {
         for _ in 0..1_000 {
             self.now += 10;
-            let members: Vec<MemberId> = self.running.keys().copied().collect();
-            for member in members {
-                self.handle(member, Event::Tick { now: self.now });
+            for member in self.members() {
+                self.handle(member, Input::Tick { now: self.now });
             }
-            while let Some(message) = self.network.pop_front() {
-                self.handle(message.to, Event::Message(message));
+            while let Some((to, input)) = self.network.pop_front() {
+                self.handle(to, input);
             }
             let is_agreed_leader = |leader: MemberId| {
                 let is_caught_up = |member: &RunningMember| {
@@ -121,7 +169,7 @@ impl Cluster {
     }
 
     fn propose(&mut self, to: MemberId, number: u64, command: &'static str) {
-        self.handle(to, Event::Propose { number: RequestNumber(number), data: command.into() });
+        self.handle(to, Input::Propose { number: RequestNumber(number), data: command.into() });
     }
 }
 
@@ -130,8 +178,8 @@ pub(crate) fn main() {
     let configuration = Configuration::new(ids.map(|id| Member { id, info: Bytes::new() }));
     let mut cluster = Cluster::default();
     for id in ids {
-        cluster.running.insert(id, RunningMember::start(id, 1, Disk::default()));
-        cluster.handle(id, Event::Form(configuration.clone()));
+        cluster.start(id, Disk::default());
+        cluster.handle(id, Input::Form(configuration.clone()));
     }
 
     let first = cluster.run(0);
@@ -139,13 +187,13 @@ pub(crate) fn main() {
     cluster.propose(first, 1, "one");
     cluster.run(1);
 
-    let stopped = cluster.running.remove(&first).expect("it runs");
+    let disk = cluster.crash(first);
     let second = cluster.run(1);
     println!("member {} is down, and member {} leads", first.node, second.node);
     cluster.propose(second, 2, "two");
     cluster.run(2);
 
-    cluster.running.insert(first, RunningMember::start(first, 2, stopped.disk));
+    cluster.start(first, disk);
     cluster.run(2);
     for (id, member) in &cluster.running {
         println!("member {} has applied {:?}", id.node, member.applied);

@@ -12,8 +12,8 @@ mod liveness;
 mod member;
 mod safety;
 
-use cluster::{Bounds, Exploration, Stale, Start};
-use holm_raft_core::{HardState, Switch, Term};
+use cluster::{Bounds, Exploration, Reports, Stale, Start};
+use holm_raft_core::{HardState, Term};
 use member::PreVotes;
 use stateright::{Checker, DiscoveryClassification, HasDiscoveries, Model};
 
@@ -23,6 +23,10 @@ const STEPS_MAX: usize = 200_000_000;
 /// Selects the default bounds, or the large bounds if `HOLM_EXHAUSTIVE=large`.
 fn bounds(ordinary: Bounds, large: Bounds) -> Bounds {
     match std::env::var("HOLM_EXHAUSTIVE").as_deref() {
+        // With real reports, the large bounds would not fit into memory.
+        Ok("large") if large.reports == Reports::Immediate => {
+            Bounds { reports: Reports::Mocked, ..large }
+        }
         Ok("large") => large,
         Ok(other) => panic!("HOLM_EXHAUSTIVE={other} is unknown; leave it out, or set it to large"),
         Err(_) => ordinary,
@@ -82,14 +86,19 @@ fn minimal_bounds(members: usize) -> Bounds {
         stale: Stale::Lost,
         candidates: (0..members).collect(),
         cut: None,
-        reports: Switch::Off,
+        reports: Reports::Immediate,
         reverted: None,
     }
 }
 
+/// Like `minimal_bounds`, for explorations that have too many states with real reports.
+fn mocked_reports(members: usize) -> Bounds {
+    Bounds { reports: Reports::Mocked, ..minimal_bounds(members) }
+}
+
 #[test]
 fn two_members_are_safe() {
-    let ordinary = Bounds { proposals: 1, crashes: 1, heartbeats: 1, ..minimal_bounds(2) };
+    let ordinary = Bounds { proposals: 1, crashes: 1, heartbeats: 1, ..mocked_reports(2) };
     let large = Bounds { term: 4, writes: 2, stale: Stale::Delivered, ..ordinary.clone() };
     explore("two members", Start::Formed(2), bounds(ordinary, large));
 }
@@ -97,28 +106,30 @@ fn two_members_are_safe() {
 #[test]
 fn two_members_with_pre_votes_are_safe() {
     let with_pre_votes = Bounds { pre_votes: PreVotes::Exchanged, ..minimal_bounds(2) };
-    let ordinary = Bounds { crashes: 1, ..with_pre_votes };
+    explore("two members, pre-votes and reports", Start::Formed(2), with_pre_votes.clone());
+
+    let ordinary = Bounds { crashes: 1, reports: Reports::Mocked, ..with_pre_votes };
     let large = Bounds { proposals: 1, writes: 2, stale: Stale::Delivered, ..ordinary.clone() };
     explore("two members, pre-votes asked", Start::Formed(2), bounds(ordinary, large));
 }
 
 #[test]
 fn three_members_are_safe() {
-    let ordinary = minimal_bounds(3);
+    let ordinary = mocked_reports(3);
     let large = Bounds { stale: Stale::Delivered, proposals: 1, ..ordinary.clone() };
     explore("three members", Start::Formed(3), bounds(ordinary, large));
 }
 
 #[test]
 fn three_members_with_crash_are_safe() {
-    let ordinary = Bounds { crashes: 1, candidates: vec![0, 1], ..minimal_bounds(3) };
+    let ordinary = Bounds { crashes: 1, candidates: vec![0, 1], ..mocked_reports(3) };
     let large = Bounds { candidates: vec![0, 1, 2], ..ordinary.clone() };
     explore("three members, a crash", Start::Formed(3), bounds(ordinary, large));
 }
 
 #[test]
 fn two_members_and_witness_are_safe() {
-    let ordinary = Bounds { candidates: vec![0, 1], ..minimal_bounds(3) };
+    let ordinary = Bounds { candidates: vec![0, 1], ..mocked_reports(3) };
     let large = Bounds { waits: 1, ..ordinary.clone() };
     explore("two members and a witness", Start::WithWitness, bounds(ordinary, large));
 }
@@ -149,7 +160,7 @@ fn three_members_in_figure_8_are_safe() {
     let logs = [vec![2], vec![], vec![3]];
     let start = Start::Logs(logs.into_iter().map(|terms| (hard_state, terms)).collect());
     // Member 2 has no entry that the others lack, so it only votes.
-    let ordinary = Bounds { term: 5, candidates: vec![0, 2], ..minimal_bounds(3) };
+    let ordinary = Bounds { term: 5, candidates: vec![0, 2], ..mocked_reports(3) };
     let large = Bounds { candidates: vec![0, 1, 2], ..ordinary.clone() };
     explore("three members, figure 8", start, bounds(ordinary, large));
 }
@@ -162,7 +173,7 @@ fn snapshot_transfer_survives_leader_change() {
 }
 
 /// Member 3 may lose a command that only the leader also holds, and then member 2 campaigns.
-fn reverted_follower(reports: Switch) -> Bounds {
+fn reverted_follower(reports: Reports) -> Bounds {
     Bounds {
         proposals: 1,
         candidates: vec![1],
@@ -175,22 +186,23 @@ fn reverted_follower(reports: Switch) -> Bounds {
 
 #[test]
 fn reverted_follower_loses_no_commit() {
-    let ordinary = reverted_follower(Switch::On);
+    let ordinary = reverted_follower(Reports::Delayed);
     let large = Bounds { candidates: vec![2], ..ordinary.clone() };
     explore("a reverted follower", Start::Led, bounds(ordinary, large));
 }
 
 #[test]
 #[should_panic(expected = "leader completeness")]
-fn reverted_follower_without_reports_loses_commit() {
-    explore("a reverted follower, no reports", Start::Led, reverted_follower(Switch::Off));
+fn reverted_follower_without_evidence_loses_commit() {
+    explore("a reverted follower, no evidence", Start::Led, reverted_follower(Reports::Mocked));
 }
 
 #[test]
 fn crash_causes_no_false_alarm() {
-    let three = Bounds { term: 2, crashes: 1, reverted: None, ..reverted_follower(Switch::On) };
+    let three =
+        Bounds { term: 2, crashes: 1, reverted: None, ..reverted_follower(Reports::Delayed) };
     explore("reports, a crash", Start::Led, three);
-    let two = Bounds { proposals: 1, crashes: 1, reports: Switch::On, ..minimal_bounds(2) };
+    let two = Bounds { proposals: 1, crashes: 1, reports: Reports::Delayed, ..minimal_bounds(2) };
     explore("reports, two members, a crash", Start::Formed(2), two);
 }
 
@@ -201,7 +213,7 @@ fn reverted_voter_elects_no_second_leader() {
         cut: None,
         proposals: 0,
         candidates: vec![0, 1],
-        ..reverted_follower(Switch::On)
+        ..reverted_follower(Reports::Delayed)
     };
     explore("a reverted voter", Start::Formed(3), bounds);
 }

@@ -2,13 +2,17 @@
 //! ten million entries in a hundred terms must cost memory only for the terms, whether the entries
 //! were restored or appended.
 
+#[path = "../src/support/testing/peers.rs"]
+mod peers;
+
 use allocation_counter::measure;
 use bytes::Bytes;
 use holm_raft_core::{
-    Ballot, Body, Boot, Config, Configuration, Entry, EntryId, EntryKind, Event, HardState,
-    Incarnation, Index, LogTime, Member, MemberId, Message, NodeId, Raft, RequestNumber, Restored,
-    SnapshotMeta, Switch, Term,
+    Ballot, Body, Boot, Config, Configuration, Entry, EntryId, EntryKind, HardState, Incarnation,
+    Index, Input, LogTime, Member, MemberId, Message, Metadata, NodeId, Raft, RequestNumber,
+    Restored, SnapshotMeta, Stored, Switch, Term,
 };
+use peers::poll;
 
 const BYTES_MAX: i64 = 64 << 10;
 const TERMS: u64 = 100;
@@ -53,7 +57,8 @@ fn restored_large_log_fits_in_64_kib() {
             snapshot: Some(SnapshotMeta::default()),
             ..Restored::default()
         };
-        Raft::new(config(), restored).expect("a good configuration")
+        Raft::start(config(), Stored::new(restored, Metadata::default()))
+            .expect("a good configuration")
     });
     assert_eq!(raft.status().last, EntryId::new(Term(TERMS), Index(ENTRIES)));
     println!("{bytes} bytes beside {} of its own", own_size());
@@ -63,8 +68,11 @@ fn restored_large_log_fits_in_64_kib() {
 #[test]
 fn appended_large_log_fits_in_64_kib() {
     let (follower_bytes, mut raft) = retained_bytes(|| {
-        let mut raft = Raft::new(config(), Restored::default()).expect("a good configuration");
-        raft.handle(Event::Form(configuration()));
+        let mut raft = Raft::start(config(), Stored::default()).expect("a good configuration");
+        raft.step(Input::Form(configuration()));
+        for peer in [2, 3].map(member) {
+            peers::connect(&mut raft, peer);
+        }
         complete_writes(&mut raft);
         follow(&mut raft);
         raft
@@ -90,6 +98,9 @@ fn appended_large_log_fits_in_64_kib() {
 fn follow(raft: &mut Raft) {
     let mut prev = EntryId::new(Term(1), Index(1));
     for term in (1..=TERMS).map(Term) {
+        // The leader's report adds its leadership to the history, which takes memory too.
+        raft.step(Input::Control { from: member(2), data: leader_report(term, prev) });
+
         for _ in 0..ENTRIES_PER_TERM / ENTRIES_PER_APPEND {
             let entry = |index| Entry {
                 id: EntryId::new(term, Index(index)),
@@ -100,28 +111,41 @@ fn follow(raft: &mut Raft) {
             let entries = (prev.index.0 + 1..=prev.index.0 + ENTRIES_PER_APPEND).map(entry);
             let last = EntryId::new(term, Index(prev.index.0 + ENTRIES_PER_APPEND));
             let body = Body::Append { prev, entries: entries.collect(), commit: last.index };
-            raft.handle(Event::Message(Message { from: member(2), to: member(1), term, body }));
+            raft.step(Input::Message(Message { from: member(2), to: member(1), term, body }));
             complete_writes(raft);
             prev = last;
         }
     }
 }
 
+/// Returns the report of member 2 as the new leader of `term`, whose first entry follows `prev`.
+fn leader_report(term: Term, prev: EntryId) -> Bytes {
+    let header = [peers::REPORT_VERSION, 0, member(2).incarnation.0, 0, 0, 1];
+    let first = prev.index.next();
+    let position = [term.0, first.0, term.0, 2, term.0, first.0];
+    let no_commit_or_bounds = [0; 3];
+
+    // The first term has no election.
+    let history =
+        if term == prev.term { &[0][..] } else { &[1, term.0, 7, prev.term.0, prev.index.0] };
+    peers::encode(&[&header[..], &position, &no_commit_or_bounds, history].concat())
+}
+
 /// Makes the member leader, and fills its in-flight windows with proposals.
 fn lead(raft: &mut Raft) {
     for now in 0..60 {
-        raft.handle(Event::Tick { now });
+        raft.step(Input::Tick { now });
     }
     complete_writes(raft);
     let (from, to, term) = (member(2), member(1), raft.status().term);
-    raft.handle(Event::Message(Message { from, to, term, body: Body::Voted(Ballot::Granted) }));
+    peers::deliver(raft, Message { from, to, term, body: Body::Voted(Ballot::Granted) });
     complete_writes(raft);
     let body = Body::Appended { matched: Index(ENTRIES + 1) };
     for from in [2, 3].map(member) {
-        raft.handle(Event::Message(Message { from, to, term, body: body.clone() }));
+        peers::deliver(raft, Message { from, to, term, body: body.clone() });
     }
     for number in (1..=200).map(RequestNumber) {
-        raft.handle(Event::Propose { number, data: Bytes::from_static(b"one more") });
+        raft.step(Input::Propose { number, data: Bytes::from_static(b"one more") });
         complete_writes(raft);
     }
 }
@@ -129,12 +153,15 @@ fn lead(raft: &mut Raft) {
 /// Executes the core's work with a disk that completes writes immediately and stores nothing.
 fn complete_writes(raft: &mut Raft) {
     loop {
-        let ready = raft.ready();
-        if ready.is_empty() {
+        let output = poll(raft);
+        if output.is_empty() {
             break;
         }
-        if let Some(persist) = ready.persist {
-            raft.handle(Event::Persisted(persist.number));
+        if output.metadata.is_some() {
+            raft.step(Input::MetadataSaved);
+        }
+        if let Some(persist) = output.persist {
+            raft.step(Input::Persisted(persist.number));
         }
     }
 }

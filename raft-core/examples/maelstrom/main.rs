@@ -8,15 +8,15 @@
 //! ```
 //!
 //! Maelstrom does not restart its nodes, so the log is in memory and every write counts as durable
-//! immediately.
+//! immediately. For the same reason, one boot id and one connection per peer are enough.
 
 mod store;
 mod wire;
 
 use bytes::Bytes;
 use holm_raft_core::{
-    Body, Boot, Config, Configuration, Entry, EntryKind, Event, Incarnation, Index, Member,
-    MemberId, Message, NodeId, Outbound, ProposalOutcome, Raft, RequestNumber, Restored,
+    Body, Boot, Config, Configuration, Entry, EntryKind, Incarnation, Index, Input, Member,
+    MemberId, Message, NodeId, Outbound, Output, ProposalOutcome, Raft, RequestNumber, Stored,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -116,10 +116,14 @@ impl Node {
         let names: Vec<String> = serde_json::from_value(init["node_ids"].clone()).ok()?;
         let id = |position: usize| MemberId::new(NodeId(position as u64 + 1), Incarnation(1));
         let me = id(names.iter().position(|name| init["node_id"] == name.as_str())?);
-        let mut raft = Raft::new(Config::new(me, Boot(1), me.node.0), Restored::default()).ok()?;
+        let mut raft = Raft::start(Config::new(me, Boot(1), me.node.0), Stored::default()).ok()?;
         let members =
             (0..names.len()).map(|position| Member { id: id(position), info: Bytes::new() });
-        raft.handle(Event::Form(Configuration::new(members)));
+        raft.step(Input::Form(Configuration::new(members)));
+        for peer in (0..names.len()).map(id).filter(|peer| *peer != me) {
+            raft.step(Input::Connected(peer));
+        }
+
         Some(Self {
             names,
             me,
@@ -140,10 +144,10 @@ impl Node {
         while let Some(oldest) = self.pending.first_entry().filter(|first| is_expired(first.get()))
         {
             let (number, _) = oldest.remove_entry();
-            self.raft.handle(Event::Forget { number });
+            self.raft.step(Input::Forget { number });
         }
-        self.raft.handle(Event::Tick { now });
-        self.process_ready()
+        self.raft.step(Input::Tick { now });
+        self.process_output()
     }
 
     /// Handles a Raft message from another member, or a request from a client.
@@ -151,11 +155,11 @@ impl Node {
         let from = self.names.iter().position(|name| envelope["src"] == name.as_str());
         if let Some(from) = from {
             let from = MemberId::new(NodeId(from as u64 + 1), Incarnation(1));
-            match wire::message(&envelope["body"], from, self.me) {
-                Some(message) => self.raft.handle(Event::Message(message)),
+            match wire::input(&envelope["body"], from, self.me) {
+                Some(input) => self.raft.step(input),
                 None => eprintln!("not a message: {envelope}"),
             }
-            return self.process_ready();
+            return self.process_output();
         }
         self.requests += 1;
         let (number, arrival_tick) = (RequestNumber(self.requests), self.ticks);
@@ -165,46 +169,50 @@ impl Node {
             Some("write" | "cas") => None,
             _ => return self.reply(&client, store::not_supported()),
         };
-        self.raft.handle(Event::Clock { now });
-        self.raft.handle(if read.is_some() {
-            Event::Read { number }
+        self.raft.step(Input::Clock { now });
+        self.raft.step(if read.is_some() {
+            Input::Read { number }
         } else {
             // The member that received the request responds when it applies the command.
             let command = json!({ "at": self.me.node.0, "number": self.requests, "does": body });
-            Event::Propose { number, data: command.to_string().into() }
+            Input::Propose { number, data: command.to_string().into() }
         });
         self.pending.insert(number, PendingRequest { client, read, arrival_tick });
-        self.process_ready()
+        self.process_output()
     }
 
     /// Executes the core's pending work, then serves the reads that have become ready.
-    fn process_ready(&mut self) -> std::io::Result<()> {
-        loop {
-            let ready = self.raft.ready();
-            if ready.is_empty() {
-                return self.serve_reads();
+    fn process_output(&mut self) -> std::io::Result<()> {
+        let mut output = Output::default();
+        while self.raft.poll(&mut output) {
+            for (to, data) in output.control.drain(..) {
+                self.write_envelope(&self.name(to), &wire::control(&data))?;
             }
-            if let Some(write) = ready.persist {
+
+            if output.metadata.is_some() {
+                self.raft.step(Input::MetadataSaved);
+            }
+            if let Some(write) = output.persist.take() {
                 if let Some(from) = write.truncate {
                     self.log.retain(|entry| entry.id.index < from);
                 }
                 self.log.extend(write.entries);
-                self.raft.handle(Event::Persisted(write.number));
+                self.raft.step(Input::Persisted(write.number));
                 for message in write.then {
                     self.send(&message)?;
                 }
             }
-            for outbound in ready.send {
+            for outbound in output.send.drain(..) {
                 self.send(&self.to_message(outbound))?;
             }
-            for (number, outcome) in ready.proposals {
+            for (number, outcome) in output.proposals.drain(..) {
                 match outcome {
                     ProposalOutcome::Appended(_) => {}
                     ProposalOutcome::Refused => self.respond(number, store::error(UNAVAILABLE))?,
                     ProposalOutcome::Unknown => self.respond(number, store::error(TIMEOUT))?,
                 }
             }
-            for (number, index) in ready.reads {
+            for (number, index) in output.reads.drain(..) {
                 match (index, self.pending.get_mut(&number)) {
                     (Some(index), Some(PendingRequest { read: Some((_, read_index)), .. })) => {
                         *read_index = Some(index)
@@ -212,10 +220,12 @@ impl Node {
                     _ => self.respond(number, store::error(UNAVAILABLE))?,
                 }
             }
-            if let Some(committed) = ready.committed {
+            if let Some(committed) = output.committed.take() {
                 self.apply(*committed.end())?;
             }
         }
+
+        self.serve_reads()
     }
 
     fn to_message(&self, outbound: Outbound) -> Message {
@@ -279,12 +289,16 @@ impl Node {
     }
 
     fn send(&self, message: &Message) -> std::io::Result<()> {
-        let to = usize::try_from(message.to.node.0 - 1).expect("one of the members");
-        self.write_envelope(&json!(self.names[to]), &wire::body(message))
+        self.write_envelope(&self.name(message.to), &wire::body(message))
+    }
+
+    fn name(&self, member: MemberId) -> Value {
+        let position = usize::try_from(member.node.0 - 1).expect("one of the members");
+        json!(self.names[position])
     }
 
     fn write_envelope(&self, to: &Value, body: &Value) -> std::io::Result<()> {
-        let me = &self.names[usize::try_from(self.me.node.0 - 1).expect("one of the members")];
+        let me = self.name(self.me);
         writeln!(stdout().lock(), "{}", json!({ "src": me, "dest": to, "body": body }))
     }
 }

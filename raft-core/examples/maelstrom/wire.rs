@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use holm_raft_core::{
-    Ballot, Body, Boot, Cause, Entry, EntryId, EntryKind, Index, LogTime, MemberId, Message,
+    Ballot, Body, Boot, Cause, Entry, EntryId, EntryKind, Index, Input, LogTime, MemberId, Message,
     RequestNumber, Term,
 };
 use serde_json::{Value, json};
@@ -45,8 +45,20 @@ pub(crate) fn body(message: &Message) -> Value {
     body
 }
 
-/// Decodes a Raft message from the body of a Maelstrom message.
-pub(crate) fn message(body: &Value, from: MemberId, to: MemberId) -> Option<Message> {
+/// Encodes a control message as the body of a Maelstrom message.
+pub(crate) fn control(data: &[u8]) -> Value {
+    json!({ "type": "raft-control", "data": text(data) })
+}
+
+/// Decodes a Raft message or a control message from the body of a Maelstrom message.
+pub(crate) fn input(body: &Value, from: MemberId, to: MemberId) -> Option<Input> {
+    if body["type"] == "raft-control" {
+        return Some(Input::Control { from, data: decode_data(&body["data"])? });
+    }
+    message(body, from, to).map(Input::Message)
+}
+
+fn message(body: &Value, from: MemberId, to: MemberId) -> Option<Message> {
     let number = |key: &str| body[key].as_u64();
     let index = |key: &str| number(key).map(Index);
     let request = || Some((Boot(number("boot")?), RequestNumber(number("number")?)));

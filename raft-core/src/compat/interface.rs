@@ -255,3 +255,6 @@ impl Raft {
         *ready = Ready { persist, send, committed, chunks, proposals, changes, reads };
     }
 }
+
+#[cfg(test)]
+mod tests;

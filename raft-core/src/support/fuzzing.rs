@@ -1,14 +1,16 @@
 //! Randomized tests of the core. `fuzz_events` decodes a schedule from bytes and drives five cores,
-//! three of them initial voters, through ticks, lost and duplicated messages, slow writes, crashes,
-//! proposals, reads, snapshots, membership changes, leadership transfers and wiped disks. The
-//! safety properties of the paper's figure 3 are asserted after each step. The fuzz target, the
-//! seeded tests and the corpus tests all call `fuzz_events`.
+//! three of them initial voters, through ticks, lost, duplicated and reordered messages and control
+//! messages, interrupted connections, slow writes, crashes, proposals, reads, snapshots, membership
+//! changes, leadership transfers and wiped disks. The safety properties of the paper's figure 3 are
+//! asserted after each step. The fuzz target, the seeded tests and the corpus tests all call
+//! `fuzz_events`.
 
 mod cluster;
 mod forge;
 mod forged;
 #[cfg(test)]
 mod mutations;
+mod network;
 mod operator;
 
 use cluster::Cluster;
@@ -31,7 +33,7 @@ pub fn fuzz_events(data: &[u8]) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Event;
+    use crate::Input;
     use crate::protocol::random::Rng;
     use crate::testing::node::{FreeSpace, Node};
     use std::vec::Vec;
@@ -40,6 +42,7 @@ mod tests {
         /// Heals the partition, and runs the cluster without faults for `ticks` ticks.
         fn settle(&mut self, ticks: u32) {
             self.isolated = None;
+            self.restore_connections();
             self.run(ticks);
         }
 
@@ -60,7 +63,7 @@ mod tests {
             for _ in 0..ticks {
                 self.now += 10;
                 for position in 0..self.nodes.len() {
-                    self.handle(position, Event::Tick { now: self.now });
+                    self.handle(position, Input::Tick { now: self.now });
                 }
                 while self.deliver_next() {}
             }
@@ -177,6 +180,14 @@ mod tests {
             let mut cluster = Cluster::new(5, 3, seed);
             for step in schedule(seed, 1200, 120).chunks_exact(2) {
                 cluster.step(step[0], step[1]);
+
+                // A random crash rarely hits a snapshot transfer, so interrupt the first one.
+                let receiver = cluster.nodes.iter().position(|node| node.durable.partial.is_some());
+                if let Some(position) = receiver
+                    && cluster.outcome.resumed == 0
+                {
+                    cluster.crash(position, 0);
+                }
             }
             let before = cluster.outcome().committed;
             cluster.settle(400);

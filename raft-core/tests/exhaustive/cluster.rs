@@ -1,15 +1,12 @@
 //! The model for `stateright`: `Exploration` lists the possible next steps of a `Cluster`. The
 //! network is the set of all messages ever sent, and each message may arrive at any later time, any
 //! number of times, or never. This one rule models loss, duplication and reordering.
-//!
-//! Reports arrive at once, except on one slow link, where each arrives at most once and in any
-//! order. Each direction of each link is the slow one in some initial state.
 
 use super::liveness::{self, ContinuationCache, DELIVERIES_MAX};
 use super::member::{ELECTION_TICKS, Member, PreVotes, Syncs, id, id_at};
 use super::member::{FingerprintedMessage, Step, StepCache};
 use super::safety::{self, History};
-use holm_raft_core::{Body, Configuration, HardState, Index, Message, NodeId, Switch, Term};
+use holm_raft_core::{Body, Configuration, HardState, Index, Input, Message, NodeId, Term};
 use stateright::{Model, Property};
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
@@ -37,14 +34,27 @@ pub(crate) struct Bounds {
     pub(crate) candidates: Vec<usize>,
     /// The positions of two members that are disconnected in the initial state.
     pub(crate) cut: Option<Link>,
-    /// Whether the members exchange reports.
-    pub(crate) reports: Switch,
+    pub(crate) reports: Reports,
     /// The position of the member whose disk may be reverted once, to its initial state.
     pub(crate) reverted: Option<usize>,
 }
 
 /// The positions of a sender and a receiver.
 type Link = (usize, usize);
+
+/// The treatment of connections, and of the reports in control messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reports {
+    /// Reports arrive at once, and a member reconnects at once after a crash.
+    Immediate,
+    /// A restarted member reconnects to each peer at any time. On one slow link, each report
+    /// arrives at most once and in any order. Each direction of each link is the slow one in some
+    /// initial state.
+    Delayed,
+    /// Like `Immediate`, but the reports are those of mock peers, and reveal no rollback. What a
+    /// member remembers of its peers then has no effect, which leaves far fewer states.
+    Mocked,
+}
 
 /// The treatment of a request whose term is below the receiver's durable term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +72,7 @@ pub(crate) struct Cluster {
     /// All messages ever sent that can still have an effect, sorted by fingerprint.
     network: Arc<Vec<FingerprintedMessage>>,
     pub(crate) disconnected: BTreeSet<Link>,
-    slow_link: Link,
+    slow_link: Option<Link>,
     /// The reports in flight on the slow link.
     reports: BTreeSet<Action>,
     /// The position of the member whose disk was reverted.
@@ -175,7 +185,7 @@ impl Model for Exploration {
             configuration = configuration.with_witness(NodeId(count));
         }
         let member = |(node, (hard_state, terms)): (u64, &(HardState, Vec<u64>))| {
-            Member::new(node, &configuration, self.bounds.pre_votes, *hard_state, terms)
+            Member::new(node, &configuration, &self.bounds, *hard_state, terms)
         };
         let mut members: Vec<_> = (1..).zip(&logs).map(member).collect();
         if let Start::Snapshots { chunks } = self.start {
@@ -183,24 +193,20 @@ impl Model for Exploration {
             members[1].compact(Index(2), chunks);
         }
         let pairs = (0..logs.len()).flat_map(|from| (0..logs.len()).map(move |to| (from, to)));
-        let mut links: Vec<Link> = pairs.filter(|(from, to)| from != to).collect();
-        if self.bounds.reports == Switch::On {
-            for member in &mut members {
-                member.node.raft.exchange_reports(member.history.insert(bytes::Bytes::new()));
-            }
-            links.iter().for_each(|(from, to)| members[*from].connect(*to));
-            (0..logs.len()).for_each(|position| liveness::tick(&mut members, position));
-        } else {
-            links.truncate(1);
-        }
+        let links: Vec<Link> = pairs.filter(|(from, to)| from != to).collect();
+        links.iter().for_each(|(from, to)| members[*from].connect(*to));
+        (0..logs.len()).for_each(|position| liveness::tick(&mut members, position));
+
         let mut cluster = Cluster::default();
         if matches!(self.start, Start::Led) {
-            members[1..].iter_mut().for_each(|it| it.node.raft.set_election_timeout(u32::MAX));
+            members[1..]
+                .iter_mut()
+                .for_each(|it| it.node.raft.step(Input::SetElectionTimeout { ticks: u32::MAX }));
             assert!(liveness::converge(&mut members));
         }
         for (from, to) in self.bounds.cut.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
             cluster.disconnected.insert((from, to));
-            members[from].node.raft.peer_disconnected(id_at(to));
+            members[from].node.raft.step(Input::Disconnected(id_at(to)));
         }
         for mut member in members {
             member.back_up();
@@ -208,7 +214,11 @@ impl Model for Exploration {
             cluster.history.observe(&member);
             cluster.members.push(Arc::new(member));
         }
-        links.into_iter().map(|slow_link| Cluster { slow_link, ..cluster.clone() }).collect()
+
+        if self.bounds.reports != Reports::Delayed {
+            return vec![cluster];
+        }
+        links.into_iter().map(|link| Cluster { slow_link: Some(link), ..cluster.clone() }).collect()
     }
 
     fn actions(&self, cluster: &Cluster, actions: &mut Vec<Action>) {
@@ -282,16 +292,24 @@ impl Model for Exploration {
             Step::Report(..) => _ = after.reports.remove(&(position, step)),
             Step::Receive(_) | Step::Disconnect(_) | Step::Timeout | Step::Sync | Step::Store => {}
         }
-        // A restart ends the member's connections, with everything in flight on them.
-        if step == Step::Revert
-            || (after.crashes > before.crashes && self.bounds.reports == Switch::On)
-        {
-            for peer in (0..after.members.len()).filter(|peer| *peer != position) {
+
+        let is_crash = matches!(step, Step::Crash(_));
+        let peers = (0..after.members.len()).filter(|peer| *peer != position);
+        if step == Step::Revert || (is_crash && self.bounds.reports == Reports::Delayed) {
+            // A restart ends the member's connections, with everything in flight on them.
+            for peer in peers {
                 after.disconnected.extend([(position, peer), (peer, position)]);
                 queue.push_back((peer, Step::Disconnect(position)));
             }
-            after.reports.retain(|_| !after.disconnected.contains(&after.slow_link));
+            if after.slow_link.is_some_and(|link| after.disconnected.contains(&link)) {
+                after.reports.clear();
+            }
+        } else if is_crash {
+            for peer in peers.filter(|peer| !after.disconnected.contains(&(position, *peer))) {
+                queue.extend([(position, Step::Connect(peer)), (peer, Step::Connect(position))]);
+            }
         }
+
         let message = match step {
             Step::Receive(fingerprint) => Some(before.message(fingerprint)),
             _ => None,
@@ -304,7 +322,7 @@ impl Model for Exploration {
             after.members[position] = member;
             after.send(&sent, self.bounds.stale);
             after.history.observe(&after.members[position]);
-            let is_slow = |(to, _): &&Action| (position, *to) == before.slow_link;
+            let is_slow = |(to, _): &&Action| Some((position, *to)) == before.slow_link;
             after.reports.extend(reports.iter().filter(is_slow));
             queue.extend(reports.iter().filter(|report| !is_slow(report)));
             let Some(next) = queue.pop_front() else { return (after != *before).then_some(after) };

@@ -6,23 +6,27 @@
 //! The fingerprint hashes the core's `Debug` output without the fields named in `IGNORED_FIELDS`. A
 //! new field is therefore included by default.
 
+use super::cluster::Reports;
 use super::member::{ELECTION_TICKS, Member, PreVotes};
+use holm_raft_core::probe::View;
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The fields that the fingerprint ignores: timers, because the model ticks until a timer expires;
-/// counters, which affect no decision; and the followers' activity flags, because the model runs
-/// one quorum check per timeout.
-const IGNORED_FIELDS: [&str; 16] = [
+/// counters, which affect no decision; the promises to a leader, because the model has no lease
+/// reads; and the followers' activity flags, because the model runs one quorum check per timeout.
+const IGNORED_FIELDS: [&str; 18] = [
     "active",
     "age_ticks",
     "config",
     "dropped",
+    "earlier_ticks",
     "elapsed_ticks",
     "elected_at",
     "issued_at_tick",
     "elections",
     "now",
+    "promises",
     "retry_ticks",
     "rng",
     "since",
@@ -43,15 +47,29 @@ pub(crate) fn of_member(member: &Member) -> u64 {
     let mut text = String::with_capacity(4096);
     write!(text, "{:?}", member.node.raft).expect("a string takes all");
     let mut hasher = DefaultHasher::new();
+    let mut durable = member.node.durable.clone();
+
+    if member.reports == Reports::Mocked {
+        // Of the whole exchange, only the connections and the alarms can have an effect.
+        let raft = &member.node.raft;
+        let (before, exchange) = text.split_once(" exchange: ").expect("a field of the core");
+        text = [before, after_value(exchange)].concat();
+        durable.metadata = None;
+
+        View(raft).connections().for_each(|(peer, _)| peer.hash(&mut hasher));
+        (raft.has_diverged(), raft.rollbacks().count()).hash(&mut hasher);
+    } else {
+        // Reports contain the boot id.
+        member.node.boots.hash(&mut hasher);
+    }
+
     hash_relevant_fields(&text, acknowledged(member), &mut hasher);
     member.status.me.hash(&mut hasher);
     member.truncations.hash(&mut hasher);
-    // Reports contain the boot id.
-    member.history.as_ref().map(|history| (history, member.node.boots)).hash(&mut hasher);
     if member.pre_votes == PreVotes::Exchanged {
         (ticks_since_leader(&text) < ELECTION_TICKS).hash(&mut hasher);
     }
-    (&member.node.durable, &member.node.written, &member.node.pending_chunks).hash(&mut hasher);
+    (durable, &member.node.written, &member.node.pending_chunks).hash(&mut hasher);
     for persist in &member.node.pending_writes {
         (persist.hard_state, persist.truncate, persist.compact).hash(&mut hasher);
         (&persist.entries, &persist.then).hash(&mut hasher);

@@ -7,13 +7,13 @@
 use super::cluster::{Cluster, position_of, receiver_position};
 use super::member::{ELECTION_TICKS, Member, Syncs};
 use super::safety::has_false_alarm;
-use holm_raft_core::Event;
+use holm_raft_core::Input;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Mutex;
 
 /// The maximum length of a continuation.
 const CONTINUATION_TICKS_MAX: u32 = 20 * ELECTION_TICKS;
-/// The maximum number of deliveries that one event may cause.
+/// The maximum number of deliveries that one input may cause.
 pub(crate) const DELIVERIES_MAX: u32 = 1_000;
 
 /// The fingerprints of the members from which a continuation has converged.
@@ -53,21 +53,21 @@ pub(crate) fn converge(members: &mut [Member]) -> bool {
 pub(crate) fn tick(members: &mut [Member], position: usize) {
     let (mut member, mut in_flight) = (&mut members[position], VecDeque::new());
     let mut reports = VecDeque::new();
-    member.node.raft.handle(Event::Tick { now: 0 });
+    member.node.raft.step(Input::Tick { now: 0 });
     for _ in 0..DELIVERIES_MAX {
-        in_flight.extend(member.process_ready(Syncs::AtOnce));
+        in_flight.extend(member.process_output(Syncs::AtOnce));
         while !member.node.pending_chunks.is_empty() {
             in_flight.extend(member.store_chunk(Syncs::AtOnce));
         }
-        reports.extend(member.node.raft.take_reports().into_iter().map(|it| (member.node.me, it)));
-        if let Some((from, (to, report))) = reports.pop_front() {
-            member = &mut members[position_of(to)];
-            member.node.raft.on_report(from, &report);
+        reports.extend(member.take_control());
+        if let Some(control) = reports.pop_front() {
+            member = &mut members[position_of(control.to.node)];
+            member.node.raft.step(control.into_input());
             continue;
         }
         let Some(message) = in_flight.pop_front() else { return };
         member = &mut members[receiver_position(&message)];
-        member.node.raft.handle(Event::Message(message));
+        member.node.raft.step(Input::Message(message));
     }
     panic!("messages are still in flight after {DELIVERIES_MAX} deliveries");
 }

@@ -4,14 +4,15 @@
 //! A cache of step results. A single member has far fewer states than the cluster, so the core runs
 //! once for each pair of member state and step, and every further combination costs only a lookup.
 
-use super::cluster::{Action, position_of};
+use super::cluster::{Action, Bounds, Reports, position_of};
 use super::fingerprint;
-use crate::testing::node::{Disk, Node};
+use crate::testing::node::{Control, Disk, Node};
+use crate::testing::peers;
 use bytes::Bytes;
+use holm_raft_core::probe::View;
 use holm_raft_core::{
-    Ballot, Body, Boot, Config, Configuration, Entry, EntryId, EntryKind, Event, HardState,
-    Incarnation, Index, MemberId, Message, NodeId, Persist, Ready, Report, RequestNumber, Status,
-    Term,
+    Ballot, Body, Boot, Config, Configuration, Entry, EntryId, EntryKind, HardState, Incarnation,
+    Index, Input, MemberId, Message, NodeId, Persist, RequestNumber, Status, Term,
 };
 use std::collections::HashMap;
 use std::fmt;
@@ -25,7 +26,7 @@ pub(crate) const ELECTION_TICKS: u32 = 8;
 const STALLED_TICKS: u32 = 1_000_000;
 /// The maximum number of ticks that a member needs to step down and start a pre-vote.
 const TIMEOUT_TICKS_MAX: u32 = 5 * ELECTION_TICKS;
-/// The maximum number of `Ready` batches that one event may cause.
+/// The maximum number of `Output` batches that one input may cause.
 const BATCHES_MAX: u32 = 16;
 
 /// Whether the model exchanges real pre-vote messages.
@@ -54,10 +55,9 @@ pub(crate) struct Member {
     pub(crate) pre_votes: PreVotes,
     pub(crate) node: Node,
     pub(crate) status: Status,
-    /// The stored history of leaderships, if the member exchanges reports.
-    pub(crate) history: Option<Bytes>,
-    /// The disk and the history at the start of the exploration.
-    backup: Arc<(Disk, Option<Bytes>)>,
+    pub(crate) reports: Reports,
+    /// The disk at the start of the exploration.
+    backup: Arc<Disk>,
     /// 1 if a write has ever truncated the log, otherwise 0.
     pub(crate) truncations: u8,
     /// The fingerprint of all other fields.
@@ -112,7 +112,7 @@ impl Member {
     pub(crate) fn new(
         node: u64,
         configuration: &Configuration,
-        pre_votes: PreVotes,
+        bounds: &Bounds,
         hard_state: HardState,
         terms: &[u64],
     ) -> Self {
@@ -133,24 +133,25 @@ impl Member {
         node.durable.entries = std::iter::once(first).chain(later).collect();
         node.restart();
         let status = node.raft.status();
-        let (history, backup) = Default::default();
-        Self { pre_votes, node, status, history, backup, truncations: 0, fingerprint: 0 }
+        let Bounds { pre_votes, reports, .. } = *bounds;
+        let backup = Arc::default();
+        Self { pre_votes, node, status, reports, backup, truncations: 0, fingerprint: 0 }
     }
 
     /// Takes a snapshot of `chunks` chunks at `index`, and compacts the log.
     pub(crate) fn compact(&mut self, index: Index, chunks: usize) {
         let last = self.node.entry(index).expect("an entry of the log").clone();
-        self.node.raft.recall_commit(last.id);
+        self.node.raft.step(Input::Committed(last.id));
         self.settle(Syncs::AtOnce);
-        let event = self.node.save_snapshot(&last, (0..=u8::MAX).take(chunks).collect());
-        self.node.raft.handle(event);
+        let input = self.node.save_snapshot(&last, (0..=u8::MAX).take(chunks).collect());
+        self.node.raft.step(input);
         self.settle(Syncs::AtOnce);
     }
 
     /// Stores the oldest pending snapshot chunk, and returns the messages that the member sends.
     pub(crate) fn store_chunk(&mut self, syncs: Syncs) -> Vec<Message> {
-        let event = self.node.store_chunks(1).expect("a chunk is pending");
-        self.node.raft.handle(event);
+        let input = self.node.store_chunks(1).expect("a chunk is pending");
+        self.node.raft.step(input);
         self.settle(syncs)
     }
 
@@ -163,19 +164,29 @@ impl Member {
     pub(crate) fn crash(&mut self, surviving: usize) {
         self.node.crash(surviving);
         self.node.restart();
-        if let Some(history) = &self.history {
-            self.node.raft.exchange_reports(history);
-        }
     }
 
     pub(crate) fn back_up(&mut self) {
-        self.backup = Arc::new((self.node.durable.clone(), self.history.clone()));
+        self.backup = Arc::new(self.node.durable.clone());
     }
 
     pub(crate) fn connect(&mut self, peer: usize) {
-        if self.history.is_some() {
-            self.node.raft.peer_connected(id_at(peer));
+        if self.reports == Reports::Mocked {
+            peers::connect(&mut self.node.raft, id_at(peer));
+        } else {
+            self.node.raft.step(Input::Connected(id_at(peer)));
         }
+    }
+
+    /// Returns the control messages that the member has sent since the last call.
+    pub(crate) fn take_control(&mut self) -> Vec<Control> {
+        let mut sent = std::mem::take(&mut self.node.control);
+        if self.reports == Reports::Mocked {
+            for control in &mut sent {
+                control.data = peers::without_evidence(&control.data);
+            }
+        }
+        sent
     }
 
     /// Whether this member has stopped because it has learned of its own rollback.
@@ -191,7 +202,11 @@ impl Member {
         if self.pre_votes == PreVotes::Assumed && is_later_vote_request {
             self.tick_to_pre_candidate();
         }
-        self.node.raft.handle(Event::Message(message.clone()));
+
+        if self.reports == Reports::Mocked {
+            peers::introduce_sender(&mut self.node.raft, message);
+        }
+        self.node.raft.step(Input::Message(message.clone()));
         self.settle(syncs)
     }
 
@@ -213,7 +228,7 @@ impl Member {
                 let (to, term) = (self.status.me, self.status.term.next());
                 for from in self.others().collect::<Vec<_>>() {
                     let body = Body::PreVoted(Ballot::Granted);
-                    self.node.raft.handle(Event::Message(Message { from, to, term, body }));
+                    self.node.raft.step(Input::Message(Message { from, to, term, body }));
                 }
                 self.settle(syncs)
             }
@@ -225,22 +240,30 @@ impl Member {
     /// from campaigning. Messages sent in the meantime are dropped.
     fn tick_to_pre_candidate(&mut self) {
         for _ in 0..TIMEOUT_TICKS_MAX {
-            self.node.raft.handle(Event::Tick { now: 0 });
-            self.node.raft.take_reports();
+            self.node.raft.step(Input::Tick { now: 0 });
             if self.node.raft.status().term > self.status.term {
                 // The member's own pre-vote was a quorum, which only a core with a quorum bug
                 // concludes.
                 return;
             }
             if self.node.raft.status().role == "pre-candidate" {
-                let Ready { persist, .. } = self.node.raft.ready();
-                assert!(persist.is_none(), "time alone changes nothing durable");
+                self.drop_messages();
                 self.status = self.node.raft.status();
                 return;
             }
         }
-        let may_wait = self.is_witness() || self.history.is_some();
+
+        let may_wait =
+            self.is_witness() || self.has_stopped() || View(&self.node.raft).defers_to_peers();
         assert!(may_wait, "no timeout after {TIMEOUT_TICKS_MAX} ticks");
+        self.drop_messages();
+    }
+
+    /// Discards the output of the preceding ticks.
+    fn drop_messages(&mut self) {
+        let output = peers::poll(&mut self.node.raft);
+        let is_volatile = output.persist.is_none() && output.metadata.is_none();
+        assert!(is_volatile, "time alone changes nothing durable");
     }
 
     pub(crate) fn is_witness(&self) -> bool {
@@ -253,8 +276,8 @@ impl Member {
         let (to, term) = (self.status.me, self.status.term);
         for _ in 0..ticks {
             let body = Body::HeartbeatAck { round: 0 };
-            self.node.raft.handle(Event::Message(Message { from, to, term, body }));
-            self.node.raft.handle(Event::Tick { now: 0 });
+            self.node.raft.step(Input::Message(Message { from, to, term, body }));
+            self.node.raft.step(Input::Tick { now: 0 });
         }
         self.settle(syncs)
     }
@@ -268,15 +291,15 @@ impl Member {
 
     pub(crate) fn propose(&mut self, syncs: Syncs) -> Vec<Message> {
         let data = Bytes::from_static(b"x");
-        self.node.raft.handle(Event::Propose { number: RequestNumber(1), data });
+        self.node.raft.step(Input::Propose { number: RequestNumber(1), data });
         self.settle(syncs)
     }
 
     /// A leader begins one round of heartbeats.
     pub(crate) fn heartbeat(&mut self) -> Vec<Message> {
-        self.node.raft.handle(Event::Tick { now: 0 });
-        let batch = self.node.process_ready();
-        assert!(batch.ready.persist.is_none(), "a heartbeat changes nothing durable");
+        self.node.raft.step(Input::Tick { now: 0 });
+        let batch = self.node.process_output();
+        assert!(batch.output.persist.is_none(), "a heartbeat changes nothing durable");
         batch.sent
     }
 
@@ -288,21 +311,21 @@ impl Member {
     }
 
     fn finish_sync(&mut self) -> Vec<Message> {
-        let (messages, event) = self.node.complete_writes(1);
-        self.node.raft.handle(event.expect("a write is in flight"));
+        let (messages, input) = self.node.complete_writes(1);
+        self.node.raft.step(input.expect("a write is in flight"));
         messages
     }
 
-    /// Like `process_ready`, but drops a new leader's heartbeats, which its appends make redundant,
+    /// Like `process_output`, but drops a new leader's heartbeats, which its appends make redundant,
     /// and pre-vote requests, which `expire_timer` builds itself.
     fn settle(&mut self, syncs: Syncs) -> Vec<Message> {
-        let mut messages = self.process_ready(syncs);
+        let mut messages = self.process_output(syncs);
         messages.retain(|it| !matches!(it.body, Body::Heartbeat { .. } | Body::PreVote { .. }));
         messages
     }
 
     /// Executes the core's work until none remains, and returns the messages to send.
-    pub(crate) fn process_ready(&mut self, syncs: Syncs) -> Vec<Message> {
+    pub(crate) fn process_output(&mut self, syncs: Syncs) -> Vec<Message> {
         let mut messages = Vec::new();
         for _ in 0..BATCHES_MAX {
             // A write that holds only messages is durable as soon as the earlier writes are.
@@ -310,13 +333,13 @@ impl Member {
             while self.node.pending_writes.front().is_some_and(is_due) {
                 messages.extend(self.finish_sync());
             }
-            if !self.node.raft.has_ready() {
-                self.history = self.node.raft.take_history().or(self.history.take());
+            if !self.node.raft.has_output() {
                 return messages;
             }
-            let batch = self.node.process_ready();
+            let batch = self.node.process_output();
+            self.node.save_metadata();
             self.truncations |=
-                u8::from(batch.ready.persist.is_some_and(|it| it.truncate.is_some()));
+                u8::from(batch.output.persist.is_some_and(|it| it.truncate.is_some()));
             messages.extend(batch.sent);
         }
         panic!("not quiet after {BATCHES_MAX} turns");
@@ -367,7 +390,7 @@ pub(crate) type Outcome = (Arc<Member>, Arc<Vec<FingerprintedMessage>>, Vec<Acti
 #[derive(Debug, Default)]
 pub(crate) struct StepCache {
     outcomes: Mutex<HashMap<(u64, Step, Syncs), Outcome>>,
-    reports: Mutex<HashMap<u64, Report>>,
+    reports: Mutex<HashMap<u64, Bytes>>,
 }
 
 impl StepCache {
@@ -396,7 +419,7 @@ impl StepCache {
                 Vec::new()
             }
             Step::Revert => {
-                (member.node.durable, member.history) = (*member.backup).clone();
+                member.node.durable = (*member.backup).clone();
                 member.crash(0);
                 Vec::new()
             }
@@ -405,19 +428,24 @@ impl StepCache {
                 member.settle(syncs)
             }
             Step::Disconnect(peer) => {
-                member.node.raft.peer_disconnected(id_at(peer));
+                member.node.raft.step(Input::Disconnected(id_at(peer)));
                 member.settle(syncs)
             }
             Step::Report(from, fingerprint) => {
-                let report = self.reports.lock().expect("no panic before")[&fingerprint].clone();
-                member.node.raft.on_report(id_at(from), &report);
+                let data = self.reports.lock().expect("no panic before")[&fingerprint].clone();
+                member.node.raft.step(Input::Control { from: id_at(from), data });
                 member.settle(syncs)
             }
         };
-        let reports = member.node.raft.take_reports().into_iter().map(|(to, report)| {
-            let fingerprint = fingerprint::of_message(&report);
-            self.reports.lock().expect("no panic before").insert(fingerprint, report);
-            (position_of(to), Step::Report(position_of(member.node.me.node), fingerprint))
+
+        // Mock peers have already responded.
+        if member.reports == Reports::Mocked {
+            member.node.control.clear();
+        }
+        let reports = member.take_control().into_iter().map(|Control { from, to, data }| {
+            let fingerprint = fingerprint::of_message(&data);
+            self.reports.lock().expect("no panic before").insert(fingerprint, data);
+            (position_of(to.node), Step::Report(position_of(from.node), fingerprint))
         });
         let reports = reports.collect();
         member.refresh();

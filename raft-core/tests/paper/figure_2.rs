@@ -294,8 +294,8 @@ fn candidate_retries_in_later_term() {
 #[test]
 fn leader_sends_periodic_heartbeats() {
     let mut cluster = candidate();
-    cluster.run("drop 1; send 2->1 term=2 voted granted");
-    let output = cluster.run("send 3->1 term=2 voted granted");
+    cluster.run("deliver 1 2; deliver 1 3; drop 1; deliver 2 1");
+    let output = cluster.run("deliver 3 1");
     for to in 2..=5 {
         assert!(output.contains(&format!("1->{to} heartbeat term=2 round=1")), "{output}");
     }

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 /// smaller than the other's, then it updates its current term to the larger value."
 #[test]
 fn lower_term_is_updated() {
-    let cluster = Cluster::from_commands("nodes 3; elect 1; load 2 term=9 1; tick 1 3; stabilize");
+    let cluster = Cluster::from_commands(
+        "nodes 3; isolate 2; elect 1; heal; load 2 term=9 1; tick 1 3; stabilize",
+    );
     assert_eq!((cluster.status(1).term.0, cluster.status(1).role), (9, "follower"));
 }
 
@@ -229,7 +231,7 @@ fn delayed_stale_messages_are_harmless() {
         Cluster::from_commands("nodes 3; elect 1; cut 1->3; propose 1 a; deliver 1 2");
     // The response of member 2 stays in flight until a later term.
     cluster.run("crash 1; restart 1; heal; silence 1; campaign 2; drop * * pre-vote");
-    cluster.run("send 3->2 term=3 pre-voted granted; send 3->2 term=3 voted granted");
+    cluster.run("send 3->2 term=3 pre-voted granted; silence 3; deliver 2 3 vote; deliver 3 2");
     assert_eq!(cluster.status(2).role, "leader");
     cluster.run("stabilize; propose 2 b; stabilize");
     for node in 1..=3 {

@@ -2,6 +2,7 @@
 
 use super::{history, rollback};
 use crate::testing::node::{Disk, Node};
+use crate::testing::peers::{encode, poll};
 use crate::testing::timed::id;
 use crate::*;
 use bytes::Bytes;
@@ -9,13 +10,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::prelude::v1::*;
 use std::vec;
 
-/// A member's log, stored history and commit index.
-type Storage = (Disk, Bytes, EntryId);
+/// A member's disk, and what its driver knows about the log.
+#[derive(Clone)]
+struct Storage {
+    disk: Disk,
+    committed: EntryId,
+    lost: EntryId,
+}
 
 /// Three voters with immediate disks and messages.
 #[derive(Default)]
 struct Cluster {
-    members: BTreeMap<u64, (Node, Bytes)>,
+    members: BTreeMap<u64, Node>,
     links: BTreeSet<(u64, u64)>,
     /// The reports of this member are lost.
     muted: u64,
@@ -28,9 +34,8 @@ impl Cluster {
         let members = [1, 2, 3].map(|node| Member { id: id(node), info: Bytes::new() });
         for node in 1..=3 {
             let mut member = Node::new(id(node), |me, boot| Config::new(me, boot, me.node.0));
-            member.raft.exchange_reports(&[]);
-            member.raft.handle(Event::Form(Configuration::new(members.clone())));
-            cluster.members.insert(node, (member, Bytes::new()));
+            member.raft.step(Input::Form(Configuration::new(members.clone())));
+            cluster.members.insert(node, member);
         }
         cluster.connect(&[(1, 2), (1, 3), (2, 3)]);
         assert!(cluster.campaign(1));
@@ -38,34 +43,33 @@ impl Cluster {
     }
 
     fn raft(&mut self, node: u64) -> &mut Raft {
-        &mut self.members.get_mut(&node).unwrap().0.raft
+        &mut self.members.get_mut(&node).unwrap().raft
     }
 
     /// Replaces the links.
     fn connect(&mut self, pairs: &[(u64, u64)]) {
         let links: BTreeSet<_> = pairs.iter().flat_map(|&(a, b)| [(a, b), (b, a)]).collect();
         let old = std::mem::replace(&mut self.links, links.clone());
-        old.difference(&links).for_each(|&(a, b)| self.raft(a).peer_disconnected(id(b)));
-        links.difference(&old).for_each(|&(a, b)| self.raft(a).peer_connected(id(b)));
+        old.difference(&links).for_each(|&(a, b)| self.raft(a).step(Input::Disconnected(id(b))));
+        links.difference(&old).for_each(|&(a, b)| self.raft(a).step(Input::Connected(id(b))));
         self.settle();
     }
 
     fn settle(&mut self) {
         let mut busy = VecDeque::from([1, 2, 3]);
         while let Some(node) = busy.pop_front() {
-            let (member, history) = self.members.get_mut(&node).unwrap();
+            let member = self.members.get_mut(&node).unwrap();
             let mut messages = member.settle();
-            *history = member.raft.take_history().unwrap_or(history.clone());
-            for (to, report) in member.raft.take_reports() {
+            for control in std::mem::take(&mut member.control) {
                 if node != self.muted {
-                    self.raft(to.0).on_report(id(node), &Report::decode(&report.encode()).unwrap());
-                    busy.push_back(to.0);
+                    busy.push_back(control.to.node.0);
+                    self.raft(control.to.node.0).step(control.into_input());
                 }
             }
             messages.retain(|message| self.links.contains(&(node, message.to.node.0)));
             for message in messages {
                 busy.push_back(message.to.node.0);
-                self.raft(message.to.node.0).handle(Event::Message(message));
+                self.raft(message.to.node.0).step(Input::Message(message));
             }
         }
     }
@@ -73,30 +77,34 @@ impl Cluster {
     /// Lets 500 ms pass, in which only `candidate` campaigns. Returns whether it leads.
     fn campaign(&mut self, candidate: u64) -> bool {
         for node in (0..50).flat_map(|_| 1..=3) {
-            self.raft(node).set_election_timeout(if node == candidate { 5 } else { u32::MAX });
-            self.raft(node).handle(Event::Tick { now: 1 });
+            self.raft(node).step(Input::SetElectionTimeout {
+                ticks: if node == candidate { 5 } else { u32::MAX },
+            });
+            self.raft(node).step(Input::Tick { now: 1 });
             self.settle();
         }
         self.raft(candidate).leader() == Some(id(candidate))
     }
 
     fn write(&mut self, leader: u64) {
-        self.raft(leader).handle(Event::Propose { number: RequestNumber(1), data: "x".into() });
+        self.raft(leader).step(Input::Propose { number: RequestNumber(1), data: "x".into() });
         self.settle();
     }
 
     fn copy(&self, node: u64) -> Storage {
-        let (member, history) = &self.members[&node];
-        (member.durable.clone(), history.clone(), member.raft.core.last_committed())
+        let member = &self.members[&node];
+        let committed = member.durable.id(member.raft.status_summary().committed).unwrap();
+        Storage { disk: member.durable.clone(), committed, lost: EntryId::ZERO }
     }
 
     /// Restarts a disconnected member on this storage.
-    fn start(&mut self, node: u64, (disk, history, committed): Storage) {
-        let (member, stored) = self.members.get_mut(&node).unwrap();
-        (member.durable, *stored) = (disk, history);
-        member.restart();
-        member.raft.recall_commit(committed);
-        member.raft.exchange_reports(stored);
+    fn start(&mut self, node: u64, storage: Storage) {
+        let Storage { disk, committed, lost } = storage;
+        let stored = Stored { committed: vec![committed], lost, ..disk.stored() };
+
+        let member = self.members.get_mut(&node).unwrap();
+        member.durable = disk;
+        member.restart_from(stored);
     }
 
     fn rollbacks(&mut self, node: u64) -> Vec<u64> {
@@ -123,7 +131,7 @@ fn rollback_is_detected_through_either_end_of_an_election() {
         let mut cluster = reverted();
         // The copy's own loss does not explain the rollback.
         let last = cluster.raft(3).status_summary().last;
-        cluster.raft(3).recall_loss(last);
+        cluster.start(3, Storage { lost: last, ..cluster.copy(3) });
         cluster.connect(&[(2, 3)]);
         cluster.connect(&[(2, 3), (1, informed)]);
         cluster.connect(&[(2, 3)]);
@@ -175,7 +183,7 @@ fn silent_peer_that_keeps_connecting_does_not_block_elections() {
     cluster.muted = 1;
     assert!((0..8).any(|_| {
         cluster.connect(&[(2, 3), (1, 2)]);
-        cluster.raft(2).peer_connected(id(1));
+        cluster.raft(2).step(Input::Connected(id(1)));
         cluster.campaign(2)
     }));
 }
@@ -210,7 +218,7 @@ fn paused_leader_of_first_history_diverges_alone() {
     let mut cluster = Cluster::new();
     let copies = [2, 3].map(|node| (node, cluster.copy(node)));
     for (from, to) in [(1, 2), (2, 1)] {
-        cluster.raft(from).handle(Event::Transfer { to: NodeId(to) });
+        cluster.raft(from).step(Input::Transfer { to: NodeId(to) });
         cluster.settle();
     }
     cluster.connect(&[]);
@@ -237,9 +245,10 @@ fn restarted_peer_protects_its_committed_entries() {
 fn forgotten_vote_is_rollback() {
     let mut cluster = Cluster::new();
     cluster.connect(&[]);
+    let copy = cluster.copy(3);
     for (vote, expected) in [(None, &[3][..]), (Some(id(1)), &[]), (Some(id(2)), &[3])] {
-        let mut storage = cluster.copy(3);
-        storage.0.hard_state.vote = vote;
+        let mut storage = copy.clone();
+        storage.disk.hard_state.vote = vote;
         cluster.start(3, storage);
         cluster.connect(&[(1, 3)]);
         assert_eq!(cluster.rollbacks(1), expected);
@@ -251,14 +260,15 @@ fn forgotten_vote_is_rollback() {
 fn older_peer_is_ignored_from_second_substitute_until_later_term() {
     let mut cluster = reverted();
     let raft = cluster.raft(1);
-    raft.peer_connected(id(3));
+    raft.step(Input::Connected(id(3)));
     for (term, last, is_ignored) in [(2, 2, false), (2, 2, true), (2, 3, true), (3, 3, false)] {
-        (0..15).for_each(|now| raft.handle(Event::Tick { now }));
-        let request = raft.take_reports().pop().unwrap().1.request().unwrap();
+        (0..15).for_each(|now| raft.step(Input::Tick { now }));
+        let (_, data) = poll(raft).control.pop().unwrap();
+        let request = Report::decode(&data).unwrap().request().unwrap();
         // Neither another incarnation's response nor a duplicate counts.
         for (sender, last) in [(4, 9), (3, last), (3, last)] {
             let report = Report::substitute(request, Incarnation(sender), Term(term), Index(last));
-            raft.on_report(id(3), &report);
+            raft.step(Input::Substitute { from: id(3), report: report.into() });
         }
         assert_eq!(raft.rollbacks().count() == 1, is_ignored, "{last}@{term}");
     }
@@ -279,22 +289,83 @@ fn second_history_is_noticed_with_equal_terms_and_after_compaction() {
             cluster.write(2);
         }
         let mut survivor = cluster.copy(1);
-        assert_eq!(survivor.0.last(), cluster.raft(2).status_summary().last);
+        assert_eq!(survivor.disk.last(), cluster.raft(2).status_summary().last);
         for (from, to) in [(2, 3), (3, 2)].into_iter().cycle().take(later_terms) {
-            cluster.raft(from).handle(Event::Transfer { to: NodeId(to) });
+            cluster.raft(from).step(Input::Transfer { to: NodeId(to) });
             cluster.settle();
             assert!(cluster.raft(to).core.has_committed_in_term(), "no time has to pass");
         }
-        let leader = &mut cluster.members.get_mut(&2).unwrap().0;
+        let leader = cluster.members.get_mut(&2).unwrap();
         let last = leader.durable.entries.last().unwrap().clone();
         let compaction = leader.save_snapshot(&last, "state".into());
-        leader.raft.handle(compaction);
-        survivor.2 = if is_commit_known { survivor.2 } else { EntryId::ZERO };
+        leader.raft.step(compaction);
+        survivor.committed = if is_commit_known { survivor.committed } else { EntryId::ZERO };
         cluster.start(1, survivor.clone());
         cluster.connect(&[(1, 2), (1, 3), (2, 3)]);
         cluster.write(2);
         assert!(cluster.campaign(2));
         assert_eq!([1, 2, 3].map(|node| cluster.raft(node).has_diverged()), [true, false, false]);
-        assert_eq!(cluster.copy(1).0.entries, survivor.0.entries);
+        assert_eq!(cluster.copy(1).disk.entries, survivor.disk.entries);
+
+        cluster.connect(&[]);
+        cluster.start(1, cluster.copy(1));
+        assert!(cluster.raft(1).has_diverged(), "the divergence survives a restart");
     }
+}
+
+#[test]
+fn rollback_survives_restart() {
+    let mut cluster = reverted();
+    cluster.connect(&[(1, 3)]);
+    cluster.connect(&[]);
+    let evidence = cluster.raft(3).rollbacks().next().unwrap();
+
+    cluster.start(3, cluster.copy(3));
+    assert_eq!(cluster.raft(3).rollbacks().next(), Some(evidence));
+
+    // Member 2 knows nothing of the lost entry.
+    cluster.connect(&[(2, 3)]);
+    assert!(!cluster.campaign(2) && !cluster.campaign(3));
+}
+
+#[test]
+fn metadata_matches_golden_bytes() {
+    let diverged = Metadata { promise_millis: 0x0102, has_diverged: true, ..Metadata::default() };
+    let golden = b"\x01\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
+    assert_eq!(diverged.encode(), golden[..]);
+    assert_eq!(Metadata::decode(golden), Some(diverged));
+
+    let mut cluster = reverted();
+    cluster.connect(&[(1, 3)]);
+    let header = encode(&[1, 118, 0, 1]);
+    let bound = encode(&[2, 3, 2, 1, 2, 3]);
+    let position = encode(&[2, 2, 2, 1, 2, 2]);
+    let history = encode(&[1, 2, 0, 1, 1]);
+    let golden = [header, bound, position, history].concat();
+    assert_eq!(cluster.copy(3).disk.metadata.unwrap(), golden);
+    assert_eq!(Metadata::decode(&golden).unwrap().encode(), golden);
+}
+
+#[test]
+fn malformed_metadata_is_rejected() {
+    for (fields, fault) in [
+        (&[1, 118, 0][..], "a truncated header"),
+        (&[2, 118, 0, 0], "an unknown version"),
+        (&[1, 118, 2, 0], "an invalid flag"),
+        (&[1, 118, 0, 1], "a missing rollback"),
+        (&[1, 118, 0, 0, 1, 2], "a truncated history"),
+    ] {
+        assert_eq!(Metadata::decode(&encode(fields)), None, "{fault}");
+    }
+}
+
+#[test]
+fn malformed_control_message_is_counted() {
+    let mut cluster = Cluster::new();
+    let raft = cluster.raft(2);
+    assert_eq!(raft.status().dropped.impossible, 0);
+
+    raft.step(Input::Control { from: id(1), data: "not a report".into() });
+    assert_eq!(raft.status().dropped.impossible, 1);
+    assert!(poll(raft).is_empty());
 }

@@ -1,12 +1,14 @@
 //! Tests of the preferred leader.
 
 use crate::testing::timed::{Cluster, id};
-use crate::{Body, Event, MemberRole, NodeId};
+use crate::{Body, Input, MemberRole, NodeId};
 
 /// Returns three voters and a learner with these priorities. Member 1 leads.
 fn cluster(priorities: [u8; 4]) -> Cluster {
     let mut cluster = Cluster::led(3, &[MemberRole::Learner], 20);
-    (1..).zip(priorities).for_each(|(node, priority)| cluster.raft(node).set_priority(priority));
+    (1..)
+        .zip(priorities)
+        .for_each(|(node, priority)| cluster.raft(node).step(Input::SetPriority(priority)));
     cluster
 }
 
@@ -29,7 +31,7 @@ fn voters_wait_for_distant_candidate() {
     let mut cluster = Cluster::led(5, &[], 20);
     let term = cluster.term();
     cluster.round_trips.insert(5, 600);
-    cluster.raft(5).set_priority(100);
+    cluster.raft(5).step(Input::SetPriority(100));
     cluster.run(20_000);
     assert_eq!((cluster.leader(), cluster.term()), (Some(5), term.next()));
 }
@@ -87,8 +89,8 @@ fn voter_without_quorum_cannot_lead() {
 #[test]
 fn manual_transfer_suspends_priorities() {
     let mut cluster = cluster([90, 50, 50, 50]);
-    cluster.raft(1).suspend_priorities(NodeId(2));
-    cluster.raft(1).handle(Event::Transfer { to: NodeId(2) });
+    cluster.raft(1).step(Input::SuspendPriorities { leader: NodeId(2) });
+    cluster.raft(1).step(Input::Transfer { to: NodeId(2) });
     assert_eq!(seconds_until_leader(&mut cluster, 2), 0);
     assert!((600..=610).contains(&seconds_until_leader(&mut cluster, 1)));
 }
@@ -113,7 +115,9 @@ fn successor_is_preferred_unless_unfit() {
     let fail = |cluster: &mut Cluster| {
         let mut announcement = cluster.raft(3).announcement();
         announcement.can_lead = false;
-        cluster.raft(1).set_announcement(NodeId(3), Some(announcement));
+        cluster
+            .raft(1)
+            .step(Input::Announcement { from: NodeId(3), announcement: Some(announcement) });
     };
     assert_eq!([successor(|_| ()), successor(stop), successor(lag), successor(fail)], [3, 2, 2, 2]);
 }

@@ -1,11 +1,8 @@
 //! Tests of the `promise` module.
 
 use super::*;
-use crate::vocabulary::Restored;
-use crate::vocabulary::{Ballot, Cause, Message};
-use crate::vocabulary::{Boot, EntryId, Incarnation, Index, NodeId, RequestNumber, Term};
-use crate::vocabulary::{Configuration, Member};
-use crate::{Event, Outbound};
+use crate::testing::peers::{self, poll};
+use crate::*;
 use bytes::Bytes;
 use std::vec::Vec;
 
@@ -23,37 +20,41 @@ const fn config(election_ticks: u32) -> Config {
 /// Member 1 of three voters, with the recorded promise of an election timeout of `recorded`
 /// ticks.
 fn member(election_ticks: u32, recorded: u32) -> Raft {
-    let mut raft = Raft::new(config(election_ticks), Restored::default()).unwrap();
-    raft.exchange_promises(config(recorded).promise_millis());
+    let mut stored = Stored::default();
+    stored.metadata.promise_millis = config(recorded).promise_millis();
+    let mut raft = Raft::start(config(election_ticks), stored).unwrap();
+
     let members = [1, 2, 3].map(|node| Member { id: id(node), info: Bytes::new() });
-    step(&mut raft, Event::Form(Configuration::new(members)));
+    step(&mut raft, Input::Form(Configuration::new(members)));
     raft
 }
 
-/// Handles an event, completes the writes, and returns the messages.
-fn step(raft: &mut Raft, event: Event) -> Vec<Body> {
-    raft.handle(event);
-    let ready = raft.ready();
+/// Handles an input, completes the writes, and returns the messages.
+fn step(raft: &mut Raft, input: Input) -> Vec<Body> {
+    raft.step(input);
+    let output = poll(raft);
     let body = |outbound| match outbound {
         Outbound::Message(message) => Some(message.body),
         _ => None,
     };
-    let mut sent: Vec<Body> = ready.send.into_iter().filter_map(body).collect();
-    if let Some(persist) = ready.persist {
+    let mut sent: Vec<Body> = output.send.into_iter().filter_map(body).collect();
+    if let Some(persist) = output.persist {
         sent.extend(persist.then.into_iter().map(|message| message.body));
-        sent.extend(step(raft, Event::Persisted(persist.number)));
+        sent.extend(step(raft, Input::Persisted(persist.number)));
     }
     sent
 }
 
 fn receive(raft: &mut Raft, term: u64, body: Body) -> Vec<Body> {
-    step(raft, Event::Message(Message { from: id(2), to: id(1), term: Term(term), body }))
+    let message = Message { from: id(2), to: id(1), term: Term(term), body };
+    peers::introduce_sender(raft, &message);
+    step(raft, Input::Message(message))
 }
 
 /// A leader of term 2 with a long election timeout. It sent round 1 at 1,000 ms.
 fn leader() -> Raft {
     let mut raft = member(LONG, LONG);
-    while step(&mut raft, Event::Tick { now: 1_000 }).is_empty() {}
+    while step(&mut raft, Input::Tick { now: 1_000 }).is_empty() {}
     receive(&mut raft, 2, Body::PreVoted(Ballot::Granted));
     let sent = receive(&mut raft, 2, Body::Voted(Ballot::Granted));
     assert!(sent.contains(&heartbeat(1 << 48 | 1)), "{sent:?}");
@@ -67,8 +68,8 @@ const fn heartbeat(round: u64) -> Body {
 
 fn has_lease(leader: &Raft, now: u64) -> bool {
     let mut leader = leader.clone();
-    leader.handle(Event::ReadByLease { number: RequestNumber(1), now });
-    !leader.ready().reads.is_empty()
+    leader.step(Input::ReadByLease { number: RequestNumber(1), now });
+    !poll(&mut leader).reads.is_empty()
 }
 
 #[test]
@@ -87,10 +88,10 @@ fn echoed_promise_request_grants_no_lease() {
     let mut leader = leader();
     receive(&mut leader, 2, Body::HeartbeatAck { round: 1 << 48 | 1 });
     assert!(!has_lease(&leader, 1_000));
-    step(&mut leader, Event::ReadByLease { number: RequestNumber(1), now: 1_000 });
+    step(&mut leader, Input::ReadByLease { number: RequestNumber(1), now: 1_000 });
     let body = Body::HeartbeatAck { round: 1 << 48 | 2 };
-    leader.handle(Event::Message(Message { from: id(2), to: id(1), term: Term(2), body }));
-    assert_eq!(leader.ready().reads, [(RequestNumber(1), Some(Index(2)))]);
+    peers::deliver(&mut leader, Message { from: id(2), to: id(1), term: Term(2), body });
+    assert_eq!(poll(&mut leader).reads, [(RequestNumber(1), Some(Index(2)))]);
 }
 
 #[test]
@@ -118,12 +119,53 @@ fn restart_keeps_longer_earlier_promise() {
     let last = EntryId::new(Term(1), Index(1));
     let vote = Body::Vote { last, cause: Cause::Timeout };
     for tick in 1..u64::from(LONG) {
-        assert_eq!(step(&mut voter, Event::Tick { now: tick * 10 }), [], "no campaign");
+        assert_eq!(step(&mut voter, Input::Tick { now: tick * 10 }), [], "no campaign");
         let pre_vote = receive(&mut voter, 2, Body::PreVote { last });
         assert_eq!(pre_vote, [Body::PreVoted(Ballot::Refused)]);
         assert_eq!(receive(&mut voter, 2, vote.clone()), []);
     }
-    step(&mut voter, Event::Tick { now: 5_000 });
+    step(&mut voter, Input::Tick { now: 5_000 });
     assert!(!voter.keeps_earlier_promise());
     assert_eq!(receive(&mut voter, 2, vote), [Body::Voted(Ballot::Granted)]);
+}
+
+#[test]
+fn new_member_promises_nothing_until_metadata_is_saved() {
+    let mut voter = Raft::start(config(SHORT), Stored::default()).unwrap();
+    assert_eq!(receive(&mut voter, 2, heartbeat(1 << 48 | 1)), [Body::HeartbeatAck { round: 1 }]);
+
+    voter.step(Input::MetadataSaved);
+    let sent = receive(&mut voter, 2, heartbeat(1 << 48 | 2));
+    assert_eq!(sent, [Body::HeartbeatAck { round: 118 << 48 | 2 }]);
+}
+
+/// Starts a member from the record of another election timeout. Returns each new record, with the
+/// number of ticks before it.
+fn records(election_ticks: u32, recorded: u32) -> Vec<(u32, u64)> {
+    let mut stored = Stored::default();
+    stored.metadata.promise_millis = config(recorded).promise_millis();
+    let mut raft = Raft::start(config(election_ticks), stored).unwrap();
+
+    let mut records = Vec::new();
+    for ticks in 0..2 * LONG {
+        let has_output = raft.has_output();
+        if let Some(metadata) = poll(&mut raft).metadata {
+            assert!(has_output);
+            records.push((ticks, metadata.promise_millis));
+            raft.step(Input::MetadataSaved);
+        }
+        raft.step(Input::Tick { now: 0 });
+    }
+    records
+}
+
+#[test]
+fn record_is_raised_at_start() {
+    assert_eq!(records(LONG, SHORT), [(0, 4_527)]);
+    assert_eq!(records(LONG, LONG), []);
+}
+
+#[test]
+fn record_is_lowered_after_earlier_promise_expires() {
+    assert_eq!(records(SHORT, LONG), [(LONG, 118)]);
 }

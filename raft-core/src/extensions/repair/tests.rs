@@ -1,5 +1,6 @@
 //! Tests of the `repair` module.
 
+use crate::testing::peers::{self, poll};
 use crate::*;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -16,6 +17,11 @@ fn id(term: u64, index: u64) -> EntryId {
 /// One of two voters in term 2, with five entries of that term, after a long time without a
 /// leader.
 fn member() -> Raft {
+    member_after_loss(EntryId::ZERO)
+}
+
+/// Like `member`, with a log that once ended in `lost`.
+fn member_after_loss(lost: EntryId) -> Raft {
     let members = [ME, PEER].map(|id| Member { id, info: Bytes::new() });
     let restored = Restored {
         hard_state: HardState { term: Term(2), vote: None },
@@ -24,17 +30,18 @@ fn member() -> Raft {
         configurations: vec![(Index(1), Configuration::new(members))],
         ..Restored::default()
     };
-    let mut raft = Raft::new(Config::new(ME, Boot(1), 1), restored).unwrap();
-    raft.set_election_timeout(u32::MAX);
-    (0..100).for_each(|now| raft.handle(Event::Tick { now }));
+    let stored = Stored { log: restored, lost, ..Stored::default() };
+    let mut raft = Raft::start(Config::new(ME, Boot(1), 1), stored).unwrap();
+    raft.step(Input::SetElectionTimeout { ticks: u32::MAX });
+    (0..100).for_each(|now| raft.step(Input::Tick { now }));
     raft
 }
 
 /// Completes all writes, and returns the messages that the member sends.
 fn sent(raft: &mut Raft) -> Vec<Body> {
-    let ready = raft.ready();
+    let output = poll(raft);
     let mut bodies = Vec::new();
-    for outbound in ready.send {
+    for outbound in output.send {
         bodies.push(match outbound {
             Outbound::Message(message) => message.body,
             Outbound::Entries { prev, commit, .. } => {
@@ -43,15 +50,15 @@ fn sent(raft: &mut Raft) -> Vec<Body> {
             Outbound::Snapshot { .. } => panic!("the log is complete"),
         });
     }
-    if let Some(persist) = ready.persist {
-        raft.handle(Event::Persisted(persist.number));
+    if let Some(persist) = output.persist {
+        raft.step(Input::Persisted(persist.number));
         bodies.extend(persist.then.into_iter().map(|message| message.body));
     }
     bodies
 }
 
 fn receive(raft: &mut Raft, term: u64, body: Body) -> Vec<Body> {
-    raft.handle(Event::Message(Message { from: PEER, to: ME, term: Term(term), body }));
+    peers::deliver(raft, Message { from: PEER, to: ME, term: Term(term), body });
     sent(raft)
 }
 
@@ -68,8 +75,7 @@ fn append(prev: EntryId, ids: &[EntryId], commit: u64) -> Body {
 #[test]
 fn vote_after_loss_requires_the_lost_entries() {
     for (last, ballot) in [(id(2, 7), Ballot::Refused), (id(2, 8), Ballot::Granted)] {
-        let mut raft = member();
-        raft.recall_loss(id(2, 8));
+        let mut raft = member_after_loss(id(2, 8));
         assert_eq!(receive(&mut raft, 3, Body::PreVote { last }), [Body::PreVoted(ballot)]);
         let vote = Body::Vote { last, cause: Cause::Timeout };
         assert_eq!(receive(&mut raft, 3, vote), [Body::Voted(ballot)]);
@@ -81,8 +87,8 @@ fn vote_after_total_loss_needs_no_configuration() {
     for (lost, ballot) in [(EntryId::ZERO, Ballot::Refused), (id(2, 8), Ballot::Granted)] {
         let hard_state = HardState { term: Term(2), vote: None };
         let restored = Restored { hard_state, ..Restored::default() };
-        let mut raft = Raft::new(Config::new(ME, Boot(1), 1), restored).unwrap();
-        raft.recall_loss(lost);
+        let stored = Stored { log: restored, lost, ..Stored::default() };
+        let mut raft = Raft::start(Config::new(ME, Boot(1), 1), stored).unwrap();
         let vote = Body::Vote { last: id(2, 8), cause: Cause::Transfer };
         assert_eq!(receive(&mut raft, 3, vote), [Body::Voted(ballot)]);
     }
@@ -91,10 +97,9 @@ fn vote_after_total_loss_needs_no_configuration() {
 #[test]
 fn campaign_after_loss_requires_the_lost_entries() {
     for (lost, campaigns) in [(id(2, 6), false), (id(2, 5), true)] {
-        let mut raft = member();
-        raft.recall_loss(lost);
-        raft.set_election_timeout(1);
-        raft.handle(Event::Tick { now: 100 });
+        let mut raft = member_after_loss(lost);
+        raft.step(Input::SetElectionTimeout { ticks: 1 });
+        raft.step(Input::Tick { now: 100 });
         assert_eq!(!sent(&mut raft).is_empty(), campaigns, "{lost}");
     }
 }
@@ -102,8 +107,7 @@ fn campaign_after_loss_requires_the_lost_entries() {
 #[test]
 fn transfer_after_loss_requires_the_lost_entries() {
     for (lost, campaigns) in [(id(2, 6), false), (id(2, 5), true)] {
-        let mut raft = member();
-        raft.recall_loss(lost);
+        let mut raft = member_after_loss(lost);
         receive(&mut raft, 2, Body::Heartbeat { round: 1, commit: Index(0) });
         assert_eq!(!receive(&mut raft, 2, Body::TimeoutNow).is_empty(), campaigns, "{lost}");
     }
@@ -111,8 +115,7 @@ fn transfer_after_loss_requires_the_lost_entries() {
 
 #[test]
 fn repair_commits_only_verified_entries() {
-    let mut raft = member();
-    raft.recall_loss(id(2, 6));
+    let mut raft = member_after_loss(id(2, 6));
     let heartbeat = Body::Heartbeat { round: 1, commit: Index(7) };
     let withdrawal = |index| Body::Rejected { prev: WITHDRAWN, hint: id(0, index) };
     assert!(receive(&mut raft, 2, heartbeat.clone()).contains(&withdrawal(0)));
@@ -130,8 +133,8 @@ fn repair_commits_only_verified_entries() {
 #[test]
 fn withdrawal_restarts_probing() {
     let mut raft = member();
-    raft.set_election_timeout(1);
-    raft.handle(Event::Tick { now: 100 });
+    raft.step(Input::SetElectionTimeout { ticks: 1 });
+    raft.step(Input::Tick { now: 100 });
     receive(&mut raft, 3, Body::PreVoted(Ballot::Granted));
     receive(&mut raft, 3, Body::Voted(Ballot::Granted));
     receive(&mut raft, 3, Body::Appended { matched: Index(6) });
@@ -148,16 +151,16 @@ fn withdrawal_restarts_probing() {
 fn read(raft: &mut Raft, index: u64) -> Option<Index> {
     let number = RequestNumber(index);
     receive(raft, 3, Body::Heartbeat { round: 1, commit: Index(0) });
-    raft.handle(Event::Read { number });
+    raft.step(Input::Read { number });
     let body = Body::ReadAt { boot: Boot(1), number, index: Some(Index(index)) };
-    raft.handle(Event::Message(Message { from: PEER, to: ME, term: Term(3), body }));
-    raft.ready().reads[0].1
+    peers::deliver(raft, Message { from: PEER, to: ME, term: Term(3), body });
+    poll(raft).reads[0].1
 }
 
 #[test]
 fn diverged_member_refuses_reads() {
     let mut raft = member();
-    raft.recall_commit(id(2, 5));
+    raft.step(Input::Committed(id(2, 5)));
     assert_eq!(read(&mut raft, 6), Some(Index(6)));
     assert!(!raft.has_diverged());
     assert_eq!(read(&mut raft, 4), None, "the leader's first entry is at or before index 4");
@@ -168,9 +171,9 @@ fn diverged_member_refuses_reads() {
 #[test]
 fn contradicted_compacted_entry_is_divergence() {
     let mut raft = member();
-    raft.recall_commit(id(2, 5));
+    raft.step(Input::Committed(id(2, 5)));
     sent(&mut raft);
-    raft.handle(Event::Compact(LogStart { id: id(2, 5), time: LogTime(0) }));
+    raft.step(Input::Compact(LogStart { id: id(2, 5), time: LogTime(0) }));
     receive(&mut raft, 3, append(id(2, 2), &[id(2, 3)], 0));
     assert!(!raft.has_diverged());
     assert_eq!(receive(&mut raft, 3, append(id(2, 2), &[id(3, 3)], 0)), []);

@@ -1,5 +1,6 @@
 //! Tests of the adaptation to links, on a cluster whose messages take time to arrive.
 
+use crate::testing::peers::poll;
 use crate::testing::timed::{Cluster, data_bytes, id};
 use crate::*;
 use bytes::Bytes;
@@ -35,7 +36,7 @@ fn timeout_falls_slowly_to_base() {
 #[test]
 fn adaptation_off_keeps_base_timeout() {
     let mut cluster = Cluster::new(3, &[], 600, 0);
-    (1..=3).for_each(|node| cluster.raft(node).adapt_to_links(Switch::Off));
+    (1..=3).for_each(|node| cluster.raft(node).step(Input::AdaptToLinks(Switch::Off)));
     cluster.run(20_000);
     assert_eq!((cluster.raft(1).effective_election_ticks(), cluster.leader()), (15, None));
 }
@@ -60,7 +61,7 @@ fn rival_without_quorum_does_not_block_election() {
         // Only member 2 reaches a quorum. Member 1 starts several pre-votes per round trip.
         let mut cluster = Cluster::new(4, &[], 600, seed);
         cluster.is_lost = |message| message.from != id(2) && message.to != id(2);
-        cluster.raft(1).adapt_to_links(Switch::Off);
+        cluster.raft(1).step(Input::AdaptToLinks(Switch::Off));
         cluster.run(10_000);
         assert_eq!(cluster.leader(), Some(2), "seed {seed}");
     }
@@ -73,8 +74,8 @@ fn refused_votes_do_not_postpone_campaign() {
     let campaigns = (1..=30).any(|tick| {
         let body = Body::Vote { last: EntryId::ZERO, cause: Cause::Transfer };
         let term = raft.status_summary().term.next();
-        raft.handle(Event::Message(Message { from: id(3), to: id(2), term, body }));
-        raft.handle(Event::Tick { now: start + 10 * tick });
+        raft.step(Input::Message(Message { from: id(3), to: id(2), term, body }));
+        raft.step(Input::Tick { now: start + 10 * tick });
         raft.status_summary().role == "pre-candidate"
     });
     assert!(campaigns);
@@ -98,8 +99,8 @@ fn unanswered_election_doubles_timeout() {
 fn long_link_does_not_extend_lease() {
     let mut cluster = Cluster::led(3, &[], 600);
     let (number, now) = (RequestNumber(1), cluster.now);
-    cluster.raft(1).handle(Event::ReadByLease { number, now });
-    assert_eq!(cluster.raft(1).ready().reads, []);
+    cluster.raft(1).step(Input::ReadByLease { number, now });
+    assert_eq!(poll(cluster.raft(1)).reads, []);
 }
 
 #[test]
@@ -118,14 +119,14 @@ fn frequent_local_reads_use_the_first_quorum() {
         // The next heartbeats are due for both followers.
         cluster.run(10);
         let read = |number| {
-            cluster.raft(1).handle(Event::Read { number: RequestNumber(number) });
+            cluster.raft(1).step(Input::Read { number: RequestNumber(number) });
             let heartbeats = cluster.members.get_mut(&1).unwrap().settle();
             // Only member 3 responds.
             for heartbeat in heartbeats.iter().filter(|it| it.to == id(3)) {
-                cluster.raft(3).handle(Event::Message(heartbeat.clone()));
+                cluster.raft(3).step(Input::Message(heartbeat.clone()));
             }
             for response in cluster.members.get_mut(&3).unwrap().settle() {
-                cluster.raft(1).handle(Event::Message(response));
+                cluster.raft(1).step(Input::Message(response));
             }
             heartbeats.iter().map(|it| it.to).collect::<Vec<_>>()
         };
@@ -137,7 +138,7 @@ fn frequent_local_reads_use_the_first_quorum() {
 fn reads_send_no_heartbeats_to_learners() {
     let mut cluster = Cluster::led(3, &[MemberRole::Learner], 0);
     for number in (0..600).map(RequestNumber) {
-        cluster.raft(1).handle(Event::Read { number });
+        cluster.raft(1).step(Input::Read { number });
         cluster.run(10);
     }
     assert!(cluster.heartbeats_to(2) >= 600);
@@ -154,7 +155,7 @@ fn busy_long_link_commits_and_promotes() {
         if tick == 100 {
             let steps = vec![Step::Joining(Member { id: id(4), info: Bytes::new() })];
             let (number, leave) = (RequestNumber(0), Leave::Automatic);
-            cluster.raft(1).handle(Event::Change { number, expected: None, steps, leave });
+            cluster.raft(1).step(Input::Change { number, expected: None, steps, leave });
         }
         let status = cluster.raft(1).status_summary();
         assert!(status.last.index.0 - status.committed.0 <= 720, "1.2 round trips: {status}");
@@ -181,8 +182,9 @@ fn large_entry_crosses_thin_link_once() {
 /// Ticks `raft` for `millis` without any messages, with the same `link` to the members 1 to 3.
 fn tick_alone(raft: &mut Raft, link: PeerLink, millis: u64) {
     let me = raft.core.config.me.node;
-    raft.set_links((1..=3).map(NodeId).filter(|node| *node != me).map(|node| (node, link)));
-    (0..millis / 10).for_each(|_| raft.handle(Event::Tick { now: 0 }));
+    let peers = (1..=3).map(NodeId).filter(|node| *node != me);
+    raft.step(Input::Links(peers.map(|node| (node, link)).collect()));
+    (0..millis / 10).for_each(|_| raft.step(Input::Tick { now: 0 }));
 }
 
 #[test]
@@ -224,7 +226,7 @@ fn busy_thin_link_gets_fewer_heartbeats() {
             let link = PeerLink { bytes_per_second: Some(rate), is_sending, ..PeerLink::default() };
             let mut leader = cluster.raft(1).clone();
             tick_alone(&mut leader, link, 120);
-            leader.ready().send.len()
+            poll(&mut leader).send.len()
         });
     assert_eq!(heartbeats, [4, 8, 8]);
 }
@@ -233,7 +235,7 @@ fn busy_thin_link_gets_fewer_heartbeats() {
 fn windows_follow_link_and_relay() {
     let mut cluster = Cluster::led(3, &[], 0);
     let leader = cluster.raft(1);
-    leader.set_announcement(NodeId(3), None);
+    leader.step(Input::Announcement { from: NodeId(3), announcement: None });
     // The windows in MiB: for entries, for a snapshot, and for a snapshot to an older version.
     for (mebibytes, is_relayed, expected) in [
         (1, false, [8, 1, 1]),
@@ -258,7 +260,7 @@ fn chunk_in_transit_is_not_retransmitted() {
     let link = PeerLink { is_sending: true, bytes_per_second: Some(32_768), ..PeerLink::default() };
     let mut chunks_after = |millis| {
         tick_alone(leader, link, millis);
-        leader.ready().send.iter().filter(|sent| matches!(sent, Outbound::Snapshot { .. })).count()
+        poll(leader).send.iter().filter(|sent| matches!(sent, Outbound::Snapshot { .. })).count()
     };
     // A chunk of 256 KiB takes 8 s at the full rate.
     assert_eq!([10, 15_900, 500].map(&mut chunks_after), [1, 0, 1]);
@@ -276,7 +278,7 @@ fn occasional_traffic_does_not_prevent_retransmission() {
             PeerLink { is_sending: tick % 5 == 0, is_receiving: true, ..PeerLink::default() };
         tick_alone(leader, link, 10);
         chunks +=
-            leader.ready().send.iter().filter(|it| matches!(it, Outbound::Snapshot { .. })).count();
+            poll(leader).send.iter().filter(|it| matches!(it, Outbound::Snapshot { .. })).count();
     }
     assert_eq!(chunks, 2);
 }

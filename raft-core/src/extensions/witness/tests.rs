@@ -194,10 +194,10 @@ fn uncommitted_entry_of_earlier_term_does_not_postpone_activation() {
     cluster.propose(1);
     cluster.run(20);
     let (term, matched) = (cluster.term(), cluster.raft(1).status().last.index);
-    let message = |term, body| Event::Message(Message { from: id(1), to: id(2), term, body });
-    cluster.raft(2).handle(message(term, Body::TimeoutNow));
+    let message = |term, body| Input::Message(Message { from: id(1), to: id(2), term, body });
+    cluster.raft(2).step(message(term, Body::TimeoutNow));
     cluster.run_until(|cluster| cluster.members[&2].raft.witness_status().is_some());
-    cluster.raft(2).handle(message(term.next(), Body::Appended { matched }));
+    cluster.raft(2).step(message(term.next(), Body::Appended { matched }));
     let millis = cluster.run_until(|cluster| cluster.members[&2].raft.status().committed > matched);
     assert!((200..400).contains(&millis), "{millis} ms");
 }
@@ -207,7 +207,7 @@ fn transfer_to_far_voter_keeps_standby() {
     let mut cluster = cluster(5, 20);
     cluster.round_trips.extend([(3, 100), (4, 100)]);
     cluster.run(2_000);
-    cluster.raft(1).handle(Event::Transfer { to: NodeId(2) });
+    cluster.raft(1).step(Input::Transfer { to: NodeId(2) });
     cluster.run_until(|cluster| cluster.members[&2].raft.witness_status().is_some());
     assert!(!cluster.raft(2).witness_status().unwrap().is_active);
 }
@@ -215,8 +215,8 @@ fn transfer_to_far_voter_keeps_standby() {
 #[test]
 fn priority_never_selects_witness() {
     let mut cluster = cluster(3, 20);
-    cluster.raft(2).set_priority(60);
-    cluster.raft(3).set_priority(100);
+    cluster.raft(2).step(Input::SetPriority(60));
+    cluster.raft(3).step(Input::SetPriority(100));
     assert!(!cluster.raft(3).announcement().can_lead);
     assert_eq!(cluster.run_until(|cluster| cluster.leader() == Some(2)) / 1_000, 10);
 }

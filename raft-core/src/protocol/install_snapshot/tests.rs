@@ -1,13 +1,8 @@
 //! Tests of both sides of a snapshot transfer.
 
 use super::*;
-use crate::vocabulary::Message;
-use crate::vocabulary::{
-    Boot, Entry, EntryId, EntryKind, Incarnation, Index, LogTime, NodeId, Term,
-};
-use crate::vocabulary::{Config, Restored};
-use crate::vocabulary::{Configuration, Member};
-use crate::{Event, Ready};
+use crate::testing::peers::{self, poll};
+use crate::*;
 use bytes::Bytes;
 
 const LIMITS: ChunkLimits = ChunkLimits { bytes_max: 10, inflight_max: 30 };
@@ -212,16 +207,16 @@ fn configuration() -> Configuration {
 
 fn deliver(raft: &mut Raft, body: Body) {
     let (from, to, term) = (id(2), id(1), Term(5));
-    raft.handle(Event::Message(Message { from, to, term, body }));
+    peers::deliver(raft, Message { from, to, term, body });
 }
 
 /// Returns a follower of member 2 with entries 1 to 4, of which entry 1 is committed.
 fn follower() -> Raft {
     let config = Config { snapshot_inflight_bytes_max: 4, ..Config::new(id(1), Boot(1), 1) };
-    let mut raft = Raft::new(config, Restored::default()).unwrap();
-    raft.handle(Event::Form(configuration()));
+    let mut raft = Raft::start(config, Stored::default()).unwrap();
+    raft.step(Input::Form(configuration()));
     append(&mut raft, 1, 4, 1);
-    _ = run_ready(&mut raft);
+    _ = run_output(&mut raft);
     raft
 }
 
@@ -239,13 +234,13 @@ fn append(raft: &mut Raft, prev: u64, last: u64, commit: u64) {
     deliver(raft, Body::Append { prev: entry_id(prev), entries, commit: Index(commit) });
 }
 
-/// Returns the core's next `Ready`, and acknowledges its write immediately.
-fn run_ready(raft: &mut Raft) -> Ready {
-    let ready = raft.ready();
-    if let Some(persist) = &ready.persist {
-        raft.handle(Event::Persisted(persist.number));
+/// Returns the core's next `Output`, and acknowledges its write immediately.
+fn run_output(raft: &mut Raft) -> Output {
+    let output = poll(raft);
+    if let Some(persist) = &output.persist {
+        raft.step(Input::Persisted(persist.number));
     }
-    ready
+    output
 }
 
 fn chunk(last: u64, length: u64, offset: u64, bytes: usize) -> Chunk {
@@ -264,7 +259,7 @@ fn receive(raft: &mut Raft, chunk: Chunk) {
 }
 
 fn stored(raft: &mut Raft, chunk: &Chunk, stored: Option<u64>) {
-    raft.handle(Event::Stored { snapshot: chunk.id(), stored });
+    raft.step(Input::Stored { snapshot: chunk.id(), stored });
 }
 
 #[test]
@@ -291,12 +286,12 @@ fn receiver_accepts_new_bytes_within_window() {
 fn matching_log_skips_snapshot() {
     let mut raft = follower();
     receive(&mut raft, chunk(9, 8, 0, 4));
-    assert_eq!(run_ready(&mut raft).chunks.len(), 1);
+    assert_eq!(run_output(&mut raft).chunks.len(), 1);
     append(&mut raft, 4, 9, 1);
     receive(&mut raft, chunk(9, 8, 0, 4));
-    let ready = run_ready(&mut raft);
-    assert_eq!((ready.chunks.len(), raft.status().committed), (0, Index(9)));
-    let then = ready.persist.map(|persist| persist.then).unwrap_or_default();
+    let output = run_output(&mut raft);
+    assert_eq!((output.chunks.len(), raft.status().committed), (0, Index(9)));
+    let then = output.persist.map(|persist| persist.then).unwrap_or_default();
     assert_eq!(then.last().map(|m| m.body.clone()), Some(Body::Appended { matched: Index(9) }));
     assert_eq!(raft.core.snapshot_receiver, None);
 }
@@ -309,9 +304,9 @@ fn log_caught_up_during_transfer_is_kept() {
         let only_chunk = chunk(9, 4, 0, 4);
         receive(&mut raft, only_chunk.clone());
         append(&mut raft, 4, 12, commit);
-        _ = run_ready(&mut raft);
+        _ = run_output(&mut raft);
         stored(&mut raft, &only_chunk, Some(4));
-        let persist = run_ready(&mut raft).persist.expect("an answer");
+        let persist = run_output(&mut raft).persist.expect("an answer");
         assert_eq!((persist.snapshot, persist.compact), (None, None));
         let status = raft.status();
         assert_eq!((status.last.index, status.committed), (Index(12), Index(committed)));
@@ -324,9 +319,9 @@ fn complete_snapshot_is_installed_at_any_next_offer() {
     for offer in [only_chunk.clone(), chunk(9, 8, 0, 4), chunk(8, 8, 0, 4), chunk(12, 8, 0, 4)] {
         let mut raft = follower();
         receive(&mut raft, only_chunk.clone());
-        _ = run_ready(&mut raft);
+        _ = run_output(&mut raft);
         for now in 0..60 {
-            raft.handle(Event::Tick { now });
+            raft.step(Input::Tick { now });
         }
         assert_eq!(raft.leader(), None);
         stored(&mut raft, &only_chunk, Some(4));
@@ -341,14 +336,14 @@ fn invalid_stored_reports_are_ignored() {
     let mut raft = follower();
     let (first, other) = (chunk(9, 8, 0, 4), chunk(8, 8, 0, 4));
     receive(&mut raft, first.clone());
-    _ = run_ready(&mut raft);
+    _ = run_output(&mut raft);
     stored(&mut raft, &other, Some(4));
     stored(&mut raft, &first, Some(8));
-    assert!(run_ready(&mut raft).is_empty());
+    assert!(run_output(&mut raft).is_empty());
     assert_eq!(raft.status().start, EntryId::ZERO);
     stored(&mut raft, &other, None);
     stored(&mut raft, &first, Some(4));
-    assert_eq!(run_ready(&mut raft).send.len(), 1, "and this is answered");
+    assert_eq!(run_output(&mut raft).send.len(), 1, "and this is answered");
 }
 
 #[test]
@@ -356,25 +351,25 @@ fn new_snapshot_waits_for_pending_chunks() {
     let mut raft = follower();
     let (first, other) = (chunk(9, 8, 0, 4), chunk(12, 8, 0, 4));
     receive(&mut raft, first.clone());
-    assert_eq!(run_ready(&mut raft).chunks, core::slice::from_ref(&first));
+    assert_eq!(run_output(&mut raft).chunks, core::slice::from_ref(&first));
     receive(&mut raft, other.clone());
-    assert!(run_ready(&mut raft).is_empty(), "4 bytes of the first are not stored yet");
+    assert!(run_output(&mut raft).is_empty(), "4 bytes of the first are not stored yet");
     stored(&mut raft, &first, Some(4));
-    _ = run_ready(&mut raft);
+    _ = run_output(&mut raft);
     receive(&mut raft, other.clone());
-    assert_eq!(run_ready(&mut raft).chunks, core::slice::from_ref(&other));
+    assert_eq!(run_output(&mut raft).chunks, core::slice::from_ref(&other));
     // The log catches up, which ends this transfer. The transfer's chunk is still waiting for
     // the disk.
     append(&mut raft, 4, 12, 12);
     receive(&mut raft, other.clone());
-    _ = run_ready(&mut raft);
+    _ = run_output(&mut raft);
     assert_eq!(raft.core.snapshot_receiver, None);
     let later = chunk(20, 8, 0, 4);
     receive(&mut raft, later.clone());
-    assert_eq!(run_ready(&mut raft).chunks, []);
+    assert_eq!(run_output(&mut raft).chunks, []);
     stored(&mut raft, &other, None);
     receive(&mut raft, later.clone());
-    assert_eq!(run_ready(&mut raft).chunks, [later]);
+    assert_eq!(run_output(&mut raft).chunks, [later]);
 }
 
 #[test]
@@ -382,10 +377,10 @@ fn failed_store_drops_pending_chunks() {
     let mut raft = follower();
     raft.core.config.snapshot_inflight_bytes_max = 100;
     receive(&mut raft, chunk(9, 8, 0, 4));
-    _ = run_ready(&mut raft);
+    _ = run_output(&mut raft);
     receive(&mut raft, chunk(9, 8, 4, 2));
     stored(&mut raft, &chunk(9, 8, 0, 4), None);
-    assert_eq!(run_ready(&mut raft).chunks, []);
+    assert_eq!(run_output(&mut raft).chunks, []);
     receive(&mut raft, chunk(9, 8, 0, 4));
-    assert_eq!(run_ready(&mut raft).chunks.len(), 1, "the transfer restarts");
+    assert_eq!(run_output(&mut raft).chunks.len(), 1, "the transfer restarts");
 }

@@ -1,19 +1,16 @@
 //! Tests of the `replication` module.
 
 use super::*;
-use crate::Event;
-use crate::vocabulary::Member;
-use crate::vocabulary::{Ballot, Message};
-use crate::vocabulary::{Boot, HardState, Incarnation, RequestNumber, Term};
-use crate::vocabulary::{Config, Restored};
+use crate::testing::peers::{self, poll};
+use crate::*;
 use std::vec;
 
 fn single_leader() -> Raft {
     let me = MemberId::new(NodeId(1), Incarnation(1));
-    let mut raft = Raft::new(Config::new(me, Boot(1), 1), Restored::default()).unwrap();
-    raft.handle(Event::Form(Configuration::new([Member { id: me, info: Bytes::new() }])));
-    raft.set_election_timeout(1);
-    raft.handle(Event::Tick { now: 1_000 });
+    let mut raft = Raft::start(Config::new(me, Boot(1), 1), Stored::default()).unwrap();
+    raft.step(Input::Form(Configuration::new([Member { id: me, info: Bytes::new() }])));
+    raft.step(Input::SetElectionTimeout { ticks: 1 });
+    raft.step(Input::Tick { now: 1_000 });
     drain_log_times(&mut raft);
     raft
 }
@@ -21,9 +18,9 @@ fn single_leader() -> Raft {
 /// Completes all writes, and returns the log times of the written entries.
 fn drain_log_times(raft: &mut Raft) -> Vec<u64> {
     let mut log_times = Vec::new();
-    while let Some(persist) = raft.ready().persist {
+    while let Some(persist) = poll(raft).persist {
         log_times.extend(persist.entries.iter().map(|entry| entry.time.0));
-        raft.handle(Event::Persisted(persist.number));
+        raft.step(Input::Persisted(persist.number));
     }
     log_times
 }
@@ -32,30 +29,30 @@ fn drain_log_times(raft: &mut Raft) -> Vec<u64> {
 fn entry_uses_fresh_clock_reading() {
     let mut raft = single_leader();
     let propose = |raft: &mut Raft, number, now| {
-        raft.handle(Event::Clock { now });
+        raft.step(Input::Clock { now });
         let data = Bytes::new();
-        raft.handle(Event::Propose { number: RequestNumber(number), data });
+        raft.step(Input::Propose { number: RequestNumber(number), data });
         drain_log_times(raft)
     };
     // The member was paused for a minute after its last tick.
     assert_eq!(propose(&mut raft, 1, 61_000), [60_000]);
     assert_eq!(propose(&mut raft, 2, 60_000), [60_000], "a backward clock jump is ignored");
-    raft.handle(Event::Tick { now: 61_010 });
+    raft.step(Input::Tick { now: 61_010 });
     assert_eq!(propose(&mut raft, 3, 61_012), [60_012]);
 }
 
 #[test]
-fn reused_ready_has_no_stale_contents() {
-    let (mut raft, mut reused) = (single_leader(), crate::Ready::default());
+fn reused_output_has_no_stale_contents() {
+    let (mut raft, mut reused) = (single_leader(), Output::default());
     for number in (0..12).map(RequestNumber) {
         match (number.0 % 4, &reused.persist) {
-            (0 | 1, _) => raft.handle(Event::Propose { number, data: Bytes::new() }),
-            (_, Some(persist)) => raft.handle(Event::Persisted(persist.number)),
-            (_, None) => raft.handle(Event::Read { number }),
+            (0 | 1, _) => raft.step(Input::Propose { number, data: Bytes::new() }),
+            (_, Some(persist)) => raft.step(Input::Persisted(persist.number)),
+            (_, None) => raft.step(Input::Read { number }),
         }
         let mut twin = raft.clone();
-        raft.ready_into(&mut reused);
-        assert_eq!((&reused, &raft), (&twin.ready(), &twin));
+        raft.poll(&mut reused);
+        assert_eq!((&reused, &raft), (&poll(&mut twin), &twin));
         assert!(!reused.is_empty());
     }
 }
@@ -63,20 +60,20 @@ fn reused_ready_has_no_stale_contents() {
 #[test]
 fn log_time_excludes_time_before_first_tick() {
     let id = |node| MemberId::new(NodeId(node), Incarnation(node));
-    let mut raft = Raft::new(Config::new(id(1), Boot(1), 1), Restored::default()).unwrap();
+    let mut raft = Raft::start(Config::new(id(1), Boot(1), 1), Stored::default()).unwrap();
     let member = |node| Member { id: id(node), info: Bytes::new() };
-    raft.handle(Event::Form(Configuration::new([member(1), member(2)])));
+    raft.step(Input::Form(Configuration::new([member(1), member(2)])));
     drain_log_times(&mut raft);
     let mut deliver = |term, body| {
-        raft.handle(Event::Message(Message { from: id(2), to: id(1), term: Term(term), body }));
+        peers::deliver(&mut raft, Message { from: id(2), to: id(1), term: Term(term), body });
         drain_log_times(&mut raft)
     };
     deliver(2, Body::Heartbeat { round: 1, commit: Index(0) });
     deliver(2, Body::TimeoutNow);
     assert_eq!(deliver(3, Body::Voted(Ballot::Granted)), [0], "it leads");
-    raft.handle(Event::Tick { now: 90_000 });
-    raft.handle(Event::Clock { now: 90_007 });
-    raft.handle(Event::Propose { number: RequestNumber(1), data: Bytes::new() });
+    raft.step(Input::Tick { now: 90_000 });
+    raft.step(Input::Clock { now: 90_007 });
+    raft.step(Input::Propose { number: RequestNumber(1), data: Bytes::new() });
     assert_eq!(drain_log_times(&mut raft), [7]);
 }
 
@@ -91,9 +88,8 @@ fn recalled_commit_applies_without_leader() {
             last: Index(6),
             ..Restored::default()
         };
-        let mut raft = Raft::new(Config::new(me, Boot(1), 1), restored).unwrap();
-        raft.recall_commit(last);
-        raft.recall_commit(id(2, 1));
-        assert_eq!(raft.ready().committed, Some(Index(1)..=Index(committed)), "{last}");
+        let stored = Stored { log: restored, committed: vec![last, id(2, 1)], ..Stored::default() };
+        let mut raft = Raft::start(Config::new(me, Boot(1), 1), stored).unwrap();
+        assert_eq!(poll(&mut raft).committed, Some(Index(1)..=Index(committed)), "{last}");
     }
 }

@@ -1,36 +1,34 @@
 //! Tests of the `requests` module.
 
 use super::*;
-use crate::Event;
 use crate::protocol::reads::{Lease, ReadQueue, Reader};
-use crate::vocabulary::Message;
-use crate::vocabulary::{Config, Restored, Switch};
-use crate::vocabulary::{Incarnation, Index, NodeId, Term};
+use crate::testing::peers::{self, poll};
+use crate::*;
 use std::vec::Vec;
 
 #[test]
 fn forwarding_off_still_forwards_reads() {
     let id = |node| MemberId::new(NodeId(node), Incarnation(node));
-    let mut raft = Raft::new(Config::new(id(1), Boot(1), 1), Restored::default()).unwrap();
+    let mut raft = Raft::start(Config::new(id(1), Boot(1), 1), Stored::default()).unwrap();
     let body = Body::Heartbeat { round: 1, commit: Index(0) };
     let message = Message { from: id(2), to: id(1), term: Term(1), body };
-    raft.handle(Event::Message(message));
+    peers::deliver(&mut raft, message);
     assert_eq!(raft.leader(), Some(id(2)));
-    _ = raft.ready();
+    _ = poll(&mut raft);
 
     let mut propose = |number, switch| {
-        raft.forward_proposals(switch);
-        raft.handle(Event::Propose { number: RequestNumber(number), data: Bytes::new() });
-        let ready = raft.ready();
-        (ready.send.len(), ready.proposals)
+        raft.step(Input::ForwardProposals(switch));
+        raft.step(Input::Propose { number: RequestNumber(number), data: Bytes::new() });
+        let output = poll(&mut raft);
+        (output.send.len(), output.proposals)
     };
     assert_eq!(propose(1, Switch::On), (1, Vec::new()));
     assert_eq!(
         propose(2, Switch::Off),
         (0, Vec::from([(RequestNumber(2), ProposalOutcome::Refused)]))
     );
-    raft.handle(Event::Read { number: RequestNumber(3) });
-    assert_eq!(raft.ready().send.len(), 1);
+    raft.step(Input::Read { number: RequestNumber(3) });
+    assert_eq!(poll(&mut raft).send.len(), 1);
 }
 
 #[test]

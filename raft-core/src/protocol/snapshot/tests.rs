@@ -1,5 +1,6 @@
 //! Tests of the `snapshot` module.
 
+use crate::testing::peers::{self, poll};
 use crate::*;
 use bytes::Bytes;
 
@@ -9,20 +10,20 @@ fn id(node: u64) -> MemberId {
 
 /// Acknowledges all pending writes.
 fn complete_writes(raft: &mut Raft) {
-    while let Some(persist) = raft.ready().persist {
-        raft.handle(Event::Persisted(persist.number));
+    while let Some(persist) = poll(raft).persist {
+        raft.step(Input::Persisted(persist.number));
     }
 }
 
 fn deliver(raft: &mut Raft, from: u64, body: Body) {
     let term = raft.status().term;
-    raft.handle(Event::Message(Message { from: id(from), to: id(1), term, body }));
+    peers::deliver(raft, Message { from: id(from), to: id(1), term, body });
     complete_writes(raft);
 }
 
 fn propose(raft: &mut Raft, count: u64) {
     for number in (1..=count).map(RequestNumber) {
-        raft.handle(Event::Propose { number, data: Bytes::from_static(b"12345678") });
+        raft.step(Input::Propose { number, data: Bytes::from_static(b"12345678") });
     }
     complete_writes(raft);
 }
@@ -35,11 +36,11 @@ fn leader() -> Raft {
         install_log_bytes_max: 300,
         ..Config::new(id(1), Boot(1), 1)
     };
-    let mut raft = Raft::new(config, Restored::default()).unwrap();
+    let mut raft = Raft::start(config, Stored::default()).unwrap();
     let member = |node| Member { id: id(node), info: Bytes::new() };
-    raft.handle(Event::Form(Configuration::new((1..=3).map(member))));
-    raft.set_election_timeout(1);
-    raft.handle(Event::Tick { now: 1 });
+    raft.step(Input::Form(Configuration::new((1..=3).map(member))));
+    raft.step(Input::SetElectionTimeout { ticks: 1 });
+    raft.step(Input::Tick { now: 1 });
     complete_writes(&mut raft);
     deliver(&mut raft, 2, Body::Voted(Ballot::Granted));
     propose(&mut raft, 10);
@@ -70,7 +71,7 @@ fn report_progress(raft: &mut Raft, index: u64) {
 
 fn compact(raft: &mut Raft, index: u64) {
     let id = EntryId::new(raft.status().term, Index(index));
-    raft.handle(Event::Compact(LogStart { id, time: LogTime(0) }));
+    raft.step(Input::Compact(LogStart { id, time: LogTime(0) }));
 }
 
 fn log_start(raft: &Raft) -> u64 {
@@ -82,13 +83,13 @@ fn compaction_ignores_invalid_starts() {
     let mut raft = leader();
     complete_writes(&mut raft);
     compact(&mut raft, 5);
-    assert_eq!(raft.ready().persist, None, "it begins there already");
+    assert_eq!(poll(&mut raft).persist, None, "it begins there already");
     propose(&mut raft, 1);
     compact(&mut raft, 13);
     let id = EntryId::new(Term(1), Index(7));
-    raft.handle(Event::Compact(LogStart { id, time: LogTime(0) }));
+    raft.step(Input::Compact(LogStart { id, time: LogTime(0) }));
     assert_eq!(log_start(&raft), 5, "13 is not committed, and 7 is of another term");
-    assert_eq!(raft.ready().persist, None);
+    assert_eq!(poll(&mut raft).persist, None);
 }
 
 #[test]
@@ -98,10 +99,10 @@ fn compaction_waits_for_snapshot_transfer() {
         compact(&mut raft, target);
         assert_eq!(log_start(&raft), 5, "a follower needs the entries after 5");
     }
-    raft.handle(Event::Tick { now: 2 });
+    raft.step(Input::Tick { now: 2 });
     assert_eq!(log_start(&raft), 5, "it still does");
     deliver(&mut raft, 3, Body::Appended { matched: Index(12) });
-    raft.handle(Event::Tick { now: 3 });
+    raft.step(Input::Tick { now: 3 });
     assert_eq!(log_start(&raft), 10);
 }
 
@@ -121,7 +122,9 @@ fn restored_snapshot_discards_sizes_of_replaced_log() {
         snapshot: Some(snapshot),
         ..Restored::default()
     };
-    let mut raft = Raft::new(Config::new(id(1), Boot(1), 1), restored).unwrap();
+    let mut raft =
+        Raft::start(Config::new(id(1), Boot(1), 1), Stored::new(restored, Metadata::default()))
+            .unwrap();
     assert_eq!(raft.core.log.last().index, Index(3));
     raft.core.weights.append(Index(4), 40);
     assert_eq!(raft.core.weights.between(Index(3), Index(4)), 40);
@@ -141,10 +144,10 @@ fn compaction_deferral_is_bounded_in_bytes() {
     let mut raft = leader_sending_snapshot(5);
     compact(&mut raft, 8);
     propose(&mut raft, 7);
-    raft.handle(Event::Tick { now: 2 });
+    raft.step(Input::Tick { now: 2 });
     assert_eq!(log_start(&raft), 5, "280 bytes were appended");
     propose(&mut raft, 1);
-    raft.handle(Event::Tick { now: 3 });
+    raft.step(Input::Tick { now: 3 });
     assert_eq!(log_start(&raft), 8);
 }
 
@@ -153,7 +156,7 @@ fn second_transfer_gets_full_deferral() {
     let mut raft = leader_sending_snapshot(5);
     compact(&mut raft, 8);
     propose(&mut raft, 8);
-    raft.handle(Event::Tick { now: 2 });
+    raft.step(Input::Tick { now: 2 });
     assert_eq!(log_start(&raft), 8, "too much was appended during the first transfer");
     deliver(&mut raft, 3, Body::Appended { matched: Index(5) });
     report_progress(&mut raft, 8);

@@ -1,5 +1,6 @@
 //! Tests of the `message` module.
 
+use crate::testing::peers;
 use crate::*;
 use alloc::vec;
 use bytes::Bytes;
@@ -24,7 +25,7 @@ fn snapshot_with_invalid_configuration_is_dropped() {
         (voters(255), 0),
     ] {
         let (me, from) = (member(1, b"").id, member(2, b"").id);
-        let mut raft = Raft::new(Config::new(me, Boot(1), 1), Restored::default()).unwrap();
+        let mut raft = Raft::start(Config::new(me, Boot(1), 1), Stored::default()).unwrap();
         let last = EntryId::new(Term(1), Index(9));
         let configuration_index = Index(1);
         let time = LogTime(0);
@@ -32,7 +33,7 @@ fn snapshot_with_invalid_configuration_is_dropped() {
         let data = Bytes::from_static(b"state");
         let chunk = Chunk { meta, length: 5, checksum: 0, offset: 0, data };
         let body = Body::Snapshot(chunk.into());
-        raft.handle(Event::Message(Message { from, to: me, term: Term(1), body }));
+        peers::deliver(&mut raft, Message { from, to: me, term: Term(1), body });
         assert_eq!(raft.status().dropped.impossible, dropped);
     }
 }

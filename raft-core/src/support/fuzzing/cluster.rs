@@ -1,23 +1,29 @@
 //! An in-memory cluster of cores for randomized tests. The network loses, duplicates and reorders
 //! messages, disks lose unacknowledged writes, and the safety properties are checked after every
-//! event.
+//! input.
 
+use super::network::{Duplicate, Packet};
 use crate::mutation::bug;
-use crate::testing::node::Node;
-use crate::vocabulary::Configuration;
+use crate::testing::node::{Control, Node};
 use crate::{
-    Boot, Config, Entry, EntryId, EntryKind, Event, Incarnation, Index, Member, MemberId, Message,
-    NodeId, RequestNumber, Switch, Term,
+    Boot, Config, Configuration, Entry, EntryId, EntryKind, Incarnation, Index, Input, Member,
+    MemberId, NodeId, RequestNumber, Switch, Term,
 };
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::AddAssign;
 use std::vec::Vec;
 
 /// The cores, the messages in flight, and the history needed to check safety.
 pub(crate) struct Cluster {
     pub(super) nodes: Vec<Node>,
-    pub(super) network: Vec<Message>,
+    pub(super) network: Vec<Packet>,
+    /// The control messages that the current step has caused.
+    pub(super) control: VecDeque<Control>,
+    /// The member whose control messages may be lost, duplicated and reordered.
+    pub(super) unreliable: Option<MemberId>,
+    /// The positions of each member and peer whose connection has ended.
+    pub(super) disconnected: Vec<(usize, usize)>,
     /// The isolated member, whose messages are lost in both directions.
     pub(super) isolated: Option<MemberId>,
     /// Every entry that any member has applied. State Machine Safety requires one entry per index.
@@ -54,11 +60,15 @@ impl Cluster {
         let id = |node| MemberId::new(NodeId(node), Self::first_incarnation(NodeId(node)));
         let members = (1..=formed).map(|node| Member { id: id(node), info: Bytes::new() });
         let configuration = Configuration::new(members);
-        let nodes: Vec<Node> = (1..=count).map(|node| Node::seeded(id(node), seed)).collect();
+
+        let nodes = Node::connected(&(1..=count).map(id).collect::<Vec<_>>(), seed);
         let mut cluster = Self {
             last_seen_terms: nodes.iter().map(|_| Term(0)).collect(),
             nodes,
             network: Vec::new(),
+            control: VecDeque::new(),
+            unreliable: None,
+            disconnected: Vec::new(),
             isolated: None,
             ledger: BTreeMap::new(),
             commit_terms: BTreeMap::new(),
@@ -70,9 +80,10 @@ impl Cluster {
             outcome: Outcome::default(),
             refused_writes: 0,
         };
+
         for position in 0..usize::try_from(formed).expect("a few") {
             // Bootstrap the member, and complete the resulting write.
-            cluster.handle(position, Event::Form(configuration.clone()));
+            cluster.handle(position, Input::Form(configuration.clone()));
             cluster.acknowledge(position);
         }
         cluster
@@ -99,7 +110,9 @@ impl Cluster {
             0..40 => self.tick(position),
             40..80 => self.deliver(target, Duplicate::No),
             80..90 => self.deliver(target, Duplicate::Yes),
-            90..105 => self.lose(target),
+            90..101 => self.lose(target),
+            101 => self.disturb_connection(position, target / self.nodes.len()),
+            102..105 => self.restore_connections(),
             105..130 => self.acknowledge(position),
             130..150 => self.acknowledge_oldest(position),
             150..175 => self.propose(position),
@@ -173,53 +186,25 @@ impl Cluster {
 
     pub(super) fn tick(&mut self, position: usize) {
         self.now += TICK_MILLIS;
-        self.handle(position, Event::Tick { now: self.now });
-    }
-
-    /// Delivers the message in flight that `selector` picks, unless its sender or receiver is
-    /// isolated.
-    fn deliver(&mut self, selector: usize, duplicate: Duplicate) {
-        if self.network.is_empty() {
-            return;
-        }
-        let selector = selector % self.network.len();
-        let message = match duplicate {
-            Duplicate::Yes => self.network[selector].clone(),
-            Duplicate::No => self.network.remove(selector),
-        };
-        if self.isolated.is_some_and(|isolated| message.from == isolated || message.to == isolated)
-        {
-            return;
-        }
-        if let Some(position) = self.nodes.iter().position(|node| node.me.node == message.to.node) {
-            self.handle(position, Event::Message(message));
-        }
-    }
-
-    /// Drops the message in flight that `selector` picks.
-    fn lose(&mut self, selector: usize) {
-        if !self.network.is_empty() {
-            let selector = selector % self.network.len();
-            self.network.remove(selector);
-        }
+        self.handle(position, Input::Tick { now: self.now });
     }
 
     pub(super) fn propose(&mut self, position: usize) {
         let number = self.next_request();
         let data = Bytes::copy_from_slice(&number.0.to_le_bytes());
-        self.handle(position, Event::Propose { number, data });
+        self.handle(position, Input::Propose { number, data });
     }
 
     fn read(&mut self, position: usize) {
         let number = self.begin_read();
-        self.handle(position, Event::Read { number });
+        self.handle(position, Input::Read { number });
     }
 
     /// Requests a lease read, and counts the read if the member serves it immediately.
     pub(super) fn read_by_lease(&mut self, position: usize) {
         let number = self.begin_read();
         let served = self.outcome.reads;
-        self.handle(position, Event::ReadByLease { number, now: self.now });
+        self.handle(position, Input::ReadByLease { number, now: self.now });
         self.outcome.leased += self.outcome.reads - served;
     }
 
@@ -256,18 +241,19 @@ impl Cluster {
     /// completions to the core.
     fn acknowledge_some(&mut self, position: usize, count: usize) {
         let node = &mut self.nodes[position];
+        node.save_metadata();
         if node.pending_writes.is_empty() && node.pending_chunks.is_empty() {
             return;
         }
-        let (messages, event) = node.complete_writes(count);
-        self.network.extend(messages);
-        if let Some(event) = event {
-            self.handle(position, event);
+        let (messages, input) = node.complete_writes(count);
+        self.network.extend(messages.into_iter().map(Packet::from));
+        if let Some(input) = input {
+            self.handle(position, input);
         }
-        if let Some(event) = self.nodes[position].store_chunks(count) {
-            let is_mismatch = matches!(event, Event::Stored { stored: None, .. });
+        if let Some(input) = self.nodes[position].store_chunks(count) {
+            let is_mismatch = matches!(input, Input::Stored { stored: None, .. });
             assert!(!is_mismatch, "the snapshot's checksum matches");
-            self.handle(position, event);
+            self.handle(position, input);
         }
     }
 
@@ -277,29 +263,30 @@ impl Cluster {
         self.nodes[position].crash_and_restart(surviving_seed);
         // Count the restarts that find a partially received snapshot on disk.
         self.outcome.resumed += u64::from(self.nodes[position].durable.partial.is_some());
-        self.process_ready(position);
+        self.connect(position);
     }
 
     /// Makes a member snapshot its applied state and compact its log. The snapshot's padding
     /// depends on the member, so that some members produce different bytes for the same state.
     pub(super) fn snapshot(&mut self, position: usize) {
         if let Some(entry) = self.ledger.get(&self.nodes[position].applied) {
-            let event = self.nodes[position].save_padded_snapshot(entry, 1 + position % 2);
-            self.handle(position, event);
+            let input = self.nodes[position].save_padded_snapshot(entry, 1 + position % 2);
+            self.handle(position, input);
         }
     }
 
-    pub(super) fn handle(&mut self, position: usize, event: Event) {
-        self.nodes[position].raft.handle(event);
-        self.process_ready(position);
+    pub(super) fn handle(&mut self, position: usize, input: Input) {
+        self.nodes[position].raft.step(input);
+        self.process_output(position);
+        self.route_control();
     }
 
     /// Executes a member's pending work, records the results, and checks State Machine Safety and
     /// read freshness.
-    pub(super) fn process_ready(&mut self, position: usize) {
-        let batch = self.nodes[position].process_ready();
+    pub(super) fn process_output(&mut self, position: usize) {
+        let batch = self.nodes[position].process_output();
         self.refused_writes += batch.refused.len() as u64;
-        if let Some(persist) = &batch.ready.persist {
+        if let Some(persist) = &batch.output.persist {
             let kinds = persist.entries.iter().map(|entry| entry.kind);
             self.outcome.changed +=
                 kinds.filter(|kind| *kind == EntryKind::Configuration).count() as u64;
@@ -324,7 +311,7 @@ impl Cluster {
                 self.ledger.insert(index, entry);
             }
         }
-        for (number, index) in batch.ready.reads {
+        for (number, index) in batch.output.reads {
             if let (Some(min_index), Some(index)) = (self.read_floors.remove(&number), index) {
                 self.outcome.reads += 1;
                 assert!(
@@ -333,15 +320,21 @@ impl Cluster {
                 );
             }
         }
-        self.network.extend(batch.sent);
+
+        self.control.extend(self.nodes[position].control.drain(..));
+        self.network.extend(batch.sent.into_iter().map(Packet::from));
         self.network.truncate(MESSAGES_MAX);
         self.check(position);
     }
 
-    /// Checks a member's term for monotonicity, and a leader for Election Safety and Leader
-    /// Completeness.
+    /// Checks a member's term for monotonicity, its alarms, and a leader for Election Safety and
+    /// Leader Completeness.
     fn check(&mut self, position: usize) {
-        let status = self.nodes[position].raft.status_summary();
+        let raft = &self.nodes[position].raft;
+        assert_eq!(raft.rollbacks().next(), None, "no disk is reverted");
+        assert!(!raft.has_diverged(), "there is only one history");
+
+        let status = raft.status_summary();
         let previous_term = core::mem::replace(&mut self.last_seen_terms[position], status.term);
         // A member that has restarted is exempt, because a crash may lose an unsynced term.
         assert!(
@@ -376,8 +369,20 @@ impl Cluster {
 }
 
 impl Node {
+    /// Starts members that are connected to each other.
+    pub(super) fn connected(ids: &[MemberId], seed: u64) -> Vec<Self> {
+        let start = |me: &MemberId| {
+            let mut node = Self::seeded(*me, seed);
+            for peer in ids.iter().filter(|peer| *peer != me) {
+                node.raft.step(Input::Connected(*peer));
+            }
+            node
+        };
+        ids.iter().map(start).collect()
+    }
+
     /// Starts a member whose settings are derived from the bits of `seed`.
-    pub(super) fn seeded(me: MemberId, seed: u64) -> Self {
+    fn seeded(me: MemberId, seed: u64) -> Self {
         Self::new(me, move |me, boot: Boot| Config {
             // Without pre-vote, and with one entry per append, leaderships are short and
             // replication is often partial.
@@ -400,11 +405,13 @@ impl Node {
     pub(super) fn crash_and_restart(&mut self, surviving_seed: usize) {
         self.crash(surviving_seed % (self.pending_writes.len() + 1));
         let last_applied = self.durable.entry(self.applied).map(|entry| entry.id);
-        self.restart();
+
         // On every second boot, the driver has a record of the commit index.
-        if let Some(last) = last_applied.filter(|_| self.boots.is_multiple_of(2)) {
-            self.raft.recall_commit(last);
+        let mut stored = self.durable.stored();
+        if !self.boots.is_multiple_of(2) {
+            stored.committed.extend(last_applied);
         }
+        self.restart_from(stored);
     }
 
     /// Erases the member's disk, and restarts the member as a new incarnation.
@@ -415,18 +422,12 @@ impl Node {
     }
 
     /// Saves a snapshot after the applied entry `last`, whose data is `padding` filler bytes and
-    /// the entry's index. Returns the event that lets the core compact its log.
-    pub(super) fn save_padded_snapshot(&mut self, last: &Entry, padding: usize) -> Event {
+    /// the entry's index. Returns the input that lets the core compact its log.
+    pub(super) fn save_padded_snapshot(&mut self, last: &Entry, padding: usize) -> Input {
         let mut data = std::vec![u8::try_from(padding).expect("a few bytes"); padding];
         data.extend(last.id.index.0.to_le_bytes());
         self.save_snapshot(last, data.into())
     }
-}
-
-/// Whether a delivered message also stays in the network, to be delivered again.
-enum Duplicate {
-    Yes,
-    No,
 }
 
 impl core::fmt::Debug for Cluster {

@@ -2,12 +2,13 @@
 //! the receiver's own values or at the limits of their types, so that many messages pass
 //! validation.
 
+use crate::probe::View;
 use crate::testing::node::{Node, Snapshot};
-use crate::vocabulary::{Configuration, Leave};
+use crate::testing::peers::{REPORT_VERSION, encode};
 use crate::{
-    Ballot, Body, Boot, Cause, Chunk, Entry, EntryId, EntryKind, Incarnation, Index, LogTime,
-    Member, MemberId, MemberRole, Message, NodeId, RequestNumber, SnapshotId, SnapshotMeta, Status,
-    Term,
+    Ballot, Body, Boot, Cause, Chunk, Configuration, Entry, EntryId, EntryKind, Incarnation, Index,
+    Leave, LogTime, Member, MemberId, MemberRole, Message, NodeId, RequestNumber, SnapshotId,
+    SnapshotMeta, Status, Term,
 };
 use bytes::Bytes;
 use std::vec::Vec;
@@ -57,13 +58,92 @@ impl<'a> Forge<'a> {
         }
     }
 
-    fn one_in(&mut self, count: u8) -> bool {
+    /// Forges a control message from `from` to the core `to`.
+    pub(super) fn report(&mut self, from: MemberId, to: &Node) -> Bytes {
+        let status = to.raft.status();
+        let rounds = View(&to.raft).connections().map(|(_, connection)| connection.first_round);
+        let round = self.number(rounds.max().unwrap_or(0));
+        let kind = u64::from(self.byte() % 3);
+        let is_leader = u64::from(self.one_in(2));
+        let mut fields =
+            std::vec![REPORT_VERSION, kind, from.incarnation.0, to.boots, round, is_leader];
+
+        fields.extend(self.position(&status));
+        let committed = self.id(&status, status.term);
+        fields.extend([committed.term.0, committed.index.0]);
+
+        let bounds = self.byte() % 3;
+        fields.push(bounds.into());
+        for _ in 0..bounds {
+            let member = self.sender(to.me, from);
+            fields.extend([member.node.0, member.incarnation.0]);
+            fields.extend(self.position(&status));
+        }
+
+        fields.extend(self.history(&status));
+        self.encode_with_faults(fields)
+    }
+
+    /// Forges an encoded metadata record.
+    pub(super) fn metadata(&mut self, status: &Status) -> Bytes {
+        const VERSION: u64 = 1;
+        let promise_millis = self.number(0);
+        let has_diverged = self.one_in(8);
+        let is_rolled_back = self.one_in(8);
+        let mut fields =
+            std::vec![VERSION, promise_millis, has_diverged.into(), is_rolled_back.into()];
+
+        if is_rolled_back {
+            fields.extend(self.position(status));
+            fields.extend(self.position(status));
+        }
+
+        fields.extend(self.history(status));
+        self.encode_with_faults(fields)
+    }
+
+    /// Forges the fields of a member's position, or of a bound on it.
+    fn position(&mut self, status: &Status) -> [u64; 6] {
+        let term = self.term(status.term);
+        let last = self.id(status, term);
+        let candidate = u64::from(self.byte() % 4);
+        [term.0, last.index.0, self.term(term).0, candidate, last.term.0, last.index.0]
+    }
+
+    /// Forges the fields of a history with up to two leaderships.
+    fn history(&mut self, status: &Status) -> Vec<u64> {
+        let count = self.byte() % 3;
+        let mut fields = std::vec![count.into()];
+        let mut term = self.term(status.term).0;
+        for _ in 0..count {
+            let previous_term = term.saturating_sub(1);
+            fields.extend([term, self.byte().into(), previous_term, self.index(status).0]);
+            term = previous_term;
+        }
+        fields
+    }
+
+    /// Encodes fields, and occasionally changes one or truncates the result.
+    fn encode_with_faults(&mut self, mut fields: Vec<u64>) -> Bytes {
+        if self.one_in(4) {
+            let position = usize::from(self.byte()) % fields.len();
+            fields[position] = self.number(fields[position]);
+        }
+
+        let mut bytes = encode(&fields);
+        if self.one_in(8) {
+            bytes.truncate(self.byte().into());
+        }
+        bytes
+    }
+
+    pub(super) fn one_in(&mut self, count: u8) -> bool {
         self.byte().is_multiple_of(count)
     }
 
     /// Picks a sender id: usually a real member, and sometimes the receiver itself, a wrong
     /// incarnation or an unknown node.
-    fn sender(&mut self, me: MemberId, other: MemberId) -> MemberId {
+    pub(super) fn sender(&mut self, me: MemberId, other: MemberId) -> MemberId {
         // The real members have node ids 1 to 3, and 1000 times the node id as their incarnation.
         let next = NodeId(me.node.0 % 3 + 1);
         match self.byte() % 16 {

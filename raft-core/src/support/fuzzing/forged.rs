@@ -1,6 +1,7 @@
 //! Robustness against forged and corrupt messages. `fuzz_forged` sends such messages to three
 //! running cores, during elections, replication, snapshot transfers and membership changes. The
-//! messages are of every kind, and come from members, non-members and other incarnations.
+//! messages are of every kind, and come from members, non-members and other incarnations. Control
+//! messages, connections and stored metadata are forged too.
 //!
 //! A forged leader can make cores disagree, which Raft does not defend against, so nothing is
 //! asserted *between* cores. Each core must not panic, must keep its invariants (`Raft::check`),
@@ -9,11 +10,11 @@
 
 use super::cluster::TICK_MILLIS;
 use super::forge::Forge;
-use crate::testing::node::Node;
-use crate::vocabulary::Configuration;
+use crate::testing::node::{Control, Node};
+use crate::testing::peers;
 use crate::{
-    Entry, Event, Incarnation, Leave, Member, MemberId, Message, NodeId, RequestNumber, Status,
-    Step,
+    Configuration, Entry, Incarnation, Input, Leave, Member, MemberId, Message, Metadata, NodeId,
+    RequestNumber, Status, Step,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -61,6 +62,7 @@ struct Cluster {
     /// The last entry that each core applied, which is where its next snapshot ends.
     last_applied: Vec<Option<Entry>>,
     network: Vec<Message>,
+    control: Vec<Control>,
     now: u64,
     requests: u64,
     outcome: Forged,
@@ -75,11 +77,13 @@ impl Cluster {
         let id = |node| MemberId::new(NodeId(node), Incarnation(node * 1000));
         let members = (1..=MEMBERS).map(|node| Member { id: id(node), info: Bytes::new() });
         let configuration = Configuration::new(members);
-        let nodes: Vec<Node> = (1..=MEMBERS).map(|node| Node::seeded(id(node), seed)).collect();
+
+        let nodes = Node::connected(&(1..=MEMBERS).map(id).collect::<Vec<_>>(), seed);
         let mut cluster = Self {
             last_applied: nodes.iter().map(|_| None).collect(),
             nodes,
             network: Vec::new(),
+            control: Vec::new(),
             now: 0,
             requests: 0,
             outcome: Forged::default(),
@@ -87,7 +91,7 @@ impl Cluster {
         // Sometimes one member is not bootstrapped, so that an empty core is also tested.
         let formed = if seed.is_multiple_of(4) { 2 } else { 3 };
         for position in 0..formed {
-            cluster.handle(position, Event::Form(configuration.clone()));
+            cluster.handle(position, Input::Form(configuration.clone()));
             cluster.acknowledge(position, usize::MAX);
         }
         cluster
@@ -98,7 +102,12 @@ impl Cluster {
         let (action, target) = (forger.byte(), usize::from(forger.byte()));
         let position = target % self.nodes.len();
         match action {
-            0..90 => self.forge(position, forger),
+            0..74 => self.forge(position, forger),
+            74..79 => self.forge_control(position, forger),
+            79..85 => self.disturb_control(target, forger),
+            85..88 => self.forge_connection(position, forger),
+            88..90 => self.forge_metadata(position, forger),
+
             90..105 => self.deliver_corrupted(target, forger),
             105..135 => self.tick(position, 1),
             135..175 => self.deliver(target),
@@ -106,11 +115,12 @@ impl Cluster {
             195..205 => self.acknowledge(position, 1),
             205..215 => self.propose(position),
             215..220 => self.read(position),
-            220..224 => self.crash(position, target),
+            220 => self.crash(position, target),
+            221..224 => self.restart_without_alarms(position, target),
             224..230 => self.snapshot(position, target),
             230..234 => self.change(position, target),
             234..236 => {
-                self.handle(position, Event::Transfer { to: NodeId(u64::from(forger.byte() % 5)) })
+                self.handle(position, Input::Transfer { to: NodeId(u64::from(forger.byte() % 5)) })
             }
             // 31 ticks exceed the longest election timeout.
             236..242 => self.tick(position, 31),
@@ -121,7 +131,66 @@ impl Cluster {
     fn forge(&mut self, position: usize, forger: &mut Forge<'_>) {
         let other = usize::from(forger.byte()) % self.nodes.len();
         let message = forger.message(&self.nodes[position], &self.nodes[other]);
+
+        // Without a connection and a report, few messages would reach their handlers.
+        if !forger.one_in(8) {
+            peers::introduce_sender(&mut self.nodes[position].raft, &message);
+        }
         self.inject(position, message);
+    }
+
+    /// Picks a real or invented peer of a member.
+    fn peer(&self, position: usize, forger: &mut Forge<'_>) -> MemberId {
+        let other = usize::from(forger.byte()) % self.nodes.len();
+        forger.sender(self.nodes[position].me, self.nodes[other].me)
+    }
+
+    fn forge_control(&mut self, position: usize, forger: &mut Forge<'_>) {
+        let from = self.peer(position, forger);
+        let data = forger.report(from, &self.nodes[position]);
+        self.handle(position, Input::Control { from, data });
+    }
+
+    /// Loses, repeats or reorders the real control message that `selector` picks.
+    fn disturb_control(&mut self, selector: usize, forger: &mut Forge<'_>) {
+        let Some(selector) = selector.checked_rem(self.control.len()) else { return };
+        match forger.byte() % 3 {
+            0 => drop(self.control.remove(selector)),
+            1 => self.control.push(self.control[selector].clone()),
+            _ => self.control.swap(0, selector),
+        }
+    }
+
+    /// Delivers the control messages in flight, but not the responses to them.
+    fn deliver_control(&mut self) {
+        for control in core::mem::take(&mut self.control) {
+            match self.nodes.iter().position(|node| node.me == control.to) {
+                Some(position) => self.handle(position, control.into_input()),
+                // An invented peer would delay elections for the rest of the run.
+                None => {
+                    for node in &mut self.nodes {
+                        node.raft.step(Input::Disconnected(control.to));
+                    }
+                }
+            }
+        }
+    }
+
+    fn forge_connection(&mut self, position: usize, forger: &mut Forge<'_>) {
+        let peer = self.peer(position, forger);
+        let input =
+            if forger.one_in(2) { Input::Connected(peer) } else { Input::Disconnected(peer) };
+        self.handle(position, input);
+    }
+
+    /// Restarts a member from forged metadata, if that can be decoded.
+    fn forge_metadata(&mut self, position: usize, forger: &mut Forge<'_>) {
+        let bytes = forger.metadata(&self.nodes[position].raft.status());
+        let Some(metadata) = Metadata::decode(&bytes) else { return };
+        assert_eq!(metadata.encode(), bytes, "decoding loses nothing");
+
+        self.nodes[position].durable.metadata = Some(bytes);
+        self.crash(position, 0);
     }
 
     /// Delivers a copy of a real message with a changed sender, receiver or term.
@@ -145,7 +214,7 @@ impl Cluster {
         if admitted {
             *self.outcome.admitted.entry(name).or_default() += 1;
         }
-        self.handle(position, Event::Message(message));
+        self.handle(position, Input::Message(message));
         let after = self.nodes[position].raft.status().dropped;
         self.outcome.misdirected += after.misdirected - before.misdirected;
         // `stranger` counts the messages dropped because the sender is not a member.
@@ -160,40 +229,43 @@ impl Cluster {
     fn tick(&mut self, position: usize, times: u64) {
         for _ in 0..times {
             self.now += TICK_MILLIS;
-            self.handle(position, Event::Tick { now: self.now });
+            self.handle(position, Input::Tick { now: self.now });
         }
     }
 
-    /// Delivers the real message in flight that `selector` picks.
+    /// Delivers the real message in flight that `selector` picks, after the control messages.
     fn deliver(&mut self, selector: usize) {
+        self.deliver_control();
+
         if !self.network.is_empty() {
             let message = self.network.remove(selector % self.network.len());
             if let Some(position) = self.receiver(&message) {
-                self.handle(position, Event::Message(message));
+                self.handle(position, Input::Message(message));
             }
         }
     }
 
     /// Makes a member's oldest `count` writes and snapshot chunks durable.
     fn acknowledge(&mut self, position: usize, count: usize) {
-        let (messages, event) = self.nodes[position].complete_writes(count);
+        self.nodes[position].save_metadata();
+        let (messages, input) = self.nodes[position].complete_writes(count);
         self.network.extend(messages);
-        if let Some(event) = event {
-            self.handle(position, event);
+        if let Some(input) = input {
+            self.handle(position, input);
         }
-        if let Some(event) = self.nodes[position].store_chunks(count) {
-            self.handle(position, event);
+        if let Some(input) = self.nodes[position].store_chunks(count) {
+            self.handle(position, input);
         }
     }
 
     fn propose(&mut self, position: usize) {
         let number = self.next_request();
-        self.handle(position, Event::Propose { number, data: Bytes::from_static(b"12345678") });
+        self.handle(position, Input::Propose { number, data: Bytes::from_static(b"12345678") });
     }
 
     fn read(&mut self, position: usize) {
         let (number, now) = (self.next_request(), self.now);
-        self.handle(position, Event::ReadByLease { number, now });
+        self.handle(position, Input::ReadByLease { number, now });
     }
 
     fn next_request(&mut self) -> RequestNumber {
@@ -206,14 +278,34 @@ impl Cluster {
         self.outcome.crashes += 1;
         self.nodes[position].crash_and_restart(surviving_seed);
         self.last_applied[position] = None;
-        self.process_ready(position);
+
+        for other in (0..self.nodes.len()).filter(|other| *other != position) {
+            self.handle(position, Input::Connected(self.nodes[other].me));
+            self.handle(other, Input::Connected(self.nodes[position].me));
+        }
+    }
+
+    /// Like `crash`, but erases the metadata. Forgeries soon cause an alarm, after which a member
+    /// would ignore the rest of the run.
+    fn restart_without_alarms(&mut self, position: usize, surviving_seed: usize) {
+        self.nodes[position].durable.metadata = None;
+        self.crash(position, surviving_seed);
+
+        // So would a member that its peers remind of a forged vote or acknowledgement.
+        if self.nodes.iter().any(|node| node.raft.rollbacks().next().is_some()) {
+            for other in 0..self.nodes.len() {
+                self.control.clear();
+                self.nodes[other].durable.metadata = None;
+                self.crash(other, surviving_seed);
+            }
+        }
     }
 
     /// Makes a member snapshot its applied state and compact its log.
     fn snapshot(&mut self, position: usize, padding: usize) {
         if let Some(entry) = &self.last_applied[position] {
-            let event = self.nodes[position].save_padded_snapshot(entry, padding % 8);
-            self.handle(position, event);
+            let input = self.nodes[position].save_padded_snapshot(entry, padding % 8);
+            self.handle(position, input);
         }
     }
 
@@ -227,7 +319,7 @@ impl Cluster {
         let step = [Step::Voter(member.clone()), Step::Learner(member), Step::Remove(node)];
         let steps = step[target / 9 % 3..][..1].to_vec();
         let (number, leave) = (self.next_request(), Leave::Automatic);
-        self.handle(position, Event::Change { number, expected: None, steps, leave });
+        self.handle(position, Input::Change { number, expected: None, steps, leave });
     }
 
     /// Runs the cluster briefly without faults, so that a leader is elected and followers catch up.
@@ -244,19 +336,19 @@ impl Cluster {
         }
     }
 
-    /// Passes an event to a member, counts a term increase, and executes the member's pending work.
-    fn handle(&mut self, position: usize, event: Event) {
+    /// Passes an input to a member, counts a term increase, and executes the member's pending work.
+    fn handle(&mut self, position: usize, input: Input) {
         let term = |status: Status| status.term;
         let before = term(self.nodes[position].raft.status());
-        self.nodes[position].raft.handle(event);
+        self.nodes[position].raft.step(input);
         self.outcome.terms += u64::from(term(self.nodes[position].raft.status()) > before);
-        self.process_ready(position);
+        self.process_output(position);
     }
 
     /// Executes a member's pending work, and drops the oldest messages if the network is over
     /// capacity.
-    fn process_ready(&mut self, position: usize) {
-        let batch = self.nodes[position].process_ready();
+    fn process_output(&mut self, position: usize) {
+        let batch = self.nodes[position].process_output();
         self.outcome.applied += batch.applied.len() as u64;
         if batch.installed.is_some() {
             self.outcome.installed += 1;
@@ -265,6 +357,9 @@ impl Cluster {
         if let Some(entry) = batch.applied.last() {
             self.last_applied[position] = Some(entry.clone());
         }
+
+        self.control.append(&mut self.nodes[position].control);
+        self.control.truncate(MESSAGES_MAX);
         self.network.extend(batch.sent);
         let excess = self.network.len().saturating_sub(MESSAGES_MAX);
         self.network.drain(..excess);
@@ -312,6 +407,20 @@ mod tests {
         assert!(dropped.into_iter().all(|count| count > 1_000), "{total:?}");
         let activity = [total.terms, total.installed, total.applied, total.crashes];
         assert!(activity.into_iter().all(|count| count > 100), "{total:?}");
+    }
+
+    #[test]
+    fn forged_reports_and_metadata_are_often_well_formed() {
+        let node = &Cluster::new(1).nodes[0];
+        let mut reports = 0;
+        let mut records = 0;
+        for seed in 0..100 {
+            let data = random_bytes(seed, 200);
+            let mut forger = Forge::new(&data);
+            reports += u32::from(crate::Report::decode(&forger.report(node.me, node)).is_some());
+            records += u32::from(Metadata::decode(&forger.metadata(&node.raft.status())).is_some());
+        }
+        assert!((15..90).contains(&reports) && (15..90).contains(&records), "{reports} {records}");
     }
 
     #[test]

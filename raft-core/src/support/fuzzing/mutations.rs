@@ -34,22 +34,36 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::WitnessActiveEarly,
     Mutation::WitnessCommitsUnpaced,
     Mutation::WitnessIgnoresStalls,
+    // No script reverts a disk.
+    Mutation::StoredHistoryIgnored,
+    Mutation::StoredAlarmIgnored,
+    Mutation::VotesNotRemembered,
+    Mutation::AcknowledgementsNotRemembered,
+    Mutation::MatchIndexesIgnored,
+    Mutation::OwnRollbackIgnored,
+    Mutation::NewTermHidesRollback,
+    Mutation::PeerRollbackIgnored,
+    Mutation::ElectionSkipsReports,
+    Mutation::PeerCommitsIgnored,
+    Mutation::FollowerSkipsReports,
+    Mutation::LeadershipsNotCompared,
+    Mutation::TermBoundariesNotCompared,
 ];
 
 /// The mutations that the random schedules must detect, each with the seed at which the search
 /// starts. If a seed no longer fails, the test takes longer, and prints one that does.
 const DETECTED_BY_SCHEDULES: &[(Mutation, u64)] = &[
     (Mutation::PreVoteCountsAsVote, 134),
-    (Mutation::IndexComparedBeforeTerm, 44),
-    (Mutation::TruncateWithoutConflict, 839),
+    (Mutation::IndexComparedBeforeTerm, 62),
+    (Mutation::TruncateWithoutConflict, 870),
     (Mutation::AckBeforeDurable, 69),
     (Mutation::ReadBeforeOwnTermCommit, 6),
     (Mutation::LeaseKeptOnStepDown, 2149),
-    (Mutation::SnapshotLosesConfiguration, 70),
+    (Mutation::SnapshotLosesConfiguration, 78),
     (Mutation::ChunkAcceptedAfterGap, 97),
     (Mutation::InstallBehindCommit, 35),
-    (Mutation::SnapshotOfALaterConfiguration, 72),
-    (Mutation::OnlyTheNewHalfVotes, 1270),
+    (Mutation::SnapshotOfALaterConfiguration, 78),
+    (Mutation::OnlyTheNewHalfVotes, 2379),
     (Mutation::ConfigurationOutlivesItsEntry, 9),
 ];
 

@@ -9,8 +9,7 @@
 use super::cluster::Cluster;
 use crate::quorum::{self, Tally};
 use crate::testing::node::Node;
-use crate::vocabulary::Configuration;
-use crate::{EntryId, Event, Leave, Member, MemberId, MemberRole, NodeId, Step};
+use crate::{Configuration, EntryId, Input, Leave, Member, MemberId, MemberRole, NodeId, Step};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::vec::Vec;
@@ -35,7 +34,7 @@ impl Cluster {
         self.request_change(position, steps, leave);
         if target.is_multiple_of(3) {
             let number = self.next_request();
-            self.handle(position, Event::LeaveJoint { number });
+            self.handle(position, Input::LeaveJoint { number });
         }
     }
 
@@ -52,7 +51,7 @@ impl Cluster {
             return;
         }
         let number = self.next_request();
-        self.handle(position, Event::Change { number, expected: None, steps, leave });
+        self.handle(position, Input::Change { number, expected: None, steps, leave });
     }
 
     /// Whether this incarnation exists and has a log. A member with an empty log does not vote.
@@ -65,7 +64,7 @@ impl Cluster {
     pub(super) fn transfer(&mut self, position: usize) {
         let to = self.nodes[position].me.node;
         if let Some(leader) = self.leader() {
-            self.handle(leader, Event::Transfer { to });
+            self.handle(leader, Input::Transfer { to });
         }
     }
 
@@ -80,7 +79,7 @@ impl Cluster {
             self.outcome.wiped += 1;
             self.nodes[position].wipe_and_restart();
             self.last_seen_terms[position] = crate::Term(0);
-            self.process_ready(position);
+            self.connect(position);
         }
     }
 
@@ -105,7 +104,7 @@ impl Cluster {
         let configuration = self.nodes[position].raft.configuration();
         if configuration.is_joint() {
             let number = self.next_request();
-            self.handle(position, Event::LeaveJoint { number });
+            self.handle(position, Input::LeaveJoint { number });
             return true;
         }
         let is_wiped = |node: &&Node| {

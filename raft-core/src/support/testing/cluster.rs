@@ -1,13 +1,18 @@
 //! A deterministic in-memory cluster that tests control with text commands. The safety properties
 //! of the paper's figure 3 are asserted after every step. The module `commands` lists the commands.
+//!
+//! Connections and control messages are not printed, and never fail. A member connects to all
+//! running members when it starts. Later control messages arrive just ahead of the next message
+//! between the same two members.
 
 use super::commands::Settings;
-use super::describe;
-use super::node::{Batch, Disk, Node};
+use super::node::{Batch, Control, Disk, Node};
+use super::{describe, peers};
 use bytes::Bytes;
+use holm_raft_core::probe::View;
 use holm_raft_core::{
-    Configuration, Entry, EntryId, EntryKind, Event, HardState, Incarnation, Index, LogTime,
-    Member, MemberId, Message, NodeId, ProposalOutcome, Ready, RequestNumber, Status, Term,
+    Configuration, Entry, EntryId, EntryKind, HardState, Incarnation, Index, Input, LogTime,
+    Member, MemberId, Message, NodeId, Output, ProposalOutcome, RequestNumber, Status, Term,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::format;
@@ -62,6 +67,8 @@ pub(crate) struct Cluster {
     pub(super) members: BTreeMap<NodeId, ScriptedMember>,
     /// The messages that were sent but not yet delivered or dropped, oldest first.
     pub(super) in_flight: Vec<Message>,
+    /// The control messages in flight, oldest first.
+    control: Vec<Control>,
     /// The directed links that lose all messages.
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
     pub(super) settings: Settings,
@@ -95,6 +102,41 @@ impl Cluster {
         let state = String::new();
         self.members
             .insert(id, ScriptedMember { node, is_running: true, has_slow_disk: false, state });
+        self.handle(id, []);
+        self.connect(id);
+    }
+
+    /// Connects a member that has just started to all running members.
+    fn connect(&mut self, id: NodeId) {
+        let me = self.member_id(id);
+        let others = self.members.values().filter(|other| other.is_running && other.node.me != me);
+        let peers: Vec<MemberId> = others.map(|other| other.node.me).collect();
+        self.control.retain(|control| peers.contains(&control.from) && peers.contains(&control.to));
+
+        for peer in &peers {
+            // A crash goes unnoticed until now, so that the last messages before it still count.
+            let connections = View(&self.members[&peer.node].node.raft).connections();
+            let ended = connections.map(|(other, _)| other).filter(|other| !peers.contains(other));
+            let mut inputs: Vec<Input> = ended.map(Input::Disconnected).collect();
+
+            inputs.push(Input::Connected(me));
+            self.handle(peer.node, inputs);
+        }
+
+        self.handle(id, peers.into_iter().map(Input::Connected));
+        self.deliver_control(|_| true);
+    }
+
+    /// Delivers the selected control messages, until none is in flight.
+    fn deliver_control(&mut self, is_selected: impl Fn(&Control) -> bool) {
+        for _ in 0..ROUNDS_MAX {
+            let Some(position) = self.control.iter().position(&is_selected) else { return };
+            let control = self.control.remove(position);
+            if self.members.contains_key(&control.to.node) {
+                self.handle(control.to.node, [control.into_input()]);
+            }
+        }
+        std::panic!("control messages are still in flight after {ROUNDS_MAX} deliveries");
     }
 
     /// Returns a node's current identity, or its initial identity if the node does not exist yet.
@@ -153,21 +195,25 @@ impl Cluster {
 
     pub(super) fn tick(&mut self, id: NodeId) {
         self.now += TICK_MILLIS;
-        self.handle(id, [Event::Tick { now: self.now }]);
+        self.handle(id, [Input::Tick { now: self.now }]);
     }
 
-    /// Passes a batch of events to a running member, processes the resulting `Ready`, prints the
+    /// Passes a batch of inputs to a running member, processes the resulting `Output`, prints the
     /// effects, and checks the safety properties.
-    pub(super) fn handle(&mut self, id: NodeId, events: impl IntoIterator<Item = Event>) {
+    pub(super) fn handle(&mut self, id: NodeId, inputs: impl IntoIterator<Item = Input>) {
         let member = self.member_mut(id);
         if !member.is_running {
             return;
         }
-        events.into_iter().for_each(|event| member.node.raft.handle(event));
+
+        inputs.into_iter().for_each(|input| member.node.raft.step(input));
         let previous_vote = member.node.written.hard_state.vote;
-        let batch = member.node.process_ready();
+        let batch = member.node.process_output();
+        member.node.save_metadata();
         member.update_state(&batch);
         let has_slow_disk = member.has_slow_disk;
+        let control = std::mem::take(&mut member.node.control);
+
         self.print_writes(id, &batch, previous_vote);
         for entry in &batch.applied {
             self.lines.push(format!("{id} applies {}", describe::entry(entry)));
@@ -175,12 +221,15 @@ impl Cluster {
                 self.safety.check_applied(entry);
             }
         }
-        self.print_results(id, batch.ready);
+        self.print_results(id, batch.output);
+
+        self.control.extend(control);
         batch.sent.into_iter().for_each(|message| self.send(message));
         if !has_slow_disk {
             self.complete_writes(id, usize::MAX);
             self.store_chunks(id, usize::MAX);
         }
+
         self.check_safety(id);
     }
 
@@ -189,12 +238,12 @@ impl Cluster {
     fn print_writes(&mut self, id: NodeId, batch: &Batch, previous_vote: Option<MemberId>) {
         let refusal = |number| format!("{id} disk is too full for write {number}");
         self.lines.extend(batch.refused.iter().map(refusal));
-        let persist = batch.ready.persist.as_ref();
+        let persist = batch.output.persist.as_ref();
         let vote = persist.and_then(|persist| persist.hard_state?.vote);
         if self.members[&id].has_slow_disk {
             self.lines
                 .extend(persist.map(|persist| format!("{id} {}", describe::persist(persist))));
-            let chunks = batch.ready.chunks.iter().map(describe::chunk);
+            let chunks = batch.output.chunks.iter().map(describe::chunk);
             self.lines.extend(chunks.map(|chunk| format!("{id} store: {chunk}")));
         } else if vote.is_some() && vote != previous_vote {
             self.lines.push(format!("{id} votes for {}", describe::vote(vote)));
@@ -204,8 +253,8 @@ impl Cluster {
     }
 
     /// Prints the results of proposals, membership changes and reads.
-    fn print_results(&mut self, id: NodeId, ready: Ready) {
-        for (number, outcome) in ready.proposals {
+    fn print_results(&mut self, id: NodeId, output: Output) {
+        for (number, outcome) in output.proposals {
             let outcome = match outcome {
                 ProposalOutcome::Appended(entry) => format!("is appended as {entry}"),
                 ProposalOutcome::Refused => "is refused".into(),
@@ -213,14 +262,14 @@ impl Cluster {
             };
             self.lines.push(format!("{id} proposal {number} {outcome}"));
         }
-        for (number, result) in ready.changes {
+        for (number, result) in output.changes {
             let outcome = match result {
                 Ok(entry) => format!("is appended as {entry}"),
                 Err(error) => format!("is refused: {error}"),
             };
             self.lines.push(format!("{id} change {number} {outcome}"));
         }
-        for (number, index) in ready.reads {
+        for (number, index) in output.reads {
             let outcome =
                 index.map_or("is refused".into(), |index| format!("is served at {index}"));
             self.lines.push(format!("{id} read {number} {outcome}"));
@@ -241,25 +290,36 @@ impl Cluster {
 
     /// Delivers a message, if its receiver exists and is running.
     pub(super) fn deliver(&mut self, message: Message) {
+        let ends = [message.from, message.to];
+        self.deliver_control(|control| ends.contains(&control.from) && ends.contains(&control.to));
+
         let to = message.to.node;
         if self.members.contains_key(&to) {
-            self.handle(to, [Event::Message(message)]);
+            self.handle(to, [Input::Message(message)]);
+        }
+    }
+
+    /// Delivers a hand-written message, whose sender may not exist, or may not be the leader.
+    pub(super) fn inject(&mut self, message: Message) {
+        if let Some(member) = self.members.get_mut(&message.to.node) {
+            peers::introduce_sender(&mut member.node.raft, &message);
+            self.handle(message.to.node, [Input::Message(message)]);
         }
     }
 
     /// Makes a member's oldest `count` writes durable, and sends the messages that waited for them.
     pub(super) fn complete_writes(&mut self, id: NodeId, count: usize) {
-        let (messages, event) = self.member_mut(id).node.complete_writes(count);
+        let (messages, input) = self.member_mut(id).node.complete_writes(count);
         messages.into_iter().for_each(|message| self.send(message));
-        if let Some(event) = event {
-            self.handle(id, [event]);
+        if let Some(input) = input {
+            self.handle(id, [input]);
         }
     }
 
     /// Stores a member's oldest `count` snapshot chunks.
     pub(super) fn store_chunks(&mut self, id: NodeId, count: usize) {
-        if let Some(event) = self.member_mut(id).node.store_chunks(count) {
-            self.handle(id, [event]);
+        if let Some(input) = self.member_mut(id).node.store_chunks(count) {
+            self.handle(id, [input]);
         }
     }
 
@@ -268,7 +328,7 @@ impl Cluster {
         let node = &mut self.member_mut(id).node;
         let chunk = node.pending_chunks.drain(..).next().expect("checked by the command");
         node.durable.partial = None;
-        self.handle(id, [Event::Stored { snapshot: chunk.id(), stored: None }]);
+        self.handle(id, [Input::Stored { snapshot: chunk.id(), stored: None }]);
     }
 
     /// Delivers messages, without printing them, until none is in flight.
@@ -292,7 +352,9 @@ impl Cluster {
         member.is_running = true;
         let data = member.node.durable.snapshot.as_ref().map(|snapshot| &snapshot.data[..]);
         member.state = String::from_utf8_lossy(data.unwrap_or_default()).into_owned();
+
         self.handle(id, []);
+        self.connect(id);
     }
 
     /// Makes a member snapshot its applied state and compact its log.
@@ -301,8 +363,8 @@ impl Cluster {
             return Err(format!("member {id} is not running"));
         };
         let last = node.durable.entry(node.applied).ok_or("no new entry is applied")?.clone();
-        let event = node.save_snapshot(&last, state.clone().into());
-        self.handle(id, [event]);
+        let input = node.save_snapshot(&last, state.clone().into());
+        self.handle(id, [input]);
         Ok(())
     }
 
@@ -327,6 +389,10 @@ impl Cluster {
     fn check_safety(&mut self, id: NodeId) {
         let node = &self.members[&id].node;
         self.safety.check_leader(&node.raft.status(), &node.written);
+
+        // A member that has withdrawn would make the rest of a script pass without testing anything.
+        assert_eq!(node.raft.rollbacks().next(), None, "no script reverts a disk");
+
         let log = |member: &ScriptedMember, peer: NodeId| {
             let mut disk = member.node.written.clone();
             if self.witness == Some(peer) {

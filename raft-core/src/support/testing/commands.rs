@@ -47,7 +47,7 @@ use super::node::FreeSpace;
 use super::{describe, parse};
 use bytes::Bytes;
 use holm_raft_core::{
-    Boot, Config, Event, Index, Leave, Member, MemberId, Message, NodeId, RequestNumber, Step,
+    Boot, Config, Index, Input, Leave, Member, MemberId, Message, NodeId, RequestNumber, Step,
     Switch, Term,
 };
 use std::collections::BTreeMap;
@@ -139,7 +139,7 @@ impl Cluster {
             "send" => {
                 let message = parse::message(command, self)?;
                 words.0.clear();
-                self.deliver(message);
+                self.inject(message);
             }
             _ => return Err(format!("there is no command `{name}`")),
         }
@@ -181,7 +181,7 @@ impl Cluster {
     fn form_all(&mut self, nodes: &[NodeId]) {
         let configuration = self.configuration();
         for node in nodes {
-            self.handle(*node, [Event::Form(configuration.clone())]);
+            self.handle(*node, [Input::Form(configuration.clone())]);
         }
     }
 
@@ -274,22 +274,22 @@ impl Cluster {
         if name == "unsent" || name == "forget" {
             let number = RequestNumber(words.number("a request number")?);
             let unsent = name == "unsent";
-            let event = if unsent { Event::Unsent { number } } else { Event::Forget { number } };
-            self.handle(node, [event]);
+            let input = if unsent { Input::Unsent { number } } else { Input::Forget { number } };
+            self.handle(node, [input]);
             return Ok(());
         }
-        let mut events = Vec::new();
+        let mut inputs = Vec::new();
         if name == "read" {
             for _ in 0..words.count_or(1)? {
-                events.push(Event::Read { number: self.next_request() });
+                inputs.push(Input::Read { number: self.next_request() });
             }
         } else {
             while let Some(word) = words.next() {
                 let (number, data) = (self.next_request(), parse_payload(word)?);
-                events.push(Event::Propose { number, data });
+                inputs.push(Input::Propose { number, data });
             }
         }
-        self.handle(node, events);
+        self.handle(node, inputs);
         Ok(())
     }
 
@@ -353,7 +353,7 @@ impl Cluster {
             "store" => self.store_chunks(node, words.count_or(usize::MAX)?),
             _ => {
                 let number = words.number("a write number")?;
-                self.handle(node, [Event::Persisted(number.into())]);
+                self.handle(node, [Input::Persisted(number.into())]);
             }
         }
         Ok(())
@@ -529,27 +529,27 @@ impl Cluster {
             let member = Member { id: self.member_id(witness), info: Bytes::new() };
             let number = self.next_request();
             let raft = &mut self.member_mut(node).node.raft;
-            raft.add_witness(number, None, member);
+            raft.step(Input::AddWitness { number, expected: None, member });
             self.witness = raft.configuration().witness().map(|id| id.node).or(self.witness);
             self.handle(node, []);
             return Ok(());
         }
-        let event = match name {
-            "leave" => Event::LeaveJoint { number: self.next_request() },
-            "transfer" => Event::Transfer { to: self.node(words)? },
+        let input = match name {
+            "leave" => Input::LeaveJoint { number: self.next_request() },
+            "transfer" => Input::Transfer { to: self.node(words)? },
             "lease" => {
                 self.now += TICK_MILLIS;
-                Event::ReadByLease { number: self.next_request(), now: self.now }
+                Input::ReadByLease { number: self.next_request(), now: self.now }
             }
             _ => {
                 let expected = words.option("expected")?.map(Index);
                 let is_explicit = words.take("explicit");
                 let leave = if is_explicit { Leave::Asked } else { Leave::Automatic };
                 let steps = self.steps(words)?;
-                Event::Change { number: self.next_request(), expected, steps, leave }
+                Input::Change { number: self.next_request(), expected, steps, leave }
             }
         };
-        self.handle(node, [event]);
+        self.handle(node, [input]);
         Ok(())
     }
 

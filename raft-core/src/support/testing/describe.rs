@@ -13,6 +13,9 @@ pub(crate) fn message(message: &Message) -> String {
 
 /// Formats the fields of a message body, without the message's kind.
 fn body(body: &Body) -> String {
+    // Rounds are printed without the bits of the promise.
+    let round = body.round().unwrap_or_default();
+
     match body {
         Body::PreVote { last } => format!("last={last}"),
         Body::Vote { last, cause } => match cause {
@@ -30,8 +33,8 @@ fn body(body: &Body) -> String {
         Body::Appended { matched } => format!("matched={matched}"),
         Body::Rejected { prev, hint } => format!("prev={prev} hint={hint}"),
         Body::Committed { commit } => format!("commit={commit}"),
-        Body::Heartbeat { round, commit } => format!("round={round} commit={commit}"),
-        Body::HeartbeatAck { round } => format!("round={round}"),
+        Body::Heartbeat { commit, .. } => format!("round={round} commit={commit}"),
+        Body::HeartbeatAck { .. } => format!("round={round}"),
         Body::Snapshot(snapshot_chunk) => chunk(snapshot_chunk),
         Body::Received { snapshot, stored } => {
             format!("last={} stored={stored}/{}", snapshot.last, snapshot.length)

@@ -1,10 +1,11 @@
 //! An in-memory driver for one core: [`Node`], and its [`Disk`].
 
+use super::peers::poll;
 use bytes::Bytes;
 use holm_raft_core::{
-    Body, Boot, Chunk, Config, Entry, EntryId, Event, HardState, Index, LogStart, MemberId,
-    Message, Outbound, Partial, Persist, Raft, Ready, Restored, SnapshotId, SnapshotMeta,
-    WriteNumber,
+    Body, Boot, Chunk, Config, Entry, EntryId, HardState, Index, Input, LogStart, MemberId,
+    Message, Metadata, Outbound, Output, Partial, Persist, Raft, Restored, SnapshotId,
+    SnapshotMeta, Stored, WriteNumber,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,10 +26,28 @@ pub(crate) struct Node {
     pub(crate) pending_writes: VecDeque<Persist>,
     /// The snapshot chunks that are not stored yet, oldest first.
     pub(crate) pending_chunks: VecDeque<Chunk>,
+    /// The newest metadata, until it is saved.
+    pending_metadata: Option<Metadata>,
+    /// The control messages that the network has yet to take, oldest first.
+    pub(crate) control: Vec<Control>,
     pub(crate) free_space: FreeSpace,
-    /// The number of `Ready` batches processed so far.
+    /// The number of `Output` batches processed so far.
     batches: u64,
     configure: Arc<dyn Fn(MemberId, Boot) -> Config + Send + Sync>,
+}
+
+/// A control message in flight.
+#[derive(Clone)]
+pub(crate) struct Control {
+    pub(crate) from: MemberId,
+    pub(crate) to: MemberId,
+    pub(crate) data: Bytes,
+}
+
+impl Control {
+    pub(crate) fn into_input(self) -> Input {
+        Input::Control { from: self.from, data: self.data }
+    }
 }
 
 /// Determines which writes a disk refuses for lack of space.
@@ -45,7 +64,7 @@ pub(crate) enum FreeSpace {
     PeriodicallyFull,
 }
 
-/// The results of processing one `Ready`.
+/// The results of processing one `Output`.
 pub(crate) struct Batch {
     /// The writes that the full disk refused.
     pub(crate) refused: Vec<WriteNumber>,
@@ -55,8 +74,8 @@ pub(crate) struct Batch {
     pub(crate) sent: Vec<Message>,
     /// The applied entries, in order.
     pub(crate) applied: Vec<Entry>,
-    /// The processed `Ready`, with the accepted write and without `send`.
-    pub(crate) ready: Ready,
+    /// The processed `Output`, with the accepted write and without messages and metadata.
+    pub(crate) output: Output,
 }
 
 impl Node {
@@ -67,25 +86,28 @@ impl Node {
     ) -> Self {
         Self {
             me,
-            raft: Raft::new(configure(me, Boot(1)), Restored::default()).expect("valid settings"),
+            raft: Raft::start(configure(me, Boot(1)), Stored::default()).expect("valid settings"),
             durable: Disk::default(),
             written: Disk::default(),
             applied: Index(0),
             boots: 1,
             pending_writes: VecDeque::new(),
             pending_chunks: VecDeque::new(),
+            pending_metadata: None,
+            control: Vec::new(),
             free_space: FreeSpace::Enough,
             batches: 0,
             configure: Arc::new(configure),
         }
     }
 
-    /// Processes the core's next `Ready`: queues the write and the snapshot chunks, builds the
-    /// outgoing messages, and applies the committed entries.
-    pub(crate) fn process_ready(&mut self) -> Batch {
-        let (mut ready, refused) = self.next_ready();
+    /// Processes the core's next `Output`: queues what must be stored and the control messages,
+    /// builds the other messages, and applies the committed entries.
+    pub(crate) fn process_output(&mut self) -> Batch {
+        let (mut output, refused) = self.next_output();
+
         let mut installed = None;
-        if let Some(persist) = &ready.persist {
+        if let Some(persist) = &output.persist {
             self.written.write(persist);
             if let Some(meta) = &persist.snapshot {
                 installed = Some(self.durable.install(meta));
@@ -93,48 +115,61 @@ impl Node {
             }
             self.pending_writes.push_back(persist.clone());
         }
-        self.pending_chunks.extend(ready.chunks.iter().cloned());
-        let sent = ready.send.drain(..).map(|outbound| self.build_message(outbound)).collect();
+        self.pending_chunks.extend(output.chunks.iter().cloned());
+        if let Some(metadata) = output.metadata.take() {
+            self.pending_metadata = Some(metadata);
+        }
+
+        for (to, data) in output.control.drain(..) {
+            self.control.push(Control { from: self.me, to, data });
+        }
+        let sent = output.send.drain(..).map(|outbound| self.build_message(outbound)).collect();
+
         let mut applied = Vec::new();
-        for index in ready.committed.iter().flat_map(|range| range.start().0..=range.end().0) {
+        for index in output.committed.iter().flat_map(|range| range.start().0..=range.end().0) {
             let entry = self.durable.entry(Index(index));
             applied.push(entry.expect("applied entries are locally durable").clone());
             assert_eq!(Index(index), self.applied.next(), "applied in order, each once");
             self.applied = Index(index);
         }
+
         self.raft.check();
-        Batch { refused, installed, sent, applied, ready }
+        Batch { refused, installed, sent, applied, output }
     }
 
     /// Executes the core's work on an immediate disk until none remains. Returns the sent messages.
     pub(crate) fn settle(&mut self) -> Vec<Message> {
         let mut messages = Vec::new();
-        while self.raft.has_ready() {
-            messages.extend(self.process_ready().sent);
+        while self.raft.has_output() {
+            messages.extend(self.process_output().sent);
+
+            self.save_metadata();
             let (released, persisted) = self.complete_writes(usize::MAX);
             messages.extend(released);
-            let events = [persisted, self.store_chunks(usize::MAX)];
-            events.into_iter().flatten().for_each(|event| self.raft.handle(event));
+            let inputs = [persisted, self.store_chunks(usize::MAX)];
+            inputs.into_iter().flatten().for_each(|input| self.raft.step(input));
         }
         messages
     }
 
-    /// Returns the core's next `Ready` whose write the disk accepts, and the numbers of the writes
+    /// Returns the core's next `Output` whose write the disk accepts, and the numbers of the writes
     /// that the disk refused first.
-    fn next_ready(&mut self) -> (Ready, Vec<WriteNumber>) {
+    fn next_output(&mut self) -> (Output, Vec<WriteNumber>) {
         self.batches += 1;
-        let (mut ready, mut refused) = (self.raft.ready(), Vec::new());
-        while let Some(persist) = ready.persist.take_if(|persist| self.is_too_full_for(persist)) {
+        let (mut output, mut refused) = (poll(&mut self.raft), Vec::new());
+        while let Some(persist) = output.persist.take_if(|persist| self.is_too_full_for(persist)) {
             refused.push(persist.number);
-            self.raft.handle(Event::Full(persist));
-            let retry = self.raft.ready();
+            self.raft.step(Input::Full(persist));
+            let retry = poll(&mut self.raft);
             assert!(retry.committed.is_none() && retry.reads.is_empty());
             assert!(retry.proposals.is_empty() && retry.changes.is_empty());
-            ready.persist = retry.persist;
-            ready.send.extend(retry.send);
-            ready.chunks.extend(retry.chunks);
+            assert!(retry.metadata.is_none() && retry.control.is_empty());
+
+            output.persist = retry.persist;
+            output.send.extend(retry.send);
+            output.chunks.extend(retry.chunks);
         }
-        (ready, refused)
+        (output, refused)
     }
 
     /// Whether the disk refuses `persist` for lack of space.
@@ -183,33 +218,41 @@ impl Node {
         }
     }
 
+    /// Makes any pending metadata durable, and tells the core.
+    pub(crate) fn save_metadata(&mut self) {
+        if let Some(metadata) = self.pending_metadata.take() {
+            self.durable.metadata = Some(metadata.encode());
+            self.raft.step(Input::MetadataSaved);
+        }
+    }
+
     /// Makes the oldest `count` writes durable. Returns the messages that waited for these writes,
-    /// and the event that reports the completion to the core.
-    pub(crate) fn complete_writes(&mut self, count: usize) -> (Vec<Message>, Option<Event>) {
-        let (mut messages, mut event) = (Vec::new(), None);
+    /// and the input that reports the completion to the core.
+    pub(crate) fn complete_writes(&mut self, count: usize) -> (Vec<Message>, Option<Input>) {
+        let (mut messages, mut input) = (Vec::new(), None);
         for persist in self.pending_writes.drain(..count.min(self.pending_writes.len())) {
             self.durable.write(&persist);
             messages.extend(persist.then);
-            event = Some(Event::Persisted(persist.number));
+            input = Some(Input::Persisted(persist.number));
         }
-        (messages, event)
+        (messages, input)
     }
 
-    /// Stores the oldest `count` snapshot chunks. Returns the event that reports the result to the
+    /// Stores the oldest `count` snapshot chunks. Returns the input that reports the result to the
     /// core.
-    pub(crate) fn store_chunks(&mut self, count: usize) -> Option<Event> {
-        let mut event = None;
+    pub(crate) fn store_chunks(&mut self, count: usize) -> Option<Input> {
+        let mut input = None;
         for _ in 0..count {
             let Some(chunk) = self.pending_chunks.pop_front() else { break };
             let (snapshot, stored) = self.durable.store(&chunk);
-            event = Some(Event::Stored { snapshot, stored });
+            input = Some(Input::Stored { snapshot, stored });
             if stored.is_none() {
                 // After a checksum mismatch, the snapshot's remaining chunks are discarded too.
                 self.pending_chunks.retain(|chunk| chunk.id() != snapshot);
                 break;
             }
         }
-        event
+        input
     }
 
     /// Simulates a power cut. The oldest `surviving_writes` writes in flight reach the disk, but
@@ -228,31 +271,42 @@ impl Node {
         self.me.incarnation.0 += 1;
     }
 
-    /// Starts a new core from the durable state.
+    /// Starts a new core from the durable state. The core has no connections.
     pub(crate) fn restart(&mut self) {
-        let disk = &self.durable;
-        assert!(disk.start.id.index <= disk.last().index || disk.entries.is_empty());
-        self.boots += 1;
-        self.written = disk.clone();
-        self.applied = disk.snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
-        let config = (self.configure)(self.me, Boot(self.boots));
-        self.raft = Raft::new(config, disk.restored()).expect("valid settings");
+        self.restart_from(self.durable.stored());
     }
 
-    /// Saves `data` as the snapshot of the state after the applied entry `last`. Returns the event
+    /// Like `restart`, for a caller that adds the optional parts to [`Disk::stored`].
+    pub(crate) fn restart_from(&mut self, stored: Stored) {
+        let disk = &self.durable;
+        assert!(disk.start.id.index <= disk.last().index || disk.entries.is_empty());
+
+        self.written = Disk { metadata: None, ..disk.clone() };
+        self.applied = disk.snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
+        self.pending_metadata = None;
+        self.control.clear();
+
+        self.boots += 1;
+        let config = (self.configure)(self.me, Boot(self.boots));
+        self.raft = Raft::start(config, stored).expect("valid settings");
+    }
+
+    /// Saves `data` as the snapshot of the state after the applied entry `last`. Returns the input
     /// that lets the core compact its log.
-    pub(crate) fn save_snapshot(&mut self, last: &Entry, data: Bytes) -> Event {
+    pub(crate) fn save_snapshot(&mut self, last: &Entry, data: Bytes) -> Input {
         let meta = self.raft.snapshot_meta(last);
-        let event = Event::Compact(meta.log_start());
+        let input = Input::Compact(meta.log_start());
         self.durable.save(Snapshot { meta, data });
-        event
+        input
     }
 }
 
-/// An in-memory disk with a member's hard state, log and snapshots.
+/// An in-memory disk with a member's hard state, metadata, log and snapshots.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
+    /// The encoded metadata.
+    pub(crate) metadata: Option<Bytes>,
     pub(crate) start: LogStart,
     pub(crate) entries: Vec<Entry>,
     /// The newest snapshot.
@@ -293,6 +347,12 @@ fn checksum(data: &[u8]) -> u32 {
 }
 
 impl Disk {
+    /// Reads the state from which a core starts.
+    pub(crate) fn stored(&self) -> Stored {
+        let decode = |bytes| Metadata::decode(bytes).expect("written by the core");
+        Stored::new(self.restored(), self.metadata.as_deref().map(decode).unwrap_or_default())
+    }
+
     /// Applies a write, and asserts that terms never decrease and that entries are consecutive.
     pub(crate) fn write(&mut self, persist: &Persist) {
         if let Some(hard_state) = persist.hard_state {

@@ -7,7 +7,7 @@
 //! timeout-now
 //! append prev=3@2 commit=3 [time=40] 4@2:data 5@2
 //! appended matched=5     rejected prev=5 hint=3@2
-//! heartbeat round=1 commit=3   heartbeat-ack round=1   committed commit=3
+//! heartbeat round=1 commit=3   heartbeat-ack round=1 [promise=118]   committed commit=3
 //! snapshot last=9@3 [configured=1] [time=40] [length=9] [checksum=1] [offset=3] [data=abc]
 //! received last=9@3 length=9 [checksum=1] stored=3
 //! propose boot=1 number=2 data
@@ -24,6 +24,9 @@ use holm_raft_core::{
 };
 use std::format;
 use std::prelude::v1::*;
+
+/// A heartbeat response has its promise above this many bits of the round.
+const ROUND_BITS: u32 = 48;
 
 /// Parses a whole `send` command into a message.
 pub(crate) fn message(command: &str, cluster: &Cluster) -> Result<Message, String> {
@@ -80,7 +83,11 @@ fn body(kind: &str, fields: &mut Fields, members: Configuration) -> Result<Body,
             let commit = Index(fields.number("commit")?);
             Body::Heartbeat { round: fields.number("round")?, commit }
         }
-        "heartbeat-ack" => Body::HeartbeatAck { round: fields.number("round")? },
+        "heartbeat-ack" => {
+            let promise_millis = fields.number("promise").unwrap_or(0);
+            Body::HeartbeatAck { round: promise_millis << ROUND_BITS | fields.number("round")? }
+        }
+
         "snapshot" => {
             let meta = SnapshotMeta {
                 last: fields.id("last")?,

@@ -25,7 +25,8 @@ pub(crate) struct Cluster {
     busy_until: BTreeMap<(u64, u64), u64>,
     /// Messages for which this function returns true are lost.
     pub(crate) is_lost: fn(&Message) -> bool,
-    in_transit: BTreeMap<u64, Vec<Message>>,
+    /// The messages and control messages by arrival time, each with its receiver.
+    in_transit: BTreeMap<u64, Vec<(u64, Input)>>,
     pub(crate) sent: Vec<Message>,
     pub(crate) now: u64,
     requests: u64,
@@ -45,14 +46,18 @@ impl Cluster {
     }
 
     pub(crate) fn formed(configuration: &Configuration, round_trip: u64, seed: u64) -> Self {
+        let nodes = 1..=configuration.members().len() as u64;
         let start = |node| {
             let mut member =
                 Node::new(id(node), move |me, boot| Config::new(me, boot, seed * 100 + node));
-            member.raft.adapt_to_links(Switch::On);
-            member.raft.handle(Event::Form(configuration.clone()));
+            member.raft.step(Input::AdaptToLinks(Switch::On));
+            member.raft.step(Input::Form(configuration.clone()));
+            for peer in nodes.clone().filter(|peer| *peer != node) {
+                member.raft.step(Input::Connected(id(peer)));
+            }
             (node, member)
         };
-        let nodes = 1..=configuration.members().len() as u64;
+
         Self {
             members: nodes.clone().map(start).collect(),
             round_trips: nodes.map(|node| (node, round_trip)).collect(),
@@ -80,7 +85,7 @@ impl Cluster {
         cluster.run_until(|cluster| cluster.leader().is_some());
         cluster.run(3_000);
         let leader = cluster.leader().unwrap();
-        cluster.raft(leader).handle(Event::Transfer { to: NodeId(1) });
+        cluster.raft(leader).step(Input::Transfer { to: NodeId(1) });
         cluster.run(5_000);
         assert_eq!(cluster.leader(), Some(1));
         cluster.sent.clear();
@@ -126,8 +131,8 @@ impl Cluster {
     pub(crate) fn propose(&mut self, bytes: usize) {
         self.requests += 1;
         let (number, data) = (RequestNumber(self.requests), vec![0; bytes].into());
-        self.raft(1).handle(Event::Propose { number, data });
-        self.process_ready(1);
+        self.raft(1).step(Input::Propose { number, data });
+        self.process_output(1);
     }
 
     pub(crate) fn heartbeats_to(&self, node: u64) -> usize {
@@ -151,29 +156,35 @@ impl Cluster {
                 link.bytes_per_second = self.reported_bytes_per_second;
                 (NodeId(*peer), link)
             };
-            let links: Vec<_> = running.iter().filter(|peer| **peer != node).map(link).collect();
-            self.raft(node).set_links(links);
-            self.raft(node).handle(Event::Tick { now });
+            let links = running.iter().filter(|peer| **peer != node).map(link).collect();
+            self.raft(node).step(Input::Links(links));
+            self.raft(node).step(Input::Tick { now });
             let announcement = self.raft(node).announcement();
             let announcement = Some(announcement).filter(|_| !self.unannounced.contains(&node));
             for Node { raft, .. } in self.members.values_mut() {
-                raft.set_announcement(NodeId(node), announcement);
+                raft.step(Input::Announcement { from: NodeId(node), announcement });
             }
-            self.process_ready(node);
+            self.process_output(node);
         }
         while let Some(due) = self.in_transit.first_entry().filter(|due| *due.key() <= now) {
-            for message in due.remove() {
-                let to = message.to.node.0;
+            for (to, input) in due.remove() {
                 if running.contains(&to) {
-                    self.raft(to).handle(Event::Message(message));
-                    self.process_ready(to);
+                    self.raft(to).step(input);
+                    self.process_output(to);
                 }
             }
         }
     }
 
-    fn process_ready(&mut self, node: u64) {
-        let messages = self.members.get_mut(&node).unwrap().settle();
+    fn process_output(&mut self, node: u64) {
+        let member = self.members.get_mut(&node).unwrap();
+        let messages = member.settle();
+
+        for control in std::mem::take(&mut member.control) {
+            let to = control.to.node.0;
+            let arrives_at = self.now + self.round_trip(node, to) / 2;
+            self.in_transit.entry(arrives_at).or_default().push((to, control.into_input()));
+        }
         messages.into_iter().for_each(|message| self.send(message));
     }
 
@@ -188,7 +199,10 @@ impl Cluster {
         }
         if !(self.is_lost)(&message) {
             let arrives_at = sent_at + self.round_trip(from, to) / 2;
-            self.in_transit.entry(arrives_at).or_default().push(message.clone());
+            self.in_transit
+                .entry(arrives_at)
+                .or_default()
+                .push((to, Input::Message(message.clone())));
         }
         self.sent.push(message);
     }
