@@ -153,6 +153,7 @@ impl Cluster {
             while let Some((to, input)) = self.network.pop_front() {
                 self.handle(to, input);
             }
+
             let is_agreed_leader = |leader: MemberId| {
                 let is_caught_up = |member: &RunningMember| {
                     member.raft.leader() == Some(leader) && member.applied.len() == commands

@@ -1,8 +1,8 @@
 //! Runs the golden scripts in `scripts/`, and the crate's example.
 //!
 //! A script is named `area_situation_outcome.txt`. Each command starts with `> `, and is followed
-//! by its expected output. `src/support/testing/commands.rs` lists the commands. A difference in the
-//! output fails the test; `UPDATE=1` rewrites the expected output instead.
+//! by its expected output. `src/support/testing/commands.rs` lists the commands. A difference in
+//! the output fails the test; `UPDATE=1` rewrites the expected output instead.
 
 use crate::testing::cluster::{run_script, script_paths};
 use std::fs;

@@ -38,6 +38,7 @@ fn main() -> std::io::Result<()> {
             }
         }
     });
+
     let start_time = Instant::now();
     let mut node: Option<Node> = None;
     let mut ticks = 0;
@@ -61,6 +62,7 @@ fn main() -> std::io::Result<()> {
                 }
                 Err(error) => eprintln!("not JSON: {error}: {line}"),
             },
+
             Err(RecvTimeoutError::Timeout) => {
                 ticks += 1;
                 if let Some(node) = &mut node {
@@ -116,6 +118,7 @@ impl Node {
         let names: Vec<String> = serde_json::from_value(init["node_ids"].clone()).ok()?;
         let id = |position: usize| MemberId::new(NodeId(position as u64 + 1), Incarnation(1));
         let me = id(names.iter().position(|name| init["node_id"] == name.as_str())?);
+
         let mut raft = Raft::start(Config::new(me, Boot(1), me.node.0), Stored::default()).ok()?;
         let members =
             (0..names.len()).map(|position| Member { id: id(position), info: Bytes::new() });
@@ -146,6 +149,7 @@ impl Node {
             let (number, _) = oldest.remove_entry();
             self.raft.step(Input::Forget { number });
         }
+
         self.raft.step(Input::Tick { now });
         self.process_output()
     }
@@ -161,14 +165,19 @@ impl Node {
             }
             return self.process_output();
         }
+
         self.requests += 1;
-        let (number, arrival_tick) = (RequestNumber(self.requests), self.ticks);
-        let (client, body) = (Client::from_envelope(envelope), &envelope["body"]);
+        let number = RequestNumber(self.requests);
+        let arrival_tick = self.ticks;
+        let client = Client::from_envelope(envelope);
+        let body = &envelope["body"];
         let read = match body["type"].as_str() {
             Some("read") => Some((body["key"].to_string(), None)),
             Some("write" | "cas") => None,
             _ => return self.reply(&client, store::not_supported()),
         };
+
+        // An entry's timestamp must not precede the arrival of its request.
         self.raft.step(Input::Clock { now });
         self.raft.step(if read.is_some() {
             Input::Read { number }
@@ -177,6 +186,7 @@ impl Node {
             let command = json!({ "at": self.me.node.0, "number": self.requests, "does": body });
             Input::Propose { number, data: command.to_string().into() }
         });
+
         self.pending.insert(number, PendingRequest { client, read, arrival_tick });
         self.process_output()
     }
@@ -202,9 +212,11 @@ impl Node {
                     self.send(&message)?;
                 }
             }
+
             for outbound in output.send.drain(..) {
                 self.send(&self.to_message(outbound))?;
             }
+
             for (number, outcome) in output.proposals.drain(..) {
                 match outcome {
                     ProposalOutcome::Appended(_) => {}
@@ -220,6 +232,7 @@ impl Node {
                     _ => self.respond(number, store::error(UNAVAILABLE))?,
                 }
             }
+
             if let Some(committed) = output.committed.take() {
                 self.apply(*committed.end())?;
             }
@@ -251,6 +264,7 @@ impl Node {
             if entry.kind != EntryKind::Command {
                 continue;
             }
+
             let command: Value = serde_json::from_slice(&entry.data)?;
             let reply = self.store.apply(&command["does"]);
             if command["at"] == self.me.node.0 {

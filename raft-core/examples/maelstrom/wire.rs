@@ -18,6 +18,7 @@ pub(crate) fn body(message: &Message) -> Value {
         Body::PreVoted(ballot) | Body::Voted(ballot) => {
             json!({ "granted": *ballot == Ballot::Granted })
         }
+
         Body::Append { prev, entries, commit } => {
             let entries: Vec<Value> = entries.iter().map(entry).collect();
             json!({ "prev": id(*prev), "entries": entries, "commit": commit.0 })
@@ -28,6 +29,7 @@ pub(crate) fn body(message: &Message) -> Value {
         Body::Heartbeat { round, commit } => json!({ "round": round, "commit": commit.0 }),
         Body::HeartbeatAck { round } => json!({ "round": round }),
         Body::TimeoutNow => json!({}),
+
         Body::Propose { boot, number, data } => {
             json!({ "boot": boot.0, "number": number.0, "data": text(data) })
         }
@@ -40,6 +42,7 @@ pub(crate) fn body(message: &Message) -> Value {
         }
         Body::Snapshot(_) | Body::Received { .. } => unreachable!("no log is compacted"),
     };
+
     body["type"] = json!(format!("raft-{}", message.body.name()));
     body["term"] = json!(message.term.0);
     body
@@ -64,6 +67,7 @@ fn message(body: &Value, from: MemberId, to: MemberId) -> Option<Message> {
     let request = || Some((Boot(number("boot")?), RequestNumber(number("number")?)));
     let ballot =
         || Some(if body["granted"].as_bool()? { Ballot::Granted } else { Ballot::Refused });
+
     let decoded = match body["type"].as_str()?.strip_prefix("raft-")? {
         "pre-vote" => Body::PreVote { last: decode_id(&body["last"])? },
         "vote" => {
@@ -73,6 +77,7 @@ fn message(body: &Value, from: MemberId, to: MemberId) -> Option<Message> {
         }
         "pre-voted" => Body::PreVoted(ballot()?),
         "voted" => Body::Voted(ballot()?),
+
         "append" => Body::Append {
             prev: decode_id(&body["prev"])?,
             entries: body["entries"].as_array()?.iter().map(decode_entry).collect::<Option<_>>()?,
@@ -84,6 +89,7 @@ fn message(body: &Value, from: MemberId, to: MemberId) -> Option<Message> {
         "heartbeat" => Body::Heartbeat { round: number("round")?, commit: index("commit")? },
         "heartbeat-ack" => Body::HeartbeatAck { round: number("round")? },
         "timeout-now" => Body::TimeoutNow,
+
         "propose" => {
             let (boot, number) = request()?;
             Body::Propose { boot, number, data: decode_data(&body["data"])? }
@@ -102,6 +108,7 @@ fn message(body: &Value, from: MemberId, to: MemberId) -> Option<Message> {
         }
         _ => return None,
     };
+
     Some(Message { from, to, term: Term(number("term")?), body: decoded })
 }
 

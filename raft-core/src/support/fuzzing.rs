@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn cluster_recovers_from_full_disks() {
-        let (mut total, mut refused) = (Outcome::default(), 0);
+        let mut total = Outcome::default();
+        let mut refused = 0;
         for seed in (0..200).filter(|seed| seed % 4 != 3) {
             let mut cluster = Cluster::new(5, 3, seed);
             cluster.set_free_space(FreeSpace::PeriodicallyFull);

@@ -316,8 +316,8 @@ impl Member {
         messages
     }
 
-    /// Like `process_output`, but drops a new leader's heartbeats, which its appends make redundant,
-    /// and pre-vote requests, which `expire_timer` builds itself.
+    /// Like `process_output`, but drops a new leader's heartbeats, which its appends make
+    /// redundant, and pre-vote requests, which `expire_timer` builds itself.
     fn settle(&mut self, syncs: Syncs) -> Vec<Message> {
         let mut messages = self.process_output(syncs);
         messages.retain(|it| !matches!(it.body, Body::Heartbeat { .. } | Body::PreVote { .. }));

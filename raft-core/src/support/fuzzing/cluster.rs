@@ -113,11 +113,14 @@ impl Cluster {
             90..101 => self.lose(target),
             101 => self.disturb_connection(position, target / self.nodes.len()),
             102..105 => self.restore_connections(),
+
             105..130 => self.acknowledge(position),
             130..150 => self.acknowledge_oldest(position),
+
             150..175 => self.propose(position),
             175..182 => self.read(position),
             182..186 => self.read_by_lease(position),
+
             186..190 => self.crash(position, target),
             190..195 => self.snapshot(position),
             195..199 => self.change(target),
@@ -250,6 +253,7 @@ impl Cluster {
         if let Some(input) = input {
             self.handle(position, input);
         }
+
         if let Some(input) = self.nodes[position].store_chunks(count) {
             let is_mismatch = matches!(input, Input::Stored { stored: None, .. });
             assert!(!is_mismatch, "the snapshot's checksum matches");
@@ -292,11 +296,13 @@ impl Cluster {
                 kinds.filter(|kind| *kind == EntryKind::Configuration).count() as u64;
             self.outcome.truncated += u64::from(persist.truncate.is_some());
         }
+
         if let Some(snapshot) = batch.installed {
             self.outcome.installed += 1;
             let index = snapshot.meta.last.index.0.to_le_bytes();
             assert!(snapshot.data.ends_with(&index), "the data belongs to the snapshot");
         }
+
         let term = self.nodes[position].raft.status_summary().term;
         for entry in batch.applied {
             let index = entry.id.index;
@@ -311,8 +317,11 @@ impl Cluster {
                 self.ledger.insert(index, entry);
             }
         }
+
         for (number, index) in batch.output.reads {
-            if let (Some(min_index), Some(index)) = (self.read_floors.remove(&number), index) {
+            if let Some(min_index) = self.read_floors.remove(&number)
+                && let Some(index) = index
+            {
                 self.outcome.reads += 1;
                 assert!(
                     index >= min_index,
@@ -341,6 +350,7 @@ impl Cluster {
             status.term >= previous_term || self.nodes[position].boots > 1,
             "terms never decrease"
         );
+
         if status.role == "leader" {
             let me = self.nodes[position].me;
             assert_eq!(

@@ -207,6 +207,7 @@ impl<'a> Forge<'a> {
         // are plausible small values, near which the result is chosen.
         let boot = Boot(self.number(to.boots));
         let number = RequestNumber(self.number(3));
+
         match self.byte() % 23 {
             0 => Body::PreVote { last: self.id(status, term) },
             1 => Body::PreVoted(self.ballot()),
@@ -257,6 +258,7 @@ impl<'a> Forge<'a> {
             if self.one_in(4) {
                 time = self.number(time);
             }
+
             let (kind, data) = self.content();
             last = EntryId::new(entry_term, Index(index));
             entries.push(Entry { id: last, time: LogTime(time), kind, data });
@@ -295,6 +297,7 @@ impl<'a> Forge<'a> {
             };
             members.push((Member { id, info: Bytes::new() }, role));
         }
+
         let choice = self.byte();
         let leave = if choice.is_multiple_of(2) { Leave::Asked } else { Leave::Automatic };
         // The witness need not be a member.
@@ -315,11 +318,14 @@ impl<'a> Forge<'a> {
             let length = usize::from(forge.byte() % 12);
             Snapshot { meta, data: std::vec![forge.byte(); length].into() }
         };
+
         let real_snapshot = self.maybe(|_| other.durable.snapshot.clone()).flatten();
         let snapshot = real_snapshot.unwrap_or_else(|| invent(self));
+
         let offset = self.number(0).min(snapshot.data.len() as u64);
         let length = u64::from(self.byte() % 13);
         let mut chunk = snapshot.chunk(offset, length);
+
         match self.byte() % 16 {
             0 => chunk.length = self.number(chunk.length),
             1 => chunk.offset = self.number(chunk.offset),

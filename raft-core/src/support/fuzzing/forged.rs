@@ -88,6 +88,7 @@ impl Cluster {
             requests: 0,
             outcome: Forged::default(),
         };
+
         // Sometimes one member is not bootstrapped, so that an empty core is also tested.
         let formed = if seed.is_multiple_of(4) { 2 } else { 3 };
         for position in 0..formed {
@@ -99,7 +100,8 @@ impl Cluster {
 
     /// Decodes and executes one step.
     fn step(&mut self, forger: &mut Forge<'_>) {
-        let (action, target) = (forger.byte(), usize::from(forger.byte()));
+        let action = forger.byte();
+        let target = usize::from(forger.byte());
         let position = target % self.nodes.len();
         match action {
             0..74 => self.forge(position, forger),
@@ -109,6 +111,7 @@ impl Cluster {
             88..90 => self.forge_metadata(position, forger),
 
             90..105 => self.deliver_corrupted(target, forger),
+
             105..135 => self.tick(position, 1),
             135..175 => self.deliver(target),
             175..195 => self.acknowledge(position, usize::MAX),
@@ -214,6 +217,7 @@ impl Cluster {
         if admitted {
             *self.outcome.admitted.entry(name).or_default() += 1;
         }
+
         self.handle(position, Input::Message(message));
         let after = self.nodes[position].raft.status().dropped;
         self.outcome.misdirected += after.misdirected - before.misdirected;
@@ -264,7 +268,8 @@ impl Cluster {
     }
 
     fn read(&mut self, position: usize) {
-        let (number, now) = (self.next_request(), self.now);
+        let number = self.next_request();
+        let now = self.now;
         self.handle(position, Input::ReadByLease { number, now });
     }
 
@@ -318,7 +323,8 @@ impl Cluster {
         let node = member.id.node;
         let step = [Step::Voter(member.clone()), Step::Learner(member), Step::Remove(node)];
         let steps = step[target / 9 % 3..][..1].to_vec();
-        let (number, leave) = (self.next_request(), Leave::Automatic);
+        let number = self.next_request();
+        let leave = Leave::Automatic;
         self.handle(position, Input::Change { number, expected: None, steps, leave });
     }
 

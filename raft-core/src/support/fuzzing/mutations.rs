@@ -122,12 +122,14 @@ fn every_mutation_is_detected() {
     assert_eq!(schedule_failure(None, seeds), None, "no mutation is enabled");
 
     // Detected mutations panic on this thread. Silence those panics, but not those of other tests.
-    let (hook, quiet_thread) = (take_hook(), std::thread::current().id());
+    let hook = take_hook();
+    let quiet_thread = std::thread::current().id();
     set_hook(Box::new(move |info| {
         if std::thread::current().id() != quiet_thread {
             hook(info);
         }
     }));
+
     let mut missed = Vec::new();
     let mut report = |mutation: Mutation, method: &str, failure: Option<String>| match failure {
         Some(failure) => println!("{mutation:?}: {failure}"),
@@ -142,6 +144,7 @@ fn every_mutation_is_detected() {
         let seeds = (first..SCHEDULES_MAX).chain(0..first);
         report(mutation, "random schedules", schedule_failure(Some(mutation), seeds));
     }
+
     let _ = take_hook();
     assert!(missed.is_empty(), "not detected: {missed:#?}");
 }

@@ -32,6 +32,7 @@ impl Cluster {
         let steps = steps[..=target % 2].to_vec();
         let leave = if target.is_multiple_of(5) { Leave::Asked } else { Leave::Automatic };
         self.request_change(position, steps, leave);
+
         if target.is_multiple_of(3) {
             let number = self.next_request();
             self.handle(position, Input::LeaveJoint { number });
@@ -107,6 +108,7 @@ impl Cluster {
             self.handle(position, Input::LeaveJoint { number });
             return true;
         }
+
         let is_wiped = |node: &&Node| {
             configuration.member(node.me.node).is_some_and(|member| member.id != node.me)
         };
@@ -121,6 +123,7 @@ impl Cluster {
         } else {
             return false;
         };
+
         self.request_change(position, [step].into(), Leave::Automatic);
         true
     }
@@ -159,11 +162,13 @@ fn has_live_quorum(configuration: &Configuration, is_live: impl Fn(MemberId) -> 
     let members = configuration.members();
     let vote = |(member, _): &(Member, MemberRole)| (member.id.node, is_live(member.id));
     let votes: BTreeMap<NodeId, bool> = members.map(vote).collect();
+
     let after_joining = configuration.members().map(|(member, role)| {
         let is_joining = *role == MemberRole::Joining;
         (member.clone(), if is_joining { MemberRole::Voter } else { *role })
     });
     let after_joining = Configuration::with_roles(after_joining);
+
     let is_won = |candidate: &Configuration| {
         candidate.is_empty() || quorum::tally(candidate, &votes) == Tally::Won
     };

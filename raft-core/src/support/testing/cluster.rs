@@ -34,6 +34,7 @@ pub(crate) fn run_script(script: &str) -> Result<String, String> {
         if !(line.is_empty() || line.starts_with("> ") || line.starts_with('#')) {
             return Err(format!("line {number}: expected a command, a comment or output"));
         }
+
         output += line;
         output.push('\n');
         if let Some(command) = line.strip_prefix("> ") {
@@ -238,6 +239,7 @@ impl Cluster {
     fn print_writes(&mut self, id: NodeId, batch: &Batch, previous_vote: Option<MemberId>) {
         let refusal = |number| format!("{id} disk is too full for write {number}");
         self.lines.extend(batch.refused.iter().map(refusal));
+
         let persist = batch.output.persist.as_ref();
         let vote = persist.and_then(|persist| persist.hard_state?.vote);
         if self.members[&id].has_slow_disk {
@@ -378,6 +380,7 @@ impl Cluster {
             kind: if index == 1 { EntryKind::Configuration } else { EntryKind::Command },
             data: if index == 1 { configuration.clone() } else { format!("t{term}").into() },
         });
+
         let hard_state = HardState { term, vote: None };
         let disk = Disk { hard_state, entries: entries.collect(), ..Disk::default() };
         self.member_mut(id).node.durable = disk;
@@ -390,7 +393,7 @@ impl Cluster {
         let node = &self.members[&id].node;
         self.safety.check_leader(&node.raft.status(), &node.written);
 
-        // A member that has withdrawn would make the rest of a script pass without testing anything.
+        // A withdrawn member would make the rest of a script pass without testing anything.
         assert_eq!(node.raft.rollbacks().next(), None, "no script reverts a disk");
 
         let log = |member: &ScriptedMember, peer: NodeId| {
@@ -444,11 +447,13 @@ impl Safety {
         }
         let leader = *self.leaders.entry(status.term).or_insert(status.me.node);
         assert_eq!(leader, status.me.node, "election safety (figure 3), term {}", status.term);
+
         for (index, entry) in &self.applied {
             if entry.id.term < status.term && *index > written.start.id.index {
                 assert_eq!(written.entry(*index), Some(entry), "leader completeness (figure 3)");
             }
         }
+
         let log: Vec<EntryId> = written.entries.iter().map(|entry| entry.id).collect();
         let previous_log = self.leader_logs.insert(status.term, log.clone()).unwrap_or_default();
         let first = log.first().map_or(Index(u64::MAX), |id| id.index);

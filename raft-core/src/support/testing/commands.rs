@@ -88,6 +88,7 @@ impl Cluster {
         self.dispatch(name, &mut words, command)?;
         words.end()?;
         self.is_quiet = false;
+
         let mut lines = std::mem::take(&mut self.lines);
         if name == "nodes" {
             return Ok(Vec::new());
@@ -108,12 +109,14 @@ impl Cluster {
             "nodes" => self.nodes_command(words)?,
             "form" => self.form(words)?,
             "load" => self.load_command(words)?,
+
             "tick" => self.tick_command(words)?,
             "advance" => self.advance(words)?,
             "suspend" => self.now += words.number("a count of milliseconds")?,
             "silence" => self.silence(words)?,
             "campaign" => self.campaign(words)?,
             "elect" => self.elect(words)?,
+
             "propose" | "read" | "unsent" | "forget" => self.request(name, words)?,
             "deliver" | "drop" | "copy" => self.select(name, words)?,
             "in-flight" => self.lines.extend(self.in_flight.iter().map(describe::message)),
@@ -123,6 +126,7 @@ impl Cluster {
                 let name = words.next().ok_or("expected a command")?;
                 self.dispatch(name, words, command)?;
             }
+
             "slow" | "fast" | "full" | "free" | "persist" | "store" | "ack" => {
                 self.disk_command(name, words)?
             }
@@ -135,6 +139,7 @@ impl Cluster {
                 let node = self.node(words)?;
                 self.snapshot(node)?;
             }
+
             "log" | "state" | "status" | "dropped" => self.show(name, words)?,
             "send" => {
                 let message = parse::message(command, self)?;
@@ -260,6 +265,7 @@ impl Cluster {
         }
         self.campaign_at(node)?;
         self.stabilize()?;
+
         // Of the election's output, keep only the results of requests.
         let is_result =
             |line: &String| matches!(line.split(' ').nth(1), Some("proposal" | "read" | "change"));
@@ -278,6 +284,7 @@ impl Cluster {
             self.handle(node, [input]);
             return Ok(());
         }
+
         let mut inputs = Vec::new();
         if name == "read" {
             for _ in 0..words.count_or(1)? {
@@ -285,7 +292,8 @@ impl Cluster {
             }
         } else {
             while let Some(word) = words.next() {
-                let (number, data) = (self.next_request(), parse_payload(word)?);
+                let number = self.next_request();
+                let data = parse_payload(word)?;
                 inputs.push(Input::Propose { number, data });
             }
         }
@@ -296,12 +304,14 @@ impl Cluster {
     /// Runs `deliver`, `drop` or `copy` on the messages in flight that match the sender, receiver,
     /// kind and order in `words`.
     fn select(&mut self, name: &str, words: &mut Words) -> CommandResult {
-        let (from, to) = (self.node_or_any(words)?, self.node_or_any(words)?);
+        let from = self.node_or_any(words)?;
+        let to = self.node_or_any(words)?;
         let order = ["first", "last"].into_iter().find(|order| words.0.last() == Some(order));
         if order.is_some() {
             words.0.pop();
         }
         let kind = words.next();
+
         let is_match = |message: &Message| {
             from.is_none_or(|from| message.from.node == from)
                 && to.is_none_or(|to| message.to.node == to)
@@ -317,6 +327,7 @@ impl Cluster {
         if positions.is_empty() {
             return Err("no such message is in flight".into());
         }
+
         let chosen: Vec<Message> =
             positions.iter().map(|index| self.in_flight[*index].clone()).collect();
         if name != "copy" {
@@ -342,10 +353,12 @@ impl Cluster {
                 self.complete_writes(node, usize::MAX);
                 self.store_chunks(node, usize::MAX);
             }
+
             "persist" if member.node.pending_writes.is_empty() => {
                 return Err(format!("member {node} has no pending write"));
             }
             "persist" => self.complete_writes(node, words.count_or(usize::MAX)?),
+
             "store" if member.node.pending_chunks.is_empty() => {
                 return Err(format!("member {node} has no pending snapshot chunk"));
             }
@@ -388,14 +401,18 @@ impl Cluster {
                     self.cut.extend([(node, other), (other, node)]);
                 }
             }
+
+            // `cut 1->2` cuts one direction, and `cut 1 2` both.
             _ => match words.0.first().and_then(|word| word.split_once("->")) {
                 Some((from, to)) => {
                     words.next();
-                    let (from, to) = (self.parse_node(from)?, self.parse_node(to)?);
+                    let from = self.parse_node(from)?;
+                    let to = self.parse_node(to)?;
                     self.cut.insert((from, to));
                 }
                 None => {
-                    let (a, b) = (self.node(words)?, self.node(words)?);
+                    let a = self.node(words)?;
+                    let b = self.node(words)?;
                     self.cut.extend([(a, b), (b, a)]);
                 }
             },
@@ -520,11 +537,13 @@ impl Cluster {
             self.add(node);
             return Ok(());
         }
+
         let node = self.node(words)?;
         if name == "members" {
             self.show_members(node)?;
             return Ok(());
         }
+
         if let Some(witness) = words.option("witness")?.map(NodeId) {
             let member = Member { id: self.member_id(witness), info: Bytes::new() };
             let number = self.next_request();
@@ -534,6 +553,7 @@ impl Cluster {
             self.handle(node, []);
             return Ok(());
         }
+
         let input = match name {
             "leave" => Input::LeaveJoint { number: self.next_request() },
             "transfer" => Input::Transfer { to: self.node(words)? },
@@ -635,6 +655,7 @@ impl Settings {
         set(words, "kept", &mut shared.install_log_bytes_max)?;
         switch(words, "pre-vote", &mut shared.pre_vote)?;
         switch(words, "check-quorum", &mut shared.check_quorum)?;
+
         shared.me.node.0 = 1;
         shared.check().map_err(|error| error.to_string())?;
         Ok(Self { seed, shared })

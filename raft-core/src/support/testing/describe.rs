@@ -5,7 +5,8 @@ use std::format;
 use std::prelude::v1::*;
 
 pub(crate) fn message(message: &Message) -> String {
-    let (from, to) = (message.from.node, message.to.node);
+    let from = message.from.node;
+    let to = message.to.node;
     let head = format!("{from}->{to} {} term={}", message.body.name(), message.term);
     let rest = body(&message.body);
     if rest.is_empty() { head } else { format!("{head} {rest}") }
@@ -27,6 +28,7 @@ fn body(body: &Body) -> String {
             Ballot::Granted => "granted".into(),
             Ballot::Refused => "refused".into(),
         },
+
         Body::Append { prev, entries, commit } => {
             format!("prev={prev} entries=[{}] commit={commit}", ids(entries))
         }
@@ -35,10 +37,12 @@ fn body(body: &Body) -> String {
         Body::Committed { commit } => format!("commit={commit}"),
         Body::Heartbeat { commit, .. } => format!("round={round} commit={commit}"),
         Body::HeartbeatAck { .. } => format!("round={round}"),
+
         Body::Snapshot(snapshot_chunk) => chunk(snapshot_chunk),
         Body::Received { snapshot, stored } => {
             format!("last={} stored={stored}/{}", snapshot.last, snapshot.length)
         }
+
         Body::Propose { boot, number, data } => {
             format!("boot={boot} number={number} {}", self::data(data))
         }
@@ -126,7 +130,8 @@ pub(crate) fn persist(persist: &Persist) -> String {
 /// Returns the role and the `key=value` pairs that differ between two status lines. The applied
 /// index is omitted, because each applied entry has its own line.
 pub(crate) fn changes(before: &str, after: &str) -> Option<String> {
-    let (before, after) = (tokens(before), tokens(after));
+    let before = tokens(before);
+    let after = tokens(after);
     let changed = after.iter().skip(1).filter(|token| !before.contains(token));
     let changed: Vec<&str> =
         changed.filter(|token| !token.starts_with("handed=")).map(String::as_str).collect();

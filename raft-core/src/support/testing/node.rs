@@ -156,7 +156,8 @@ impl Node {
     /// that the disk refused first.
     fn next_output(&mut self) -> (Output, Vec<WriteNumber>) {
         self.batches += 1;
-        let (mut output, mut refused) = (poll(&mut self.raft), Vec::new());
+        let mut output = poll(&mut self.raft);
+        let mut refused = Vec::new();
         while let Some(persist) = output.persist.take_if(|persist| self.is_too_full_for(persist)) {
             refused.push(persist.number);
             self.raft.step(Input::Full(persist));
@@ -181,7 +182,8 @@ impl Node {
             FreeSpace::Exhausted => true,
             FreeSpace::PeriodicallyFull => {
                 let phase = self.batches / 32 + self.me.node.0;
-                let (is_full, is_exhausted) = (phase.is_multiple_of(4), phase.is_multiple_of(8));
+                let is_full = phase.is_multiple_of(4);
+                let is_exhausted = phase.is_multiple_of(8);
                 is_full && persist.snapshot.is_none() && (is_exhausted || has_entries)
             }
         }
@@ -229,7 +231,8 @@ impl Node {
     /// Makes the oldest `count` writes durable. Returns the messages that waited for these writes,
     /// and the input that reports the completion to the core.
     pub(crate) fn complete_writes(&mut self, count: usize) -> (Vec<Message>, Option<Input>) {
-        let (mut messages, mut input) = (Vec::new(), None);
+        let mut messages = Vec::new();
+        let mut input = None;
         for persist in self.pending_writes.drain(..count.min(self.pending_writes.len())) {
             self.durable.write(&persist);
             messages.extend(persist.then);
@@ -326,7 +329,8 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     pub(crate) fn id(&self) -> SnapshotId {
-        let (last, checksum) = (self.meta.last, checksum(&self.data));
+        let last = self.meta.last;
+        let checksum = checksum(&self.data);
         SnapshotId { last, length: self.data.len() as u64, checksum }
     }
 
@@ -406,7 +410,9 @@ impl Disk {
     /// for the number if the complete snapshot fails its checksum.
     pub(crate) fn store(&mut self, chunk: &Chunk) -> (SnapshotId, Option<u64>) {
         if chunk.offset == 0 {
-            let (meta, length, checksum) = (chunk.meta.clone(), chunk.length, chunk.checksum);
+            let meta = chunk.meta.clone();
+            let length = chunk.length;
+            let checksum = chunk.checksum;
             self.partial = Some((Partial { meta, length, checksum, stored: 0 }, Vec::new()));
         }
         let (partial, data) = self.partial.as_mut().expect("a snapshot begins at 0");

@@ -38,6 +38,7 @@ pub(crate) fn message(command: &str, cluster: &Cluster) -> Result<Message, Strin
     if fields.0.is_empty() {
         return Err("expected the message's kind".into());
     }
+
     let kind = fields.0.remove(0);
     let body = body(kind, &mut fields, cluster.configuration())?;
     match fields.0.first() {
@@ -69,8 +70,10 @@ fn body(kind: &str, fields: &mut Fields, members: Configuration) -> Result<Body,
         }
         "timeout-now" => Body::TimeoutNow,
         "voted" => Body::Voted(fields.ballot()?),
+
         "append" => {
-            let (prev, commit) = (fields.id("prev")?, Index(fields.number("commit")?));
+            let prev = fields.id("prev")?;
+            let commit = Index(fields.number("commit")?);
             let time = fields.number("time").ok().map(LogTime);
             Body::Append { prev, commit, entries: fields.entries(time)? }
         }
@@ -104,6 +107,7 @@ fn body(kind: &str, fields: &mut Fields, members: Configuration) -> Result<Body,
             let snapshot = SnapshotId { last, length, checksum };
             Body::Received { snapshot, stored: fields.number("stored")? }
         }
+
         "propose" => {
             let (boot, number) = fields.request()?;
             let data = fields.0.drain(..).collect::<Vec<_>>().join(" ").into();

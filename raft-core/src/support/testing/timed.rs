@@ -84,6 +84,7 @@ impl Cluster {
         let mut cluster = self;
         cluster.run_until(|cluster| cluster.leader().is_some());
         cluster.run(3_000);
+
         let leader = cluster.leader().unwrap();
         cluster.raft(leader).step(Input::Transfer { to: NodeId(1) });
         cluster.run(5_000);
@@ -106,7 +107,7 @@ impl Cluster {
             let member = &self.members[node];
             let StatusSummary { leader, term, committed, .. } = member.raft.status_summary();
             leader == Some(member.me)
-                && member.entry(committed).is_some_and(|it| it.id.term == term)
+                && member.entry(committed).is_some_and(|entry| entry.id.term == term)
         })
     }
 
@@ -130,7 +131,8 @@ impl Cluster {
 
     pub(crate) fn propose(&mut self, bytes: usize) {
         self.requests += 1;
-        let (number, data) = (RequestNumber(self.requests), vec![0; bytes].into());
+        let number = RequestNumber(self.requests);
+        let data = vec![0; bytes].into();
         self.raft(1).step(Input::Propose { number, data });
         self.process_output(1);
     }
@@ -147,7 +149,9 @@ impl Cluster {
     #[allow(clippy::field_reassign_with_default, reason = "other crates include this file")]
     fn tick(&mut self) {
         self.now += 10;
-        let (now, running) = (self.now, self.running());
+        let now = self.now;
+        let running = self.running();
+
         for &node in &running {
             let link = |peer: &u64| {
                 let mut link = PeerLink::default();
@@ -159,6 +163,7 @@ impl Cluster {
             let links = running.iter().filter(|peer| **peer != node).map(link).collect();
             self.raft(node).step(Input::Links(links));
             self.raft(node).step(Input::Tick { now });
+
             let announcement = self.raft(node).announcement();
             let announcement = Some(announcement).filter(|_| !self.unannounced.contains(&node));
             for Node { raft, .. } in self.members.values_mut() {
@@ -166,6 +171,7 @@ impl Cluster {
             }
             self.process_output(node);
         }
+
         while let Some(due) = self.in_transit.first_entry().filter(|due| *due.key() <= now) {
             for (to, input) in due.remove() {
                 if running.contains(&to) {
@@ -189,7 +195,10 @@ impl Cluster {
     }
 
     fn send(&mut self, message: Message) {
-        let (from, to) = (message.from.node.0, message.to.node.0);
+        let from = message.from.node.0;
+        let to = message.to.node.0;
+
+        // An append waits for the earlier appends on its link.
         let mut sent_at = self.now;
         if let Body::Append { .. } = message.body {
             let busy_until = self.busy_until.entry((from, to)).or_default();
@@ -197,6 +206,7 @@ impl Cluster {
                 sent_at.max(*busy_until) + data_bytes(&message) * 1_000 / self.bytes_per_second;
             *busy_until = sent_at;
         }
+
         if !(self.is_lost)(&message) {
             let arrives_at = sent_at + self.round_trip(from, to) / 2;
             self.in_transit
