@@ -287,6 +287,12 @@ impl Raft {
             && connection.retry_ticks == 0
         {
             connection.retry_ticks = retry_ticks;
+
+            // The response to this request also serves any earlier one that has not left yet.
+            self.core
+                .exchange
+                .outbox
+                .retain(|(to, report)| *to != peer || report.kind != Kind::Request);
             self.send_report(peer, Kind::Request, None);
         }
     }
@@ -386,8 +392,8 @@ impl Core {
     /// Whether the poll that the connection `cause` has started still waits for `peer`, whose own
     /// connection is `polled`. A silent peer is awaited only up to a timeout.
     fn awaits_poll(&self, peer: MemberId, polled: &Connection, cause: &Connection) -> bool {
-        let timeout = self.timeout_with(peer.node).max(self.config.ticks(POLL_TIMEOUT_MILLIS));
-        polled.awaits(cause.first_round) && cause.age_ticks < timeout
+        let timeout = || self.timeout_with(peer.node).max(self.config.ticks(POLL_TIMEOUT_MILLIS));
+        polled.awaits(cause.first_round) && cause.age_ticks < timeout()
     }
 
     /// Whether the election messages of `sender` may be handled: it has passed its check, and no
@@ -472,6 +478,10 @@ impl Core {
 
     /// Selects the bounds for a report: those of both ends, of the voters, and the newest others.
     fn bounds_for(&self, to: MemberId) -> BTreeMap<MemberId, Position> {
+        if self.exchange.bounds.len() <= OTHER_BOUNDS_MAX {
+            return self.exchange.bounds.clone();
+        }
+
         let is_needed = |id| id == to || id == self.config.me || self.configuration().is_voter(id);
         let (needed, mut others): (Vec<_>, Vec<_>) =
             self.exchange.bounds.clone().into_iter().partition(|(id, _)| is_needed(*id));

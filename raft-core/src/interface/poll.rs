@@ -4,9 +4,9 @@ use crate::interface::output::Output;
 use crate::interface::stored::Metadata;
 use crate::mutation::bug;
 use crate::probe::{self, Probe};
-use crate::protocol::outbox::{IssuedMetadata, Outbox};
+use crate::protocol::outbox::IssuedMetadata;
 use crate::protocol::raft::{Raft, Role};
-use crate::vocabulary::Index;
+use crate::vocabulary::{Index, MemberId};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::RangeInclusive;
@@ -15,11 +15,14 @@ impl Raft {
     /// Replaces `output` with the work that has accumulated since the last call, and returns
     /// whether there is any. Passing the same value each time reuses its buffers.
     pub fn poll(&mut self, output: &mut Output) -> bool {
-        output.metadata = self.take_metadata();
+        output.metadata = None;
+        if self.has_new_metadata() {
+            output.metadata = Some(self.take_metadata());
+        }
 
         output.control.clear();
-        for (to, report) in self.core.exchange.take_reports() {
-            output.control.push((to, report.encode()));
+        if self.core.exchange.has_reports() {
+            self.take_control(&mut output.control);
         }
 
         self.take_protocol_output(output);
@@ -44,22 +47,26 @@ impl Raft {
         }
     }
 
-    /// Returns the metadata if it has changed since the driver last got it.
-    fn take_metadata(&mut self) -> Option<Metadata> {
-        if !self.has_new_metadata() {
-            return None;
+    #[cold]
+    fn take_control(&mut self, control: &mut Vec<(MemberId, Bytes)>) {
+        for (to, report) in self.core.exchange.take_reports() {
+            control.push((to, report.encode()));
         }
+    }
 
+    /// Returns the metadata, and records that the driver has it.
+    #[cold]
+    fn take_metadata(&mut self) -> Metadata {
         self.core.issued_metadata = self.due_metadata();
         let history = self.core.exchange.issue_history();
         let history = if history.is_empty() { Bytes::new() } else { history.encode() };
 
-        Some(Metadata {
+        Metadata {
             promise_millis: self.core.issued_metadata.promise_millis,
             history,
             has_diverged: self.core.has_diverged(),
             rollback: self.core.own_rollback(),
-        })
+        }
     }
 
     /// Whether there may be work apart from the metadata and the control messages.
@@ -71,7 +78,7 @@ impl Raft {
         leader_has_work
             || self.core.writes.is_dirty()
             || self.core.log.has_entries_to_apply()
-            || self.core.out != Outbox::default()
+            || !self.core.out.is_empty()
     }
 
     /// Fills all fields of `output` but the metadata and the control messages.

@@ -17,6 +17,17 @@ pub(crate) struct Outbox {
     pub(crate) changes: Vec<(RequestNumber, Result<EntryId, ChangeError>)>,
 }
 
+impl Outbox {
+    pub(crate) const fn is_empty(&self) -> bool {
+        let Self { send, chunks, proposals, reads, changes } = self;
+        send.is_empty()
+            && chunks.is_empty()
+            && proposals.is_empty()
+            && reads.is_empty()
+            && changes.is_empty()
+    }
+}
+
 /// The values in the latest [`Metadata`] that the driver has, apart from the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct IssuedMetadata {

@@ -67,7 +67,12 @@ impl History {
     /// term.
     pub(super) fn differs(&self, term: Term, other: &Self, other_term: Term) -> bool {
         bug!(LeadershipsNotCompared => return false);
-        let others: BTreeMap<_, _> = other.chain(other_term).collect();
-        self.chain(term).any(|(term, own)| others.get(&term).is_some_and(|other| *other != own))
+
+        // Both chains descend, so one pass meets all common terms.
+        let mut others = other.chain(other_term).peekable();
+        self.chain(term).any(|(term, own)| {
+            while others.next_if(|(later, _)| *later > term).is_some() {}
+            others.peek().is_some_and(|(other_term, other)| *other_term == term && *other != own)
+        })
     }
 }

@@ -17,6 +17,8 @@ use alloc::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const VERSION: u64 = 1;
+/// Enough for the report of a small cluster.
+const USUAL_BYTES: usize = 1_024;
 
 /// What a member tells a peer about its own log and about the votes and acknowledgements that it
 /// remembers. See [`Output::control`](crate::Output::control), whose content it is. Only a driver
@@ -83,7 +85,7 @@ impl Report {
     /// Encodes the report, in at most 50 KiB.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut buffer = BytesMut::new();
+        let mut buffer = BytesMut::with_capacity(USUAL_BYTES);
         put(&mut buffer, &[VERSION, self.kind as u64, self.sender.0]);
         put(&mut buffer, &[self.request.boot.0, self.request.round, self.is_leader.into()]);
         put_position(&mut buffer, self.position);
@@ -130,7 +132,7 @@ impl Report {
 
 impl History {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut buffer = BytesMut::new();
+        let mut buffer = BytesMut::with_capacity(USUAL_BYTES);
         put(&mut buffer, &[self.0.len() as u64]);
         for (term, Leadership { id, prev }) in &self.0 {
             put(&mut buffer, &[term.0, *id, prev.term.0, prev.index.0]);

@@ -223,7 +223,8 @@ impl Core {
     /// Remembers that `member` has reached at least the position `bound`.
     pub(super) fn raise_bound(&mut self, member: MemberId, bound: Position) {
         if self.exchange.is_on {
-            self.exchange.bounds.insert(member, self.bound_of(member).join(bound));
+            let known = self.exchange.bounds.entry(member).or_default();
+            *known = known.join(bound);
         }
     }
 

@@ -369,3 +369,14 @@ fn malformed_control_message_is_counted() {
     assert_eq!(raft.status().dropped.impossible, 1);
     assert!(poll(raft).is_empty());
 }
+
+#[test]
+fn simultaneous_connections_share_their_requests() {
+    let mut cluster = Cluster::new();
+    let raft = cluster.raft(1);
+    raft.step(Input::Connected(id(2)));
+    raft.step(Input::Connected(id(3)));
+
+    let recipients: Vec<_> = poll(raft).control.into_iter().map(|(to, _)| to).collect();
+    assert_eq!(recipients, [id(2), id(3)]);
+}
