@@ -157,7 +157,9 @@ impl Raft {
             self.check_own_position(*bound);
         }
         if let Some(connection) = self.core.exchange.connections.get_mut(&from) {
-            connection.committed = is_comparable.then_some(report.committed);
+            // An older report may arrive after a newer one.
+            let newest = connection.committed.unwrap_or_default().max(report.committed);
+            connection.committed = is_comparable.then_some(newest);
         }
 
         // Round numbers start again at each boot, so a response to an earlier boot proves nothing.
@@ -332,7 +334,7 @@ impl Raft {
         // A member that knows of its own rollback reports the evidence, so that every check fails.
         if let Some(Rollback { bound, position }) = core.exchange.rollbacks.get(&core.config.me) {
             report.position = *position;
-            report.bounds.insert(core.config.me, *bound);
+            report.bounds.insert(core.config.me, bound.join(core.bound_of(core.config.me)));
         }
 
         core.exchange.outbox.push((to, report));

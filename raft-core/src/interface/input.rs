@@ -47,8 +47,9 @@ pub enum Input {
     /// A connection to a peer has begun, directly or through relays. A member elects and follows
     /// only connected peers.
     ///
-    /// A peer's restart must be reported as a new connection, before any message from the new
-    /// process. The core then checks that the peer still has what it has acknowledged.
+    /// A peer's restart must be reported as a new connection, after the last message from the old
+    /// process and before the first from the new one. The core then checks that the peer still has
+    /// what it has acknowledged.
     Connected(MemberId),
     /// The connection to a peer has ended.
     Disconnected(MemberId),

@@ -380,3 +380,30 @@ fn simultaneous_connections_share_their_requests() {
     let recipients: Vec<_> = poll(raft).control.into_iter().map(|(to, _)| to).collect();
     assert_eq!(recipients, [id(2), id(3)]);
 }
+
+#[test]
+fn late_report_does_not_lower_a_peers_commit() {
+    let mut cluster = Cluster::new();
+    let raft = cluster.raft(2);
+    let last = raft.status_summary().last;
+    let newer = EntryId::new(last.term, last.index.next());
+
+    for committed in [newer, last] {
+        let report = Report { sender: id(3).incarnation, committed, ..Report::default() };
+        raft.step(Input::Control { from: id(3), data: report.encode() });
+    }
+    assert_eq!(raft.core.last_committed_by_peers(), newer);
+}
+
+#[test]
+fn reverted_member_reports_all_that_it_is_known_to_have_lost() {
+    let mut cluster = Cluster::new();
+    let raft = cluster.raft(3);
+    let bound = |term| rollback::Position { voted: Term(term), ..rollback::Position::default() };
+    raft.check_own_position(bound(8));
+    raft.check_own_position(bound(9));
+
+    raft.step(Input::Connected(id(2)));
+    let (_, data) = poll(raft).control.remove(0);
+    assert_eq!(Report::decode(&data).unwrap().bounds[&id(3)].voted, Term(9));
+}
