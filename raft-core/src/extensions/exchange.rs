@@ -72,6 +72,10 @@ pub(crate) struct Exchange {
     history: History,
     has_unsaved_history: bool,
     connections: BTreeMap<MemberId, Connection>,
+    /// False only if no connection needs a response or holds a message, as on most ticks.
+    may_be_pending: bool,
+    /// The ticks since the start.
+    ticks: u64,
     /// The number in current requests. Each poll and each check raises it.
     round: u64,
     outbox: Vec<(MemberId, Report)>,
@@ -98,9 +102,9 @@ struct Connection {
     committed: Option<EntryId>,
     /// The peer's latest election message that may not count yet.
     held: Option<Message>,
-    age_ticks: u32,
-    /// The ticks until a request may be repeated.
-    retry_ticks: u32,
+    connected_at_tick: u64,
+    /// The tick from which a request may be repeated.
+    retry_at_tick: u64,
 }
 
 impl Raft {
@@ -118,12 +122,14 @@ impl Raft {
         let exchange = &mut self.core.exchange;
         let first_round = exchange.round + 1;
         exchange.connections.retain(|member, _| member.node != peer.node);
-        exchange.connections.insert(peer, Connection { first_round, ..Connection::default() });
+        let connection =
+            Connection { first_round, connected_at_tick: exchange.ticks, ..Connection::default() };
+        exchange.connections.insert(peer, connection);
 
         for (member, connection) in &mut exchange.connections {
             if may_count_vote || *member == peer {
                 connection.poll_round = first_round;
-                connection.retry_ticks = 0;
+                connection.retry_at_tick = 0;
             }
         }
 
@@ -221,6 +227,7 @@ impl Raft {
         // `advance_exchange` tries again once the sender's check has made progress.
         if body.is_for_election() && !core.counts_in_elections(from) {
             self.core.exchange.connections.get_mut(&from)?.held = Some(message);
+            self.core.exchange.may_be_pending = true;
             return None;
         }
 
@@ -253,17 +260,19 @@ impl Raft {
             core.exchange.waited_ticks.saturating_sub(1)
         };
 
-        for connection in self.core.exchange.connections.values_mut() {
-            connection.age_ticks = connection.age_ticks.saturating_add(1);
-            connection.retry_ticks = connection.retry_ticks.saturating_sub(1);
-        }
+        core.exchange.ticks += 1;
     }
 
     /// Sends the requests that are due, and handles the held messages that now count.
     pub(crate) fn advance_exchange(&mut self, observe: &mut impl FnMut(Probe<'_>)) {
         observe(Probe::Exchanging(self));
+        if !self.core.exchange.may_be_pending {
+            return;
+        }
 
-        for peer in self.core.exchange.pending_peers() {
+        let pending = self.core.exchange.pending_peers();
+        self.core.exchange.may_be_pending = !pending.is_empty();
+        for peer in pending {
             let Some(connection) = self.core.exchange.connections.get_mut(&peer) else { continue };
             let held = connection.held.take();
 
@@ -285,10 +294,11 @@ impl Raft {
         let factor = if self.core.is_transmitting_with(peer.node) { BUSY_LINK_FACTOR } else { 1 };
         let retry_ticks = self.core.timeout_with(peer.node).saturating_mul(factor);
 
+        let now = self.core.exchange.ticks;
         if let Some(connection) = self.core.exchange.connections.get_mut(&peer)
-            && connection.retry_ticks == 0
+            && connection.retry_at_tick <= now
         {
-            connection.retry_ticks = retry_ticks;
+            connection.retry_at_tick = now + u64::from(retry_ticks);
 
             // The response to this request also serves any earlier one that has not left yet.
             self.core
@@ -387,15 +397,19 @@ impl Core {
 
     /// Whether a peer that has recently connected has yet to respond for the first time.
     fn has_new_peer(&self) -> bool {
-        let mut connections = self.exchange.connections.iter();
-        connections.any(|(peer, connection)| self.awaits_poll(*peer, connection, connection))
+        self.exchange.may_be_pending
+            && self
+                .exchange
+                .connections
+                .iter()
+                .any(|(peer, connection)| self.awaits_poll(*peer, connection, connection))
     }
 
     /// Whether the poll that the connection `cause` has started still waits for `peer`, whose own
     /// connection is `polled`. A silent peer is awaited only up to a timeout.
     fn awaits_poll(&self, peer: MemberId, polled: &Connection, cause: &Connection) -> bool {
         let timeout = || self.timeout_with(peer.node).max(self.config.ticks(POLL_TIMEOUT_MILLIS));
-        polled.awaits(cause.first_round) && cause.age_ticks < timeout()
+        polled.awaits(cause.first_round) && self.exchange.age_ticks(cause) < timeout()
     }
 
     /// Whether the election messages of `sender` may be handled: it has passed its check, and no
@@ -419,10 +433,11 @@ impl Core {
 
         // Only a response to the new round is certain to be newer than the bound.
         exchange.round += 1;
+        exchange.may_be_pending = true;
         connection.check_round = Some(exchange.round);
         connection.expected = expected;
         connection.is_suspect = false;
-        connection.retry_ticks = 0;
+        connection.retry_at_tick = 0;
     }
 
     /// Handles a peer's response to the request that this member sent in `round`. `report` is
@@ -528,6 +543,10 @@ impl Exchange {
         &self.history
     }
 
+    fn age_ticks(&self, connection: &Connection) -> u32 {
+        u32::try_from(self.ticks - connection.connected_at_tick).unwrap_or(u32::MAX)
+    }
+
     /// Whether a peer's committed entries are known to agree with this member's.
     fn agrees_with(&self, peer: MemberId) -> bool {
         self.connections.get(&peer).is_some_and(|connection| connection.committed.is_some())
@@ -551,7 +570,7 @@ impl Exchange {
         let Some(rollback) = rollback else {
             // The peer has passed.
             connection.check_round = None;
-            connection.retry_ticks = 0;
+            connection.retry_at_tick = 0;
             self.rollbacks.remove(&peer);
             return;
         };

@@ -52,6 +52,7 @@ pub struct Output {
 impl Output {
     /// Whether there is nothing to do.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.persist.is_none()
             && self.metadata.is_none()

@@ -14,6 +14,7 @@ use core::ops::RangeInclusive;
 impl Raft {
     /// Replaces `output` with the work that has accumulated since the last call, and returns
     /// whether there is any. Passing the same value each time reuses its buffers.
+    #[inline]
     pub fn poll(&mut self, output: &mut Output) -> bool {
         output.metadata = None;
         if self.has_new_metadata() {
@@ -36,6 +37,7 @@ impl Raft {
         self.has_protocol_output() || self.has_new_metadata() || self.core.exchange.has_reports()
     }
 
+    #[inline]
     fn has_new_metadata(&self) -> bool {
         self.core.exchange.has_unsaved_history() || self.core.issued_metadata != self.due_metadata()
     }
@@ -85,6 +87,7 @@ impl Raft {
     pub(crate) fn take_protocol_output(&mut self, output: &mut Output) {
         /// Moves the items of `source` into `target`, and leaves the old buffer of `target` in
         /// `source` for reuse.
+        #[inline]
         fn refill<T>(target: &mut Vec<T>, source: &mut Vec<T>) {
             target.clear();
             if !source.is_empty() {

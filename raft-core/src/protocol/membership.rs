@@ -203,7 +203,8 @@ impl Raft {
         }
 
         let current = core.configuration();
-        if current.leave() == Leave::Automatic
+        if current.is_joint()
+            && current.leave() == Leave::Automatic
             && let Ok(next) = current.after_leaving_joint()
         {
             self.append_configuration(&next);

@@ -15,19 +15,20 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// The fields that the fingerprint ignores: timers, because the model ticks until a timer expires;
 /// counters, which affect no decision; the promises to a leader, because the model has no lease
 /// reads; and the followers' activity flags, because the model runs one quorum check per timeout.
-const IGNORED_FIELDS: [&str; 18] = [
+const IGNORED_FIELDS: [&str; 19] = [
     "active",
-    "age_ticks",
     "config",
+    "connected_at_tick",
     "dropped",
     "earlier_ticks",
     "elapsed_ticks",
     "elected_at",
     "issued_at_tick",
     "elections",
+    "may_be_pending",
     "now",
     "promises",
-    "retry_ticks",
+    "retry_at_tick",
     "rng",
     "since",
     "ticks_since_leader",

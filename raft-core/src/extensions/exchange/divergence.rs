@@ -58,7 +58,7 @@ impl Raft {
         // Of two leaders, the one without a quorum soon steps down, and diverges alone.
         let has_other_leader = self.leader().is_some_and(|own_leader| own_leader != leader);
         let connection = self.core.exchange.connections.get(&leader);
-        let age_ticks = connection.map_or(0, |connection| connection.age_ticks);
+        let age_ticks = connection.map_or(0, |connection| self.core.exchange.age_ticks(connection));
         if has_other_leader && age_ticks < self.core.grace_ticks() {
             return;
         }

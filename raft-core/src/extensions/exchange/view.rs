@@ -25,8 +25,10 @@ impl<'a> View<'a> {
 
     /// The state of the polls of each connected peer.
     pub fn connections(self) -> impl Iterator<Item = (MemberId, Connection)> + 'a {
-        self.0.core.exchange.connections.iter().map(|(peer, connection)| {
-            let super::Connection { first_round, response_round, age_ticks, .. } = *connection;
+        let exchange = &self.0.core.exchange;
+        exchange.connections.iter().map(|(peer, connection)| {
+            let super::Connection { first_round, response_round, .. } = *connection;
+            let age_ticks = exchange.age_ticks(connection);
             (*peer, Connection { first_round, response_round, age_ticks })
         })
     }
