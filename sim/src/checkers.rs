@@ -72,7 +72,7 @@ impl From<bool> for Holds {
 }
 
 /// The stateful checkers of the core simulator.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Checkers {
     /// At most one leader per term.
     pub election: election::ElectionSafety,

@@ -3,6 +3,7 @@
 pub(crate) mod active_member;
 pub(crate) mod corruption;
 pub(crate) mod coverage;
+pub(crate) mod disk_image;
 pub(crate) mod excuse;
 pub mod machine;
 pub(crate) mod outage;

@@ -11,7 +11,9 @@
 //! all client requests must complete.
 
 mod clients;
+mod connections;
 mod context;
+mod divergence;
 pub(crate) mod faults;
 mod generate;
 pub(crate) mod guest;
@@ -22,7 +24,9 @@ mod member;
 pub(crate) mod network;
 mod operators;
 mod outages;
+mod packet;
 pub mod random;
+mod rollbacks;
 pub(crate) mod schedule;
 pub mod search;
 mod slab;
@@ -45,7 +49,7 @@ use crate::trace::{Place, Trace, TraceEvent};
 use clients::Clients;
 pub(crate) use generate::Overrides;
 use guest::GuestFactory;
-use holm_raft_core::{Configuration, Index, MemberId, Message, NodeId, StatusSummary};
+use holm_raft_core::{Configuration, Index, MemberId, NodeId, StatusSummary};
 use member::{Effects, Job, Member};
 use network::Network;
 use random::{MEMBER_STREAMS, RandomStreams};
@@ -115,11 +119,13 @@ enum SimEvent {
     EndFaults,
     /// The simulator checks whether the cluster has converged.
     CheckConvergence,
+    /// The simulator checks the progress of a second history.
+    CheckFork,
 }
 
-/// A message in transit.
+/// A packet in transit.
 struct InTransit {
-    message: Message,
+    packet: packet::Packet,
     from: usize,
     to: usize,
     id: u64,
@@ -177,6 +183,9 @@ struct Simulation {
     /// The sum of all clock jumps, in milliseconds.
     clock_jumps_millis: u64,
     outages: outages::Outages,
+    rollbacks: rollbacks::Rollbacks,
+    /// The second history that ends the run, if one is planned.
+    fork: Option<divergence::Fork>,
     faults_ended: bool,
     /// The indexes of the members that stay down in the liveness phase.
     kept_down: Vec<usize>,
@@ -233,6 +242,8 @@ impl Simulation {
             isolated: BTreeMap::new(),
             clock_jumps_millis: 0,
             outages: outages::Outages::default(),
+            rollbacks: rollbacks::Rollbacks::new(&plan),
+            fork: None,
             faults_ended: false,
             kept_down: Vec::new(),
             witness: plan.witness().map(|id| WitnessHistory::new(network::index_of_member(id))),
@@ -375,6 +386,7 @@ impl Simulation {
             SimEvent::EndFaults if !self.outages.are_over() => {}
             SimEvent::EndFaults => self.end_faults(),
             SimEvent::CheckConvergence => self.check_convergence(),
+            SimEvent::CheckFork => self.advance_fork(),
         }
     }
 

@@ -24,8 +24,6 @@ mod context;
 #[cfg(madsim)]
 pub mod couriers;
 #[cfg(madsim)]
-mod disk_image;
-#[cfg(madsim)]
 mod faults;
 #[cfg(all(madsim, feature = "mutations"))]
 mod mutations;

@@ -224,6 +224,8 @@ impl World {
                 "led without a vote",
                 "log salvaged with a loss",
                 "log salvaged without a loss",
+                "members that diverged",
+                "rollbacks detected",
                 "outages with progress",
                 "power cut in a mixed batch",
                 "relayed",
@@ -242,7 +244,7 @@ impl World {
         let pairs = PAIRS.iter().map(|(name, _)| name.as_str());
 
         match self {
-            Self::Core => crate::checkers::protocol::core_actions().collect(),
+            Self::Core => holm_spec::Action::NAMES.to_vec(),
             Self::Node => {
                 let states = STATES.iter().chain(NODE_STATES).map(|(name, _)| *name);
                 NODE_EVENTS

@@ -47,7 +47,7 @@ const LAYERS: [(&str, &str); 3] = [
     (
         "sim/src/node_sim/",
         "mutations couriers check runner scenarios faults workloads world checkers context \
-         disk_image courier_schedule schedule",
+         courier_schedule schedule",
     ),
 ];
 

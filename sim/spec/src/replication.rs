@@ -174,9 +174,10 @@ impl Cluster {
         self.latest_term = self.latest_term.max(log.term);
         self.committed = self.committed.max(log);
 
-        let state = &mut self.members[me].state;
-        state.term = state.term.max(log.term);
-        state.log = log;
+        if log.term > self.members[me].state.term {
+            self.enter_term(me, log.term)?;
+        }
+        self.members[me].state.log = log;
         Ok(())
     }
 

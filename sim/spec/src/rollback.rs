@@ -155,7 +155,8 @@ impl Cluster {
     }
 
     /// Whether the member `id` lacks a vote or an entry that `bound` proves it once had.
-    pub(crate) fn is_behind(&self, id: Id, bound: Bound) -> bool {
+    #[must_use]
+    pub fn is_behind(&self, id: Id, bound: Bound) -> bool {
         let member = &self.members[id];
         let log = member.position().log;
 

@@ -12,7 +12,7 @@ pub use crate::compat::superseded::election::{
 };
 
 /// The leader of each term.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ElectionSafety {
     leaders: BTreeMap<Term, MemberId>,
 }

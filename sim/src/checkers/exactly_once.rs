@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// Checks exactly-once execution by applying the committed entries to an independent reference
 /// state machine.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ExactlyOnce {
     machine: Machine,
     applied: Index,

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// Compares the members' states at snapshot indexes, and the replies and states of a user-supplied
 /// state machine.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct StateMachineSafety {
     snapshot_states: BTreeMap<Index, Machine>,
     first_results: BTreeMap<Index, FirstResult>,
@@ -23,7 +23,7 @@ pub struct StateMachineSafety {
 }
 
 /// The reply and the state checksum of the first member that applied a command.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct FirstResult {
     member: MemberId,
     reply: Bytes,

@@ -17,7 +17,9 @@ use crate::common::coverage::Coverage;
 use activation::Activation;
 use flow_control::FlowControl;
 use holm_raft_core::probe::{Probe, View};
-use holm_raft_core::{Body, Entry, EntryId, Input, LogTime, MemberId, Message, Output, Raft, Term};
+use holm_raft_core::{
+    Body, Boot, Entry, EntryId, Input, LogTime, MemberId, Message, Output, Raft, Term,
+};
 use holm_spec::{Action, Id};
 use messages::Outputs;
 use reactions::Reactions;
@@ -25,13 +27,7 @@ use std::collections::BTreeMap;
 pub(crate) use validator::Assumptions;
 use validator::Validator;
 
-/// Returns the actions of the specification that a sweep of the core simulator must reach. Its
-/// members detect no disk rollbacks, whose actions are listed last, from `Remember` on.
-pub(crate) fn core_actions() -> impl Iterator<Item = &'static str> {
-    Action::NAMES.iter().copied().take_while(|name| *name != "step Remember")
-}
-
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Protocol {
     validator: Validator,
     processes: Vec<Process>,
@@ -43,8 +39,9 @@ pub(crate) struct Protocol {
 }
 
 /// The timers of a member since its start.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Process {
+    boot: Option<Boot>,
     ticks: u64,
     election_ticks: u64,
     contact: Contact,
@@ -64,6 +61,7 @@ struct Process {
 }
 
 /// An election timeout that has been in effect.
+#[derive(Clone)]
 struct RecentTimeout {
     duration_ticks: u64,
     /// The last tick at which it was in effect.
@@ -71,6 +69,7 @@ struct RecentTimeout {
 }
 
 /// A heartbeat that a member is handling.
+#[derive(Clone)]
 struct Heartbeat {
     leader: MemberId,
     term: Term,
@@ -104,7 +103,6 @@ impl Protocol {
     }
 
     /// Announces that the next start of this node finds an older copy of its disk.
-    #[cfg(madsim)]
     pub(crate) fn expect_rollback(&mut self, node: u64) {
         self.validator.reverted.insert(node.into());
     }
@@ -113,6 +111,22 @@ impl Protocol {
     #[cfg(madsim)]
     pub(crate) const fn allow_second_history(&mut self) {
         self.validator.may_diverge = true;
+    }
+
+    /// Ends the checks, because two histories are about to meet.
+    pub(crate) const fn end_with_second_history(&mut self) {
+        self.validator.has_second_history = true;
+    }
+
+    /// Returns whether, by the specification, `observer` knows on its connection to `member` of a
+    /// vote or an entry that `member` has lost.
+    pub(crate) fn remembers_loss(&mut self, observer: MemberId, member: MemberId) -> bool {
+        let observer = self.validator.id(observer);
+        let member = self.validator.id(member);
+
+        let spec = &self.validator.spec;
+        let connection = spec.members[observer].connections.get(&member);
+        connection.is_some_and(|connection| spec.is_behind(member, connection.expected))
     }
 
     /// Returns the term and the index of the last entry that a node has lost to corruption.
@@ -154,13 +168,18 @@ impl Protocol {
 
         match probe {
             Probe::Started { raft, is_witness } => {
+                let boot = Some(View(raft).config().boot);
                 let election_ticks = View(raft).config().election_ticks.into();
                 self.processes.resize_with(self.validator.members.len(), Process::default);
-                self.processes[me] = Process { election_ticks, ..Process::default() };
+                self.processes[me] = Process { boot, election_ticks, ..Process::default() };
                 self.leases.record_start(member);
 
                 self.validator.spec.members[me].is_witness = is_witness;
                 self.validator.start(me, View(raft))
+            }
+            // The driver is still restoring this core.
+            Probe::Handling(raft, _) | Probe::Stepped(raft) if !self.has_started(me, raft) => {
+                Ok(())
             }
             Probe::Handling(raft, Input::Message(message)) | Probe::Releasing(raft, message) => {
                 self.validator.before_message(me, message);
@@ -204,6 +223,10 @@ impl Protocol {
             }
             _ => Ok(()),
         }
+    }
+
+    fn has_started(&self, me: Id, raft: &Raft) -> bool {
+        self.processes.get(me).is_some_and(|process| process.boot == Some(View(raft).config().boot))
     }
 
     /// Records what `after_step` needs to know of a message that the member is about to handle.

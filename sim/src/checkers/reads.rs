@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use crate::compat::superseded::reads::Rounds;
 
 /// Tracks the highest index that any member has applied, to detect stale reads.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct FreshReads {
     applied: Index,
     /// The number of stale lease reads. Counted only in the mode in which clocks drift more than
@@ -68,7 +68,7 @@ impl FreshReads {
 }
 
 /// Checks the guarantees behind leader leases. Tracks leader contact and leadership transfers.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Leases {
     /// The leaders that have sent `TimeoutNow`, with their terms.
     pub(crate) transferring_leaders: BTreeSet<(MemberId, Term)>,

@@ -24,7 +24,7 @@ pub use crate::compat::superseded::replication::{Commit, check_commit};
 const MONOTONIC: &str = "term and commit index are monotonic";
 
 /// Records the hash of the log up to each entry id that any member has written.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct LogMatching {
     /// For each index, the hash for each term that has had an entry at that index.
     chains: Vec<Vec<(Term, PrefixHash)>>,
@@ -76,7 +76,7 @@ impl LogMatching {
 }
 
 /// The history of committed entries, by index.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Committed {
     /// For each index from 1: the hash of the log up to that index, and the term of the first
     /// member that committed the entry.

@@ -16,7 +16,7 @@ use crate::trace::TraceEvent;
 use holm_wal::Faults;
 
 /// The downtime of a member that restarts at once.
-const RESTART_DELAY: u64 = MILLISECOND;
+pub(super) const RESTART_DELAY: u64 = MILLISECOND;
 /// The shortest time between two toggles of a flapping link.
 const FLAP_PERIOD_MIN: u64 = MILLISECOND;
 /// The interval at which a corruption fault checks whether it may end.
@@ -85,6 +85,8 @@ impl Simulation {
 
         let is_up = self.members[member].is_up();
         match action {
+            Action::RevertDisk { .. } => self.can_copy_disk(member),
+            Action::RevertOthers { .. } => self.can_fork(member),
             Action::Wipe { .. } => is_up && self.has_quorum_without(&[member]),
             // Recovery may miss this corruption after a power cut.
             Action::CorruptLog { .. }
@@ -180,6 +182,10 @@ impl Simulation {
                 self.record_down(index_of_member(member));
                 self.wipe_disk(index_of_member(member));
             }
+            Action::RevertDisk { member, .. } => {
+                self.copy_disk(action_idx, index_of_member(member))
+            }
+            Action::RevertOthers { member } => self.begin_fork(index_of_member(member)),
             other if other.is_fault() => self.begin_disk_or_clock_fault(&other),
             other => self.begin_operator_action(other),
         }
@@ -284,6 +290,9 @@ impl Simulation {
                 self.members[member].held_down = self.members[member].held_down.saturating_sub(1);
                 self.start(member);
             }
+            Action::RevertDisk { member, .. } => {
+                self.revert_disk(action_idx, index_of_member(member))
+            }
             Action::Pause { member, .. } => self.resume(index_of_member(member)),
             Action::SlowStart { member, .. } | Action::Stall { member, .. } => {
                 self.resume_disk(index_of_member(member));
@@ -381,7 +390,7 @@ impl Simulation {
 
     /// Kills a member's process and starts the member again after 1 ms. Does nothing if the process
     /// is not running.
-    fn restart(&mut self, member_idx: usize) {
+    pub(super) fn restart(&mut self, member_idx: usize) {
         if self.members[member_idx].running.is_some() {
             self.crash_member(member_idx, Crash::Kill);
             self.schedule_after(RESTART_DELAY, SimEvent::Start(member_idx));
@@ -396,7 +405,7 @@ impl Simulation {
     }
 
     /// Replaces the member's disk with an empty one, and restarts the member after 1 ms.
-    fn replace_disk(&mut self, member_idx: usize) {
+    pub(super) fn replace_disk(&mut self, member_idx: usize) {
         self.record_down(member_idx);
         self.wipe_disk(member_idx);
         self.schedule_after(RESTART_DELAY, SimEvent::Start(member_idx));
@@ -452,6 +461,8 @@ impl Simulation {
     /// Replaces the member's disk with an empty one, so that the member returns as a new
     /// incarnation. Keeps the model of the old log, which may explain why the witness is ahead.
     pub(super) fn wipe_disk(&mut self, member_idx: usize) {
+        self.end_rollback(member_idx);
+
         let seed = self.streams.stream(member_idx, self.now).next();
         let settings = self.plan.settings.clone();
         let member = &self.members[member_idx];

@@ -4,6 +4,7 @@
 
 mod clients;
 mod focus;
+mod rollbacks;
 mod wide_area;
 mod witness;
 
@@ -29,6 +30,7 @@ const OUTAGE_STREAM: u64 = 19;
 const FEW_FAULTS_STREAM: u64 = 20;
 const FAULT_SELECTION_STREAM: u64 = 21;
 const INTERFACE_STREAM: u64 = 22;
+const ROLLBACK_STREAM: u64 = 23;
 
 /// One in this many seeds drives the Raft core through its deprecated calls.
 const RELEASED_INTERFACE_ONE_IN: u64 = 16;
@@ -55,7 +57,7 @@ impl Plan {
     }
 
     /// Gives some plans the released interface and, within the fault model, wide-area links,
-    /// adversarial timing and outages.
+    /// reverted disks, adversarial timing and outages.
     fn varied(mut self, mode: Mode) -> Self {
         if Random::new(self.settings.seed, INTERFACE_STREAM).one_in(RELEASED_INTERFACE_ONE_IN) {
             self.settings.interface = Interface::Released;
@@ -63,6 +65,7 @@ impl Plan {
 
         if mode == Mode::Within {
             wide_area::vary(&mut self);
+            rollbacks::add(&mut self);
 
             let random = &mut Random::new(self.settings.seed, OUTAGE_STREAM);
             if random.one_in(2) {

@@ -2,6 +2,7 @@
 //! checkers after each iteration. Also starts and stops the members' processes.
 
 use super::member::{Effects, Power, StopReason};
+use super::packet::Packet;
 use super::{DiskJob, InTransit, SimEvent, Simulation, network};
 use crate::checkers::{Check, Violation, membership};
 use crate::common::active_member;
@@ -31,6 +32,8 @@ impl Simulation {
         let _scope = active_member::enter(member_idx);
         let now = self.members[member_idx].clock.millis(self.now);
         self.schedule_tick(member_idx);
+        self.update_connections(member_idx);
+        self.broadcast_match_indexes(member_idx);
         self.measure_links(member_idx);
         self.members[member_idx].tick(now);
 
@@ -76,16 +79,29 @@ impl Simulation {
         }
 
         let in_transit = self.in_transit.remove(slot);
-        if !self.members[to].is_up() {
+        if self.members[to].is_up() {
+            let _scope = active_member::enter(to);
+            self.update_connections(to);
+        }
+        if !self.members[to].is_up() || !self.passes_rollbacks(&in_transit) {
             self.trace.record(self.now, || in_transit.lost_event());
             return;
         }
 
         let _scope = active_member::enter(to);
-        let InTransit { message, id, .. } = in_transit;
-        let message = network::off_the_wire(message);
-        self.trace.record(self.now, || TraceEvent::Delivered { id });
+        self.trace.record(self.now, || TraceEvent::Delivered { id: in_transit.id });
+        match in_transit.packet {
+            Packet::Message(message) => self.receive(to, network::off_the_wire(message)),
+            Packet::Control { from, data } => {
+                self.members[to].handle(Input::Control { from, data })
+            }
+            Packet::MatchIndexes { term, matched } => self.receive_match_indexes(to, term, matched),
+        }
+        self.schedule_iteration(to);
+    }
 
+    /// Counts a Raft message for the coverage, and passes it to the member `to`.
+    fn receive(&mut self, to: usize, message: Message) {
         if let Some(summary) = self.summaries[to] {
             self.coverage.count_message(summary.role, message.body.name());
         }
@@ -95,7 +111,6 @@ impl Simulation {
         }
 
         self.members[to].receive(message);
-        self.schedule_iteration(to);
     }
 
     /// Counts, for the coverage table, a response that the member `to` must ignore: one to a
@@ -161,6 +176,14 @@ impl Simulation {
         let result = result.and_then(|()| Ok(self.check_member(member_idx)?));
         self.trace_witness_mode(member_idx);
 
+        let from = self.members[member_idx].me;
+        for (to, data) in effects.control.drain(..) {
+            self.send_packet(
+                member_idx,
+                network::index_of_member(to.node.0),
+                Packet::Control { from, data },
+            );
+        }
         for message in effects.messages.drain(..) {
             self.send(member_idx, message);
         }
@@ -464,7 +487,7 @@ impl InTransit {
     fn lost_event(&self) -> TraceEvent {
         TraceEvent::Lost {
             id: self.id,
-            kind: self.message.body.name(),
+            kind: self.packet.name(),
             from: self.from as u64 + 1,
             to: self.to as u64 + 1,
             why: "nobody there",

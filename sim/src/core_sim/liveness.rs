@@ -140,7 +140,7 @@ impl Simulation {
 
     /// Returns whether the member is in the main component (the connected part of the network with
     /// the most initial voters) and was not chosen to stay down after the faults.
-    fn is_reachable(&self, member_idx: usize) -> bool {
+    pub(super) fn is_reachable(&self, member_idx: usize) -> bool {
         self.component[member_idx] == self.main_component() && !self.kept_down.contains(&member_idx)
     }
 
@@ -153,6 +153,7 @@ impl Simulation {
         let last_progress_at = self.plan.settings.faults_end.max(self.clients.last_completed_at);
 
         match self.convergence_blocker() {
+            None if self.fork.is_some() => self.advance_fork(),
             None => self.has_converged = true,
             Some(_) if self.now < last_progress_at + self.plan.settings.recovery_timeout => {
                 self.schedule_after(CHECK_INTERVAL_MICROS, SimEvent::CheckConvergence);
@@ -206,6 +207,10 @@ impl Simulation {
             let member = &self.members[member_idx];
             if member.may_be_corrupt {
                 return Some(format!("member {} has not verified its disk", member.me.node));
+            }
+
+            if member.reverted_at.is_some() {
+                return Some(format!("member {} still has its reverted disk", member.me.node));
             }
 
             // A member outside the configuration need not catch up.

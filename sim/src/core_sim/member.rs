@@ -2,11 +2,15 @@
 //! possibly a running process. The module `running` drives the Raft core and the log as the
 //! production driver does, and `recovery` performs crash recovery.
 
+mod image;
+mod metadata;
 mod observed;
 mod power;
 mod recovery;
+mod released;
 mod running;
 
+use super::connections::Connections;
 use super::guest::{GuestApplied, GuestFactory};
 use super::network;
 use super::schedule::{Plan, Settings};
@@ -21,11 +25,15 @@ use holm_raft_core::{
     RequestNumber,
 };
 use holm_wal::{Identity, Options, SimDisk, Wal};
+pub(super) use image::Image;
+use metadata::MetadataFile;
 pub(super) use power::Power;
 use power::PowerCuts;
 use recovery::MemberSettings;
 pub(super) use recovery::RepairOffer;
 pub(super) use running::Running;
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
 /// A member's first incarnation number is its node id times this. Each wipe increments the number.
@@ -47,7 +55,12 @@ pub(super) struct Member {
     /// The number of the latest request to the current process.
     requests: u64,
     pub(super) disk: SimDisk,
+    metadata: Rc<RefCell<MetadataFile>>,
     jobs: Arc<Mutex<Vec<Job>>>,
+    /// The connections of the current process.
+    pub(super) connections: Connections,
+    /// The time at which the disk was reverted to an older copy, until it is replaced.
+    pub(super) reverted_at: Option<u64>,
     pub(super) running: Option<Box<Running>>,
     /// The checkers' model of this member's log.
     pub(super) log_model: LogModel,
@@ -124,6 +137,8 @@ impl From<Violation> for StopReason {
 pub(super) struct Effects {
     /// Messages to send.
     pub(super) messages: Vec<Message>,
+    /// Control messages to send, each with its recipient.
+    pub(super) control: Vec<(MemberId, Bytes)>,
     /// The responses to client requests.
     pub(super) responses: Vec<(RequestNumber, ClientResponse)>,
     /// Applied commands, each with its reply.
@@ -215,7 +230,10 @@ impl Member {
             own_settings: MemberSettings::default(),
             requests: 0,
             disk: SimDisk::new(seed, queueing_runner(&jobs)),
+            metadata: Rc::default(),
             jobs,
+            connections: Connections::default(),
+            reverted_at: None,
             running: None,
             log_model: LogModel::default(),
             may_be_corrupt: false,
@@ -258,6 +276,8 @@ impl Member {
         self.me.incarnation.0 += 1;
         raft::bug!(raft::WipedDiskVotesAgain => self.me.incarnation.0 -= 1);
         self.disk = SimDisk::new(seed, queueing_runner(&self.jobs));
+        self.metadata = Rc::default();
+        self.reverted_at = None;
 
         // Reset the checkers' model of the log, and all records of corruption and power loss.
         self.log_model = LogModel::default();
@@ -301,6 +321,8 @@ impl Member {
 
     fn drop_process(&mut self) {
         self.running = None;
+        self.metadata.borrow_mut().crash();
+        self.connections = Connections::default();
         self.requests = 0;
         self.jobs.lock().expect("the lock is not poisoned").clear();
     }
@@ -382,6 +404,17 @@ impl Member {
         self.running.as_ref().filter(|_| awaits_proof).is_some_and(|running| {
             running.syncs < self.proven_after || running.wal.durable().0 < running.writes
         })
+    }
+
+    /// Returns whether the member has durably recorded a rollback or a divergence.
+    pub(super) fn has_stored_alarm(&self) -> bool {
+        let metadata = self.metadata.borrow().load();
+        metadata.has_diverged || metadata.rollback.is_some()
+    }
+
+    /// Returns whether a crash has ever cost the member the record of a leadership.
+    pub(super) fn has_lost_history(&self) -> bool {
+        self.metadata.borrow().has_lost_history
     }
 
     /// Returns whether the process is running and not paused.

@@ -4,6 +4,7 @@
 //!
 //! The checkers inspect each outgoing message before the network delays, duplicates or drops it.
 
+use super::packet::Packet;
 use super::random::{LINK_STREAMS, RandomStreams};
 use super::schedule::{Latency, Plan};
 use super::{InTransit, SimEvent, Simulation};
@@ -54,6 +55,15 @@ pub(crate) struct Network {
     /// A cache of the next hop for each pair of members. It is cleared whenever a link or a relay
     /// changes.
     routes: Vec<Option<Option<usize>>>,
+    /// The number of times that the cache has been cleared.
+    route_changes: u64,
+}
+
+/// A value that changes whenever a route may have changed.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct RouteVersion {
+    changes: u64,
+    no_relay: u32,
 }
 
 /// One direction of a link.
@@ -142,6 +152,7 @@ impl Network {
             relaying: settings.relaying,
             has_priorities: settings.is_wide_area(),
             no_relay: 0,
+            route_changes: 0,
             up: vec![false; member_count],
             routes: vec![None; member_count * member_count],
         }
@@ -150,6 +161,15 @@ impl Network {
     /// Clears the cached routes, after a link or a relay has changed.
     pub(crate) fn invalidate_routes(&mut self) {
         self.routes.fill(None);
+        self.route_changes += 1;
+    }
+
+    pub(super) const fn route_version(&self) -> RouteVersion {
+        RouteVersion { changes: self.route_changes, no_relay: self.no_relay }
+    }
+
+    pub(super) fn has_route(&mut self, from: usize, to: usize) -> bool {
+        self.next_hop(from, to).is_some()
     }
 
     /// Returns the state of the link in the direction from `from` to `to`.
@@ -477,8 +497,7 @@ pub(crate) fn replaces(message: &Message, last: EntryId) -> bool {
 
 impl Simulation {
     /// Runs the checkers on a message that the member `from` sends, and passes the message to the
-    /// simulated network. Schedules the delivery of the message and of any duplicate, or traces the
-    /// loss.
+    /// simulated network.
     pub(super) fn send(&mut self, from: usize, message: Message) {
         let to = index_of_member(message.to.node.0);
         if to >= self.members.len() {
@@ -487,21 +506,27 @@ impl Simulation {
         if let Err(violation) = self.check_witness_traffic(from, to, &message) {
             self.record_violation(violation);
         }
+        self.send_packet(from, to, Packet::Message(message));
+    }
 
+    /// Schedules the delivery of a packet and of any duplicate, or traces the loss.
+    pub(super) fn send_packet(&mut self, from: usize, to: usize, packet: Packet) {
         self.messages += 1;
         let id = self.messages;
         let mut via = std::mem::take(&mut self.relay_path);
-        let sent = self.network.send(self.now, from, to, bytes(&message), &mut via);
+        let sent = self.network.send(self.now, from, to, packet.bytes(), &mut via);
         if !via.is_empty() {
             self.coverage.count_event("relayed");
         }
 
         match sent {
             SendOutcome::Lost(loss) => {
-                self.report_unsent(from, &message, loss);
+                if let Packet::Message(message) = &packet {
+                    self.report_unsent(from, message, loss);
+                }
                 self.trace.record(self.now, || TraceEvent::Lost {
                     id,
-                    kind: message.body.name(),
+                    kind: packet.name(),
                     from: from as u64 + 1,
                     to: to as u64 + 1,
                     why: loss.name(),
@@ -509,14 +534,14 @@ impl Simulation {
             }
             SendOutcome::Arrives { arrives_at, duplicate_at } => {
                 self.outages.record_message(self.now, arrives_at);
-                let original = InTransit { message, from, to, id };
+                let original = InTransit { packet, from, to, id };
                 self.trace_sent(&original, &via, arrives_at);
 
                 if let Some(duplicate_at) = duplicate_at {
                     self.messages += 1;
                     let id = self.messages;
                     self.coverage.count_event("arrived twice");
-                    let copy = InTransit { message: original.message.clone(), from, to, id };
+                    let copy = InTransit { packet: original.packet.clone(), from, to, id };
                     self.trace_sent(&copy, &via, duplicate_at);
                     self.schedule_delivery(copy, duplicate_at);
                 }
@@ -547,16 +572,16 @@ impl Simulation {
 
     /// Records a sent message in the trace.
     fn trace_sent(&mut self, sent: &InTransit, via: &[usize], arrives_at: u64) {
-        let InTransit { ref message, from, to, id } = *sent;
+        let InTransit { ref packet, from, to, id } = *sent;
         self.trace.record(self.now, || TraceEvent::Sent {
             id,
-            kind: message.body.name(),
+            kind: packet.name(),
             from: from as u64 + 1,
             to: to as u64 + 1,
-            term: message.term.0,
+            term: packet.term().0,
             via: via.iter().map(|relay| *relay as u64 + 1).collect(),
             due: arrives_at,
-            says: message.body.to_string(),
+            says: packet.describe(),
         });
     }
 }

@@ -5,13 +5,14 @@
 //! keep its disks and be reachable. Otherwise nothing could be committed any more.
 
 use super::member::{INCARNATIONS_PER_NODE, StopReason};
+use super::packet::Packet;
 use super::{SimEvent, Simulation};
 use crate::checkers::replication::is_quorum;
 use crate::common::excuse::Excuse;
 use crate::trace::TraceEvent;
 use holm_raft_core::{
     Body, ChangeError, Configuration, Entry, EntryId, EntryKind, Input, Leave, Member, MemberId,
-    MemberRole, Step,
+    MemberRole, Message, Step,
 };
 
 /// The interval between the operator's periodic checks, in microseconds.
@@ -168,6 +169,7 @@ impl Simulation {
             let is_intact = is_intact && member.log_model.lost == EntryId::ZERO;
             member.me == id
                 && is_intact
+                && member.reverted_at.is_none()
                 && self.component[member_idx] == main
                 && !self.kept_down.contains(&member_idx)
         })
@@ -211,8 +213,8 @@ impl Simulation {
         // Simplified runs (version 2 schedules) ignore configurations in transit.
         let includes_in_transit = !self.plan.settings.is_simplified();
         let in_flight = self.in_transit.iter().filter(|_| includes_in_transit);
-        let sent = in_flight.flat_map(|flight| match &flight.message.body {
-            Body::Append { entries, .. } => &entries[..],
+        let sent = in_flight.flat_map(|flight| match &flight.packet {
+            Packet::Message(Message { body: Body::Append { entries, .. }, .. }) => &entries[..],
             _ => &[],
         });
 
@@ -229,6 +231,7 @@ impl Simulation {
     /// or takes the next step in replacing a member that lost its disk.
     pub(super) fn run_operator(&mut self) {
         self.schedule_after(OPERATOR_INTERVAL_MICROS, SimEvent::OperatorTick);
+        self.replace_reverted_disks();
 
         let Some(leader) = self.leader() else { return };
         let Some(running) = &self.members[leader].running else { return };

@@ -326,7 +326,7 @@ impl Simulation {
 
         self.members
             .iter()
-            .filter(|member| self.configuration.contains(member.me))
+            .filter(|member| self.configuration.contains(member.me) && member.reverted_at.is_none())
             .filter(|member| member.is_up() && member.stalls == 0 && !is_full(member.me.node.0))
             // A member with an empty disk does not vote.
             .filter(|member| member.log_model.last().max(member.log_model.lost) != EntryId::ZERO)

@@ -2,8 +2,8 @@
 
 use super::validator::{Validator, entry};
 use crate::checkers::Check;
-use crate::common::coverage::World;
 use crate::common::excuse::Excuse;
+use holm_raft_core::Index;
 use holm_raft_core::probe::{self, Variables, View};
 use holm_spec::{Action, Bound, Id};
 
@@ -17,12 +17,64 @@ const PAST_TERMS_MAX: usize = 64;
 impl Validator {
     /// Validates a step of the exchange of reports, by which members detect a reverted disk.
     pub(super) fn exchange(&mut self, me: Id, view: View<'_>) -> Check {
+        // This runs at every tick, and most ticks change nothing.
+        if self.processes[me].is_exchange_settled {
+            return Ok(());
+        }
+
         self.remember_bounds(me, view)?;
 
         let connections: Vec<_> =
             view.connections().map(|(peer, connection)| (self.id(peer), connection)).collect();
-        self.update_connections(me, &connections)?;
-        self.finish_polls(me, view, &connections)
+        self.update_connections(me, view, &connections)?;
+        self.finish_polls(me, view, &connections)?;
+        self.check_alarms(me, view)?;
+
+        let mut polls = self.spec.members[me].connections.values();
+        let is_settled = polls.all(|connection| connection.awaited.is_empty());
+        self.processes[me].is_exchange_settled = is_settled;
+        Ok(())
+    }
+
+    /// Checks that a member stops if it is behind its own bound, and suspects only reverted peers.
+    fn check_alarms(&mut self, me: Id, view: View<'_>) -> Check {
+        let has_reacted = !self.spec.members[me].is_stopped || view.variables().is_withdrawn;
+        self.require(me, has_reacted, "a member that is behind its own bound stops", || {
+            "continues".to_owned()
+        })?;
+
+        for (member, _) in view.0.rollbacks() {
+            let peer = self.id(member);
+            let is_true = self.may_diverge || self.spec.members[peer].is_reverted;
+            self.require(me, is_true, "only a rollback raises an alarm", || {
+                format!("suspects #{peer}")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Requires `me` to remember that `peer` has acknowledged `matched` in the current term.
+    pub(super) fn remember_match(&mut self, me: Id, peer: Id, matched: Index) -> Check {
+        if matched == Index(0) {
+            return Ok(());
+        }
+
+        let acknowledged = (self.spec.members[me].state.term, matched.0);
+        self.remember(me, peer, Bound { acknowledged, ..Bound::default() })
+    }
+
+    /// Lets `me` remember a bound of `peer`, which must be true.
+    fn remember(&mut self, me: Id, peer: Id, bound: Bound) -> Check {
+        let result = self.take(me, Action::Remember(peer, bound));
+
+        // Ids are assigned in order of appearance, so a later incarnation has a higher id.
+        let node = self.members[peer].node;
+        let is_replaced = self.members[peer + 1..].iter().any(|later| later.node == node);
+        if Excuse::ReplacedIncarnation.applies_if(result.is_err() && is_replaced) {
+            Ok(())
+        } else {
+            result
+        }
     }
 
     /// Validates each changed bound: the votes and acknowledgements that `me` remembers of a peer.
@@ -30,21 +82,19 @@ impl Validator {
         for (member, bound) in view.bounds() {
             let peer = self.id(member);
             if self.processes[me].bounds.insert(peer, bound) != Some(bound) {
-                let result = self.take(me, Action::Remember(peer, self.bound(peer, bound)));
-
-                // Ids are assigned in order of appearance, so a later incarnation has a higher id.
-                let is_replaced =
-                    self.members[peer + 1..].iter().any(|later| later.node == member.node);
-                if !Excuse::ReplacedIncarnation.applies_if(result.is_err() && is_replaced) {
-                    result?;
-                }
+                self.remember(me, peer, self.bound(peer, bound))?;
             }
         }
         Ok(())
     }
 
     /// Disconnects and connects peers in the specification, so that it has the `current` ones.
-    fn update_connections(&mut self, me: Id, current: &[(Id, probe::Connection)]) -> Check {
+    fn update_connections(
+        &mut self,
+        me: Id,
+        view: View<'_>,
+        current: &[(Id, probe::Connection)],
+    ) -> Check {
         let is_closed = |id: &&Id| current.iter().all(|(peer, _)| peer != *id);
         while let Some(&peer) = self.processes[me].connections.keys().find(is_closed) {
             self.processes[me].connections.remove(&peer);
@@ -54,6 +104,12 @@ impl Validator {
         // `first_round` identifies a connection, so a new value shows a reconnection.
         for &(peer, probe::Connection { first_round, .. }) in current {
             if self.processes[me].connections.insert(peer, first_round) != Some(first_round) {
+                // A leader must check the peer against all that it has acknowledged.
+                if let Some((follower, matched)) = view.matched(self.members[peer].node)
+                    && follower == self.members[peer]
+                {
+                    self.remember_match(me, peer, matched)?;
+                }
                 self.take(me, Action::Connect(peer))?;
             }
         }
@@ -97,8 +153,7 @@ impl Validator {
         let term = before.status.term;
         let index = before.status.last.index.max(before.lost.index).next();
 
-        // The members of the core simulator exchange no reports on rollbacks.
-        let stops = self.assumptions.world == World::Core
+        let stops = self.assumptions.lacks_reports
             || view.is_stopped_by((term, index))
             || Excuse::ManyTerms.applies_if(self.spec.members[me].past.len() > PAST_TERMS_MAX);
         self.require(me, stops, "a new term hides no loss in an earlier one", || {

@@ -13,7 +13,7 @@ const WINDOW: &str = "a leader respects the window";
 const ENTRIES_PER_ESTIMATE_ERROR: u64 = 19;
 
 /// What a leader has sent in its term.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct FlowControl {
     term: Term,
     /// The size of each entry of this term.

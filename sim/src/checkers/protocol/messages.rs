@@ -32,6 +32,7 @@ impl<'a> Outputs<'a> {
 #[derive(Clone, Copy)]
 pub(super) enum Trigger {
     Bootstrap,
+    MetadataSaved,
     PreVoteRequest(EntryId),
     Vote(MemberId),
     AppendResponse(NodeId),
@@ -61,6 +62,17 @@ impl Validator {
 
         match *event {
             Input::Form(_) => self.processes[me].input = Some(Trigger::Bootstrap),
+            Input::MetadataSaved => self.processes[me].input = Some(Trigger::MetadataSaved),
+            Input::Connected(_) | Input::Disconnected(_) => {
+                self.processes[me].is_exchange_settled = false;
+                self.processes[me].followed_term = None;
+            }
+            Input::Control { .. } | Input::Substitute { .. } => {
+                self.processes[me].is_exchange_settled = false
+            }
+            Input::MatchIndex { member, matched } => {
+                self.on_match_index(me, view, member, matched)?
+            }
             Input::Read { number } => self.on_read(me, (member, boot, number)),
             Input::ReadByLease { number, now } => {
                 self.on_read(me, (member, boot, number));
@@ -73,6 +85,27 @@ impl Validator {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Requires a follower to remember the acknowledgements that its leader broadcasts.
+    fn on_match_index(
+        &mut self,
+        me: Id,
+        view: View<'_>,
+        member: MemberId,
+        matched: Index,
+    ) -> Check {
+        self.processes[me].is_exchange_settled = false;
+
+        let term = self.spec.members[me].state.term;
+        let is_following =
+            self.processes[me].followed_term == Some(term) && view.0.leader().is_some();
+        if !is_following {
+            return Ok(());
+        }
+
+        let peer = self.id(member);
+        self.remember_match(me, peer, matched)
     }
 
     /// Records a leader's heartbeat round and commit index when a read first arrives.
@@ -118,6 +151,7 @@ impl Validator {
             (Some(Trigger::Bootstrap), _) if member.state.log != entry(now.status.last) => {
                 self.bootstrap(me, view)
             }
+            (Some(Trigger::MetadataSaved), _) => self.raise_promise(me, view),
             (Some(Trigger::Vote(voter)), Role::Candidate(votes))
                 if (now.status.role == "leader" || view.has_counted_vote(voter.node))
                     && votes.iter().all(|id| self.members[*id].node != voter.node) =>
@@ -188,6 +222,8 @@ impl Validator {
             (Body::TimeoutNow, _) => Action::Transfer(self.id(message.to)),
             // Round 0 only tells a stale leader the current term.
             (&Body::HeartbeatAck { round }, _) if round > 0 => {
+                self.processes[me].followed_term = Some(message.term.0);
+
                 // The response's `round` may also encode for how long the follower will not vote.
                 let stated = probe::stated_promise(round).map(|millis| millis * MILLISECOND);
                 let number = message.body.round().and_then(|number| number.try_into().ok());

@@ -16,7 +16,7 @@ const REFUSAL: &str = "refusals are prompt and accurate";
 const TOLERANCE_TICKS: u32 = 2;
 
 /// What has been observed of a member since its start.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Reactions {
     /// The input being handled, and the length of the outbox before it.
     input: Option<(Trigger, usize)>,
@@ -36,6 +36,7 @@ pub(super) struct Reactions {
 }
 
 /// An input that requires a reaction.
+#[derive(Clone)]
 enum Trigger {
     Transfer(NodeId),
     UnsentRead(RequestNumber),

@@ -65,7 +65,17 @@ impl Validator {
         // The record is only as good as the time for which the new process refuses to vote.
         let wait = self.real_time(view, view.promise().map_or(0, |(_, ticks)| ticks));
         let recorded = self.spec.members[me].recorded_promise.max(self.promise(view)).min(wait);
-        self.take(me, Action::RecordPromise(recorded.max(self.assumptions.implicit_promise)))
+        self.take(me, Action::RecordPromise(recorded.max(self.assumptions.implicit_promise)))?;
+
+        // The driver may have saved a longer promise before it reported the start.
+        self.raise_promise(me, view)
+    }
+
+    /// Lets the record cover the promises that the member makes from now on. The next start shows
+    /// whether the record was durable.
+    pub(super) fn raise_promise(&mut self, me: Id, view: View<'_>) -> Check {
+        let recorded = self.spec.members[me].recorded_promise.max(self.promise(view));
+        self.take(me, Action::RecordPromise(recorded))
     }
 
     /// Validates the first entry of a member's log, which holds the initial configuration.

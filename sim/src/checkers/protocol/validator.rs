@@ -5,7 +5,6 @@
 use super::messages::{Outputs, ReadId, Trigger};
 use crate::checkers::replication::{check_transition, voter_halves};
 use crate::checkers::{Check, SPECIFICATION, Violation};
-use crate::common::coverage::World;
 use crate::common::excuse::Excuse;
 use crate::common::units::{MILLISECOND, PERMILLE};
 use bytes::Bytes;
@@ -17,7 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The conditions of a run.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Assumptions {
-    pub(crate) world: World,
+    /// Whether the members run without the reports that reveal a rollback.
+    pub(crate) lacks_reports: bool,
+    pub(crate) lacks_pre_vote: bool,
     /// The bound on the rate error of all clocks, in thousandths.
     pub(crate) drift: u64,
     pub(crate) exceeds_drift: bool,
@@ -25,7 +26,7 @@ pub(crate) struct Assumptions {
     pub(crate) implicit_promise: Time,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Validator {
     pub(super) spec: Cluster,
     pub(super) assumptions: Assumptions,
@@ -49,7 +50,7 @@ pub(super) struct Validator {
 }
 
 /// What has been observed of a member since its start.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Process {
     pub(super) variables: Option<Variables>,
     /// The entry of the configuration that was last compared.
@@ -69,6 +70,10 @@ pub(super) struct Process {
     pub(super) syncing: usize,
     /// The round in which each peer has connected.
     pub(super) connections: BTreeMap<Id, u64>,
+    /// Whether no poll is open, and no input has concerned the exchange since its last validation.
+    pub(super) is_exchange_settled: bool,
+    /// The latest term whose leader the member has accepted on its current connections.
+    pub(super) followed_term: Option<u64>,
     pub(super) bounds: BTreeMap<Id, probe::Bound>,
 }
 
@@ -79,10 +84,13 @@ pub(super) const fn entry(id: EntryId) -> Entry {
 impl Validator {
     pub(super) fn new(assumptions: Assumptions) -> Self {
         let mut spec = Cluster::default();
-        // The members of the core simulator exchange no reports on disk rollbacks.
-        if assumptions.world == World::Core {
+        if assumptions.lacks_reports {
             spec.disabled.extend(Guard::OF_REPORTS);
         }
+        if assumptions.lacks_pre_vote {
+            spec.disabled.push(Guard::CampaignNeedsPreVotes);
+        }
+
         Self { spec, assumptions, counts: vec![0; Action::NAMES.len()], ..Self::default() }
     }
 
@@ -179,6 +187,11 @@ impl Validator {
         let before = self.processes[me].variables.replace(now).unwrap_or(now);
         if before.keeps_earlier_promise && !now.keeps_earlier_promise {
             self.take(me, Action::RecordPromise(self.promise(view)))?;
+        }
+
+        // An election changes what the member remembers of its peers.
+        if (before.status.role, before.vote) != (now.status.role, now.vote) {
+            self.processes[me].is_exchange_settled = false;
         }
 
         self.election_steps(me, &now)?;
@@ -337,7 +350,8 @@ impl Validator {
         })?;
 
         // A member withdraws from the protocol when it detects a rollback or a divergence.
-        let is_explained = !now.is_withdrawn || self.has_rollback;
+        let is_explained =
+            !now.is_withdrawn || self.may_diverge || self.spec.members[me].is_reverted;
         self.require(me, is_explained, "only a rollback raises an alarm", || "stops".to_owned())?;
         let is_passive = !now.is_withdrawn || status.role == "follower";
         self.require(me, is_passive, "an alarm ends any campaign or leadership", || {

@@ -19,7 +19,7 @@ const COMPLETENESS: &str = "leader completeness";
 const TRANSFER: &str = "transfer target is up to date";
 
 /// Records each member's vote in each term.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct OneVote {
     votes: BTreeMap<(Term, MemberId), MemberId>,
 }
@@ -72,7 +72,7 @@ impl OneVote {
 /// Checks the election restriction (§5.4.1): votes and pre-votes go only to candidates whose log is
 /// at least as up to date as the voter's log. A vote is checked when the voter decides, although it
 /// is sent only once it is durable.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct UpToDate {
     /// The last log entry of each candidate, by term.
     candidates: BTreeMap<(Term, MemberId), EntryId>,

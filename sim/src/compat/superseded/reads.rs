@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Tracks each leader's heartbeat rounds and their acknowledgements. Times are event numbers of the
 /// simulation.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Rounds {
     leaders: BTreeMap<MemberId, Leadership>,
     /// The reads that a leader has confirmed for a follower. The follower may itself be leader by
@@ -21,7 +21,7 @@ pub struct Rounds {
     confirmed_reads: BTreeSet<(MemberId, RequestNumber)>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Leadership {
     term: Term,
     /// The start of each round: the event number, and the leader's clock in milliseconds.

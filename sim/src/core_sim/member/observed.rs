@@ -1,7 +1,9 @@
 //! A Raft core that reports its steps to the protocol's checkers. In the node simulator, the core
 //! emits these probes itself.
 
+use super::released;
 use crate::checkers::protocol::Protocol;
+use crate::core_sim::schedule::Interface;
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{Input, Output, Raft};
 use std::cell::RefCell;
@@ -10,18 +12,41 @@ use std::rc::Rc;
 
 pub(in crate::core_sim) struct ObservedRaft {
     pub(super) raft: Raft,
+    pub(super) interface: Interface,
     pub(super) protocol: Rc<RefCell<Protocol>>,
 }
 
 impl ObservedRaft {
     pub(in crate::core_sim) fn step(&mut self, input: Input) {
         let mut protocol = self.protocol.borrow_mut();
-        probe::step(&mut self.raft, input, &mut |probe| protocol.observe(probe));
+        match self.interface {
+            Interface::Current => {
+                probe::step(&mut self.raft, input, &mut |probe| protocol.observe(probe))
+            }
+            Interface::Released => {
+                protocol.observe(Probe::Handling(&self.raft, &input));
+                released::step(&mut self.raft, input);
+                protocol.observe(Probe::Stepped(&self.raft));
+            }
+        }
+    }
+
+    pub(super) fn has_output(&self) -> bool {
+        match self.interface {
+            Interface::Current => self.raft.has_output(),
+            Interface::Released => released::has_output(&self.raft),
+        }
     }
 
     pub(super) fn poll(&mut self) -> Output {
         let mut output = Output::default();
-        self.raft.poll(&mut output);
+        match self.interface {
+            Interface::Current => {
+                self.raft.poll(&mut output);
+            }
+            Interface::Released => released::poll(&mut self.raft, &mut output),
+        }
+
         self.observe(Probe::Output(&self.raft, &output));
         output
     }

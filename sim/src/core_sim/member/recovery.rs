@@ -7,7 +7,7 @@
 
 use super::observed::ObservedRaft;
 use super::running::{Running, RunningParts};
-use super::{Member, StopReason, options};
+use super::{Member, StopReason, options, released};
 use crate::checkers::durable::{Crash, Opened, Tail};
 use crate::checkers::log_model::LogModel;
 use crate::checkers::protocol::Protocol;
@@ -18,10 +18,10 @@ use crate::common::random::Random;
 use crate::common::restart_states::Found;
 use crate::common::units::MILLISECOND;
 use crate::core_sim::network;
-use crate::core_sim::schedule::{Settings, Variation};
+use crate::core_sim::schedule::{Interface, Settings, Variation};
 use holm_raft_core as raft;
-use holm_raft_core::probe::Probe;
-use holm_raft_core::{Boot, Entry, EntryId, Index, NodeId, Raft, Restored, Switch};
+use holm_raft_core::probe::{Probe, View};
+use holm_raft_core::{Boot, Entry, EntryId, Index, Input, NodeId, Raft, Restored, Stored, Switch};
 use holm_wal::{CommitHint, Error, Identity, Proof, Recovered, Salvage, Snapshot, Snapshots, Wal};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -108,7 +108,7 @@ impl Member {
 
         let log = recovered.restored(&wal).map_err(|e| self.open_failed(e))?;
         let restored = Restored { snapshot: meta, receiving, ..log };
-        let raft = self.start_core(seed, restored, commit_hint.as_ref(), protocol);
+        let raft = self.start_core(seed, restored, commit_hint.as_ref(), protocol)?;
 
         let parts = RunningParts {
             me: self.me,
@@ -118,6 +118,7 @@ impl Member {
             disk: attached_disk,
             snapshots,
             newest_snapshot: newest,
+            metadata: Rc::clone(&self.metadata),
             guests: self.guests.clone(),
             commit_hint,
         };
@@ -134,17 +135,37 @@ impl Member {
         restored: Restored,
         commit_hint: Option<&CommitHint>,
         protocol: &Rc<RefCell<Protocol>>,
-    ) -> ObservedRaft {
+    ) -> Result<ObservedRaft, StopReason> {
         let config = self.config(&self.own_settings.settings, seed);
-        let mut raft = Raft::new(config, restored).expect("the settings are valid");
-        self.own_settings.apply_to(&mut raft);
-        if let Some(commit_hint) = commit_hint {
-            commit_hint.recall(&mut raft);
-        }
+        let interface = self.own_settings.settings.interface;
+        let raft = match interface {
+            Interface::Current => {
+                let mut stored = Stored::new(restored, self.metadata.borrow().load());
+                if let Some(commit_hint) = commit_hint {
+                    commit_hint.restore(&mut stored);
+                }
+                Raft::start(config, stored).expect("the settings are valid")
+            }
+            Interface::Released => {
+                let own = &mut self.own_settings;
+                let record = own.is_varied.then_some(&mut own.recorded_millis);
+                released::start(config, restored, commit_hint, record)
+            }
+        };
 
-        let raft = ObservedRaft { raft, protocol: Rc::clone(protocol) };
+        let keeps_alarm = !self.has_stored_alarm() || View(&raft).variables().is_withdrawn;
+        ensure(keeps_alarm.into(), "an alarm outlives a restart", || {
+            format!("member {} has forgotten its rollback or divergence", self.me.node)
+        })?;
+
+        let mut raft = ObservedRaft { raft, interface, protocol: Rc::clone(protocol) };
         raft.observe(Probe::Started { raft: &raft, is_witness: self.is_witness });
-        raft
+
+        if let Some(priority) = self.own_settings.priority {
+            raft.step(Input::AdaptToLinks(Switch::On));
+            raft.step(Input::SetPriority(priority));
+        }
+        Ok(raft)
     }
 
     /// Builds the Raft core's configuration from the simulator's settings.
@@ -390,14 +411,16 @@ impl RepairOffer<'_> {
     }
 }
 
-/// The settings of a member's current process, and the member's durable record of its lease promise
-/// (the time for which it refuses to vote after a heartbeat).
+/// The settings of a member's current process.
 #[derive(Default)]
 pub(in crate::core_sim) struct MemberSettings {
     pub(in crate::core_sim) settings: Settings,
-    exchanges_promises: bool,
+    /// Whether the member has settings of its own. On the released interface, only such a member
+    /// exchanges lease promises.
+    is_varied: bool,
     /// The member's priority, if the member adapts to its links.
     pub(in crate::core_sim) priority: Option<u8>,
+    /// On the released interface, the durable record of the longest lease promise.
     recorded_millis: u64,
 }
 
@@ -414,15 +437,13 @@ impl MemberSettings {
 
         self.settings = plan.clone();
 
-        // If settings vary per member, one member in six does not exchange lease promises. Such a
-        // member keeps the plan's settings, because its leases are safe only with the minimum
-        // election timeout.
+        // One member in six keeps the plan's settings, and does not adapt to its links.
         let is_left_out = Random::new(plan.seed, PROMISE_STREAMS + node.0).one_in(6);
-        self.exchanges_promises =
+        self.is_varied =
             plan.variation() >= Variation::Settings && (plan.is_wide_area() || !is_left_out);
-        self.priority = (self.exchanges_promises && plan.variation() >= Variation::Adaptive)
+        self.priority = (self.is_varied && plan.variation() >= Variation::Adaptive)
             .then(|| Random::new(seed, PRIORITY_STREAM).pick(&PRIORITIES));
-        if !self.exchanges_promises {
+        if !self.is_varied {
             return;
         }
 
@@ -449,24 +470,10 @@ impl MemberSettings {
         }
     }
 
-    /// Records the lease promise of a newly started Raft core: the time for which the member
-    /// refuses to vote after a heartbeat. If an earlier start recorded a longer promise, that
-    /// promise stays in force. A production node does the same at start. Also sets the priority.
-    fn apply_to(&mut self, raft: &mut Raft) {
-        if self.exchanges_promises {
-            self.recorded_millis = self.recorded_millis.max(raft.promise_millis());
-            raft.exchange_promises(self.recorded_millis);
-        }
-        if let Some(priority) = self.priority {
-            raft.adapt_to_links(Switch::On);
-            raft.set_priority(priority);
-        }
-    }
-
     /// Lowers the recorded lease promise to the current process's value, once any promise from
     /// before the restart has expired.
     pub(super) fn tick(&mut self, raft: &Raft) {
-        if self.exchanges_promises && !raft.keeps_earlier_promise() {
+        if self.is_varied && !raft.keeps_earlier_promise() {
             self.recorded_millis = raft.promise_millis();
         }
     }

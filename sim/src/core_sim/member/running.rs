@@ -2,6 +2,7 @@
 //! open log, the snapshots and the state machine, and processes the core's output as the node's
 //! driver does. The checkers observe each step.
 
+use super::metadata::MetadataFile;
 use super::observed::ObservedRaft;
 use super::{ClientResponse, Effects, StopReason};
 use crate::checkers::log_model::{LogModel, PrefixHash};
@@ -20,8 +21,10 @@ use holm_raft_core::{
 };
 use holm_runtime::Position;
 use holm_wal::{Batch, CommitHint, Disk, Error, JobCallback, Snapshot, Snapshots, SyncJob, Wal};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
 /// The random stream for the choices of an adversarial driver.
@@ -46,6 +49,7 @@ pub(in crate::core_sim) struct Running {
     pub(in crate::core_sim) wal: Wal,
     disk: Arc<dyn Disk>,
     snapshots: Snapshots,
+    metadata: Rc<RefCell<MetadataFile>>,
     snapshot_entries: u64,
     /// The number of most recent entries that are sent from memory instead of being read from the
     /// log.
@@ -98,6 +102,7 @@ pub(super) struct RunningParts {
     pub(super) wal: Wal,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) snapshots: Snapshots,
+    pub(super) metadata: Rc<RefCell<MetadataFile>>,
     pub(super) newest_snapshot: Option<Snapshot>,
     pub(super) guests: Option<Arc<dyn GuestFactory>>,
     pub(super) commit_hint: Option<CommitHint>,
@@ -108,6 +113,7 @@ enum Completion {
     Sync(io::Result<()>),
     Snapshot(io::Result<()>),
     Chunks(io::Result<()>),
+    Metadata(io::Result<()>),
 }
 
 /// Converts an error of the log to the reason for which the process stops.
@@ -134,6 +140,7 @@ impl Running {
             wal,
             disk,
             snapshots,
+            metadata,
             newest_snapshot,
             guests,
             commit_hint,
@@ -153,6 +160,7 @@ impl Running {
             wal,
             disk,
             snapshots,
+            metadata,
             snapshot_entries: settings.snapshot_entries,
             recent_entries: settings.recent_entries,
             // A different salt gives each member different snapshot bytes for the same state.
@@ -284,6 +292,12 @@ impl Running {
         effects: &mut Effects,
         checkers: &mut Checkers,
     ) -> Result<(), StopReason> {
+        if let Some(metadata) = output.metadata {
+            self.metadata.borrow_mut().queue(metadata);
+            self.write_metadata();
+        }
+        effects.control.extend(output.control);
+
         if let Some(persist) = output.persist {
             self.persist(persist, log_model, effects, checkers)?;
         }
@@ -314,6 +328,14 @@ impl Running {
 
         self.sync();
         Ok(())
+    }
+
+    /// Starts writing the queued metadata. The job only takes the time of a write, and stalls with
+    /// the disk.
+    fn write_metadata(&self) {
+        if self.metadata.borrow_mut().begin_write() {
+            self.disk.run(Box::new(|| Ok(())), self.completion_callback(Completion::Metadata));
+        }
     }
 
     /// Sends a message that need not wait for the disk. A witness gets entries without commands.
@@ -591,6 +613,12 @@ impl Running {
                     log_model.acknowledge(self.syncing);
                     self.raft.observe(Probe::Synced(self.me));
                 }
+            }
+            Completion::Metadata(result) => {
+                result.map_err(disk_error)?;
+                self.metadata.borrow_mut().finish_write();
+                self.raft.step(Input::MetadataSaved);
+                self.write_metadata();
             }
             Completion::Chunks(result) => {
                 result.map_err(disk_error)?;

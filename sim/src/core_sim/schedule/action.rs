@@ -73,6 +73,11 @@ actions! {
     Disk "flip-bit" FlipBit { member, lasting } [NeverPersists]
     /// Writes a sector to the wrong location, and later restarts the process.
     Disk "misdirect-write" MisdirectWrite { member, lasting } [NeverPersists]
+    /// Copies the disk, and later restarts the member on that copy.
+    Disk "revert-disk" RevertDisk { member, lasting as "after" in Micros } [Scripted, NeverPersists]
+    /// Copies all disks. At the end of the run, all other members begin a second history from
+    /// their copies, which this member must notice.
+    Disk "revert-others" RevertOthers { member } [Scripted]
 
     /// Runs a member's clock at this rate, in thousandths of real time.
     Clock "clock-rate" ClockRate { member, permille, lasting }

@@ -1,7 +1,6 @@
 //! The settings of a run in the core simulator.
 
 use crate::checkers::protocol::Assumptions;
-use crate::common::coverage::World;
 use crate::common::schedule::Mode;
 use crate::common::schedule::settings::settings;
 use crate::common::schedule::value::words;
@@ -168,7 +167,8 @@ impl Settings {
         let refusal_micros = (self.election_ticks - 2) * self.tick;
 
         Assumptions {
-            world: World::Core,
+            lacks_reports: self.interface == Interface::Released,
+            lacks_pre_vote: !self.pre_vote,
             drift: self.drift,
             exceeds_drift: self.mode == Mode::BeyondDrift,
             implicit_promise: refusal_micros * PERMILLE / (PERMILLE + self.drift),

@@ -6,10 +6,10 @@
 //!   entries up to its commit index. So does the part that the member will never apply again, but
 //!   may send to a follower.
 
+use crate::common::disk_image::{copy_files, restore_files};
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{count_event, report};
-use crate::node_sim::disk_image::{copy_files, restore_files};
 use holm_raft_core::{Entry, EntryId, Index};
 use holm_runtime::Status;
 use holm_wal::{Options, SimDisk, Snapshots, Wal};

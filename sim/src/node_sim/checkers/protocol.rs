@@ -1,7 +1,6 @@
 //! Runs the [`Protocol`] checkers, which the node simulator shares with the core simulator.
 
 use crate::checkers::protocol::{Assumptions, Protocol};
-use crate::common::coverage::World;
 use crate::common::schedule::Mode;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::findings::{Findings, now, record_check};
@@ -15,7 +14,13 @@ impl RunState for Protocol {}
 /// Creates the checkers of a run with this fault mode.
 pub(crate) fn begin(mode: Mode) {
     let exceeds_drift = mode == Mode::BeyondDrift;
-    let run = Assumptions { world: World::Node, drift: DRIFT, exceeds_drift, implicit_promise: 0 };
+    let run = Assumptions {
+        lacks_reports: false,
+        lacks_pre_vote: false,
+        drift: DRIFT,
+        exceeds_drift,
+        implicit_promise: 0,
+    };
     Protocol::with(|protocol| *protocol = Protocol::new(run));
 }
 

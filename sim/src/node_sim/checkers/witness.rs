@@ -4,9 +4,9 @@
 //! - The witness sends only responses, and offers no repairs.
 
 use crate::checkers::membership::is_response;
+use crate::common::disk_image::copy_files;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{count_event, ensure, report};
-use crate::node_sim::disk_image::copy_files;
 use holm_raft_core::{Body, EntryKind, Message};
 use holm_wal::SimDisk;
 

@@ -8,6 +8,7 @@
 //!   its data and its alarm across the leader's snapshots and a restart.
 
 use crate::common::corruption::corrupt_newest_segment;
+use crate::common::disk_image::{copy_files, restore_files};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::checkers::protocol;
@@ -16,7 +17,6 @@ use crate::node_sim::context::findings::{
     Findings, count_event, event_count, now, report_violation,
 };
 use crate::node_sim::context::{RunState, configurations, wait_until};
-use crate::node_sim::disk_image::{copy_files, restore_files};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::faults::outages::NoProgress;
 use crate::node_sim::schedule::streams;

@@ -8,13 +8,13 @@
 
 use super::backups::{Failure, WallClock, open_epoch, restore_env};
 use crate::common::corruption::corrupt_newest_segment;
+use crate::common::disk_image::{copy_files, restore_files};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::{cluster, configurations};
-use crate::node_sim::disk_image::{copy_files, restore_files};
 use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::member::Member;

@@ -1,0 +1,195 @@
+//! A second history, which ends some runs.
+//!
+//! All disks are copied during the run. Once it has converged, all members but the *survivor* are
+//! reverted to their copies, and continue while the survivor is paused. No protocol can prevent
+//! that loss, so the checkers are reverted too, and check the second history on its own.
+//!
+//! When the survivor returns, it must report the divergence, keep its committed entries, and still
+//! report it after a restart.
+
+use super::liveness::PROBE_CLIENT;
+use super::member::{Image, Member};
+use super::schedule::Action;
+use super::schedule::Interface;
+use super::{SimEvent, Simulation};
+use crate::checkers::durable::Crash;
+use crate::checkers::protocol::Protocol;
+use crate::checkers::{Checkers, Violation};
+use crate::common::excuse::Excuse;
+use crate::common::units::MILLISECOND;
+use holm_raft_core::{Configuration, Index};
+use std::mem::{swap, take};
+
+const CHECKER: &str = "a divergence is reported";
+const CHECK_INTERVAL: u64 = 100 * MILLISECOND;
+
+/// The state of a run with two histories.
+pub(super) struct Fork {
+    survivor: usize,
+    stage: Stage,
+    /// The time by which the stage must end.
+    deadline: u64,
+    images: Vec<Image>,
+    /// What the simulator knows of the history that is not running.
+    other: History,
+    /// Whether a crash in the first history has lost the record of a leadership.
+    has_lost_record: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Stage {
+    FirstHistory,
+    SecondHistory,
+    /// The survivor has returned.
+    Meeting,
+    Over,
+}
+
+struct History {
+    checkers: Checkers,
+    protocol: Protocol,
+    configuration: Configuration,
+    configuration_index: Index,
+}
+
+impl Simulation {
+    /// Returns whether the other members could continue from their present disks without `survivor`.
+    pub(super) fn can_fork(&self, survivor: usize) -> bool {
+        let is_intact = |member: &Member| !member.may_be_corrupt && member.reverted_at.is_none();
+
+        // The clients of an application's state machine can't be reverted.
+        self.fork.is_none()
+            && self.guests.is_none()
+            && self.plan.settings.interface == Interface::Current
+            && self.members.iter().all(is_intact)
+            && self.has_quorum_without(&[survivor])
+    }
+
+    /// Copies all disks and the checkers.
+    pub(super) fn begin_fork(&mut self, survivor: usize) {
+        self.fork = Some(Fork {
+            survivor,
+            stage: Stage::FirstHistory,
+            deadline: 0,
+            images: self.members.iter().map(Member::image).collect(),
+            other: History {
+                checkers: self.checkers.clone(),
+                protocol: self.protocol.borrow().clone(),
+                configuration: self.configuration.clone(),
+                configuration_index: self.configuration_index,
+            },
+            has_lost_record: false,
+        });
+    }
+
+    /// Enters the next stage if the current one is complete. First called when the run has converged.
+    pub(super) fn advance_fork(&mut self) {
+        let Some(mut fork) = self.fork.take() else { return };
+        fork.stage = match fork.stage {
+            Stage::FirstHistory => self.begin_second_history(&mut fork),
+            Stage::SecondHistory => self.await_second_history(&mut fork),
+            Stage::Meeting => self.await_alarm(&mut fork),
+            Stage::Over => Stage::Over,
+        };
+
+        self.has_converged = matches!(fork.stage, Stage::Over);
+        self.fork = Some(fork);
+        self.schedule_after(CHECK_INTERVAL, SimEvent::CheckFork);
+    }
+
+    /// Pauses the survivor, reverts the others, and sends them a write.
+    fn begin_second_history(&mut self, fork: &mut Fork) -> Stage {
+        // After a restart, the survivor can rely only on what it has stored.
+        self.crash_member(fork.survivor, Crash::Kill);
+        self.start(fork.survivor);
+        if !self.is_reachable(fork.survivor)
+            || !self.members[fork.survivor].is_up()
+            || self.protocol.borrow().violation.is_some()
+        {
+            return Stage::Over;
+        }
+        self.members[fork.survivor].paused += 1;
+        fork.has_lost_record = self.members.iter().any(Member::has_lost_history);
+
+        self.swap_histories(&mut fork.other);
+        self.kept_down.clear();
+        for (member_idx, image) in take(&mut fork.images).into_iter().enumerate() {
+            if member_idx != fork.survivor {
+                self.members[member_idx].reverted_at = None;
+                self.restart_from(member_idx, image);
+            }
+        }
+
+        self.enqueue(PROBE_CLIENT, Action::AddTo { client: PROBE_CLIENT, key: 0, value: 1, at: 1 });
+        fork.deadline = self.now + self.plan.settings.recovery_timeout;
+        Stage::SecondHistory
+    }
+
+    /// Resumes the survivor once the second history contradicts what it has committed.
+    fn await_second_history(&mut self, fork: &mut Fork) -> Stage {
+        if !self.clients.are_idle() {
+            if self.now < fork.deadline {
+                return Stage::SecondHistory;
+            }
+
+            self.kept_down.push(fork.survivor);
+            if !Excuse::OnlyWitnessUpToDate.applies_if(self.is_beyond_witness_limit()) {
+                let says = "the reverted members commit nothing".to_owned();
+                self.record_violation(Violation { checker: "liveness", says });
+            }
+            return self.end_second_history(fork);
+        }
+
+        // The survivor may have committed nothing since the copy.
+        let committed = self.summaries[fork.survivor].map_or(Index(0), |status| status.committed);
+        let index = committed.min(self.checkers.committed.last());
+        if self.checkers.committed.chain(index) == fork.other.checkers.committed.chain(index) {
+            return self.end_second_history(fork);
+        }
+
+        self.protocol.borrow_mut().end_with_second_history();
+        self.resume(fork.survivor);
+        fork.deadline = self.now + self.plan.settings.recovery_timeout;
+        Stage::Meeting
+    }
+
+    /// Requires the survivor to store its alarm in time, and then restarts it in the first history,
+    /// whose checkers compare its entries.
+    fn await_alarm(&mut self, fork: &mut Fork) -> Stage {
+        let survivor = &self.members[fork.survivor];
+        let has_diverged =
+            survivor.running.as_ref().is_some_and(|running| running.raft.has_diverged());
+        if !has_diverged || !survivor.has_stored_alarm() {
+            if self.now < fork.deadline {
+                return Stage::Meeting;
+            }
+
+            let says = format!(
+                "member {} does not notice the second history {}",
+                survivor.me.node, fork.has_lost_record
+            );
+            self.record_violation(Violation { checker: CHECKER, says });
+            return self.end_second_history(fork);
+        }
+
+        self.coverage.count_event("members that diverged");
+        self.end_second_history(fork);
+        self.protocol.borrow_mut().end_with_second_history();
+        self.crash_member(fork.survivor, Crash::Kill);
+        self.start(fork.survivor);
+        Stage::Over
+    }
+
+    /// Returns to the checkers of the first history, which the run's outcome describes.
+    fn end_second_history(&mut self, fork: &mut Fork) -> Stage {
+        self.swap_histories(&mut fork.other);
+        Stage::Over
+    }
+
+    fn swap_histories(&mut self, other: &mut History) {
+        swap(&mut self.checkers, &mut other.checkers);
+        swap(&mut *self.protocol.borrow_mut(), &mut other.protocol);
+        swap(&mut self.configuration, &mut other.configuration);
+        swap(&mut self.configuration_index, &mut other.configuration_index);
+    }
+}
