@@ -1,6 +1,8 @@
 //! Defines the released actions and settings, all of whose values are numbers, and parses the
 //! lines of the schedule versions that hold them.
 
+use crate::common::schedule::text::File;
+use crate::common::schedule::{MEMBER_KEYS, TextError};
 use std::collections::BTreeMap;
 
 /// Defines a simulator's action enum and its text form from a list of classes, keywords, variant
@@ -283,4 +285,18 @@ pub(crate) fn parse_values<const N: usize>(
         *value = *parsed.ok_or_else(|| format!("`{key}` is missing; write `{key}=NUMBER`"))?;
     }
     Ok(values)
+}
+
+/// Checks that the members of all `at` lines exist. The validation of the converted plan would name
+/// roles and keys that the file does not have.
+pub(crate) fn check_members(file: &File<'_>, members: u64) -> Result<(), TextError> {
+    file.parse_lines(|words| {
+        let ["at", _, keyword, pairs @ ..] = words else { return Ok(()) };
+        for (key, value) in parse_pairs(pairs)? {
+            if MEMBER_KEYS.contains(&key) && !(1..=members).contains(&value) {
+                return Err(format!("`{keyword}` has {key}={value}; members are 1 to {members}"));
+            }
+        }
+        Ok(())
+    })
 }

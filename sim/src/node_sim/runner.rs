@@ -128,7 +128,7 @@ fn run_on_current_thread(plan: &Plan) {
         let config = madsim::Config::default();
         let mut runtime = Runtime::with_seed_and_config(settings.seed, config);
 
-        // A backstop for runs that hang. `patience` is the timeout of one step of the recovery.
+        // A backstop for runs that hang. `recovery_timeout` applies to each step of the recovery.
         let planned = Duration::from_micros(settings.faults_end + 3 * settings.recovery_timeout);
         runtime.set_time_limit(planned + EXTRA_TIME);
         runtime.block_on(simulate(plan));

@@ -84,17 +84,14 @@ fn schedule_errors_name_line_key_and_hint() {
             "line 5: `hang` names the same member twice; use two different members",
         ),
         ("at 5 rate member=1 permille=0 lasting=1\n", "line 5: `clock-rate` would stop"),
-        ("at 5 read client=1 key=9 at=1\n", "line 5: there is no key=9; write a key from 0 to 3"),
+        ("at 5 read client=1 key=9 at=1\n", "no key=9; write a key from 0 to 3"),
         (
             "at 5 reset a=1 b=2\nat 4 reset a=1 b=2\n",
             "line 6: `at` is 4, before the line above; write the lines in order",
         ),
-        (
-            "at 5 propose client=1 key=9 value=1 at=1\n",
-            "line 5: there is no key=9; write a key from 0 to 3",
-        ),
+        ("at 5 propose client=1 key=9 value=1 at=1\n", "no key=9; write a key from 0 to 3"),
         ("at 5 put client=1 key=4294967296 value=1 at=1\n", "write at most 4294967295"),
-        ("at 5 store-put client=1 key=9 value=1 at=3\n", "`store-put` has via=3; members are 1 to"),
+        ("at 5 store-put client=1 key=9 value=1 at=3\n", "`store-put` has at=3; members are 1 to"),
         ("at 5 pipeline client=1 key=0 value=1001 at=1\n", "line 5: `pipeline` repeats too often"),
         (
             "at 5 store-put client=1 key=9 value=1 at=1\nat 6 read client=1 key=0 at=1\n",

@@ -16,7 +16,7 @@ use super::action::Action;
 use super::plan::{Link, Plan, Settings};
 pub use crate::common::schedule::TextError;
 use crate::common::schedule::text::File;
-use crate::compat::numeric::{parse_values, push_action};
+use crate::compat::numeric::{check_members, parse_values, push_action};
 use crate::core_sim::schedule;
 use crate::core_sim::schedule::text::{FORMAT, NEEDS_APPLICATION};
 
@@ -75,6 +75,7 @@ impl Plan {
         file.parse_lines(|words| plan.parse_line(words))?;
         plan.settings.record_version(file.version);
 
+        check_members(file, plan.settings.members)?;
         plan.decode().validate().map_err(|problem| file.locate(problem))?;
         Ok(plan)
     }

@@ -14,7 +14,7 @@ use super::action::Action;
 use super::plan::{Directed, Place, Plan, Quality, Settings};
 use crate::common::schedule::TextError;
 use crate::common::schedule::text::File;
-use crate::compat::numeric::{parse_values, push_action};
+use crate::compat::numeric::{check_members, parse_values, push_action};
 use crate::node_sim::schedule;
 use crate::node_sim::schedule::StateFault;
 use crate::node_sim::schedule::call::{Call, KINDS};
@@ -91,6 +91,7 @@ impl Plan {
             happenings: Vec::new(),
         };
         file.parse_lines(|words| plan.parse_line(words))?;
+        check_members(file, plan.settings.members)?;
         plan.decode().validate().map_err(|problem| file.locate(problem))?;
         Ok(plan)
     }

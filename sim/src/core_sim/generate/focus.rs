@@ -173,8 +173,7 @@ impl Focus {
     }
 
     /// Adjusts `settings` for `StaleMinority` or `PageCache`, the two focuses that write many
-    /// entries in a short time. `batch_window` (the input batching window) and `disk_high` (the longest
-    /// disk job) are in microseconds.
+    /// entries in a short time. Times are in microseconds.
     fn adjust_for_heavy_writes(self, settings: &mut Settings, random: &mut Random) {
         settings.append_entries_max = 64;
         settings.inflight_appends_max = 16;

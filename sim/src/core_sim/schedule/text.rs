@@ -19,8 +19,8 @@ use crate::common::schedule::{Mode, TextError};
 pub(crate) const FORMAT: Format = Format { name: "holm-schedule", oldest_version: 2, version: 4 };
 
 /// The error for a step that only `holm_sim::replay` can run.
-pub(crate) const NEEDS_APPLICATION: &str = "`ask` holds a command of an application's state machine; \
-    run this schedule with `holm_sim::replay`, in that application's tests";
+pub(crate) const NEEDS_APPLICATION: &str = "`ask` holds a command of an application's state \
+    machine; run this schedule with `holm_sim::replay`, in that application's tests";
 
 impl Plan {
     /// Returns the plan as the text of a schedule file.

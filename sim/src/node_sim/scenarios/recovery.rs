@@ -26,7 +26,7 @@ impl Nemesis {
     /// Ends all faults and checks that the cluster recovers: first without the links that the
     /// plan's `stay-cut` actions leave cut, then with all links healed.
     ///
-    /// Each step may take the plan's recovery timeout, `patience`. That timeout must cover at least
+    /// Each step may take the plan's `recovery_timeout`. That timeout must cover at least
     /// 2 s to detect a silent link, 2 s to redial the link, 5 s for the link's routing record to
     /// expire, and an election.
     pub(crate) async fn check_recovery(&self) {

@@ -153,8 +153,8 @@ impl NodeClient {
         }
     }
 
-    /// Replaces and revokes the active session key, and checks at the member whose id is `call.offset`
-    /// higher that the key's token is rejected.
+    /// Replaces and revokes the active session key, and checks at the member whose id is
+    /// `call.offset` higher that the key's token is rejected.
     pub(crate) async fn revoke_key(&self, call: Call) {
         let Some(member_sessions) = self.sessions_at(call.at).await else { return };
         let operation = self.trace_call(call);
