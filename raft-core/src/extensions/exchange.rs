@@ -31,10 +31,11 @@ use crate::mutation::bug;
 use crate::probe::Probe;
 use crate::protocol::raft::{Core, Raft};
 use crate::vocabulary::{
-    Ballot, Body, Configuration, EntryId, MemberId, MemberRole, Message, Term,
+    Ballot, Body, Configuration, EntryId, Incarnation, MemberId, MemberRole, Message, Term,
 };
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use history::LEADERSHIPS_MAX;
 use report::{Kind, RequestId};
 use rollback::{Position, TermEnd};
@@ -503,7 +504,10 @@ impl Core {
         let (needed, mut others): (Vec<_>, Vec<_>) =
             self.exchange.bounds.clone().into_iter().partition(|(id, _)| is_needed(*id));
 
-        others.sort_by_key(|(_, bound)| core::cmp::Reverse((bound.voted, bound.progress)));
+        // A node's replaced incarnations vote no more, and must not crowd out those that may.
+        others.sort_by_cached_key(|(id, bound)| {
+            Reverse((!self.exchange.is_replaced(*id, *bound), bound.voted, bound.progress))
+        });
         needed.into_iter().chain(others.into_iter().take(OTHER_BOUNDS_MAX)).collect()
     }
 
@@ -541,6 +545,13 @@ impl Exchange {
     pub(crate) const fn issue_history(&mut self) -> &History {
         self.has_unsaved_history = false;
         &self.history
+    }
+
+    /// Whether another incarnation of the same node is known to be further than `member`'s `bound`.
+    fn is_replaced(&self, member: MemberId, bound: Position) -> bool {
+        let first = MemberId::new(member.node, Incarnation(0));
+        let last = MemberId::new(member.node, Incarnation(u64::MAX));
+        self.bounds.range(first..=last).any(|(_, other)| other.progress > bound.progress)
     }
 
     fn age_ticks(&self, connection: &Connection) -> u32 {

@@ -407,3 +407,17 @@ fn reverted_member_reports_all_that_it_is_known_to_have_lost() {
     let (_, data) = poll(raft).control.remove(0);
     assert_eq!(Report::decode(&data).unwrap().bounds[&id(3)].voted, Term(9));
 }
+
+#[test]
+fn replaced_incarnations_do_not_crowd_out_other_bounds() {
+    let mut cluster = Cluster::new();
+    let core = &mut cluster.raft(1).core;
+    core.record_vote(id(5), Term(1), id(1));
+    for number in 2..20 {
+        let progress = rollback::LogProgress { term: Term(number), last: Index(number) };
+        let bound = rollback::Position { progress, voted: Term(number), ..Default::default() };
+        core.raise_bound(MemberId::new(NodeId(4), Incarnation(number)), bound);
+    }
+
+    assert!(core.bounds_for(id(2)).contains_key(&id(5)));
+}
