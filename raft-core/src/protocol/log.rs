@@ -93,6 +93,14 @@ impl Log {
         Some(EntryId::new(self.term(index)?, index))
     }
 
+    /// Returns each entry that is followed by one of a later term, together with that term.
+    pub(crate) fn term_changes(&self) -> impl Iterator<Item = (EntryId, Term)> {
+        self.runs.iter().filter_map(|first| {
+            let prev = self.id(first.index.prev())?;
+            (prev.term < first.term).then_some((prev, first.term))
+        })
+    }
+
     pub(crate) fn contains(&self, id: EntryId) -> bool {
         self.term(id.index) == Some(id.term)
     }

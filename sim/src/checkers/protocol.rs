@@ -18,7 +18,7 @@ use activation::Activation;
 use flow_control::FlowControl;
 use holm_raft_core::probe::{Probe, View};
 use holm_raft_core::{
-    Body, Boot, Entry, EntryId, Input, LogTime, MemberId, Message, Output, Raft, Term,
+    Body, Boot, Entry, EntryId, Index, Input, LogTime, MemberId, Message, Output, Raft, Term,
 };
 use holm_spec::{Action, Id};
 use messages::Outputs;
@@ -111,6 +111,12 @@ impl Protocol {
     #[cfg(madsim)]
     pub(crate) const fn allow_second_history(&mut self) {
         self.validator.may_diverge = true;
+    }
+
+    /// Returns the term of the committed entry at `index`.
+    pub(crate) fn committed_term_at(&self, index: Index) -> u64 {
+        let spec = &self.validator.spec;
+        spec.prefix(spec.committed, index.0).term
     }
 
     /// Ends the checks, because two histories are about to meet.

@@ -26,6 +26,8 @@ excuses! {
     ManyTerms: "docs/guide/guarantees.md",
         "A reverted member notices a loss only in the first 64 terms that it leaves \
          after its start";
+    LostLeadershipRecord: "docs/guide/guarantees.md",
+        "A member can't tell two leaderships of one term apart if a crash right after the election";
     ReplacedIncarnation: "docs/guide/guarantees.md",
         "A member that has not yet learned of a replacement attributes the new member's \
          acknowledgements to the replaced one";

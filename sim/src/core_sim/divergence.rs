@@ -147,6 +147,13 @@ impl Simulation {
             return self.end_second_history(fork);
         }
 
+        // Entries of the same term differ only by the record of their leadership.
+        let is_same_term = self.protocol.borrow().committed_term_at(index)
+            == fork.other.protocol.committed_term_at(index);
+        if Excuse::LostLeadershipRecord.applies_if(is_same_term && fork.has_lost_record) {
+            return self.end_second_history(fork);
+        }
+
         self.protocol.borrow_mut().end_with_second_history();
         self.resume(fork.survivor);
         fork.deadline = self.now + self.plan.settings.recovery_timeout;
@@ -164,10 +171,7 @@ impl Simulation {
                 return Stage::Meeting;
             }
 
-            let says = format!(
-                "member {} does not notice the second history {}",
-                survivor.me.node, fork.has_lost_record
-            );
+            let says = format!("member {} does not notice the second history", survivor.me.node);
             self.record_violation(Violation { checker: CHECKER, says });
             return self.end_second_history(fork);
         }

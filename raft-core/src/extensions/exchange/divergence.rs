@@ -28,7 +28,7 @@ impl Raft {
         }
 
         // A process leads a term only once, and its boot id is random.
-        let id = config.boot.0 ^ config.me.incarnation.0;
+        let id = Some(config.boot.0 ^ config.me.incarnation.0);
         exchange.has_unsaved_history |= exchange.history.extend([(*term, Leadership { id, prev })]);
 
         self.notify_peers();
@@ -86,6 +86,16 @@ impl Exchange {
 }
 
 impl Core {
+    /// Adds the leaderships that the log shows, but whose records a crash has lost. A gap would hide
+    /// all earlier records, also from the followers of this member.
+    pub(crate) fn infer_leaderships(&mut self) {
+        // The initial configuration has no leader.
+        let changes = self.log.term_changes().filter(|(prev, _)| *prev != EntryId::ZERO);
+        let inferred = changes.map(|(prev, term)| (term, Leadership { id: None, prev }));
+
+        self.exchange.has_unsaved_history |= self.exchange.history.extend(inferred);
+    }
+
     /// Whether the log of the leader that sent `report` cannot continue this member's log.
     fn contradicts_history(&self, report: &Report) -> bool {
         if report.history.excludes(report.position.entry, self.last_committed()) {

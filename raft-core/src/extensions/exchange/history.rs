@@ -3,7 +3,8 @@
 //! Entry ids are not enough. After a rollback, a term can have a second leader, whose entries get
 //! the same ids, and compaction discards the ids that would differ. Each leader therefore records a
 //! random id and the entry that precedes its first one. The records of a log form a chain, which
-//! is kept when the entries are compacted. A leader that made no record ends the chain.
+//! is kept when the entries are compacted. A missing record ends the chain, so a start infers what it
+//! can from the log: the preceding entry, but not the id.
 
 use crate::mutation::bug;
 use crate::vocabulary::{EntryId, Term};
@@ -15,9 +16,17 @@ pub(super) const LEADERSHIPS_MAX: usize = 1_024;
 /// The record of one term's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leadership {
-    pub(super) id: u64,
+    /// `None` if the record was inferred from a log.
+    pub(super) id: Option<u64>,
     /// The last entry of the leader's log at its election.
     pub(super) prev: EntryId,
+}
+
+impl Leadership {
+    /// Whether two records of one term provably describe different leaderships.
+    fn differs(self, other: Self) -> bool {
+        self.prev != other.prev || self.id.zip(other.id).is_some_and(|(own, other)| own != other)
+    }
 }
 
 /// Leaderships by term. Invariant: each `prev` is of an earlier term.
@@ -39,6 +48,10 @@ impl History {
     pub(super) fn extend(&mut self, chain: impl IntoIterator<Item = (Term, Leadership)>) -> bool {
         let mut has_changed = false;
         for (term, leadership) in chain {
+            // An inferred record says less than a known one.
+            if leadership.id.is_none() && self.0.contains_key(&term) {
+                continue;
+            }
             has_changed |= self.0.insert(term, leadership) != Some(leadership);
         }
 
@@ -72,7 +85,9 @@ impl History {
         let mut others = other.chain(other_term).peekable();
         self.chain(term).any(|(term, own)| {
             while others.next_if(|(later, _)| *later > term).is_some() {}
-            others.peek().is_some_and(|(other_term, other)| *other_term == term && *other != own)
+            others
+                .peek()
+                .is_some_and(|(other_term, other)| *other_term == term && other.differs(own))
         })
     }
 }

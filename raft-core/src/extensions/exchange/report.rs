@@ -6,9 +6,11 @@
 //!           │ count │ for each bound: node │ incarnation │ position │ history
 //! position  │ term │ last index │ voted term │ candidate, or 0 │ entry: term │ index
 //! history   │ count │ for each leadership: term │ id │ previous entry: term │ index
+//!           │ optionally the same for the inferred leaderships, each with the id 0
 //! ```
 //!
-//! Further bytes are ignored, so that a later version can add fields.
+//! Further bytes are ignored, so that a later version can add fields. Version 0.1.3 thereby
+//! ignores the inferred leaderships.
 
 use super::history::{History, Leadership};
 use super::rollback::{LogProgress, Position, Rollback};
@@ -133,16 +135,22 @@ impl Report {
 impl History {
     pub(crate) fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(USUAL_BYTES);
-        put(&mut buffer, &[self.0.len() as u64]);
-        for (term, Leadership { id, prev }) in &self.0 {
-            put(&mut buffer, &[term.0, *id, prev.term.0, prev.index.0]);
+        let known = self.0.iter().filter(|(_, leadership)| leadership.id.is_some());
+        put_leaderships(&mut buffer, known);
+
+        let inferred = self.0.iter().filter(|(_, leadership)| leadership.id.is_none());
+        if inferred.clone().next().is_some() {
+            put_leaderships(&mut buffer, inferred);
         }
         buffer.freeze()
     }
 
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let [count] = get(&mut bytes)?;
-        let leaderships = (0..count).map(|_| get_leadership(&mut bytes)).collect::<Option<_>>()?;
+        let mut leaderships = get_leaderships(&mut bytes)?;
+
+        for (term, inferred) in get_leaderships(&mut bytes).unwrap_or_default() {
+            leaderships.entry(term).or_insert(Leadership { id: None, ..inferred });
+        }
         Some(Self(leaderships))
     }
 }
@@ -170,6 +178,16 @@ fn put_position(buffer: &mut BytesMut, position: Position) {
     put(buffer, &[progress.term.0, progress.last.0]);
     put(buffer, &[voted.0, candidate.unwrap_or_default().0]);
     put(buffer, &[entry.term.0, entry.index.0]);
+}
+
+fn put_leaderships<'a>(
+    buffer: &mut BytesMut,
+    leaderships: impl Iterator<Item = (&'a Term, &'a Leadership)> + Clone,
+) {
+    put(buffer, &[leaderships.clone().count() as u64]);
+    for (term, Leadership { id, prev }) in leaderships {
+        put(buffer, &[term.0, id.unwrap_or(0), prev.term.0, prev.index.0]);
+    }
 }
 
 /// Removes `N` numbers from the front of `bytes`. Returns `None` if there are fewer.
@@ -202,10 +220,15 @@ fn get_bound(bytes: &mut &[u8]) -> Option<(MemberId, Position)> {
     Some((member, get_position(bytes)?))
 }
 
+fn get_leaderships(bytes: &mut &[u8]) -> Option<BTreeMap<Term, Leadership>> {
+    let [count] = get(bytes)?;
+    (0..count).map(|_| get_leadership(bytes)).collect()
+}
+
 fn get_leadership(bytes: &mut &[u8]) -> Option<(Term, Leadership)> {
     let [term, id] = get(bytes)?;
     let prev = get_id(bytes)?;
 
     // Each leadership must point to an earlier term, or the chain could form a loop.
-    (prev.term.0 < term).then_some((Term(term), Leadership { id, prev }))
+    (prev.term.0 < term).then_some((Term(term), Leadership { id: Some(id), prev }))
 }

@@ -157,8 +157,9 @@ fn new_connection_polls_established_peers() {
 #[test]
 fn history_excludes_entries_beyond_the_end_of_their_term() {
     let entry = |term, index| EntryId::new(Term(term), Index(index));
-    let history =
-        history::History([(Term(4), history::Leadership { id: 7, prev: entry(2, 5) })].into());
+    let history = history::History(
+        [(Term(4), history::Leadership { id: Some(7), prev: entry(2, 5) })].into(),
+    );
     let entries = [entry(2, 5), entry(2, 6), entry(3, 5), entry(4, 6), entry(4, 99)];
     assert_eq!(
         entries.map(|it| history.excludes(entry(4, 50), it)),
@@ -420,4 +421,23 @@ fn replaced_incarnations_do_not_crowd_out_other_bounds() {
     }
 
     assert!(core.bounds_for(id(2)).contains_key(&id(5)));
+}
+
+#[test]
+fn lost_record_is_inferred_from_the_log() {
+    let mut cluster = Cluster::new();
+    cluster.write(1);
+    let known = cluster.raft(2).core.exchange.history.clone();
+    let last = cluster.raft(2).status_summary().last;
+
+    let stored = Stored { metadata: Metadata::default(), ..cluster.copy(2).disk.stored() };
+    let mut raft = Raft::start(Config::new(id(2), Boot(9), 1), stored).unwrap();
+    let encoded = poll(&mut raft).metadata.unwrap().history;
+    assert_eq!(encoded[..8], [0; 8], "version 0.1.3 reads no record");
+
+    // In this history, term 1 ended with the first entry.
+    let inferred = history::History::decode(&encoded).unwrap();
+    assert!(inferred.excludes(last, EntryId::new(Term(1), Index(2))));
+    assert!(!inferred.differs(last.term, &known, last.term));
+    assert!(!known.clone().extend(inferred.chain(last.term)));
 }
