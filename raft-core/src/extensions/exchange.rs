@@ -199,11 +199,11 @@ impl Raft {
 
     /// Handles a message from a leader whose history may differ, without accepting its content.
     pub(crate) fn on_unverified_leader(&mut self, message: &Message) {
-        self.on_leader_contact(message.from);
-
         // A read index from another history means nothing in this log, so refuse the read.
         if let Body::ReadAt { boot, number, .. } = message.body {
             self.core.on_read_at(boot, number, None);
+        } else {
+            self.on_leader_contact(message.from);
         }
 
         if !self.core.has_diverged() {
