@@ -129,10 +129,7 @@ impl Protocol {
     pub(crate) fn remembers_loss(&mut self, observer: MemberId, member: MemberId) -> bool {
         let observer = self.validator.id(observer);
         let member = self.validator.id(member);
-
-        let spec = &self.validator.spec;
-        let connection = spec.members[observer].connections.get(&member);
-        connection.is_some_and(|connection| spec.is_behind(member, connection.expected))
+        self.validator.is_behind_expected(observer, member)
     }
 
     /// Returns the term and the index of the last entry that a node has lost to corruption.

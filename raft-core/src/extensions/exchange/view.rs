@@ -29,7 +29,8 @@ impl<'a> View<'a> {
         exchange.connections.iter().map(|(peer, connection)| {
             let super::Connection { first_round, response_round, .. } = *connection;
             let age_ticks = exchange.age_ticks(connection);
-            (*peer, Connection { first_round, response_round, age_ticks })
+            let has_passed = connection.check_round.is_none();
+            (*peer, Connection { first_round, response_round, age_ticks, has_passed })
         })
     }
 

@@ -39,6 +39,8 @@ pub struct Connection {
     pub first_round: u64,
     pub response_round: u64,
     pub age_ticks: u32,
+    /// Whether the peer has passed the check against its bound.
+    pub has_passed: bool,
 }
 
 /// A leader's progress with one follower.

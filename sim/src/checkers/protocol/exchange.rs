@@ -29,6 +29,7 @@ impl Validator {
         self.update_connections(me, view, &connections)?;
         self.finish_polls(me, view, &connections)?;
         self.check_alarms(me, view)?;
+        self.check_suspects(me, &connections)?;
 
         let mut polls = self.spec.members[me].connections.values();
         let is_settled = polls.all(|connection| connection.awaited.is_empty());
@@ -51,6 +52,25 @@ impl Validator {
             })?;
         }
         Ok(())
+    }
+
+    /// Checks that no peer passes its check that has been behind its bound since it connected. Such
+    /// a peer usually stops by itself, so that no election would show the fault.
+    fn check_suspects(&self, me: Id, current: &[(Id, probe::Connection)]) -> Check {
+        for &(peer, connection) in current {
+            let is_behind = self.processes[me].suspects[&peer] && self.is_behind_expected(me, peer);
+            let is_right = !is_behind || !connection.has_passed || self.may_diverge;
+            self.require(me, is_right, "a peer that is behind its bound is ignored", || {
+                format!("trusts #{peer}")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Whether `peer` lacks a vote or an entry that `me` expects on its connection.
+    pub(super) fn is_behind_expected(&self, me: Id, peer: Id) -> bool {
+        let connection = self.spec.members[me].connections.get(&peer);
+        connection.is_some_and(|connection| self.spec.is_behind(peer, connection.expected))
     }
 
     /// Requires `me` to remember that `peer` has acknowledged `matched` in the current term.
@@ -111,6 +131,9 @@ impl Validator {
                     self.remember_match(me, peer, matched)?;
                 }
                 self.take(me, Action::Connect(peer))?;
+
+                let is_suspect = self.is_behind_expected(me, peer);
+                self.processes[me].suspects.insert(peer, is_suspect);
             }
         }
         Ok(())

@@ -4,7 +4,7 @@
 use super::messages::Outputs;
 use crate::checkers::replication::is_quorum;
 use crate::checkers::{Check, ensure};
-use holm_raft_core::probe::View;
+use holm_raft_core::probe::{self, View};
 use holm_raft_core::{Ballot, Body, EntryId, Index, Input, MemberId, Message, NodeId, Outbound};
 use holm_raft_core::{RequestNumber, Switch, Term};
 use std::collections::BTreeMap;
@@ -42,6 +42,7 @@ enum Trigger {
     UnsentRead(RequestNumber),
     ReadAtNonLeader(MemberId),
     Append(Term, EntryId),
+    Withdrawal(MemberId, Index),
     ReorderedProposal(Box<Message>),
 }
 
@@ -73,6 +74,12 @@ impl Reactions {
             Body::TimeoutNow => {
                 self.transferred_term = term;
                 return;
+            }
+            ref body
+                if let Some(verified) = probe::withdrawal(body)
+                    && term == view.0.status_summary().term =>
+            {
+                Trigger::Withdrawal(from, verified)
             }
             Body::Append { prev, .. } => Trigger::Append(term, prev),
             // Only a leader has a heartbeat round.
@@ -134,6 +141,7 @@ impl Reactions {
                     format!("member {me} rejects an append after {prev} with the hint {hint}")
                 })
             }
+            (Trigger::Withdrawal(from, verified), _) => check_withdrawal(view, from, verified),
             // Few messages are both reordered and duplicated, so a copy of the core gets this one.
             (Trigger::ReorderedProposal(message), _) => {
                 let mut copy = view.0.clone();
@@ -190,4 +198,20 @@ impl Reactions {
             )
         })
     }
+}
+
+/// Checks that a leader has dropped the acknowledgements that a follower has withdrawn, unless it
+/// ignores that follower because of a rollback.
+fn check_withdrawal(view: View<'_>, from: MemberId, verified: Index) -> Check {
+    let is_kept =
+        view.followers().any(|follower| follower.member == from && follower.matched > verified);
+    let is_ignored = view.0.rollbacks().any(|(member, _)| member == from);
+
+    ensure((!is_kept || is_ignored).into(), "a leader accepts a withdrawal", || {
+        format!(
+            "member {} still counts the lost entries of member {}",
+            view.config().me.node,
+            from.node
+        )
+    })
 }

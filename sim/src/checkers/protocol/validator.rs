@@ -74,6 +74,8 @@ pub(super) struct Process {
     pub(super) is_exchange_settled: bool,
     /// The latest term whose leader the member has accepted on its current connections.
     pub(super) followed_term: Option<u64>,
+    /// Whether each peer was behind its bound when it connected.
+    pub(super) suspects: BTreeMap<Id, bool>,
     pub(super) bounds: BTreeMap<Id, probe::Bound>,
 }
 
