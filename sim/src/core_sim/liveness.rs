@@ -145,7 +145,7 @@ impl Simulation {
     }
 
     /// Ends the run if the cluster has converged, and otherwise schedules another check. Reports a
-    /// liveness violation if no request has completed within the timeout `patience`, in
+    /// liveness violation if no request has completed within `recovery_timeout`, in
     /// microseconds.
     pub(super) fn check_convergence(&mut self) {
         // Clients may have long queues, and disks may be slow. That is acceptable as long as
