@@ -6,7 +6,6 @@ mod encodings;
 mod methods;
 pub(crate) mod node_sim;
 mod numeric;
-pub(crate) mod protocols;
 pub(crate) mod reports;
 pub(crate) mod superseded;
 

@@ -237,7 +237,7 @@ pub struct Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "seed {}: {}\n{}", self.seed, self.violation, self.plan.text())
+        write!(f, "seed {}: {}\n{}", self.seed, self.violation, self.plan.decode().text())
     }
 }
 
@@ -275,7 +275,7 @@ pub fn check<P: Protocol>(seeds: Range<u64>) -> Result<u64, Box<Failure>> {
 /// protocol: link faults, kills, power cuts, pauses, disk stalls and writes.
 #[must_use]
 pub fn plan(seed: u64) -> Plan {
-    black_box::generate(seed)
+    Plan::encode(&black_box::generate(seed))
 }
 
 /// Runs a schedule, and returns the number of committed commands. Other actions than those of
@@ -284,12 +284,14 @@ pub fn plan(seed: u64) -> Plan {
 /// # Errors
 /// Returns the first violated invariant.
 pub fn replay<P: Protocol>(plan: &Plan) -> Result<u64, Violation> {
-    let outcome = Cluster::<P>::replay(plan.clone());
+    let outcome = Cluster::<P>::replay(plan.decode_timed());
     outcome.violation.map_or(Ok(outcome.commits), Err)
 }
 
 /// Shrinks a failing schedule, using at most `tries_max` runs. Returns `None` if it does not fail.
 #[must_use]
 pub fn shrink<P: Protocol>(plan: &Plan, tries_max: u64) -> Option<Shrunk<Plan>> {
-    crate::common::schedule::shrink::shrink(&Cluster::<P>::replay, plan, tries_max)
+    // Each candidate is a public plan, so that the result replays exactly.
+    let run = |candidate: Plan| Cluster::<P>::replay(candidate.decode_timed());
+    crate::common::schedule::shrink::shrink(&run, plan, tries_max)
 }

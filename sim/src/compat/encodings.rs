@@ -58,7 +58,7 @@ fn decode_value(notation: &Notation, number: u64) -> Value {
         .unwrap_or(Value::Number(number))
 }
 
-pub(super) const fn decode_site(island: u64) -> Site {
+const fn decode_site(island: u64) -> Site {
     if island == Site::Witness.island() { Site::Witness } else { Site::Data(island) }
 }
 
@@ -112,7 +112,7 @@ fn encode_action<R: NumericAction>(action: &impl AnyAction) -> Option<R> {
     })
 }
 
-pub(super) fn decode_action<A: AnyAction>(released: &impl NumericAction) -> A {
+fn decode_action<A: AnyAction>(released: &impl NumericAction) -> A {
     let (keyword, numbers) = released.parts();
     let split_off = if numbers.contains(&("lasting", 0)) { SPLIT_OFF } else { &[] };
     let changed = split_off.iter().chain(RENAMED).find(|(_, released)| *released == keyword);

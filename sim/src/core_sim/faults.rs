@@ -11,7 +11,6 @@ use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Site;
 use crate::common::units::{MILLISECOND, PERMILLE};
-use crate::compat::protocols::Decoded;
 use crate::trace::TraceEvent;
 use holm_wal::Faults;
 
@@ -553,12 +552,7 @@ pub(crate) enum Phase {
 }
 
 /// Returns the link directions that a fault affects. `islands` holds each member's island.
-pub(crate) fn affected_links(
-    action: &impl Decoded<Action>,
-    islands: &impl Decoded<Vec<Site>>,
-) -> Vec<(usize, usize)> {
-    let action = action.decoded();
-    let islands = islands.decoded();
+pub(crate) fn affected_links(action: &Action, islands: &[Site]) -> Vec<(usize, usize)> {
     let is_affected = |a: u64, b: u64| match *action {
         Action::Cut { from, to, .. }
         | Action::Slow { from, to, .. }
@@ -583,18 +577,14 @@ pub(crate) fn affected_links(
 }
 
 /// Applies or reverts a network fault on one direction of a link.
-pub(crate) fn apply_link_fault(
-    link: &mut LinkDirection,
-    action: &impl Decoded<Action>,
-    phase: Phase,
-) {
+pub(crate) fn apply_link_fault(link: &mut LinkDirection, action: &Action, phase: Phase) {
     let is_beginning = phase == Phase::Begin;
     // Cuts are counted, because faults may overlap. Other faults set a value, and reset it at their
     // end.
     let count = |value: u32| if is_beginning { value + 1 } else { value.saturating_sub(1) };
     let value = |active: u64, inactive: u64| if is_beginning { active } else { inactive };
 
-    match &*action.decoded() {
+    match action {
         Action::HalfOpen { .. } => link.half_open = count(link.half_open),
         Action::Slow { factor, .. } => link.latency_factor = value((*factor).max(1), 1),
         Action::Lossy { millionths, .. } => link.loss = value(*millionths, 0),

@@ -10,7 +10,6 @@ use super::schedule::{Latency, Plan};
 use super::{InTransit, SimEvent, Simulation};
 use crate::common::random::Random;
 use crate::common::units::{MILLISECOND, SECOND};
-use crate::compat::protocols::Decoded;
 use crate::trace::TraceEvent;
 use bytes::Bytes;
 use holm_raft_core::{Body, Entry, EntryId, Input, Message, PeerLink};
@@ -121,8 +120,7 @@ impl Loss {
 impl Network {
     /// Creates the plan's links, each in both directions and without faults. All members start as
     /// down.
-    pub(crate) fn new(plan: &impl Decoded<Plan>) -> Self {
-        let plan = plan.decoded();
+    pub(crate) fn new(plan: &Plan) -> Self {
         let settings = &plan.settings;
         let member_count = plan.islands.len();
 
@@ -143,7 +141,7 @@ impl Network {
         Self {
             member_count,
             links,
-            streams: RandomStreams::new(&*plan, LINK_STREAMS, member_count * member_count),
+            streams: RandomStreams::new(plan, LINK_STREAMS, member_count * member_count),
             latency: settings.latency,
             loss: settings.loss,
             repeats: settings.duplicates,

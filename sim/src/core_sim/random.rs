@@ -5,7 +5,6 @@
 //! the same except for those that the action affected. Shrinking relies on this.
 
 use super::schedule::Plan;
-use crate::compat::protocols::Decoded;
 
 pub use crate::common::random::Random;
 
@@ -30,8 +29,7 @@ pub(crate) struct RandomStreams {
 impl RandomStreams {
     /// Creates `stream_count` streams from the plan's seed. Each `purpose` gives independent
     /// streams. In a simplified run (a version 2 schedule), all streams share one generator.
-    pub(crate) fn new(plan: &impl Decoded<Plan>, purpose: u64, stream_count: usize) -> Self {
-        let plan = plan.decoded();
+    pub(crate) fn new(plan: &Plan, purpose: u64, stream_count: usize) -> Self {
         let seed = plan.settings.seed;
         let positions = vec![(0, 0); if plan.settings.is_simplified() { 0 } else { stream_count }];
         Self { seed, purpose, random: Random::new(seed, purpose), positions }

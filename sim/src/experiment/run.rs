@@ -5,8 +5,7 @@ use super::scenario::{Choice, Fault, FaultKind, Names, Scenario};
 use crate::Random;
 use crate::common::outcome::catch_panic;
 use crate::common::violation::Violation;
-use crate::core_sim::action::Action;
-use crate::core_sim::plan::Plan;
+use crate::core_sim::schedule::{Action, Plan};
 use crate::protocol::Protocol;
 use crate::protocol::black_box::Cluster;
 use crate::trace::{Place, Trace, TraceEvent, VERSION};
@@ -62,18 +61,20 @@ pub(super) fn measure<P: Protocol>(
 
 /// Records the events that begin a trace: the members, their sites and the first configuration.
 fn trace_header(scenario: &Scenario, plan: &Plan, trace: &mut Trace) {
+    let places = (1..).zip(&plan.islands).map(|(node, site)| Place { node, island: site.island() });
     trace.record(0, || TraceEvent::Holm {
         version: VERSION,
         world: "experiment",
-        seed: plan.settings.run_seed(),
-        members: (1..).zip(&plan.islands).map(|(node, &island)| Place { node, island }).collect(),
+        seed: plan.settings.seed,
+        members: places.collect(),
         links: plan.links.iter().map(|link| (link.from, link.to)).collect(),
         faults_end: scenario.warmup.0 + scenario.duration.0,
     });
 
     trace.record(0, || TraceEvent::Note { says: Choice::name(&scenario.choices) });
     for site in BTreeSet::from_iter(scenario.member_sites()) {
-        let says = || format!("island {} is the site {site}", scenario.island(site));
+        let number = scenario.island(site).island();
+        let says = || format!("island {number} is the site {site}");
         trace.record(0, || TraceEvent::Note { says: says() });
     }
 
@@ -167,7 +168,7 @@ impl<P: Protocol> Run<'_, P> {
             FaultKind::Pause => vec![Action::Pause { member, lasting }],
             FaultKind::Stall => vec![Action::Stall { member, lasting }],
             FaultKind::Cut | FaultKind::NoRelay => {
-                others.iter().map(|&b| Action::Part { a: member, b, lasting }).collect()
+                others.iter().map(|&b| Action::Partition { a: member, b, lasting }).collect()
             }
         });
         for action in actions {

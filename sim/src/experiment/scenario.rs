@@ -1,10 +1,8 @@
 //! One scenario of an experiment: its keys, their validation, and its conversion into a plan.
 
 use super::units::{Bandwidth, MICROS_PER_MILLI, MICROS_PER_SECOND, Micros, Millionths, Span};
-use crate::common::schedule;
-use crate::core_sim::action::Action;
-use crate::core_sim::plan;
-use crate::core_sim::plan::{Plan, Variation};
+use crate::common::schedule::Site as Island;
+use crate::core_sim::schedule::{self, Action, Plan, Variation};
 use crate::protocol::black_box::{Options, Transport};
 use holm_runtime::topology::FileError;
 use serde::Deserialize;
@@ -365,13 +363,13 @@ impl Scenario {
         Options { witness: self.witness(), lease_reads, transport }
     }
 
-    /// Returns the number of the simulator's island (network location) for a site with members.
-    /// Such sites count from 1 in alphabetical order, but a witness's has a reserved number.
-    pub(super) fn island(&self, site: &str) -> u64 {
+    /// Returns the simulator's island (network location) for a site with members.
+    /// Islands of data members have the site's position in alphabetical order, from 1.
+    pub(super) fn island(&self, site: &str) -> Island {
         let earlier =
             self.sites.iter().filter(|(name, other)| name.as_str() < site && other.members > 0);
-        let data = schedule::Site::Data(earlier.count() as u64 + 1);
-        if self.sites[site].witness { schedule::Site::Witness } else { data }.island()
+        let data = Island::Data(earlier.count() as u64 + 1);
+        if self.sites[site].witness { Island::Witness } else { data }
     }
 
     fn witness(&self) -> Option<u64> {
@@ -408,7 +406,7 @@ impl Scenario {
             settings: self.plan_settings(seed, sites.len() as u64),
             islands: sites.iter().map(|site| self.island(site)).collect(),
             links: Vec::new(),
-            happenings: Vec::new(),
+            steps: Vec::new(),
         };
 
         for (a, site_a) in (1..).zip(&sites) {
@@ -430,40 +428,39 @@ impl Scenario {
             let Some(link) = self.links.values().find(joins) else { return };
             (link.delay, link.bandwidth, link.loss)
         };
-        plan.links.push(plan::Link { from: a, to: b, low: delay.low, high: delay.high });
+        plan.links.push(schedule::Link { from: a, to: b, low: delay.low, high: delay.high });
 
         // A plan's links have only delays, so the other properties are faults that never end.
         let lasting = u64::MAX;
         for (from, to) in [(a, b), (b, a)] {
             if let Some(Bandwidth(bytes)) = bandwidth {
-                plan.happenings.push((0, Action::Narrow { from, to, bytes, lasting }));
+                plan.add(0, Action::Throttle { from, to, bytes, lasting });
             }
             if let Some(Millionths(millionths)) = loss {
-                plan.happenings.push((0, Action::Lossy { from, to, millionths, lasting }));
+                plan.add(0, Action::Lossy { from, to, millionths, lasting });
             }
         }
     }
 
     /// Converts the scenario's settings into those of the simulator.
-    fn plan_settings(&self, seed: u64, members: u64) -> plan::Settings {
+    fn plan_settings(&self, seed: u64, members: u64) -> schedule::Settings {
         let settings = &self.settings;
         let (election_ticks, heartbeat_ticks) = self.ticks();
         let variation = if settings.adaptive { Variation::Adaptive } else { Variation::None };
 
-        let mut converted = plan::Settings {
+        schedule::Settings {
             seed,
             members,
             voters: members,
-            relaying: settings.relay.into(),
+            relaying: settings.relay,
             tick: settings.tick.0,
             election_ticks,
             heartbeat_ticks,
-            pre_vote: settings.pre_vote.into(),
+            pre_vote: settings.pre_vote,
+            variation,
             disk_low: settings.disk.low,
             disk_high: settings.disk.high,
-            ..plan::Settings::default()
-        };
-        converted.set_variation(variation);
-        converted
+            ..schedule::Settings::default()
+        }
     }
 }

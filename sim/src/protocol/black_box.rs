@@ -16,10 +16,9 @@ use crate::common::coverage::Coverage;
 use crate::common::outcome::{Outcome, catch_panic};
 use crate::common::units::{MILLISECOND, SECOND};
 use crate::common::violation::Violation;
-use crate::core_sim::action::Action;
 use crate::core_sim::network::{HEADER_BYTES, Network, index_of_member};
-use crate::core_sim::plan::{Plan, Variation};
 use crate::core_sim::random::{MEMBER_STREAMS, RandomStreams};
+use crate::core_sim::schedule::{Action, Plan, Variation};
 use crate::trace::{State, Trace, TraceEvent};
 use observer::Observer;
 use peers::Peer;
@@ -169,8 +168,8 @@ impl<P: Protocol> Cluster<P> {
         for member in 1..=count as u64 {
             cluster.schedule(0, Event::End(FIRST_START, Action::PowerCut { member, lasting: 0 }));
         }
-        for (time, action) in std::mem::take(&mut cluster.plan.happenings) {
-            cluster.schedule(time, Event::Begin(action));
+        for (time, step) in std::mem::take(&mut cluster.plan.steps) {
+            cluster.schedule(time, Event::Begin(step.action));
         }
         cluster
     }
@@ -186,7 +185,7 @@ impl<P: Protocol> Cluster<P> {
 
         // The shrinker needs an `Outcome`, but most of its counters are not collected here.
         Outcome {
-            seed: cluster.plan.settings.run_seed(),
+            seed: cluster.plan.settings.seed,
             commits: cluster.observer.commits(),
             elections: 0,
             installed: 0,
@@ -204,14 +203,14 @@ impl<P: Protocol> Cluster<P> {
     }
 
     /// Proposes commands until all members have committed a new one. Fails if that takes longer
-    /// than the plan's liveness timeout, `patience`.
+    /// than the plan's `recovery_timeout`.
     fn check_liveness(&mut self) -> Result<(), Violation> {
         let commits_before = self.observer.commits();
         let start = self.now;
 
         while let Some(member) = self.observer.member_without_more_than(commits_before) {
-            if self.now - start > self.plan.settings.patience {
-                let seconds = self.plan.settings.patience / SECOND;
+            if self.now - start > self.plan.settings.recovery_timeout {
+                let seconds = self.plan.settings.recovery_timeout / SECOND;
                 let says = format!("member {member} has committed no new command in {seconds} s");
                 return Err(self.observer.violation("liveness", &says));
             }
@@ -291,7 +290,7 @@ impl<P: Protocol> Cluster<P> {
             Event::Begin(action) => return self.begin(action),
             Event::End(FIRST_START, action) => return self.end(&action),
             Event::End(n, action) => {
-                self.trace.record(self.now, || TraceEvent::End { n, what: action.keyword() });
+                self.trace.record(self.now, || TraceEvent::end_of(n, &action));
                 return self.end(&action);
             }
             Event::Forward(envelope) => {
@@ -375,8 +374,8 @@ impl<P: Protocol> Cluster<P> {
             tick_millis: settings.tick / MILLISECOND,
             election_ticks: ticks(settings.election_ticks),
             heartbeat_ticks: ticks(settings.heartbeat_ticks),
-            pre_vote: settings.pre_vote == 1,
-            adaptive: settings.variation() >= Variation::Adaptive,
+            pre_vote: settings.pre_vote,
+            adaptive: settings.variation >= Variation::Adaptive,
             lease_reads: self.options.lease_reads,
             metadata: self.machines[member].metadata.clone(),
         };

@@ -95,7 +95,11 @@ fn caught_by<P: Protocol>(checker: &str) -> usize {
     assert_eq!(failure.violation.checker, checker, "{failure}");
     let context = if checker == "own assertions" { " panics at " } else { "; the voters are 1" };
     assert!(failure.violation.says.contains(context), "{failure}");
-    let printed = Plan::parse(&failure.plan.text()).expect("the schedule can be parsed");
+
+    let report = failure.to_string();
+    let start = report.find("holm-schedule 4\n").expect("the report has a current schedule");
+    let printed = Plan::parse(&report[start..]).expect("the schedule can be parsed");
+    assert_eq!(printed, failure.plan);
     assert_eq!(replay::<P>(&printed), Err(failure.violation));
     printed.happenings.len()
 }

@@ -6,7 +6,6 @@ use crate::common::schedule::Mode;
 use crate::common::schedule::shrink::Schedule;
 use crate::compat::numeric::settings;
 pub use crate::core_sim::schedule::Link;
-pub(crate) use crate::core_sim::schedule::Variation;
 use crate::core_sim::{FixedTopology, schedule};
 
 /// A complete description of one run of the core simulator: its settings, topology and scheduled

@@ -13,7 +13,7 @@ const ADVERSARIAL_DISK_LOW: u64 = 1;
 
 impl Settings {
     /// Returns the seed for the random values of the run.
-    pub(crate) const fn run_seed(&self) -> u64 {
+    pub(in crate::compat) const fn run_seed(&self) -> u64 {
         self.seed & !VERSION_2_FLAG
     }
 
@@ -29,7 +29,7 @@ impl Settings {
         }
     }
 
-    pub(in crate::compat) fn decode(&self) -> schedule::Settings {
+    fn decode(&self) -> schedule::Settings {
         let mut settings = schedule::Settings {
             seed: self.run_seed(),
             adversarial: self.disk_low == ADVERSARIAL_DISK_LOW,
@@ -49,11 +49,21 @@ impl Settings {
 
 impl Plan {
     pub(crate) fn decode(&self) -> schedule::Plan {
+        let mut plan = self.decode_timed();
+        for (_, step) in &mut plan.steps {
+            *step = super::decode_persistence(step.action.clone());
+            step.normalize();
+        }
+        plan
+    }
+
+    /// Converts the plan for [`protocol`](crate::protocol), which has no persistent faults and
+    /// takes every duration literally.
+    pub(crate) fn decode_timed(&self) -> schedule::Plan {
         let mut steps = Vec::new();
         for (time, action) in &self.happenings {
-            let mut step = super::decode_persistence(super::decode_action(action));
-            step.normalize();
-            steps.push((*time, step));
+            let action: schedule::Action = super::decode_action(action);
+            steps.push((*time, action.into()));
         }
 
         schedule::Plan {
@@ -65,7 +75,7 @@ impl Plan {
     }
 
     /// Converts a plan, without the steps and settings that have no released form.
-    pub(in crate::compat) fn encode(plan: &schedule::Plan) -> Self {
+    pub(crate) fn encode(plan: &schedule::Plan) -> Self {
         let mut settings: Settings = super::encode_settings(&plan.settings);
         if plan.settings.is_simplified() {
             settings.record_version(2);

@@ -2,12 +2,11 @@
 
 use super::{Cluster, Event, RESTART_MICROS};
 use crate::common::random::Random;
-use crate::common::schedule::Mode;
+use crate::common::schedule::{Mode, Site};
 use crate::common::violation::Violation;
-use crate::core_sim::action::{Action, Class};
 use crate::core_sim::faults::{Phase, affected_links, apply_link_fault};
 use crate::core_sim::network::{Network, index_of_member};
-use crate::core_sim::plan::{Plan, Settings, Variation};
+use crate::core_sim::schedule::{Action, Class, Plan, Step, Variation};
 use crate::core_sim::{Overrides, topology};
 use crate::protocol::Protocol;
 use crate::trace::TraceEvent;
@@ -25,17 +24,20 @@ pub(crate) fn generate(seed: u64) -> Plan {
     // Every member must commit in the end, so every member needs a path to the others.
     if Network::new(&plan).components(&[]).iter().any(|component| *component != 0) {
         let random = &mut Random::new(seed, TOPOLOGY_STREAM);
-        (plan.islands, plan.links) = topology::one_island(members, random);
+        let (islands, links) = topology::one_island(members, random);
+        plan.islands = islands.into_iter().map(Site::Data).collect();
+        plan.links = links;
     }
 
     // Half of the runs adapt to their links.
-    let variation = if seed % 2 == 1 { Variation::Adaptive } else { Variation::None };
-    plan.settings.set_variation(variation);
+    plan.settings.variation = if seed % 2 == 1 { Variation::Adaptive } else { Variation::None };
 
-    // Every member votes, and none stays down. Only writes and faults that keep the disk's durable
-    // data remain, because a `Protocol` has no way to replace a member.
-    plan.settings = Settings { voters: members, keep_down: 0, ..plan.settings };
-    plan.happenings.retain(|(_, action)| match action {
+    // Every member votes, and none stays down.
+    plan.settings.voters = members;
+    plan.settings.keep_down = false;
+
+    // A `Protocol` has no way to replace a member, so no fault may wipe, corrupt or revert a disk.
+    plan.steps.retain(|(_, step)| match &step.action {
         Action::Put { .. } | Action::AddTo { .. } | Action::Stall { .. } => true,
         Action::Wipe { .. } | Action::SlowStart { .. } => false,
         other => matches!(other.class(), Class::Link | Class::Process),
@@ -48,11 +50,7 @@ impl<P: Protocol> Cluster<P> {
     pub(crate) fn begin(&mut self, action: Action) -> Result<(), Violation> {
         self.actions += 1;
         let number = self.actions;
-        self.trace.record(self.now, || TraceEvent::Begin {
-            n: number,
-            what: action.keyword(),
-            with: action.fields().into_iter().collect(),
-        });
+        self.trace.begin_step(self.now, number, &Step::from(action.clone()));
 
         match action {
             Action::Put { at, .. } | Action::AddTo { at, .. } => return self.propose(Some(at), 0),
@@ -67,7 +65,7 @@ impl<P: Protocol> Cluster<P> {
                 self.repeat(
                     lasting.div_ceil(cycle),
                     cycle,
-                    &Action::Part { a, b, lasting: period },
+                    &Action::Partition { a, b, lasting: period },
                 );
                 return Ok(());
             }
@@ -77,9 +75,9 @@ impl<P: Protocol> Cluster<P> {
             }
             // These power cuts aim at particular writes. Writes are opaque here, so the cuts
             // interrupt the next syncs instead.
-            Action::LightsOut { member, cuts, .. }
-            | Action::CutAtFiles { member, cuts, .. }
-            | Action::CutAtTerm { member, cuts } => {
+            Action::PowerCutInIo { member, cuts, .. }
+            | Action::PowerCutAtFileChange { member, cuts, .. }
+            | Action::PowerCutAtTerm { member, cuts } => {
                 self.machines[index_of_member(member)].planned_cuts = cuts;
             }
             // A kill keeps all pending writes, and a power cut a random prefix of them.
