@@ -301,7 +301,9 @@ export function describe(line) {
     case "sent": {
       const via = (line.via ?? []).map((relay) => `${relay} > `).join("");
       const ends = `${line.from} > ${via}${line.to}`;
-      return `${ends} sends #${line.id} ${line.kind} term=${line.term} ${line.says}`;
+      // A control message belongs to no term.
+      const term = line.kind === "control" ? "" : ` term=${line.term}`;
+      return `${ends} sends #${line.id} ${line.kind}${term} ${line.says}`;
     }
     case "delivered":
       return `#${line.id} arrives`;

@@ -14,7 +14,7 @@ const LINES_AROUND = 9;
 /** Playback speed, in simulated microseconds per second. */
 const SPEEDS = [500, 2000, 10000, 50000, 200000, 1000000, 5000000];
 /** @type {Record<string, number>} */
-const HUES = { election: 290, log: 210, heartbeat: 140, snapshot: 28, proposal: 340, read: 180 };
+const HUES = { election: 290, log: 210, background: 140, snapshot: 28, proposal: 340, read: 180 };
 /** @type {Record<string, string>} */
 const KINDS = {
   "pre-vote": "election",
@@ -26,8 +26,10 @@ const KINDS = {
   appended: "log",
   rejected: "log",
   committed: "log",
-  heartbeat: "heartbeat",
-  "heartbeat-ack": "heartbeat",
+  heartbeat: "background",
+  "heartbeat-ack": "background",
+  control: "background",
+  "match-indexes": "background",
   snapshot: "snapshot",
   received: "snapshot",
   propose: "proposal",

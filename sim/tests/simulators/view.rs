@@ -52,6 +52,14 @@ fn page_embeds_trace_and_works_offline() {
 }
 
 #[test]
+fn reverted_disks_are_disk_faults() {
+    let page = page(&trace(7)).expect("a trace");
+    for keyword in ["revert-disk", "revert-others"] {
+        assert!(page.contains(&format!(r#""{keyword}":"disk""#)), "{keyword}");
+    }
+}
+
+#[test]
 fn trace_text_is_escaped() {
     let evil = "</script><script>alert(1)</script><!-- {{style}} <script> \\u003c";
     let message = serde_json::to_string(evil).expect("a text");
