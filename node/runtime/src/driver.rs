@@ -619,8 +619,8 @@ impl Driver {
         self.cx.check_shutdown(!has_proposals && self.applier.waiting_callers() == 0)
     }
 
-    /// Passes the newly committed entries in `output` to the applier, and the outcomes of proposals,
-    /// membership changes and reads to the components that track their callers.
+    /// Passes the newly committed entries in `output` to the applier, and the outcomes of
+    /// proposals, membership changes and reads to the components that track their callers.
     fn deliver_results(&mut self, output: &mut Output) -> Result<(), Stop> {
         if let Some(range) = output.committed.take() {
             self.applier.on_committed(&self.cx, &mut self.log, &mut self.pending, *range.end())?;

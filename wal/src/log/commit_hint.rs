@@ -116,7 +116,7 @@ impl CommitHint {
         self.lost
     }
 
-    /// Adds the committed entries and the last lost entry to the state from which a Raft core starts.
+    /// Adds the committed entries and the last lost entry to the initial state of a Raft core.
     pub fn restore(&self, stored: &mut Stored) {
         stored.committed.extend(&self.committed_entries);
         stored.lost = self.lost;

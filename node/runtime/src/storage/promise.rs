@@ -38,7 +38,7 @@ impl PromiseRecord {
     }
 
     /// Durably records the promise of the current settings, which is all that a new core's first
-    /// metadata changes. If the disk is too full, the core promises no more than is already recorded.
+    /// metadata changes. If the disk is too full, the core promises no more than is recorded.
     pub(crate) fn save(&mut self, disk: &dyn Disk, raft: &mut Raft) -> Result<(), OpenError> {
         let promise = raft.promise_millis();
         if promise <= UNRECORDED_MILLIS {
