@@ -68,8 +68,11 @@ impl Renames {
         let (path, signature) = fact.split_once(": ").unwrap_or((fact, ""));
         let own_name = self.representative(path.rsplit(':').next().unwrap_or_default());
 
+        // A constant ends with a semicolon only if rustdoc does not show its value.
+        let signature = signature.trim_end_matches(';');
+
         let mut canonical = format!("{path}: ");
-        let signature = without_tuple_patterns(signature);
+        let signature = with_sorted_bounds(&without_tuple_patterns(signature));
         let mut rest = signature.as_str();
         for token in signature.split_inclusive(|char| !is_identifier_char(char)) {
             let name = token.trim_end_matches(|char| !is_identifier_char(char));
@@ -186,6 +189,19 @@ fn without_tuple_patterns(signature: &str) -> String {
     signature
 }
 
+/// Sorts the `where` clause of an implementation. For `Send` and `Sync`, its order depends on the
+/// type's private fields.
+fn with_sorted_bounds(signature: &str) -> String {
+    let is_header = signature.starts_with("impl") && !signature.contains('{');
+    let Some((head, clause)) = signature.split_once("where ").filter(|_| is_header) else {
+        return signature.to_owned();
+    };
+
+    let mut bounds = members(clause);
+    bounds.sort();
+    format!("{head}where {}", bounds.join(", "))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -200,6 +216,26 @@ mod tests {
         assert!(!are_equal("a::Brief: pub struct Brief", "a::Summary: pub struct Summary"));
         assert!(!are_equal("a::Raft: pub fn ask()", "a::Raft: pub fn request()"));
         assert!(!are_equal("a::Raft: fn f() -> Index", "a::Raft: fn f() -> Term"));
+    }
+
+    #[test]
+    fn constants_compare_by_type() {
+        let canonical = |fact| Renames::default().canonical(fact);
+        let released = canonical("a::A: pub const A: u8");
+        assert_eq!(released, canonical("a::A: pub const A: u8;"));
+        assert_ne!(released, canonical("a::A: pub const A: u16;"));
+    }
+
+    #[test]
+    fn bounds_compare_in_any_order() {
+        let canonical = |bounds| {
+            Renames::default()
+                .canonical(&format!("a::S: impl<A, B> Send for S<A, B>where {bounds}"))
+        };
+        let released = canonical("A: Send, B: Sync,");
+        assert_eq!(released, canonical("B: Sync, A: Send,"));
+        assert_ne!(released, canonical("A: Sync, B: Send,"));
+        assert_ne!(released, canonical("A: Send, B: Sync, B: Send,"));
     }
 
     #[test]
