@@ -183,18 +183,16 @@ impl Raft {
         self.compare_history(from, report);
     }
 
-    /// Returns the message if the protocol may handle it now, given what is known about rollbacks
+    /// Returns whether the protocol may handle the message now, given what is known about rollbacks
     /// and divergence.
-    pub(crate) fn screen_message(&mut self, message: Message) -> Option<Message> {
-        let message = self.admit(message)?;
+    pub(crate) fn screen_message(&mut self, message: &Message) -> bool {
+        if !self.admit(message) {
+            return false;
+        }
 
         // A diverged member only keeps track of the leader, and must not depose it.
-        if self.core.has_diverged()
-            && (message.term < self.core.term || !message.body.is_from_leader())
-        {
-            return None;
-        }
-        Some(message)
+        !self.core.has_diverged()
+            || (message.term >= self.core.term && message.body.is_from_leader())
     }
 
     /// Handles a message from a leader whose history may differ, without accepting its content.
@@ -211,25 +209,28 @@ impl Raft {
         }
     }
 
-    /// Returns the message if it may be handled now. An election message may be held until later.
-    fn admit(&mut self, message: Message) -> Option<Message> {
+    /// Returns whether the message may be handled now. An election message may be held until later.
+    fn admit(&mut self, message: &Message) -> bool {
         let core = &self.core;
         let from = message.from;
         let body = &message.body;
         if !core.exchange.is_on {
-            return Some(message);
+            return true;
         }
 
         // A member with a reverted disk could vote twice, or help to overwrite committed entries.
         if core.is_rolled_back(from) || core.is_rolled_back(message.to) {
-            return None;
+            return false;
         }
 
         // `advance_exchange` tries again once the sender's check has made progress.
         if body.is_for_election() && !core.counts_in_elections(from) {
-            self.core.exchange.connections.get_mut(&from)?.held = Some(message);
+            let Some(connection) = self.core.exchange.connections.get_mut(&from) else {
+                return false;
+            };
+            connection.held = Some(message.clone());
             self.core.exchange.may_be_pending = true;
-            return None;
+            return false;
         }
 
         // A peer with another history must neither lead this member nor depose its leader.
@@ -237,7 +238,7 @@ impl Raft {
         let affects_leader = body.is_from_leader() || deposes_leader;
         if affects_leader && !core.exchange.agrees_with(from) && !core.has_diverged() {
             self.request_report(from);
-            return None;
+            return false;
         }
 
         // Remember each vote, in case the voter forgets it. A candidate has voted for itself.
@@ -246,7 +247,7 @@ impl Raft {
             Body::Voted(Ballot::Granted) => self.core.record_vote(from, message.term, message.to),
             _ => {}
         }
-        Some(message)
+        true
     }
 
     /// Advances the timers of the exchange by one tick.

@@ -223,7 +223,9 @@ impl Raft {
         }
 
         // Drop or hold back the message if a reverted disk may be involved.
-        let Some(message) = self.screen_message(message) else { return };
+        if !self.screen_message(&message) {
+            return;
+        }
 
         if message.term > self.core.term {
             match message.body {

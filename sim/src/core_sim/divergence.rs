@@ -53,7 +53,8 @@ struct History {
 }
 
 impl Simulation {
-    /// Returns whether the other members could continue from their present disks without `survivor`.
+    /// Returns whether the other members could continue from their present disks without
+    /// `survivor`.
     pub(super) fn can_fork(&self, survivor: usize) -> bool {
         let is_intact = |member: &Member| !member.may_be_corrupt && member.reverted_at.is_none();
 
@@ -82,7 +83,8 @@ impl Simulation {
         });
     }
 
-    /// Enters the next stage if the current one is complete. First called when the run has converged.
+    /// Enters the next stage if the current one is complete. First called when the run has
+    /// converged.
     pub(super) fn advance_fork(&mut self) {
         let Some(mut fork) = self.fork.take() else { return };
         fork.stage = match fork.stage {

@@ -138,8 +138,8 @@ impl Simulation {
     }
 
     /// Runs an iteration of the member now or, if the plan batches inputs, schedules one after a
-    /// random delay of at most `batch_window` microseconds. `has_input` is set while such an iteration is
-    /// already scheduled.
+    /// random delay of at most `batch_window` microseconds. `has_input` is set while such an
+    /// iteration is already scheduled.
     fn schedule_iteration(&mut self, member_idx: usize) {
         let delay_max = self.plan.settings.batch_window;
         if delay_max == 0 {

@@ -26,7 +26,8 @@ const REPLACEMENT_DELAY: u64 = 3 * SECOND;
 
 /// The state of the faults that revert disks.
 pub(super) struct Rollbacks {
-    /// Whether the plan reverts a disk. The other runs test a driver that broadcasts no match indexes.
+    /// Whether the plan reverts a disk. The other runs test a driver that broadcasts no match
+    /// indexes.
     is_planned: bool,
     /// The copy that each active fault has made, by the fault's index in the plan.
     images: BTreeMap<usize, Image>,
@@ -85,7 +86,8 @@ impl Simulation {
         self.members[member_idx].reverted_at = Some(self.now);
     }
 
-    /// Restarts a member on a copy of its disk. Its packets in transit are lost with its connections.
+    /// Restarts a member on a copy of its disk. Its packets in transit are lost with its
+    /// connections.
     pub(super) fn restart_from(&mut self, member_idx: usize, image: Image) {
         self.crash_member(member_idx, Crash::Kill);
         self.rollbacks.last_old_packet[member_idx] = self.messages;

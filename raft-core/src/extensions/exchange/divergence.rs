@@ -86,8 +86,8 @@ impl Exchange {
 }
 
 impl Core {
-    /// Adds the leaderships that the log shows, but whose records a crash has lost. A gap would hide
-    /// all earlier records, also from the followers of this member.
+    /// Adds the leaderships that the log shows, but whose records a crash has lost. A gap would
+    /// hide all earlier records, also from the followers of this member.
     pub(crate) fn infer_leaderships(&mut self) {
         // The initial configuration has no leader.
         let changes = self.log.term_changes().filter(|(prev, _)| *prev != EntryId::ZERO);

@@ -3,8 +3,8 @@
 //! Entry ids are not enough. After a rollback, a term can have a second leader, whose entries get
 //! the same ids, and compaction discards the ids that would differ. Each leader therefore records a
 //! random id and the entry that precedes its first one. The records of a log form a chain, which
-//! is kept when the entries are compacted. A missing record ends the chain, so a start infers what it
-//! can from the log: the preceding entry, but not the id.
+//! is kept when the entries are compacted. A missing record ends the chain, so a start infers what
+//! it can from the log: the preceding entry, but not the id.
 
 use crate::mutation::bug;
 use crate::vocabulary::{EntryId, Term};

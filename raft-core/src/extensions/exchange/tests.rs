@@ -441,3 +441,15 @@ fn lost_record_is_inferred_from_the_log() {
     assert!(!inferred.differs(last.term, &known, last.term));
     assert!(!known.clone().extend(inferred.chain(last.term)));
 }
+
+#[test]
+fn read_index_of_unverified_leader_keeps_the_election_timer() {
+    let mut cluster = Cluster::new();
+    let raft = cluster.raft(2);
+    raft.core.exchange.connections.get_mut(&id(1)).unwrap().verified_term = Term(0);
+    raft.core.elapsed_ticks = 7;
+
+    let body = Body::ReadAt { boot: Boot(1), number: RequestNumber(1), index: Some(Index(2)) };
+    raft.step(Input::Message(Message { from: id(1), to: id(2), term: raft.core.term, body }));
+    assert_eq!(raft.core.elapsed_ticks, 7);
+}

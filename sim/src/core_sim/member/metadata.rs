@@ -24,7 +24,8 @@ impl MetadataFile {
         self.next = Some(metadata);
     }
 
-    /// Returns whether the caller must start a disk job, because a record waits and none is running.
+    /// Returns whether the caller must start a disk job, because a record waits and none is
+    /// running.
     pub(super) fn begin_write(&mut self) -> bool {
         if self.in_flight.is_some() {
             return false;
