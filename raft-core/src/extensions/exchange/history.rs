@@ -48,8 +48,9 @@ impl History {
     pub(super) fn extend(&mut self, chain: impl IntoIterator<Item = (Term, Leadership)>) -> bool {
         let mut has_changed = false;
         for (term, leadership) in chain {
-            // An inferred record says less than a known one.
-            if leadership.id.is_none() && self.0.contains_key(&term) {
+            // An inferred record adds nothing to a known one that agrees with it.
+            let agrees = |known: &Leadership| !known.differs(leadership);
+            if leadership.id.is_none() && self.0.get(&term).is_some_and(agrees) {
                 continue;
             }
             has_changed |= self.0.insert(term, leadership) != Some(leadership);

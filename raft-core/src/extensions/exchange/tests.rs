@@ -440,6 +440,10 @@ fn lost_record_is_inferred_from_the_log() {
     assert!(inferred.excludes(last, EntryId::new(Term(1), Index(2))));
     assert!(!inferred.differs(last.term, &known, last.term));
     assert!(!known.clone().extend(inferred.chain(last.term)));
+
+    // The record of another leadership of that term gives way.
+    let other = history::Leadership { id: Some(7), prev: EntryId::ZERO };
+    assert!(history::History([(last.term, other)].into()).extend(inferred.chain(last.term)));
 }
 
 #[test]
