@@ -170,12 +170,17 @@ impl Cluster {
     }
 
     fn propose(&mut self, to: MemberId, number: u64, command: &'static str) {
+        self.handle(to, Input::Clock { now: self.now });
         self.handle(to, Input::Propose { number: RequestNumber(number), data: command.into() });
     }
 }
 
 pub(crate) fn main() {
-    let ids = [1, 2, 3].map(|node| MemberId::new(NodeId(node), Incarnation(node)));
+    // Each new disk gets a random incarnation, so that a wiped member can't vote twice.
+    let new_member =
+        |node| MemberId::new(NodeId(node), Incarnation(RandomState::new().hash_one(node)));
+    let ids = [1, 2, 3].map(new_member);
+
     let configuration = Configuration::new(ids.map(|id| Member { id, info: Bytes::new() }));
     let mut cluster = Cluster::default();
     for id in ids {

@@ -22,7 +22,7 @@ holm_raft_core::mutations! {
     BusyAfterUnknownOutcome,
     /// Only the first command of a batch is applied.
     BatchAppliedInPart,
-    /// Members compare neither their bounds nor their histories.
+    /// The driver does not send the core's reports.
     ReportsNotExchanged,
     /// A restarted member knows no earlier leadership.
     HistoryForgottenOnRestart,

@@ -20,7 +20,8 @@ use bytes::Bytes;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Input {
-    /// Advances the election and heartbeat timers by one tick.
+    /// Advances the election and heartbeat timers by one tick. Ticks that were missed must be
+    /// skipped, because a burst would end this member's part in a leader lease early.
     Tick {
         /// A monotonic clock in milliseconds that keeps running while the machine is suspended.
         now: u64,

@@ -95,8 +95,8 @@ impl Raft {
     }
 }
 
-/// Whether a leader should look for something new to send after this input. The inputs of an idle
-/// member are exempt, and their handlers request that only when necessary.
+/// Whether a leader should look for something new to send after this input. Settings and the inputs
+/// of an idle member are exempt, and their handlers request that only when necessary.
 const fn may_cause_appends(input: &Input) -> bool {
     !affects_exchange(input)
         && !matches!(
@@ -108,6 +108,9 @@ const fn may_cause_appends(input: &Input) -> bool {
                 | Input::Announcement { .. }
                 | Input::MatchIndex { .. }
                 | Input::SnapshotHeldBack { .. }
+                | Input::ForwardProposals(_)
+                | Input::SetElectionTimeout { .. }
+                | Input::SuspendPriorities { .. }
         )
 }
 

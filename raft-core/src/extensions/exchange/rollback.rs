@@ -109,8 +109,8 @@ impl fmt::Display for Rollback {
 
 impl Raft {
     /// Returns the members that are known to have lost votes or acknowledged entries. The core
-    /// ignores their messages. If this member is among them, the core ignores all messages, and
-    /// the driver must never start it from the same storage again.
+    /// ignores their messages. If this member is among them, the core ignores all messages, also
+    /// after a restart with its [`Metadata`](crate::Metadata). Its storage must then be replaced.
     pub fn rollbacks(&self) -> impl Iterator<Item = (MemberId, Rollback)> {
         self.core.exchange.rollbacks.iter().map(|(member, rollback)| (*member, *rollback))
     }
