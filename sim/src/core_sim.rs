@@ -43,7 +43,7 @@ pub use crate::common::outcome::{Outcome, Tracing};
 pub use crate::common::schedule::Mode;
 use crate::common::units::MILLISECOND;
 use crate::common::{active_member, excuse};
-pub use crate::compat::core_sim::{action, plan, replay, shrink, text};
+pub use crate::compat::core_sim::{action, plan, replay, run, shrink, text};
 pub use crate::compat::in_core_sim::*;
 use crate::trace::{Place, Trace, TraceEvent};
 use clients::Clients;
@@ -66,12 +66,6 @@ use witness::WitnessHistory;
 
 /// The time of the simulated operator's first periodic check.
 const FIRST_OPERATOR_TICK: u64 = 500 * MILLISECOND;
-
-/// Generates the plan for `seed` and runs it.
-#[must_use]
-pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
-    run_plan(Plan::generate(seed, mode), tracing)
-}
 
 /// Runs `plan`. The same plan always gives the same outcome.
 pub(crate) fn run_plan(plan: Plan, tracing: Tracing) -> Outcome {

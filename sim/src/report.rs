@@ -14,6 +14,10 @@ use crate::node_sim::schedule::limits;
 use std::collections::BTreeSet;
 use std::fmt;
 
+/// The actions and events of the core simulator that a public plan can't cause.
+const CORE_ROLLBACKS: [&str; 5] =
+    ["revert-disk", "revert-others", "step Revert", "rollbacks detected", "members that diverged"];
+
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
@@ -52,7 +56,21 @@ impl Coverage {
         let keywords = self.world.keywords().into_iter().map(|(keyword, ..)| keyword);
         let keywords = keywords.filter(|keyword| !self.happened.contains_key(*keyword));
         let others = self.world.expected_events().into_iter();
-        keywords.chain(others.filter(|name| !self.others.contains_key(*name))).collect()
+        let missing = keywords.chain(others.filter(|name| !self.others.contains_key(*name)));
+        missing.filter(|name| self.world != World::Core || !CORE_ROLLBACKS.contains(name)).collect()
+    }
+
+    /// Returns what a sweep of the command line must also reach: the core's reverted disks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missing_rollbacks(&self) -> BTreeSet<&'static str> {
+        let is_missing =
+            |name: &&str| !self.happened.contains_key(*name) && !self.others.contains_key(*name);
+        CORE_ROLLBACKS
+            .into_iter()
+            .filter(|_| self.world == World::Core)
+            .filter(is_missing)
+            .collect()
     }
 
     /// Returns the rare events that a very long sweep should reach but that never occurred.
@@ -224,8 +242,6 @@ impl World {
                 "led without a vote",
                 "log salvaged with a loss",
                 "log salvaged without a loss",
-                "members that diverged",
-                "rollbacks detected",
                 "outages with progress",
                 "power cut in a mixed batch",
                 "relayed",

@@ -124,7 +124,7 @@ fn released_interface_is_for_old_files_and_few_seeds() {
     assert!((10..=30).contains(&seeds.count()));
 
     let plan = core_sim::plan::Plan::generate(1, Mode::Within);
-    assert!(is_released(parse(&plan.text()).text()));
+    assert!(is_released(parse(&plan.text().replace("# interface current", "")).text()));
     assert!(!is_released(plan.decode().text()));
 }
 

@@ -13,7 +13,7 @@ use holm_sim::checkers::describe::find_debug_output;
 use holm_sim::checkers::{SPECIFICATION, SPECIFICATION_ONLY};
 use holm_sim::core_sim::search::Search;
 use holm_sim::core_sim::{Mode, Tracing};
-use holm_sim::{AnySchedule, Outcome, Violation, core_sim};
+use holm_sim::{AnySchedule, Outcome, Violation};
 use holm_wal as wal;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -382,7 +382,11 @@ impl Mutant {
     /// Runs a seed with this mutation enabled. Returns the violation, if any, and how
     /// often the mutated code was executed.
     fn run(self, seed: u64) -> (Option<Violation>, u64) {
-        let run = || core_sim::run(seed, Mode::Within, Tracing::Off);
+        let run = || {
+            AnySchedule::core(seed, Mode::Within)
+                .run(Tracing::Off)
+                .expect("every build runs the core")
+        };
         let (outcome, reached) = match self {
             Self::None(World::Core) => (run(), 0),
             Self::Core(bug) => raft::with_mutation(Some(bug), run),

@@ -273,6 +273,7 @@ impl Totals {
         // long ones. `Mode::Within` means that all faults are within Holm's fault model.
         let mut missing: Vec<String> =
             self.coverage.missing().into_iter().map(str::to_owned).collect();
+        missing.extend(self.coverage.missing_rollbacks().into_iter().map(str::to_owned));
         if count >= SEEDS_FOR_RARE_COVERAGE {
             missing.extend(self.coverage.missing_rare_events().into_iter().map(str::to_owned));
             missing.extend(self.coverage.missing_role_coverage());

@@ -7,8 +7,15 @@ pub mod text;
 use crate::common::schedule::shrink as shrinking;
 use crate::core_sim::run_plan;
 use crate::core_sim::search::Search;
-use crate::{Outcome, Shrunk, Tracing};
+use crate::{Mode, Outcome, Shrunk, Tracing};
 use plan::Plan;
+
+/// Generates the plan for `seed` and runs it. Unlike the command line, it reverts no disk, because
+/// a [`Plan`] has no such action.
+#[must_use]
+pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
+    replay(Plan::generate(seed, mode), tracing)
+}
 
 /// Runs `plan`. The same plan always gives the same outcome.
 #[must_use]

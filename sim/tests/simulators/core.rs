@@ -14,7 +14,7 @@ fn sweep_keeps_invariants_under_all_faults() {
     let mut coverage = Coverage::default();
     let (mut commits, mut elections, mut answered, mut installed) = (0, 0, 0, 0);
     for seed in 0..300 {
-        let outcome = core_sim::run(seed, Mode::Within, Tracing::Off);
+        let outcome = AnySchedule::core(seed, Mode::Within).run(Tracing::Off).unwrap();
         assert_eq!(outcome.violation, None, "seed {seed}");
         coverage += &outcome.coverage;
         commits += outcome.commits;
@@ -24,6 +24,7 @@ fn sweep_keeps_invariants_under_all_faults() {
     }
     // A run without events proves nothing.
     assert!(coverage.missing().is_empty(), "never happened: {:?}", coverage.missing());
+    assert_eq!(coverage.missing_rollbacks(), [].into());
     let arms = coverage.missing_role_coverage();
     assert!(arms.is_empty(), "never reached: {arms:?}");
     let none = Coverage::default().missing_role_coverage();
@@ -78,7 +79,7 @@ fn lossy_satellite_link_keeps_its_leader() {
 }
 
 fn trace(seed: u64) -> String {
-    core_sim::run(seed, Mode::Within, Tracing::Kept).trace.json()
+    AnySchedule::core(seed, Mode::Within).run(Tracing::Kept).expect("a core schedule").trace.json()
 }
 
 #[test]
@@ -120,6 +121,18 @@ fn regression_schedules_pass() {
         count += 1;
     }
     assert!(count > 0, "no schedule is kept");
+}
+
+#[test]
+fn seed_plan_and_text_give_the_same_run() {
+    for seed in 0..12 {
+        let expected = core_sim::run(seed, Mode::Within, Tracing::Off).json();
+        let plan = Plan::generate(seed, Mode::Within);
+        let schedule = AnySchedule::parse(&plan.text()).unwrap();
+
+        assert_eq!(schedule.run(Tracing::Off).unwrap().json(), expected, "seed {seed}");
+        assert_eq!(core_sim::replay(plan, Tracing::Off).json(), expected, "seed {seed}");
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 use crate::browser::render;
 use crate::scratch;
+use holm_sim::AnySchedule;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::{self, Mode, Tracing};
 use holm_sim::trace::check;
@@ -13,7 +14,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 fn trace(seed: u64) -> String {
-    core_sim::run(seed, Mode::Within, Tracing::Kept).trace.json()
+    AnySchedule::core(seed, Mode::Within).run(Tracing::Kept).expect("a core schedule").trace.json()
 }
 
 /// Returns a plan that leaves no time for recovery and therefore violates liveness.

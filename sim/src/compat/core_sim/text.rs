@@ -24,6 +24,9 @@ use crate::core_sim::schedule::text::{FORMAT, NEEDS_APPLICATION};
 /// and units.
 pub const VERSION: u64 = 3;
 
+/// A comment that tells the text of a plan from a file that an earlier release has recorded.
+pub(in crate::compat) const CURRENT_INTERFACE: &str = "# interface current";
+
 /// The highest latency of a link.
 const LATENCY_MICROS_MAX: u64 = 1_000_000_000;
 
@@ -44,6 +47,10 @@ impl Plan {
 
         for (time, action) in &self.happenings {
             out += &format!("at {time} {}\n", action.text());
+        }
+
+        if self.settings.version() == VERSION {
+            out += &format!("{CURRENT_INTERFACE}\n");
         }
         out
     }

@@ -3,6 +3,7 @@
 use crate::common::schedule::text::{File, Problem};
 use crate::common::schedule::{Mode, TextError};
 use crate::compat::core_sim::plan::{Plan, Settings};
+use crate::compat::core_sim::text::CURRENT_INTERFACE;
 use crate::compat::core_sim::text::VERSION;
 use crate::core_sim::schedule::{self, Fidelity, Interface};
 
@@ -103,10 +104,13 @@ impl Plan {
 }
 
 impl schedule::Plan {
-    pub(crate) fn from_old_file(file: &File<'_>) -> Result<Self, TextError> {
-        // The file was recorded with the released interface, and must replay in the same way.
+    pub(crate) fn from_old_file(file: &File<'_>, text: &str) -> Result<Self, TextError> {
         let mut plan = Plan::parse_old(file)?.decode();
-        plan.settings.interface = Interface::Released;
+
+        // A file of an earlier release must replay as it was recorded.
+        if !text.lines().any(|line| line.trim() == CURRENT_INTERFACE) {
+            plan.settings.interface = Interface::Released;
+        }
         Ok(plan)
     }
 }

@@ -51,7 +51,7 @@ impl Plan {
     pub(crate) fn parse(text: &str) -> Result<Self, TextError> {
         let file = FORMAT.read(text)?;
         if file.version < FORMAT.version {
-            return Self::from_old_file(&file);
+            return Self::from_old_file(&file, text);
         }
 
         let mut plan = Self::default();
