@@ -74,7 +74,7 @@ actions! {
     /// Writes a sector to the wrong location, and later restarts the process.
     Disk "misdirect-write" MisdirectWrite { member, lasting } [NeverPersists]
     /// Copies the disk, and later restarts the member on that copy.
-    Disk "revert-disk" RevertDisk { member, lasting as "after" in Micros } [Scripted, NeverPersists]
+    Disk "revert-disk" RevertDisk { member, lasting } [Scripted, NeverPersists]
     /// Copies all disks. At the end of the run, all other members begin a second history from
     /// their copies, which this member must notice.
     Disk "revert-others" RevertOthers { member } [Scripted]
