@@ -134,6 +134,9 @@ impl Simulation {
                 return Stage::SecondHistory;
             }
 
+            // For the second history, the survivor's entries are lost.
+            let survivor = &self.members[fork.survivor];
+            self.lost_disks.push((survivor.me, survivor.log_model.clone()));
             self.kept_down.push(fork.survivor);
             if !Excuse::OnlyWitnessUpToDate.applies_if(self.is_beyond_witness_limit()) {
                 let says = "the reverted members commit nothing".to_owned();
