@@ -256,6 +256,9 @@ impl Focus {
         while time < settings.faults_end {
             let member = builder.random.between(1, settings.members);
             let duration = match self {
+                Self::PageCache if builder.random.one_in(3) => {
+                    builder.cut_after_failed_sync(time, member)
+                }
                 Self::PageCache => builder.double_crash(time, member),
                 Self::Recycling => builder.cut_after_rename(time, member),
                 Self::Terms => builder.cut_in_term_batch(time, member),
@@ -539,6 +542,28 @@ impl ScenarioBuilder<'_> {
             self.write_burst(time, member, WRITES);
             self.actions.push((time, Action::PowerCutInIo { member, operations, cuts }));
         }
+        SCENARIO_TIME
+    }
+
+    /// Fails the sync of a batch that spans several segments, which stops `member`. The restarted
+    /// process finds the batch in the page cache, and a power cut shows whether recovery has made
+    /// it durable. Returns the scenario's duration in microseconds.
+    fn cut_after_failed_sync(&mut self, time: u64, member: u64) -> u64 {
+        const WRITES: u64 = 8;
+        const PAUSE_TIME: u64 = 30 * MILLISECOND;
+        const SCENARIO_TIME: u64 = 400 * MILLISECOND;
+
+        // The pause collects the entries into one batch.
+        let other = self.other_member(member);
+        self.actions.push((time, Action::Pause { member, lasting: PAUSE_TIME }));
+        self.write_burst(time, other, WRITES);
+
+        // The member creates the segments' files first, and those syncs must succeed.
+        let failed_at = time + PAUSE_TIME + self.random.between(1, 3 * MILLISECOND);
+        self.actions.push((failed_at, Action::FailSync { member }));
+
+        let cut = Action::PowerCut { member, lasting: MILLISECOND };
+        self.actions.push((time + SCENARIO_TIME, cut));
         SCENARIO_TIME
     }
 
