@@ -399,7 +399,8 @@ impl Drop for End {
 /// The reading half of an end.
 pub(super) struct Reader {
     end: Arc<End>,
-    timer: Option<Pin<Box<Sleep>>>,
+    /// The arrival time for which the reader waits, and its timer.
+    timer: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
 /// The writing half of an end.
@@ -431,8 +432,12 @@ impl AsyncRead for Reader {
                 }
                 ReadResult::Nothing => return Poll::Pending,
                 ReadResult::Later(time) => {
-                    let timer = timer.insert(Box::pin(sleep_until(time)));
-                    if timer.as_mut().poll(context).is_pending() {
+                    // madsim never cancels a timer, and runs each for at least a millisecond. With
+                    // a new timer on each poll, the wake-ups would multiply on a shorter link.
+                    timer.take_if(|(arrival, _)| *arrival != time);
+                    let (_, sleep) =
+                        timer.get_or_insert_with(|| (time, Box::pin(sleep_until(time))));
+                    if sleep.as_mut().poll(context).is_pending() {
                         return Poll::Pending;
                     }
                 }
