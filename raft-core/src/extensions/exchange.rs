@@ -528,6 +528,12 @@ impl Exchange {
         self.history = History::decode(stored_history).unwrap_or_default();
     }
 
+    /// Asserts the invariant of `may_be_pending`.
+    pub(crate) fn check(&self) {
+        let is_flag_correct = self.may_be_pending || self.pending_peers().is_empty();
+        assert!(is_flag_correct, "no pending connection is overlooked");
+    }
+
     /// Whether reports are waiting to be sent.
     pub(crate) const fn has_reports(&self) -> bool {
         !self.outbox.is_empty()

@@ -397,6 +397,7 @@ impl Raft {
     /// Panics if an invariant is violated.
     pub fn check(&self) {
         self.core.log.check();
+        self.core.exchange.check();
         self.core.timeouts.check(&self.core.config);
         assert!(self.configuration().is_well_formed(), "each half has a voter");
         self.core.membership.check(self.core.log.last().index);
