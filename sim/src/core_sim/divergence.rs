@@ -17,7 +17,8 @@ use crate::checkers::protocol::Protocol;
 use crate::checkers::{Checkers, Violation};
 use crate::common::excuse::Excuse;
 use crate::common::units::MILLISECOND;
-use holm_raft_core::{Configuration, Index};
+use holm_raft_core::probe::View;
+use holm_raft_core::{Configuration, Index, Term};
 use std::mem::{swap, take};
 
 const CHECKER: &str = "a divergence is reported";
@@ -153,9 +154,13 @@ impl Simulation {
         }
 
         // Entries of the same term differ only by the record of their leadership.
-        let is_same_term = self.protocol.borrow().committed_term_at(index)
-            == fork.other.protocol.committed_term_at(index);
-        if Excuse::LostLeadershipRecord.applies_if(is_same_term && fork.has_lost_record) {
+        let term = fork.other.protocol.committed_term_at(index);
+        let is_same_term = self.protocol.borrow().committed_term_at(index) == term;
+        let survivor = self.members[fork.survivor].running.as_ref();
+        let has_record =
+            survivor.is_some_and(|running| View(&running.raft).knows_leadership(Term(term)));
+        let is_record_lost = fork.has_lost_record && !has_record;
+        if Excuse::LostLeadershipRecord.applies_if(is_same_term && is_record_lost) {
             return self.end_second_history(fork);
         }
 

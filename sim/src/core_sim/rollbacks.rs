@@ -115,11 +115,14 @@ impl Simulation {
         }
 
         let is_safe = match message.body {
-            // The receiver must ignore a vote if it knows of the loss.
-            Body::Vote { .. } | Body::Voted(_) => {
+            // The receiver must count neither a vote nor an acknowledgement if it knows of the
+            // loss.
+            Body::Vote { .. }
+            | Body::Voted(_)
+            | Body::Appended { .. }
+            | Body::HeartbeatAck { .. } => {
                 self.protocol.borrow_mut().remembers_loss(message.to, message.from)
             }
-            Body::Appended { .. } | Body::HeartbeatAck { .. } => false,
             _ => true,
         };
         if Excuse::EvidenceOutOfReach.applies_if(!is_safe) {

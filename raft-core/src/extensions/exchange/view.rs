@@ -18,6 +18,12 @@ impl<'a> View<'a> {
             && (core.awaits_new_peer() || core.log.last() < core.last_committed_by_peers())
     }
 
+    /// Whether the member knows the random id of the leadership of `term`.
+    pub fn knows_leadership(self, term: Term) -> bool {
+        let record = self.0.core.exchange.history.0.get(&term);
+        record.is_some_and(|leadership| leadership.id.is_some())
+    }
+
     /// For how many ticks new peers have recently delayed elections.
     pub const fn waited_ticks(self) -> u32 {
         self.0.core.exchange.waited_ticks
