@@ -387,6 +387,7 @@ impl Mutant {
                 .run(Tracing::Off)
                 .expect("every build runs the core")
         };
+
         let (outcome, reached) = match self {
             Self::None(World::Core) => (run(), 0),
             Self::Core(bug) => raft::with_mutation(Some(bug), run),

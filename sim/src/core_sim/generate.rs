@@ -374,6 +374,7 @@ fn sample_field(key: &str, settings: &Settings, islands: &[Site], random: &mut R
             random.between(10 * MILLISECOND, max)
         }
         "period" => random.between(20 * MILLISECOND, 300 * MILLISECOND),
+
         "operations" => {
             let max = random.pick(&[12, 60, 400]);
             random.between(1, max)

@@ -159,6 +159,7 @@ impl Validator {
                 let voter = self.id(voter);
                 self.take(me, Action::CountVote(voter))
             }
+
             (Some(Trigger::AppendResponse(node)), Role::Leader) => {
                 let Some((follower, index)) = view.matched(node) else { return Ok(()) };
                 let follower = self.id(follower);

@@ -38,6 +38,7 @@ impl Nemesis {
                     self.cut(planned, &links).await;
                 }
             }
+
             Action::Flap { a, b, times, .. } => self.flap(planned, a, b, times).await,
             Action::Hang { a, b } => self.fail_connections(planned, a, b, ConnectionFailure::Hang),
             Action::HalfOpen { a, b } => {

@@ -235,6 +235,7 @@ impl MemberState {
             Stop::Disk(reason)
                 if reason.starts_with("the storage failed (no storage space)")
                     && Excuse::LoadNeedsSpace.applies_if(action_count("fill-disk") > 0) => {}
+
             // `is_suspect`: a fault has corrupted the disk, and that fault's task handles the
             // restart.
             Stop::Disk(_) if is_set(&self.is_suspect) => {
