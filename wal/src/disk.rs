@@ -19,6 +19,7 @@ mod write_buffer;
 use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// Large files, such as snapshots, are written and synced in steps of this size. A sync of the log
 /// waits for all writes that the device received earlier, so one large write would stall the log.
@@ -71,6 +72,21 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// As for [`create`](Self::create).
     fn create_to_fill(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
+        self.create(name, bytes)
+    }
+
+    /// Like [`create`](Self::create), which may work slowly so as not to delay syncs. Once
+    /// `is_urgent` is set, also during the call, someone is waiting, and the call finishes with as
+    /// few writes and syncs as it can.
+    ///
+    /// # Errors
+    /// As for [`create`](Self::create).
+    fn create_spare(
+        &self,
+        name: &str,
+        bytes: u64,
+        _is_urgent: &AtomicBool,
+    ) -> io::Result<Arc<dyn File>> {
         self.create(name, bytes)
     }
 
