@@ -30,6 +30,13 @@ pub type Torn = crate::TornTail;
 
 impl CommitHint {
     #[doc(hidden)]
+    #[deprecated = "use `Wal::begin_sync`"]
+    #[must_use = "nothing is durable until finish_sync receives the job's result"]
+    pub fn begin_sync(&self, wal: &mut Wal) -> Option<Job> {
+        wal.begin_sync().map(crate::SyncJob::into_job)
+    }
+
+    #[doc(hidden)]
     #[deprecated = "use `committed_entries`"]
     #[must_use]
     pub fn found(&self) -> &[EntryId] {

@@ -136,6 +136,14 @@ pub enum Error {
         /// The maximum size of an entry's data, in bytes.
         bytes_max: u64,
     },
+    /// A write contradicts the log: its entries leave a gap or overlap, it truncates compacted
+    /// entries, or a term decreases.
+    #[error("{problem}; nothing was written")]
+    #[non_exhaustive]
+    Misuse {
+        /// The contradiction, with its indexes or terms.
+        problem: String,
+    },
     /// The log does not contain the requested entry.
     #[error("entry {index} is not in the log, which begins after {start} and ends with {last}")]
     NotHeld {

@@ -1,15 +1,19 @@
 //! The write-ahead log: `Wal`, its options, its creation, and reading entries.
 //!
 //! `append` is the write path and `sync` makes writes durable. `format` defines the bytes of a
-//! segment, `segment` manages one file, and `spares` preallocates and recycles files. `table` is
-//! the in-memory index, and `footer` its optional on-disk copy. `commit_hint` records the commit
-//! index and how far the log was synced. Opening an existing log is in `crate::recovery`.
+//! segment, and `segment` manages one file. `capacity` finds the files for a batch, `space` decides
+//! how many files of which size the log keeps, and `spares` creates and recycles them. `table` is
+//! the in-memory index, and `footer` its optional on-disk copy. `hint_file` records how far the log
+//! was synced, and the `commit_hint`. Opening an existing log is in `crate::recovery`.
 
 pub(crate) mod append;
+mod capacity;
 pub(crate) mod commit_hint;
 pub(crate) mod footer;
 pub(crate) mod format;
+pub(crate) mod hint_file;
 pub(crate) mod segment;
+mod space;
 pub(crate) mod spares;
 pub(crate) mod sync;
 pub(crate) mod table;
@@ -21,7 +25,9 @@ use crate::log::footer::Footers;
 use crate::log::format::{
     Checkpoint, ENTRY_HEADER_BYTES, Header, Identity, PREAMBLE_BYTES, RECORD_HEADER_BYTES, Trailer,
 };
+use crate::log::hint_file::{SlotWriter, Slots};
 use crate::log::segment::{Segment, create_segment_file, entry_record_bytes, segment_sequence};
+use crate::log::space::Demand;
 use crate::log::spares::Spares;
 use crate::log::sync::{DirectoryState, SyncTarget, UnsyncedSince};
 use crate::log::table::{EntryTable, Location};
@@ -30,19 +36,20 @@ use holm_raft_core::{Entry, EntryId, HardState, Index, LogStart, LogTime, Term, 
 use std::collections::VecDeque;
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// The settings of a [`Wal`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The size of a segment file, in bytes: a multiple of 512, from
+    /// The maximum size of a segment file, in bytes: a multiple of 512, from
     /// [`SEGMENT_BYTES_MIN`](Self::SEGMENT_BYTES_MIN) to
-    /// [`SEGMENT_BYTES_MAX`](Self::SEGMENT_BYTES_MAX). 64 MiB by default. Existing segments keep
-    /// their size. An entry must fit into one segment.
+    /// [`SEGMENT_BYTES_MAX`](Self::SEGMENT_BYTES_MAX). 64 MiB by default. Segments start at
+    /// 1 MiB, and grow and shrink with the write rate and the size of the log. An entry must fit
+    /// into a segment of the maximum size.
     pub segment_bytes: u64,
 }
 
-/// A Raft write-ahead log, stored as a sequence of fixed-size segment files on a [`Disk`].
+/// A Raft write-ahead log, stored as a sequence of preallocated segment files on a [`Disk`].
 ///
 /// The log holds the entries, the hard state (term and vote), and the point up to which entries
 /// have been compacted. Use [`create`](Self::create) for a new log, and [`open`](Self::open) to
@@ -54,8 +61,9 @@ pub struct Options {
 /// number or a higher one. One sync covers all earlier writes (group commit).
 ///
 /// The log has a single writer. An append blocks on the disk only if segments fill up faster than
-/// the background job preallocates new files. After a failed write or sync the log is *poisoned*,
-/// and rejects all writes until it is reopened. A full disk does not poison the log.
+/// the background job preallocates new files, which [`reserve_job`](Self::reserve_job) avoids.
+/// After a failed write or sync the log is *poisoned*, and rejects all writes until it is reopened.
+/// A full disk does not poison the log.
 pub struct Wal {
     /// The preallocated files for future segments. Dropped before `disk`.
     pub(crate) spares: Spares,
@@ -74,6 +82,11 @@ pub struct Wal {
     /// The start index of the log as of the last sync.
     pub(crate) durable_start: Index,
     pub(crate) directory: DirectoryState,
+    /// Shared with the sync jobs, which write the sync point.
+    sync_points: Arc<Mutex<SlotWriter>>,
+    /// The last entry before the latest salvage, which every sync point repeats.
+    lost: EntryId,
+    demand: Demand,
     pub(crate) footers: Footers,
     pub(crate) in_flight_sync: Option<SyncTarget>,
     pub(crate) unsynced_since: UnsyncedSince,
@@ -118,13 +131,6 @@ impl Options {
         self.segment_bytes.saturating_sub((PREAMBLE_BYTES + ENTRY_HEADER_BYTES) as u64)
     }
 
-    /// The size of the segment that follows `segment`, in bytes. A log may start with a small
-    /// segment, so the size doubles until it reaches `segment_bytes`.
-    pub(crate) fn bytes_after(&self, segment: &Segment) -> u64 {
-        let doubled = (2 * segment.file.len()).next_multiple_of(Self::SEGMENT_BYTES_MIN);
-        doubled.min(self.segment_bytes)
-    }
-
     /// Checks that the segment size is within its bounds and is a multiple of the sector size.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let min = Self::SEGMENT_BYTES_MIN;
@@ -140,11 +146,17 @@ impl Wal {
     pub(crate) const TEMP_SEGMENT_NAME: &str = "segment.new";
 
     /// Returns whether the disk contains a log. A log whose creation was interrupted by a crash
-    /// does not count.
+    /// does not count, but one that has lost all its segments does.
     ///
     /// # Errors
     /// Any I/O error.
     pub fn exists(disk: &dyn Disk) -> Result<bool, Error> {
+        Ok(Self::has_segments(disk)? || Slots::read(disk)?.proves_data())
+    }
+
+    /// Returns whether the disk contains a segment file.
+    #[doc(hidden)]
+    pub fn has_segments(disk: &dyn Disk) -> Result<bool, Error> {
         let directory = disk.list().map_err(Error::io("listing", "the log's directory"))?;
         Ok(directory.iter().any(|name| segment_sequence(name).is_some()))
     }
@@ -158,12 +170,12 @@ impl Wal {
         options: Options,
         identity: Identity,
     ) -> Result<Self, Error> {
-        Self::create_small(disk, options, identity, u64::MAX)
+        let first_bytes = options.first_segment_bytes();
+        Self::create_small(disk, options, identity, first_bytes)
     }
 
-    /// Like [`create`](Self::create), but the first segment has only about `first_bytes`. Each
-    /// further segment has twice the size of its predecessor, up to
-    /// [`segment_bytes`](Options::segment_bytes), unless compaction keeps the log short.
+    /// Like [`create`](Self::create), but the first segment has about `first_bytes`, and at
+    /// most [`segment_bytes`](Options::segment_bytes).
     ///
     /// # Errors
     /// As for [`create`](Self::create).
@@ -174,11 +186,13 @@ impl Wal {
         first_bytes: u64,
     ) -> Result<Self, Error> {
         options.check()?;
-        if Self::exists(&*disk)? {
+        if Self::has_segments(&*disk)? {
             return Err(Error::Exists);
         }
 
         Self::remove_unfinished(&*disk)?;
+        hint_file::create_empty(&*disk)?;
+
         let bytes = first_bytes.clamp(Options::SEGMENT_BYTES_MIN, options.segment_bytes);
         let aligned_bytes = bytes - bytes % SECTOR_BYTES as u64;
         let file = create_segment_file(&*disk, Self::TEMP_SEGMENT_NAME, aligned_bytes)?;
@@ -197,8 +211,10 @@ impl Wal {
         disk.sync_directory().map_err(Error::io("syncing the directory of", &name))?;
 
         let table = EntryTable::new(&state).expect("the empty state is consistent");
-        // A new log has no spare files left over from an earlier run.
-        Ok(Self::from_segments(disk, options, identity, VecDeque::from([segment]), table, &[]))
+        let segments = VecDeque::from([segment]);
+        let mut wal = Self::without_maintenance(disk, options, identity, segments, table, &[]);
+        wal.continue_sync_points(&Slots::default());
+        Ok(wal)
     }
 
     /// Removes the temporary file of a segment whose creation was interrupted by a crash, if the
@@ -219,25 +235,8 @@ impl Wal {
         }
     }
 
-    /// Builds a `Wal` from durable segments, and starts the background job that maintains spare
-    /// files. That job removes `leftover_names`, the spare files of an earlier run.
-    pub(crate) fn from_segments(
-        disk: Arc<dyn Disk>,
-        options: Options,
-        identity: Identity,
-        segments: VecDeque<Segment>,
-        table: EntryTable,
-        leftover_names: &[String],
-    ) -> Self {
-        let mut wal =
-            Self::without_maintenance(disk, options, identity, segments, table, leftover_names);
-        wal.start_maintenance(leftover_names.to_vec());
-        wal
-    }
-
-    /// Builds a `Wal` from durable segments, without starting the background job that preallocates
-    /// spare files for future segments. `leftover_names` are the spare files of an earlier run,
-    /// whose names must not be reused.
+    /// Builds a `Wal` from durable segments, without any I/O. `leftover_names` are the spare files
+    /// of an earlier run, which the first background job removes.
     pub(crate) fn without_maintenance(
         disk: Arc<dyn Disk>,
         options: Options,
@@ -250,7 +249,10 @@ impl Wal {
         Self {
             durable_end: active.end(),
             durable_start: table.start().id.index,
-            spares: Spares::new(options.bytes_after(active), leftover_names),
+            spares: Spares::new(leftover_names),
+            sync_points: Arc::new(Mutex::new(Slots::default().sync_point_writer(identity))),
+            lost: EntryId::ZERO,
+            demand: Demand::new(segments[0].base),
             disk,
             reserved_bytes: options.reserved_bytes(),
             options,
@@ -506,6 +508,14 @@ impl Wal {
     fn segment(&self, location: Location) -> &Segment {
         let first_sequence = self.segments.front().expect("never empty").sequence;
         &self.segments[usize::try_from(location.segment - first_sequence).expect("held")]
+    }
+
+    /// The position of the first entry that is not compacted, or the end of an empty log.
+    fn start_position(&self) -> u64 {
+        match self.table.location(self.start().id.index.next()) {
+            Some(location) => self.segment(location).base + u64::from(location.offset),
+            None => self.end(),
+        }
     }
 
     /// Returns the log time of the last entry, or of the log's start if the log is empty.

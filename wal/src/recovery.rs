@@ -18,9 +18,11 @@ pub(crate) mod salvage;
 pub(crate) mod scan;
 
 use crate::disk::Disk;
+use crate::disk::real::RealDisk;
 use crate::error::Error;
 use crate::log::footer::{self, footer_sequence};
 use crate::log::format::Identity;
+use crate::log::hint_file::Slots;
 use crate::log::segment::{Segment, is_disk_full};
 use crate::log::spares::spare_number;
 use crate::log::{Options, Wal};
@@ -32,6 +34,7 @@ use holm_raft_core::{
 };
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 
 /// A summary of a log's contents, returned by [`Wal::open`].
@@ -115,6 +118,23 @@ impl Recovered {
 }
 
 impl Wal {
+    /// Opens the log in `directory`, or creates the directory and an empty log. Use
+    /// [`open`](Self::open) and [`create`](Self::create) for another [`Disk`], for an [`Identity`],
+    /// or for the summary of the recovery.
+    ///
+    /// # Errors
+    /// As for [`RealDisk::open`], [`open`](Self::open) and [`create`](Self::create).
+    pub fn open_or_create(directory: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
+        options.check()?;
+        let disk = Arc::new(RealDisk::open(directory)?);
+        if !Self::exists(&*disk)? {
+            return Self::create(disk, options, Identity::default());
+        }
+
+        let (wal, _) = Self::open(disk, options)?;
+        Ok(wal)
+    }
+
     /// Opens the log on `disk`, verifies every record, and truncates a torn tail. On return, the
     /// whole log is durable.
     ///
@@ -165,8 +185,17 @@ impl Wal {
         mode: ReplayMode,
     ) -> Result<(Self, Recovered), Error> {
         let names = disk.list().map_err(Error::io("listing", "the log's directory"))?;
+        let slots = Slots::read(&*disk)?;
         let mut replay = Replay::run(&*disk, &names, mode)?;
+        if replay.segments.is_empty() && slots.proves_data() {
+            return Err(Error::Missing { name: "every segment".to_owned() });
+        }
         replay.validate()?;
+
+        // The records before the sync point need not be written again.
+        let identity = replay.identity.unwrap_or_default();
+        let sync_point = slots.newest(&identity).sync_point.unwrap_or_default();
+        replay.durable_end = replay.durable_end.max(sync_point.position);
 
         // This step modifies the disk: it zeroes any torn tail, and syncs the segments.
         let torn = finish_recovery(&mut replay, &*disk, &names)?;
@@ -175,8 +204,9 @@ impl Wal {
             names.into_iter().filter(|name| spare_number(name).is_some()).collect();
         let segments = replay.segments;
         let table = replay.table.ok_or(Error::Absent)?;
-        let identity = replay.identity.unwrap_or_default();
-        let wal = Self::from_segments(disk, options, identity, segments, table, &spares);
+        let mut wal = Self::without_maintenance(disk, options, identity, segments, table, &spares);
+        wal.continue_sync_points(&slots);
+        wal.start_maintenance();
 
         let recovered = Recovered {
             identity: wal.identity,

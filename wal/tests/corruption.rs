@@ -49,10 +49,11 @@ fn corrupt_durable_byte_is_reported() {
 }
 
 #[test]
-fn corrupt_last_record_is_torn_tail() {
+fn corrupt_last_record_without_sync_point_is_torn_tail() {
     for offset in 136 + 2 * 240..1024 {
         let disk = SimDisk::new(1, SimDisk::inline_runner());
         write_log(disk.attach());
+        disk.attach().remove("committed").expect("earlier releases wrote none");
         disk.flip("segment-00000004.wal", offset, 0x10);
         let (mut wal, recovered) = Wal::open(disk.attach(), OPTIONS).expect("recovered");
         let torn = recovered.torn.expect("the torn tail is reported");
@@ -83,20 +84,17 @@ fn corruption_error_reports_location() {
 
 #[test]
 fn missing_durable_segment_is_reported() {
-    for (missing, is_detected) in [(1, true), (2, true), (3, true), (4, false)] {
+    for missing in 1..=4 {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
         write_log(disk.clone());
         disk.remove(&format!("segment-{missing:08x}.wal")).expect("removed");
         let result = Wal::open(disk, OPTIONS).map(|(_, recovered)| recovered.last);
         match result {
             Err(Error::Missing { name }) => {
-                assert!(
-                    is_detected && name.contains("segment-0000000"),
-                    "segment {missing}: {name}"
-                );
+                assert!(name.contains("segment-0000000"), "segment {missing}: {name}");
             }
-            Ok(last) => assert_eq!((is_detected, last), (false, entry(9).id)),
-            Err(error) => panic!("segment {missing}: {error}"),
+            Err(Error::Damaged { after, .. }) if missing == 4 => assert_eq!(after, entry(9).id),
+            other => panic!("segment {missing}: {other:?}"),
         }
     }
 }

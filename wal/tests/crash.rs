@@ -85,7 +85,7 @@ fn failed_sync_poisons_and_recovery_rewrites() {
 fn full_disk_rejects_whole_batch() {
     let disk = SimDisk::new(1, SimDisk::inline_runner());
     let mut wal = Wal::create(disk.attach(), OPTIONS, Identity::default()).expect("created");
-    disk.set_capacity(3 * OPTIONS.segment_bytes);
+    disk.set_capacity(disk.attach().used_bytes().expect("listed") + 2 * OPTIONS.segment_bytes);
     let entries: Vec<Entry> = (1..=4).map(|index| command(index, 600)).collect();
     let all = Batch { entries: &entries, ..Batch::default() };
     assert!(matches!(wal.append(&all), Err(Error::Full { bytes: 1024, .. })));
@@ -117,7 +117,7 @@ fn interrupted_create_leaves_no_or_empty_log() {
     let mut found = [0; 2];
     for seed in 0..100 {
         let disk = SimDisk::new(seed, SimDisk::inline_runner());
-        disk.stop_after(seed % 6);
+        disk.stop_after(seed % 8);
         let created = Wal::create(disk.attach(), OPTIONS, Identity::default()).is_ok();
         if seed % 7 == 0 {
             disk.kill()

@@ -94,10 +94,10 @@ fn append_creates_segments_during_stall() {
 #[test]
 fn new_segment_is_renamed_by_next_sync() {
     let disk = SimDisk::new(1, SimDisk::inline_runner());
-    let mut wal = log_with_entries(&disk, 1);
+    let mut wal = log_with_entries(&disk, 10);
     disk.stall();
     let names = disk.attach().list().expect("listed");
-    let entries: Vec<Entry> = (2..=14).map(entry).collect();
+    let entries: Vec<Entry> = (11..=14).map(entry).collect();
     let batch = Batch { entries: &entries, ..Batch::default() };
     assert!(wal.has_capacity_for(&batch), "a spare file exists");
     wal.append(&batch).expect("written");
@@ -106,7 +106,7 @@ fn new_segment_is_renamed_by_next_sync() {
     assert!(!wal.has_capacity_for(&Batch { entries: &more_entries, ..Batch::default() }));
     sync(&mut wal);
     let names = disk.attach().list().expect("listed");
-    assert_eq!(names, ["segment-00000001.wal", "segment-00000002.wal"]);
+    assert_eq!(names, ["committed", "segment-00000001.wal", "segment-00000002.wal"]);
     drop(wal);
     disk.power_cut();
     assert_eq!(Wal::open(disk.attach(), OPTIONS).expect("intact").1.last, entry(14).id);
@@ -132,7 +132,8 @@ fn recovery_on_full_disk_removes_spares() {
     let mut spares_removed_count = 0;
     for seed in 0..40 {
         let disk = SimDisk::new(seed, SimDisk::inline_runner());
-        drop(log_with_entries(&disk, 20));
+        // Recovery has to rewrite the unsynced entry.
+        append(&mut log_with_entries(&disk, 19), 20);
         let spares = || {
             let names = disk.attach().list().expect("listed");
             names.iter().filter(|name| name.starts_with("spare-")).count()
@@ -197,7 +198,7 @@ fn full_sync_rejects_entries_until_retried() {
 }
 
 #[test]
-fn spares_are_capped_at_segments_plus_one() {
+fn compacted_segments_are_recycled_up_to_size_of_log() {
     let disk = SimDisk::new(1, SimDisk::inline_runner());
     let mut wal = log_with_entries(&disk, 300);
     let compact = Some(LogStart { id: entry(200).id, time: LogTime(200) });
@@ -206,7 +207,10 @@ fn spares_are_capped_at_segments_plus_one() {
     let names = disk.attach().list().expect("listed");
     let count = |kind| names.iter().filter(|name| name.starts_with(kind)).count();
     assert!(count("segment-") > 5, "{names:?}");
-    assert_eq!(count("spare-"), count("segment-") + 1);
+
+    let spares = names.iter().filter(|name| name.starts_with("spare-"));
+    let spare_bytes: u64 = spares.map(|name| disk.attach().open(name).expect("listed").len()).sum();
+    assert_eq!(spare_bytes / OPTIONS.segment_bytes, count("segment-") as u64 + 1);
 }
 
 #[test]
@@ -217,8 +221,8 @@ fn recycling_on_full_disk_removes_segment() {
         let names = disk.attach().list().expect("listed");
         names.iter().filter(|name| name.starts_with("spare-")).count()
     };
-    let mut wal = log_with_entries(&disk, 40);
-    for (index, faults, spare_count) in [(20, full, 1), (39, Faults::default(), 2)] {
+    let mut wal = log_with_entries(&disk, 44);
+    for (index, faults, spare_count) in [(20, full, 1), (43, Faults::default(), 2)] {
         let id = entry(index).id;
         let compact = Some(LogStart { id, time: LogTime(index) });
         wal.append(&Batch { compact, ..Batch::default() }).expect("written");
@@ -237,7 +241,7 @@ fn recycling_on_full_disk_removes_segment() {
     disk.resume();
     wal.check().expect("the log is healthy");
     disk.set_faults(Faults::default());
-    append(&mut wal, 41);
+    append(&mut wal, 45);
     sync(&mut wal);
 }
 

@@ -69,6 +69,7 @@ fn inspect_locates_corruption_and_torn_tail() {
     assert!(text.contains("416  no intact record up to byte 656"), "{text}");
     assert!(text.contains("segment-00000001.wal is corrupt at byte 416"), "{text}");
     let path = write_log("inspect-torn");
+    std::fs::remove_file(path.join("committed")).expect("the sync point is lost");
     flip_bit(&path, 3, 136 + 240 + 100);
     let (verdict, text) = run_inspect(&path, Depth::Segments);
     assert!(matches!(verdict, Verdict::Torn(_)), "{text}");

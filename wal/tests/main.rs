@@ -13,6 +13,8 @@ mod real;
 mod receive;
 mod repair;
 mod snapshots;
+mod space;
+mod standalone;
 
 use holm_raft_core::{
     Configuration, Entry, EntryId, EntryKind, Incarnation, Index, LogTime, Member, MemberId,

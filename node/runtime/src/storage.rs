@@ -24,10 +24,6 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// The size of a new log's first segment, in bytes. With its spare file, a new log takes three
-/// times as much. The simulator's logs are short, and should grow too.
-const FIRST_SEGMENT_BYTES: u64 = if cfg!(madsim) { 1 << 10 } else { 4 << 20 };
-
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -1,7 +1,7 @@
 //! Checks that corruption of durable data is reported and never truncated away. The exceptions are
 //! segments that a snapshot covers, which may be discarded, and corruption after the durable data.
 //!
-//! Also checks two properties: a log with a commit hint reports every loss of synced records; and
+//! Also checks two properties: a log reports every loss of synced records; and
 //! [`Salvage`] rebuilds the log without inventing entries or forgetting a vote, even if the power
 //! fails during the salvage.
 
@@ -54,12 +54,9 @@ pub(crate) fn check_bit_flip(seed: u64) -> Result<(), String> {
 
     let operations_before = disk.operations();
     match Wal::open(disk.attach(), OPTIONS) {
-        Ok((wal, recovered)) => {
-            // No later record proves that the last entry was durable.
-            let last_index_min =
-                if recovered.torn.is_some() { entry_count - 1 } else { entry_count };
+        Ok((wal, _)) => {
             let last = wal.last().index;
-            if last < Index(last_index_min) {
+            if last < Index(entry_count) {
                 return Err(format!(
                     "{name} was corrupted at {offset}, and the log ends at {last}"
                 ));
@@ -103,9 +100,8 @@ fn check_discard(disk: &SimDisk, snapshot: u64, entry_count: u64) -> Result<(), 
         .collect::<Result<_, _>>()
         .map_err(to_message)?;
 
-    // No later record proves that the last entry was durable.
     let is_preserved =
-        (snapshot + 1..entry_count).all(|index| remaining.contains(&entry_id(index)));
+        (snapshot + 1..=entry_count).all(|index| remaining.contains(&entry_id(index)));
     if is_preserved { Ok(()) } else { Err(format!("the remaining entries are {remaining:?}")) }
 }
 
@@ -175,7 +171,7 @@ impl History {
             }
 
             wal.append(&Batch { entries: &log[first..], ..batch })?;
-            let sync_job = hint.begin_sync(&mut wal).expect("a write is not durable");
+            let sync_job = wal.begin_sync().expect("a write is not durable").into_job();
             wal.finish_sync(sync_job())?;
 
             history.logs.push(log.clone());
@@ -321,7 +317,6 @@ fn salvage_reports_lost_membership_change() {
             wal.append(&Batch { entries: &entries, ..Batch::default() }).unwrap();
         }
         wal.sync().unwrap();
-        CommitHint::for_wal(&wal).unwrap();
         disk.flip(
             "segment-00000001.wal",
             PREAMBLE_BYTES + (corrupt_index - 1) * crate::log::format::ENTRY_HEADER_BYTES,

@@ -6,14 +6,15 @@
 
 use crate::disk::Slice;
 use crate::error::Error;
+use crate::log::capacity::NewSegment;
 use crate::log::format::{
-    HEADER_BYTES, Header, PREAMBLE_BYTES, RECORD_HEADER_BYTES, Record, Retention, encode_entry,
-    entry_record_bytes, seed,
+    HEADER_BYTES, Header, RECORD_HEADER_BYTES, Record, Retention, encode_entry, entry_record_bytes,
+    seed,
 };
-use crate::log::segment::{Segment, creation_error};
+use crate::log::segment::Segment;
 use crate::log::sync::DirectoryState;
 use crate::log::table::check_follows;
-use crate::log::{DiskSpace, Health, Options, Wal};
+use crate::log::{DiskSpace, Health, Wal};
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Entry, EntryId, HardState, Index, LogStart, Persist, WriteNumber, bug};
 use std::io::ErrorKind;
@@ -58,13 +59,9 @@ impl Wal {
     /// gets a number.
     ///
     /// # Errors
-    /// [`Error::TooLarge`] or [`Error::Full`]: nothing was written, and the log remains usable.
-    /// [`Error::Io`] if a write fails, which poisons the log. [`Error::Poisoned`] after an earlier
-    /// I/O error.
-    ///
-    /// # Panics
-    /// If the batch contradicts the log, because writing the batch would lose data: there is a gap
-    /// before its entries, it truncates at or before the start of the log, or its term decreases.
+    /// [`Error::Misuse`], [`Error::TooLarge`] or [`Error::Full`]: nothing was written, and the log
+    /// remains usable. [`Error::Io`] if a write fails, which poisons the log. [`Error::Poisoned`]
+    /// after an earlier I/O error.
     pub fn append(&mut self, batch: &Batch<'_>) -> Result<WriteNumber, Error> {
         self.check_health()?;
 
@@ -90,38 +87,45 @@ impl Wal {
         self.append_records(batch)
     }
 
-    /// Returns whether the batch fits into the active segment and the preallocated spare files. If
-    /// not, [`append`](Self::append) has to create files, and blocks on the disk.
-    #[must_use]
-    pub fn has_capacity_for(&self, batch: &Batch<'_>) -> bool {
-        // Only the record's size matters here, and that does not depend on `retention`.
-        let compact =
-            batch.compact.map(|start| Record::Compact { start, retention: Retention::Nothing });
-        let size_bytes: usize = batch.records(compact).map(|record| record.size_bytes()).sum();
-        if size_bytes + self.reserved_bytes_for(batch) <= self.active().free_bytes() {
-            return true;
+    /// Discards the entries up to and including `index`, if they are still there. Like any write,
+    /// this is durable after the next sync.
+    ///
+    /// # Errors
+    /// [`Error::NotHeld`] if the log ends before `index`. Otherwise as for [`entry`](Self::entry)
+    /// and [`append`](Self::append).
+    pub fn compact_to(&mut self, index: Index) -> Result<WriteNumber, Error> {
+        let mut batch = Batch::default();
+        if index > self.start().id.index {
+            let Entry { id, time, .. } = self.entry(index)?;
+            batch.compact = Some(LogStart { id, time });
         }
 
-        let records: Vec<_> = batch.records(compact).collect();
-        if self.needs_larger_spares(&records) {
-            return false;
-        }
-
-        let (ranges, free_bytes) = self.split_across_segments(&records);
-
-        // Entries must leave some bytes free for hard state records on a full disk. If the batch
-        // would use those bytes of its last segment, one more spare file must exist.
-        let uses_reserve = free_bytes < self.reserved_bytes_for(batch);
-        // The first range goes into the active segment.
-        let new_segment_count = ranges.len() - 1;
-        new_segment_count + usize::from(uses_reserve) <= self.spares.count()
+        self.append(&batch)
     }
 
-    /// The number of bytes that the batch must leave free in its last segment if no spare file
-    /// remains. The reserve keeps hard states writable on a full disk, so only a batch with entries
-    /// has to respect it.
-    fn reserved_bytes_for(&self, batch: &Batch<'_>) -> usize {
-        if batch.entries.is_empty() { 0 } else { self.reserved_bytes }
+    /// Makes `first` the index of the next entry of an empty log. Like any write, this is durable
+    /// after the next sync.
+    ///
+    /// # Errors
+    /// [`Error::Misuse`] if the log has entries, or if `first` is 0 or was compacted. Otherwise as
+    /// for [`append`](Self::append).
+    pub fn start_at(&mut self, first: Index) -> Result<WriteNumber, Error> {
+        let mut start = self.start();
+        let last = self.last().index;
+        let refuse = |reason: &str| Err(misuse(format!("can't start at index {first}: {reason}")));
+
+        if !INDEXES.contains(&first.0) {
+            return refuse(INDEXES_RULE);
+        }
+        if last > start.id.index {
+            return refuse(&format!("the log holds entries {} to {last}", start.id.index.next()));
+        }
+        if first <= last {
+            return refuse(&format!("the log is compacted up to {last}"));
+        }
+
+        start.id.index = first.prev();
+        self.append(&Batch { compact: Some(start), ..Batch::default() })
     }
 
     /// Returns the total encoded size of `entries` if they qualify for the fast path: they are
@@ -154,8 +158,8 @@ impl Wal {
             self.write_records(records, size_bytes, batch)
         } else {
             let records: Vec<_> = records.collect();
-            let ranges = self.reserve_segments(&records, reserved)?;
-            self.write_across_segments(&records, ranges, batch)
+            let new_segments = self.reserve_segments(&records, reserved)?;
+            self.write_across_segments(&records, new_segments, batch)
         };
         if result.is_err() {
             self.health = Health::Poisoned;
@@ -166,29 +170,7 @@ impl Wal {
         Ok(self.written)
     }
 
-    /// Reserves the segment files for `records`, which must leave `reserved_bytes` free. Returns
-    /// one range of record indexes per segment, starting with the active segment.
-    fn reserve_segments(
-        &mut self,
-        records: &[Record<'_>],
-        reserved_bytes: usize,
-    ) -> Result<Vec<Range<usize>>, Error> {
-        if self.needs_larger_spares(records) {
-            let bytes = self.options.segment_bytes;
-            self.spares
-                .replace_with_larger(&*self.disk, bytes)
-                .map_err(|source| creation_error("a segment file", bytes, source))?;
-        }
-
-        // Each range after the first needs a spare segment file. One more is needed if the batch
-        // uses the bytes that are reserved for hard state records on a full disk.
-        let (ranges, free_bytes) = self.split_across_segments(records);
-        self.reserve_spares(ranges.len() - 1 + usize::from(free_bytes < reserved_bytes))?;
-        Ok(ranges)
-    }
-
-    /// Validates a batch against the log. Returns an error for an oversized entry, and panics if
-    /// the batch contradicts the log.
+    /// Validates a batch against the log.
     fn check_batch(&self, batch: &Batch<'_>) -> Result<(), Error> {
         // Compute the last index that the compaction and the truncation will leave. They are not
         // applied yet, because the entry table must not change until the whole batch is validated
@@ -199,15 +181,27 @@ impl Wal {
             last = start.id.index;
         }
 
-        if let Some(hard_state) = batch.hard_state {
-            assert!(
-                hard_state.term >= self.table.hard_state().term,
-                "the hard state's term decreases"
-            );
+        if start.id.index.0 == INDEXES.end {
+            return Err(misuse(format!(
+                "can't compact to index {}: {INDEXES_RULE}",
+                start.id.index
+            )));
+        }
+
+        let current_term = self.table.hard_state().term;
+        if let Some(HardState { term, .. }) = batch.hard_state
+            && term < current_term
+        {
+            return Err(misuse(format!("the term can't decrease from {current_term} to {term}")));
         }
 
         if let Some(index) = batch.truncate {
-            assert!(index > start.id.index, "truncation at or before the log start");
+            if index <= start.id.index {
+                let first = start.id.index.next();
+                return Err(misuse(format!(
+                    "can't truncate at index {index}: the log begins at {first}"
+                )));
+            }
             last = last.min(index.prev());
         }
 
@@ -215,7 +209,7 @@ impl Wal {
         self.check_entries(batch.entries, EntryId::new(term.unwrap_or_default(), last))
     }
 
-    /// Validates the sizes of `entries`, and asserts that they directly follow the entry `last`.
+    /// Validates the sizes of `entries`, and checks that they directly follow the entry `last`.
     fn check_entries(&self, entries: &[Entry], mut last: EntryId) -> Result<(), Error> {
         let bytes_max = self.options.entry_bytes_max();
         for entry in entries {
@@ -223,7 +217,7 @@ impl Wal {
             if bytes > bytes_max {
                 return Err(Error::TooLarge { bytes, bytes_max });
             }
-            assert_follows(entry.id, last);
+            check_order(entry.id, last)?;
             last = entry.id;
         }
         Ok(())
@@ -244,91 +238,34 @@ impl Wal {
         self.term(start.id.index) != Some(start.id.term)
     }
 
-    /// Whether the log still uses small segments, and one of the records would not fit into one.
-    fn needs_larger_spares(&self, records: &[Record<'_>]) -> bool {
-        let bytes = self.spares.file_bytes();
-        let is_too_large =
-            |record: &Record<'_>| (PREAMBLE_BYTES + record.size_bytes()) as u64 > bytes;
-        bytes < self.options.segment_bytes && records.iter().any(is_too_large)
-    }
-
-    /// Splits the records across the active segment and the following segments. Returns one range
-    /// of record indexes per segment, and the free bytes that remain in the last segment.
-    fn split_across_segments(&self, records: &[Record<'_>]) -> (Vec<Range<usize>>, usize) {
-        let mut free_bytes = self.active().free_bytes();
-        let mut ranges = Vec::with_capacity(1);
-        let mut range_start = 0;
-        for (record_index, record) in records.iter().enumerate() {
-            if record.size_bytes() > free_bytes {
-                ranges.push(range_start..record_index);
-                range_start = record_index;
-                free_bytes =
-                    usize::try_from(self.spares.file_bytes()).expect("bounded") - PREAMBLE_BYTES;
-            }
-            // A record that is larger than a segment is rejected before the write.
-            free_bytes = free_bytes.saturating_sub(record.size_bytes());
-        }
-
-        ranges.push(range_start..records.len());
-        (ranges, free_bytes)
-    }
-
-    /// Creates spare files until at least `count` exist, so that a full disk is detected before any
-    /// part of a batch is written.
-    fn reserve_spares(&mut self, count: usize) -> Result<(), Error> {
-        if self.spares.count() < count {
-            // Start the background job that creates spare files, with no leftover files to remove.
-            self.start_maintenance(Vec::new());
-        }
-
-        // Fail if that background job has hit a disk error.
-        self.check_maintenance()?;
-
-        while self.spares.count() < count {
-            let bytes = self.spares.file_bytes();
-            self.spares
-                .create_spare(&*self.disk)
-                .map_err(|source| creation_error("a segment file", bytes, source))?;
-        }
-
-        // The job runs concurrently, so it may have failed meanwhile.
-        self.check_maintenance()
-    }
-
-    /// Writes each range of `records` into its own segment, starting with the active segment.
-    /// Enough spare files must be reserved.
+    /// Writes `records` into the active segment and the new ones, whose spare files must exist.
     fn write_across_segments(
         &mut self,
         records: &[Record<'_>],
-        ranges: Vec<Range<usize>>,
+        new_segments: Vec<NewSegment>,
         batch: &Batch<'_>,
     ) -> Result<(), Error> {
-        for (segment_index, range) in ranges.into_iter().enumerate() {
-            if segment_index > 0 {
-                self.roll_segment()?;
-            }
-            let records = records[range].iter().copied();
-            let size_bytes = records.clone().map(|record| record.size_bytes()).sum();
-            self.write_records(records, size_bytes, batch)?;
-        }
+        let write = |wal: &mut Self, records: &[Record<'_>]| {
+            let size_bytes = records.iter().map(Record::size_bytes).sum();
+            wal.write_records(records.iter().copied(), size_bytes, batch)
+        };
 
-        // Files of a new size must be zero-filled, whereas those of the same size are recycled. So
-        // segments grow only while compaction does not keep the log short.
-        let is_long = self.bytes() >= SHORT_LOG_SEGMENTS * self.active().file.len();
-        let was_never_compacted = self.start().id == EntryId::ZERO;
-        if is_long || was_never_compacted {
-            self.spares.grow_if_empty(self.options.bytes_after(self.active()));
+        let mut next_record = 0;
+        for NewSegment { first_record, file_bytes } in new_segments {
+            write(self, &records[next_record..first_record])?;
+            self.roll_segment(file_bytes)?;
+            next_record = first_record;
         }
+        write(self, &records[next_record..])?;
 
-        // Replenish the spare files in the background, with no leftover files to remove.
-        self.start_maintenance(Vec::new());
+        self.start_maintenance();
         Ok(())
     }
 
-    /// Seals the active segment, and starts the next segment in a preallocated spare file. The next
-    /// sync gives that file its segment name.
-    fn roll_segment(&mut self) -> Result<(), Error> {
-        let spare = self.spares.take().expect("a spare file was reserved");
+    /// Seals the active segment, and starts the next segment in a spare file of `file_bytes`. The
+    /// next sync gives that file its segment name.
+    pub(super) fn roll_segment(&mut self, file_bytes: u64) -> Result<(), Error> {
+        let spare = self.spares.take(file_bytes).expect("a spare file was reserved");
         // If enabled, queue the footer of the segment that is being sealed.
         self.footers.queue_for(self.segments.back().expect("never empty"), &self.table);
 
@@ -358,7 +295,7 @@ impl Wal {
         {
             return Ok(None);
         }
-        assert_follows(entry.id, self.table.last());
+        check_order(entry.id, self.table.last())?;
 
         let (record, rest) = self.record_buffer.split_at_mut(size_bytes);
         let unsynced_bytes = segment.end() - self.durable_end;
@@ -398,7 +335,7 @@ impl Wal {
         let mut last = self.table.last();
         let mut rest = &mut self.scratch[..size_bytes];
         for entry in entries {
-            assert_follows(entry.id, last);
+            check_order(entry.id, last)?;
             let (record, remainder) = rest.split_at_mut(entry_record_bytes(entry));
             let unsynced_bytes = segment.base + offset as u64 - self.durable_end;
             encode_entry(entry, seed(segment.salt, offset), unsynced_bytes, record);
@@ -480,13 +417,33 @@ const COALESCED_BYTES_MAX: usize = 128 << 10;
 /// The maximum average size of records that are coalesced into one buffer, in bytes.
 pub(crate) const COALESCED_RECORD_BYTES_MAX: usize = 4 << 10;
 
-/// Asserts that the entry `id` may directly follow the entry `last`.
+/// Checks that the entry `id` may directly follow the entry `last`.
 #[inline]
-fn assert_follows(id: EntryId, last: EntryId) {
-    if let Err(reason) = check_follows(id, last) {
-        panic!("{reason}");
-    }
+fn check_order(id: EntryId, last: EntryId) -> Result<(), Error> {
+    check_follows(id, last).map_err(|_| order_error(id, last))
 }
+
+#[cold]
+fn order_error(id: EntryId, last: EntryId) -> Error {
+    let reason = if !INDEXES.contains(&id.index.0) {
+        INDEXES_RULE.to_owned()
+    } else if id.index <= last.index {
+        "to replace entries, set `Batch::truncate`".to_owned()
+    } else if id.index == last.index.next() {
+        format!("its term {} is lower than {}", id.term, last.term)
+    } else {
+        "a log has no gaps, but `start_at` lets an empty one begin later".to_owned()
+    };
+    misuse(format!("entry {} can't follow index {}: {reason}", id.index, last.index))
+}
+
+const fn misuse(problem: String) -> Error {
+    Error::Misuse { problem }
+}
+
+/// The indexes that an entry can have.
+const INDEXES: Range<u64> = 1..u64::MAX;
+const INDEXES_RULE: &str = "indexes run from 1 to 2^64 - 2, because 0 means no entry";
 
 /// Returns whether records that total `size_bytes` are small enough to be copied into one buffer.
 fn should_coalesce(size_bytes: usize, record_count: usize) -> bool {
@@ -503,8 +460,6 @@ fn end_marker(segment: &Segment, offset: usize) -> &'static [u8] {
 
 /// The maximum capacity of the scratch buffer that is retained for the next batch, in bytes.
 const SCRATCH_BYTES_MAX: usize = 256 << 10;
-/// Segments stop growing while compaction keeps the log shorter than this many of them.
-const SHORT_LOG_SEGMENTS: u64 = 4;
 
 /// Tracks the segment offset of the next record while a batch is encoded.
 struct RecordCursor {
@@ -585,7 +540,7 @@ impl<'a> Batch<'a> {
     /// Returns the batch as records, in the order that recovery relies on: hard state, compaction,
     /// truncation, entries. The caller supplies `compact`, because that record depends on the
     /// log's contents.
-    fn records(
+    pub(super) fn records(
         &self,
         compact: Option<Record<'a>>,
     ) -> impl Iterator<Item = Record<'a>> + Clone + use<'a> {
@@ -597,17 +552,5 @@ impl<'a> Batch<'a> {
         let entries = self.entries.iter().map(entry_record);
         let truncate = self.truncate.map(Record::Truncate);
         first.into_iter().chain(compact).chain(truncate).chain(entries).chain(last)
-    }
-}
-
-impl Options {
-    /// The number of bytes that entries must leave free in a segment when there is no spare file,
-    /// so that hard states, truncations and compactions can still be written on a full disk.
-    pub(crate) fn reserved_bytes(&self) -> usize {
-        const RESERVED_BYTES_MAX: u64 = 64 << 10;
-        const SEGMENT_TO_RESERVE_RATIO: u64 = 8;
-
-        let bytes = (self.segment_bytes / SEGMENT_TO_RESERVE_RATIO).min(RESERVED_BYTES_MAX);
-        usize::try_from(bytes).expect("64 KiB at most")
     }
 }

@@ -1,37 +1,18 @@
-//! [`CommitHint`]: a small file next to the log that stores two facts the log cannot record about
-//! itself.
-//!
-//! - The last entry known to be committed. Without this hint, a restarted member would serve the
-//!   state of its last snapshot until a leader is elected.
-//! - The *sync point*: the position up to which the log was durable after its last sync. Without
-//!   the sync point, a log whose end was lost to corruption would look intact, or like a log with a
-//!   torn tail.
-//!
-//! The file is written without fsync, so it survives a process crash. After a power failure the
-//! file may hold older values, which are still true.
-//!
-//! The hint file is named `committed`. It has two slots that are written alternately, each with the
-//! committed entry and the sync point; see `docs/internals/wal-format.md`. The sync point is
-//! optional for [compatibility](crate::compat).
+//! [`CommitHint`]: the last entry known to be committed, stored next to the log. Without this hint,
+//! a restarted member would serve the state of its last snapshot until a leader is elected.
 
-use crate::disk::{Disk, File, Job};
+use crate::disk::{Disk, Job};
 use crate::error::Error;
 use crate::log::Wal;
-use crate::log::format::{Identity, POSITION_MAX, salt};
-use bytes::{Buf, BufMut, Bytes};
-use crc32fast::Hasher;
-use holm_raft_core::{EntryId, HardState, Incarnation, Index, MemberId, NodeId, Stored, Term};
-use std::io::{self, ErrorKind};
+use crate::log::format::Identity;
+use crate::log::hint_file::{SlotWriter, Slots};
+use holm_raft_core::{EntryId, Stored};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A file next to the log that records the last entry known to be committed and locally durable,
-/// and the *sync point*: the position up to which the log is durable.
+/// A record next to the log of the last entry known to be committed and locally durable.
 ///
-/// If a program syncs its log through [`begin_sync`](Self::begin_sync), [`Wal::open`] detects the
-/// loss of any synced record, and [`Salvage`](crate::Salvage) can rebuild such a log.
-///
-/// The file is written without fsync. After a power failure it may be missing or outdated, but it
+/// The record is written without fsync. After a power failure it may be missing or outdated, but it
 /// is never wrong.
 pub struct CommitHint {
     committed_entries: Vec<EntryId>,
@@ -42,18 +23,14 @@ pub struct CommitHint {
 
 struct HintFile {
     disk: Arc<dyn Disk>,
-    identity: Identity,
     writer: Mutex<Writer>,
-    /// Whether a job that writes the commit index is in flight. At most one such job exists at a
-    /// time.
+    /// Whether a job is in flight. At most one exists at a time.
     busy: AtomicBool,
 }
 
 struct Writer {
-    file: Option<Arc<dyn File>>,
-    /// The offset of the older slot, which is overwritten next.
-    next_offset: u64,
-    hint: Hint,
+    slots: SlotWriter,
+    committed: EntryId,
 }
 
 /// Clears the `busy` flag on drop, so that the next job can start even if this job never ran.
@@ -73,32 +50,27 @@ impl CommitHint {
     #[must_use]
     pub fn open(disk: Arc<dyn Disk>, identity: Identity) -> Self {
         let slots = Slots::read(&*disk).unwrap_or_default();
-        Self::from_slots(disk, identity, slots)
+        Self::from_slots(disk, identity, &slots)
     }
 
-    /// Reads the commit hint file of a log that was just opened or created, and records in it that
-    /// the log is durable up to its current end.
+    /// Reads the commit hint of a log that was just opened or created.
     ///
     /// # Errors
     /// [`Error::Io`] if the file cannot be read. The error is not ignored, because the file may
     /// hold the only record that a salvage has lost entries.
     pub fn for_wal(wal: &Wal) -> Result<Self, Error> {
-        let hint = Self::from_slots(Arc::clone(&wal.disk), wal.identity, Slots::read(&*wal.disk)?);
-        let point = hint.sync_point(wal);
-        // A failed write is harmless, because the previous hint remains true.
-        let _ = hint.shared.update(|hint| hint.sync_point = Some(point));
-        Ok(hint)
+        Ok(Self::from_slots(Arc::clone(&wal.disk), wal.identity, &Slots::read(&*wal.disk)?))
     }
 
     /// Builds the commit hint for the log with this identity from the slots that were read from
     /// disk.
-    pub(crate) fn from_slots(disk: Arc<dyn Disk>, identity: Identity, slots: Slots) -> Self {
+    fn from_slots(disk: Arc<dyn Disk>, identity: Identity, slots: &Slots) -> Self {
         let hint = slots.newest(&identity);
-        let next_offset = slots.older_offset(&identity);
         let committed_entries = slots.committed(&identity);
 
-        let writer = Mutex::new(Writer { file: slots.file, next_offset, hint });
-        let shared = Arc::new(HintFile { disk, identity, writer, busy: AtomicBool::new(false) });
+        let writer =
+            Mutex::new(Writer { slots: slots.commit_writer(identity), committed: hint.committed });
+        let shared = Arc::new(HintFile { disk, writer, busy: AtomicBool::new(false) });
         Self { committed_entries, lost: hint.lost(), shared }
     }
 
@@ -134,287 +106,29 @@ impl CommitHint {
 
         let busy_guard = BusyGuard { file: Arc::clone(&self.shared) };
         Some(Box::new(move || {
-            let _ = busy_guard.file.update(|hint| hint.committed = hint.committed.max(last));
+            busy_guard.file.raise_to(last);
             Ok(())
         }))
-    }
-
-    /// Like [`Wal::begin_sync`], but after a successful sync the job also writes the sync point to
-    /// the hint file. The sync point is therefore written before any of the synced entries is
-    /// acknowledged.
-    #[must_use = "nothing is durable until finish_sync receives the job's result"]
-    pub fn begin_sync(&self, wal: &mut Wal) -> Option<Job> {
-        let sync = wal.begin_sync()?.into_job();
-        let point = self.sync_point(wal);
-        let shared = Arc::clone(&self.shared);
-
-        Some(Box::new(move || {
-            sync()?;
-            // A failed write is harmless, because the previous hint remains true.
-            let _ = shared.update(|hint| hint.sync_point = Some(point));
-            Ok(())
-        }))
-    }
-
-    /// Returns the sync point to record once everything written to `wal` so far is durable: the
-    /// log's end position and its state at that position.
-    fn sync_point(&self, wal: &Wal) -> SyncPoint {
-        SyncPoint {
-            position: wal.end(),
-            hard_state: wal.hard_state(),
-            last: wal.last(),
-            lost: self.lost,
-            configuration: wal.table.configurations().last().unwrap_or_default(),
-        }
-    }
-
-    /// Durably records `point`, the log's synced position and state: writes it into both slots of
-    /// the hint file, and syncs the file and the directory.
-    pub(crate) fn persist(&self, point: SyncPoint) -> Result<(), Error> {
-        let write = || {
-            self.shared.update(|hint| hint.sync_point = Some(point))?;
-            // Each `update` writes one slot, so an update without a change copies the value to the
-            // other slot.
-            self.shared.update(|_| ())?.sync()?;
-            self.shared.disk.sync_directory()
-        };
-        write().map_err(Error::io("writing", FILE_NAME))
     }
 }
 
 impl HintFile {
-    /// Applies `change` to the hint and writes the result over the older slot, creating the file if
-    /// necessary. Returns the file, so that the caller can sync it.
-    fn update(&self, change: impl FnOnce(&mut Hint)) -> io::Result<Arc<dyn File>> {
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        change(&mut writer.hint);
+    /// Records `last`, unless a later entry is on record.
+    fn raise_to(&self, last: EntryId) {
+        let writer = &mut *self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        writer.committed = writer.committed.max(last);
 
-        let file = match &writer.file {
-            Some(file) => Arc::clone(file),
-            None => {
-                // If a file exists, it has the wrong size or could not be opened.
-                let _ = self.disk.remove(FILE_NAME);
-                Arc::clone(writer.file.insert(self.disk.create(FILE_NAME, FILE_BYTES)?))
-            }
-        };
-
-        file.write(writer.next_offset, &[&writer.hint.encode(&self.identity)])?;
-        // Flush to the kernel without fsync, then switch to the other slot.
-        file.hand_over()?;
-        writer.next_offset = SLOT_BYTES - writer.next_offset;
-        Ok(file)
+        // A failed write is harmless, because the previous hint remains true.
+        let _ = writer.slots.write_commit(&*self.disk, writer.committed);
     }
 }
 
-const FILE_NAME: &str = "committed";
-/// The distance between the two slots. The slots are in separate sectors and are written
-/// alternately, so a power failure corrupts at most one.
-const SLOT_BYTES: u64 = 512;
-const FILE_BYTES: u64 = 2 * SLOT_BYTES;
-const COMMIT_MAGIC: [u8; 8] = *b"HOLMCOMM";
-const SYNC_MAGIC: [u8; 8] = *b"HOLMSYNC";
-/// The format version of the commit record and the sync point record.
-const VERSION: u32 = 1;
-/// The size of a record's magic, version and checksum.
-const PREFIX_BYTES: usize = 16;
-const CHECKSUM_OFFSET: usize = 12;
-const COMMIT_BYTES: usize = 32;
-const SYNC_BYTES: usize = 128;
-/// The value that replaces the segment number in the checksum salt of the commit record. Segment
-/// numbers start at 1, so a commit record is never mistaken for a log record.
-const SEQUENCE: u32 = 0;
-
-/// The state of a log after a sync.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SyncPoint {
-    /// The position up to which the log is durable. Unlike the last index, the position never
-    /// decreases.
-    pub(crate) position: u64,
-    pub(crate) hard_state: HardState,
-    pub(crate) last: EntryId,
-    /// The last entry of the log before its latest salvage.
-    pub(crate) lost: EntryId,
-    /// The index of the last configuration entry in the log; 0 if there is none.
-    pub(crate) configuration: Index,
-}
-
-/// The content of a slot.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Hint {
-    pub(crate) committed: EntryId,
-    pub(crate) sync_point: Option<SyncPoint>,
-}
-
-/// The raw contents of the commit hint file, read before the log's identity is known.
-#[derive(Default)]
-pub(crate) struct Slots {
-    file: Option<Arc<dyn File>>,
-    bytes: [Bytes; 2],
-}
-
-impl Slots {
-    /// Reads both slots. A missing file, or a file of the wrong size, is treated as empty.
-    pub(crate) fn read(disk: &dyn Disk) -> Result<Self, Error> {
-        let file = match disk.open(FILE_NAME) {
-            Ok(file) if file.len() == FILE_BYTES => file,
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(Error::io("opening", FILE_NAME)(error));
-            }
-            _ => return Ok(Self::default()),
-        };
-
-        let slot = |offset| {
-            file.copy(offset, COMMIT_BYTES + SYNC_BYTES).map_err(Error::io("reading", FILE_NAME))
-        };
-        Ok(Self { bytes: [slot(0)?, slot(SLOT_BYTES)?], file: Some(file) })
-    }
-
-    /// Returns the identity of the log, taken from the first intact sync point.
-    pub(crate) fn identity(&self) -> Option<Identity> {
-        self.bytes.iter().find_map(|slot| decode_sync_point(slot)).map(|(identity, _)| identity)
-    }
-
-    /// Decodes both slots. A record that is corrupt or belongs to another log is treated as absent.
-    fn hints(&self, identity: &Identity) -> [Hint; 2] {
-        self.bytes.each_ref().map(|slot| Hint {
-            committed: decode_commit(slot, identity).unwrap_or_default(),
-            sync_point: decode_sync_point(slot)
-                .filter(|(owner, _)| owner == identity)
-                .map(|(_, point)| point),
-        })
-    }
-
-    /// Merges the two slots of the hint file into the newest committed entry and the newest sync
-    /// point.
-    pub(crate) fn newest(&self, identity: &Identity) -> Hint {
-        let [first, second] = self.hints(identity);
-        let newer = std::cmp::max_by_key(first, second, Hint::recency);
-        Hint { committed: first.committed.max(second.committed), ..newer }
-    }
-
-    /// The offset of the slot to write next.
-    fn older_offset(&self, identity: &Identity) -> u64 {
-        let [first, second] = self.hints(identity);
-        if first.recency() > second.recency() { SLOT_BYTES } else { 0 }
-    }
-
-    /// Returns the committed entry of each slot that has one, newest first.
-    fn committed(&self, identity: &Identity) -> Vec<EntryId> {
-        let mut entries = self.hints(identity).map(|hint| hint.committed).to_vec();
-        entries.retain(|last| *last != EntryId::ZERO);
-        entries.sort_unstable_by_key(|last| std::cmp::Reverse(*last));
-        entries
-    }
-}
-
-impl Hint {
-    /// A sort key that orders hints from older to newer. A salvage may update `lost` without
-    /// advancing the synced position, so `lost` breaks ties.
-    fn recency(&self) -> (Option<(u64, EntryId)>, EntryId) {
-        (self.sync_point.map(|point| (point.position, point.lost)), self.committed)
-    }
-
-    /// The last entry of the log before its latest salvage; zero if the log was never salvaged.
-    pub(crate) fn lost(&self) -> EntryId {
-        self.sync_point.unwrap_or_default().lost
-    }
-
-    /// Encodes a slot: the commit record, followed by the sync point record if there is one.
-    fn encode(&self, identity: &Identity) -> Vec<u8> {
-        let mut slot = encode_commit(self.committed, identity);
-        if let Some(point) = &self.sync_point {
-            slot.extend(encode_sync_point(point, identity));
-        }
-        slot
-    }
-}
-
-/// Encodes a record: magic, version, the checksum of the body, and the body, which consists of
-/// `prefix` and `words`. `seed` is the initial value of the checksum.
-fn encode_record(magic: [u8; 8], seed: u32, prefix: &[u8], words: &[u64]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(COMMIT_BYTES + SYNC_BYTES);
-    bytes.put_slice(&magic);
-    bytes.put_u32_le(VERSION);
-    // A placeholder for the checksum.
-    bytes.put_u32_le(0);
-    bytes.put_slice(prefix);
-    for word in words {
-        bytes.extend_from_slice(&word.to_le_bytes());
-    }
-
-    let mut hasher = Hasher::new_with_initial(seed);
-    hasher.update(&bytes[PREFIX_BYTES..]);
-    bytes[CHECKSUM_OFFSET..PREFIX_BYTES].copy_from_slice(&hasher.finalize().to_le_bytes());
-    bytes
-}
-
-fn encode_commit(last: EntryId, identity: &Identity) -> Vec<u8> {
-    encode_record(COMMIT_MAGIC, salt(identity, SEQUENCE), &[], &[last.index.0, last.term.0])
-}
-
-fn decode_commit(slot: &[u8], identity: &Identity) -> Option<EntryId> {
-    let bytes = slot.get(..COMMIT_BYTES)?;
-    let last = read_entry_id(&mut &bytes[PREFIX_BYTES..]);
-    // Re-encoding verifies the magic, the version and the checksum.
-    (encode_commit(last, identity) == bytes).then_some(last)
-}
-
-/// Encodes the sync point record of the commit hint file: the log's identity, the position up to
-/// which the log is durable, and the log's state there. `lost` is the last entry before the log's
-/// latest salvage.
-fn encode_sync_point(point: &SyncPoint, identity: &Identity) -> Vec<u8> {
-    let SyncPoint { position, hard_state: HardState { term, vote }, last, lost, configuration } =
-        *point;
-    let member = identity.member;
-    let candidate = vote.unwrap_or_default();
-    let words: [&[u64]; 3] = [
-        &[member.node.0, member.incarnation.0, position],
-        &[term.0, u64::from(vote.is_some()), candidate.node.0, candidate.incarnation.0],
-        &[last.index.0, last.term.0, lost.index.0, lost.term.0, configuration.0],
-    ];
-
-    // The checksum seed is 0: unlike the commit record, this record contains the identity itself.
-    encode_record(SYNC_MAGIC, 0, &identity.cluster, &words.concat())
-}
-
-/// Decodes the sync point of a slot and the identity of its log. Returns `None` if the record is
-/// absent or corrupt.
-fn decode_sync_point(slot: &[u8]) -> Option<(Identity, SyncPoint)> {
-    let bytes = slot.get(COMMIT_BYTES..COMMIT_BYTES + SYNC_BYTES)?;
-    let (cluster, mut rest) = bytes[PREFIX_BYTES..].split_first_chunk()?;
-    let identity = Identity { cluster: *cluster, member: read_member(&mut rest) };
-    let position = rest.get_u64_le();
-
-    let term = Term(rest.get_u64_le());
-    let has_vote = rest.get_u64_le() == 1;
-    let candidate = read_member(&mut rest);
-    let hard_state = HardState { term, vote: has_vote.then_some(candidate) };
-
-    let last = read_entry_id(&mut rest);
-    let lost = read_entry_id(&mut rest);
-    let configuration = Index(rest.get_u64_le());
-    let point = SyncPoint { position, hard_state, last, lost, configuration };
-
-    // Re-encoding verifies the magic, the version and the checksum.
-    (position <= POSITION_MAX && encode_sync_point(&point, &identity) == bytes)
-        .then_some((identity, point))
-}
-
-fn read_member(bytes: &mut &[u8]) -> MemberId {
-    MemberId::new(NodeId(bytes.get_u64_le()), Incarnation(bytes.get_u64_le()))
-}
-
-fn read_entry_id(bytes: &mut &[u8]) -> EntryId {
-    let index = Index(bytes.get_u64_le());
-    EntryId::new(Term(bytes.get_u64_le()), index)
-}
-
-/// Tests of the commit hint's format and commit index. `fuzzing/corruption.rs` tests the sync
-/// point.
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::disk::sim::SimDisk;
+    use crate::log::hint_file::{COMMIT_BYTES, FILE_NAME};
+    use holm_raft_core::{Index, Term};
 
     fn id(index: u64) -> EntryId {
         EntryId::new(Term(3), Index(index))
@@ -481,31 +195,5 @@ mod tests {
         disk.set_capacity(0);
         hint.job(id(3)).expect("the last was dropped")().expect("it always succeeds");
         assert_eq!(committed_indexes(&disk), []);
-    }
-
-    #[test]
-    fn slot_v1_matches_golden_bytes() {
-        let golden = [
-            "484f4c4d434f4d4d01000000fc7c11ff09000000000000000300000000000000484f4c4d53594e43",
-            "010000000517afd70707070707070707070707070707070701000000000000000200000000000000",
-            "00100000000000000300000000000000010000000000000001000000000000000200000000000000",
-            "0a000000000000000300000000000000060000000000000002000000000000000500000000000000",
-        ];
-        let member = MemberId::new(NodeId(1), Incarnation(2));
-        let hard_state = HardState { term: Term(3), vote: Some(member) };
-        let lost = EntryId::new(Term(2), Index(6));
-        let sync_point = Some(SyncPoint {
-            position: 4096,
-            hard_state,
-            last: id(10),
-            lost,
-            configuration: Index(5),
-        });
-        let slot =
-            Hint { committed: id(9), sync_point }.encode(&Identity { cluster: [7; 16], member });
-        assert_eq!(
-            slot.iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
-            golden.concat()
-        );
     }
 }

@@ -11,12 +11,10 @@ use crate::log::segment::{is_disk_full, segment_sequence};
 use holm_raft_core::bug;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 
-/// The number of spare files that are created in advance. One file is enough for the next segment
-/// rollover. If the disk is then too full for another spare file, part of that segment is reserved
-/// for hard states and truncations.
-pub(super) const PREALLOCATED_MAX: usize = 1;
 /// The number of bytes that are zeroed at the start of a recycled file: the segment header, the
 /// state record and the next record header, rounded up to whole sectors.
 const ZEROED_PREFIX_BYTES: usize =
@@ -29,26 +27,19 @@ pub(crate) struct Spare {
     pub(crate) trailer: Trailer,
 }
 
-/// The spare files of a log. Dropping this value waits for the current step of a running
-/// maintenance job; after that, the job no longer touches the disk.
+/// The spare files of a log. Dropping this value waits for the current step of each running job;
+/// after that, no job touches the directory.
 pub(crate) struct Spares {
     shared: Arc<SparesInner>,
 }
 
+#[derive(Default)]
 struct SparesInner {
     pool: Mutex<Pool>,
-    /// Held by the maintenance job during each of its steps.
-    step_lock: Mutex<LogState>,
-    /// Held while spare files are renamed to segments. This lock is separate from `step_lock`,
-    /// because a sync must not wait for a file to be created.
-    rename_lock: Mutex<LogState>,
-}
-
-/// Whether the log is still open.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum LogState {
-    Open,
-    Closed,
+    /// Set when the log is dropped, which also hurries the creation of a file.
+    is_closed: AtomicBool,
+    /// Shared by all jobs during each of their steps.
+    step_lock: RwLock<()>,
 }
 
 /// Whether a maintenance job has failed. Segments must be removed oldest first, and a failed job
@@ -62,12 +53,13 @@ enum JobHealth {
 
 #[derive(Default)]
 struct Pool {
-    files: VecDeque<Spare>,
-    /// The size of each of `files`, in bytes. It grows until it reaches the full segment size.
-    file_bytes: u64,
+    /// Jobs only add files, so a file that the log has seen stays until the log takes it.
+    files: Vec<Spare>,
     /// Files that have become segments but still have their spare names, oldest first, as pairs of
     /// old and new name.
     pending_renames: VecDeque<[String; 2]>,
+    /// The spare files of an earlier run that are still to be removed.
+    leftover_names: Vec<String>,
     /// The number in the name of the most recent spare file.
     last_number: u32,
     jobs_in_flight: usize,
@@ -75,74 +67,79 @@ struct Pool {
     error: Option<io::Error>,
 }
 
-/// The work of a maintenance job, in addition to creating spare files.
-#[derive(Default)]
-pub(crate) struct MaintenanceTasks {
-    /// Obsolete segments, oldest first, followed by any surplus spare files.
-    pub(crate) obsolete_segments: Vec<Spare>,
-    /// Obsolete segments are recycled until this many spare files exist; the rest are removed.
-    pub(crate) spares_max: usize,
-    /// Spare files left over from an earlier run, which are removed.
-    pub(crate) leftover_names: Vec<String>,
+/// The spare files that are worth keeping.
+pub(super) struct Quota {
+    pub(super) sizes: RangeInclusive<u64>,
+    /// Files are kept until they total this many bytes.
+    pub(super) total_bytes: u64,
+}
+
+/// The work of a maintenance job.
+pub(super) struct MaintenanceTasks {
+    /// Obsolete segments, oldest first, followed by any surplus spare files. They are recycled
+    /// within the quota, and otherwise removed.
+    pub(super) obsolete_files: Vec<Spare>,
+    pub(super) quota: Quota,
     /// The footers to write, as pairs of segment number and encoded footer.
-    pub(crate) footers: Vec<(u32, Vec<u8>)>,
+    pub(super) footers: Vec<(u32, Vec<u8>)>,
+    /// The size of a file to create, unless the pool has one of a size that the quota allows.
+    pub(super) spare_bytes: Option<u64>,
+}
+
+impl Pool {
+    fn has_room_for(&self, file: &dyn File, quota: &Quota) -> bool {
+        let total_bytes: u64 = self.files.iter().map(|spare| spare.file.len()).sum();
+        quota.sizes.contains(&file.len()) && total_bytes < quota.total_bytes
+    }
+
+    fn has_suitable_file(&self, quota: &Quota) -> bool {
+        self.files.iter().any(|spare| quota.sizes.contains(&spare.file.len()))
+    }
+
+    fn has_work_for(&self, tasks: &MaintenanceTasks) -> bool {
+        !tasks.obsolete_files.is_empty()
+            || !self.leftover_names.is_empty()
+            || !tasks.footers.is_empty()
+            || (tasks.spare_bytes.is_some() && !self.has_suitable_file(&tasks.quota))
+    }
 }
 
 impl Spares {
     /// Creates an empty pool of spare files. `leftover_names` are the spare files of an earlier
     /// run; new files get higher numbers, so that no name is reused.
-    pub(crate) fn new(file_bytes: u64, leftover_names: &[String]) -> Self {
+    pub(crate) fn new(leftover_names: &[String]) -> Self {
         let last_number =
             leftover_names.iter().filter_map(|name| spare_number(name)).max().unwrap_or(0);
-        let pool = Mutex::new(Pool { file_bytes, last_number, ..Pool::default() });
+        let pool = Pool { last_number, leftover_names: leftover_names.to_vec(), ..Pool::default() };
 
-        let step_lock = Mutex::new(LogState::Open);
-        let rename_lock = Mutex::new(LogState::Open);
-        Self { shared: Arc::new(SparesInner { pool, step_lock, rename_lock }) }
+        Self { shared: Arc::new(SparesInner { pool: Mutex::new(pool), ..SparesInner::default() }) }
     }
 
-    pub(crate) fn count(&self) -> usize {
-        self.shared.pool().files.len()
+    /// The size of each spare file, oldest first.
+    pub(crate) fn sizes(&self) -> Vec<u64> {
+        self.shared.pool().files.iter().map(|spare| spare.file.len()).collect()
     }
 
-    /// The size of each spare file, in bytes.
-    pub(crate) fn file_bytes(&self) -> u64 {
-        self.shared.pool().file_bytes
-    }
-
-    /// Raises the size of future spare files to `bytes`, unless a spare file exists.
-    pub(crate) fn grow_if_empty(&self, bytes: u64) {
-        let mut pool = self.shared.pool();
-        if pool.files.is_empty() {
-            pool.file_bytes = pool.file_bytes.max(bytes);
-        }
-    }
-
-    /// Replaces all spare files with one file of `bytes`, on the caller's thread. On a full disk,
-    /// the old files remain.
-    pub(crate) fn replace_with_larger(&self, disk: &dyn Disk, bytes: u64) -> io::Result<()> {
-        let spare = self.shared.create_file(disk, bytes)?;
-
-        let mut pool = self.shared.pool();
-        pool.file_bytes = bytes;
-        let smaller = std::mem::replace(&mut pool.files, [spare].into());
-        drop(pool);
-
-        // A file that remains is removed when the log is next opened.
-        for spare in smaller {
-            let _ = disk.remove(&spare.name);
-        }
-        Ok(())
-    }
-
-    pub(crate) fn take(&self) -> Option<Spare> {
-        self.shared.pool().files.pop_front()
-    }
-
-    /// Takes all spare files beyond the first `count`.
-    pub(crate) fn take_beyond(&self, count: usize) -> VecDeque<Spare> {
+    /// Takes the oldest file of exactly this size.
+    pub(crate) fn take(&self, bytes: u64) -> Option<Spare> {
         let files = &mut self.shared.pool().files;
-        files.split_off(count.min(files.len()))
+        let position = files.iter().position(|spare| spare.file.len() == bytes)?;
+        Some(files.remove(position))
+    }
+
+    /// Takes the files beyond the quota, but leaves at least `count_min`.
+    pub(super) fn take_surplus(&self, quota: &Quota, count_min: usize) -> Vec<Spare> {
+        let mut pool = self.shared.pool();
+        let mut surplus = Vec::new();
+
+        for spare in std::mem::take(&mut pool.files) {
+            if pool.files.len() < count_min || pool.has_room_for(&*spare.file, quota) {
+                pool.files.push(spare);
+            } else {
+                surplus.push(spare);
+            }
+        }
+        surplus
     }
 
     /// Queues the rename of a spare file that has become a segment. The next sync performs the
@@ -151,9 +148,8 @@ impl Spares {
         self.shared.pool().pending_renames.push_back([spare, segment]);
     }
 
-    /// Returns a handle through which a sync job performs the queued renames.
-    pub(crate) fn pending_renames(&self) -> PendingRenames {
-        PendingRenames { spares: Arc::clone(&self.shared) }
+    pub(crate) fn sync_access(&self) -> SyncAccess {
+        SyncAccess { spares: Arc::clone(&self.shared) }
     }
 
     /// Takes the error of a failed maintenance job. After such an error, it is unknown which file
@@ -162,9 +158,23 @@ impl Spares {
         self.shared.pool().error.take()
     }
 
-    /// Creates one spare file synchronously, on the caller's thread.
-    pub(crate) fn create_spare(&self, disk: &dyn Disk) -> io::Result<()> {
-        self.shared.create_spare(disk)
+    /// Creates a spare file as fast as possible, on the caller's thread.
+    pub(crate) fn create_now(&self, disk: &dyn Disk, bytes: u64) -> io::Result<()> {
+        self.shared.create_spare(disk, bytes, &AtomicBool::new(true))
+    }
+
+    /// Returns a job that creates spare files of these sizes as fast as possible.
+    pub(crate) fn creation_job(&self, disk: &Arc<dyn Disk>, sizes: Vec<u64>) -> Job {
+        let weak_disk = Arc::downgrade(disk);
+        let shared = Arc::clone(&self.shared);
+
+        Box::new(move || {
+            let is_urgent = AtomicBool::new(true);
+            for bytes in sizes {
+                shared.run_step(&weak_disk, |disk| shared.create_spare(disk, bytes, &is_urgent))?;
+            }
+            Ok(())
+        })
     }
 
     /// Returns whether a maintenance job is in flight.
@@ -172,15 +182,11 @@ impl Spares {
         self.shared.pool().jobs_in_flight > 0
     }
 
-    /// Starts a background job that performs `tasks` and replenishes the spare files, unless there
-    /// is nothing to do.
-    pub(crate) fn start_maintenance(&self, disk: &Arc<dyn Disk>, tasks: MaintenanceTasks) {
+    /// Starts a background job that performs `tasks`, unless there is nothing to do.
+    pub(super) fn start_maintenance(&self, disk: &Arc<dyn Disk>, tasks: MaintenanceTasks) {
         {
             let mut pool = self.shared.pool();
-            let has_no_tasks = tasks.obsolete_segments.is_empty()
-                && tasks.leftover_names.is_empty()
-                && tasks.footers.is_empty();
-            if has_no_tasks && (pool.files.len() >= PREALLOCATED_MAX || pool.jobs_in_flight > 0) {
+            if !pool.has_work_for(&tasks) {
                 return;
             }
             pool.jobs_in_flight += 1;
@@ -210,39 +216,39 @@ impl Drop for Spares {
     /// Waits for any file operation that a background job is performing, and prevents further
     /// ones, because another log may be opened in the same directory next.
     fn drop(&mut self) {
-        *lock(&self.shared.step_lock) = LogState::Closed;
-        *lock(&self.shared.rename_lock) = LogState::Closed;
+        self.shared.is_closed.store(true, Ordering::Relaxed);
+        drop(self.shared.step_lock.write());
     }
 }
 
-/// A handle to the renames that wait for the next sync.
-pub(crate) struct PendingRenames {
+/// The handle through which a sync job changes the log's directory.
+pub(crate) struct SyncAccess {
     spares: Arc<SparesInner>,
 }
 
-impl PendingRenames {
+impl SyncAccess {
     /// Performs the queued renames, oldest first. After an error, the next sync performs the
     /// remaining renames.
-    pub(crate) fn run(&self, disk: &dyn Disk) -> io::Result<()> {
-        let log_state = lock(&self.spares.rename_lock);
+    pub(crate) fn rename_segments(&self, disk: &dyn Disk) -> io::Result<()> {
         loop {
             let next = self.spares.pool().pending_renames.front().cloned();
             let Some([spare, segment]) = next else { return Ok(()) };
-            if *log_state == LogState::Closed {
-                // Another log may have been opened in the same directory, and may be using the
-                // file.
-                return Err(io::Error::other(
-                    "the log was closed before its segments were renamed",
-                ));
-            }
 
-            disk.rename(&spare, &segment)?;
+            self.while_open(|| disk.rename(&spare, &segment))?;
             self.spares.pool().pending_renames.pop_front();
+        }
+    }
+
+    /// Runs `work`, or fails if the log is closed. Another log may then be using the files.
+    pub(crate) fn while_open(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        match self.spares.begin_step() {
+            Some(_step) => work(),
+            None => Err(io::Error::other("the log was closed during its sync")),
         }
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -251,92 +257,66 @@ impl SparesInner {
         lock(&self.pool)
     }
 
-    /// The body of the maintenance job: recycles or removes obsolete segments, removes leftover
-    /// spare files, writes footers, and replenishes the spare files.
+    /// Returns a guard that keeps the log from closing, or `None` if it is closed.
+    fn begin_step(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        let guard = self.step_lock.read().unwrap_or_else(PoisonError::into_inner);
+        (!self.is_closed.load(Ordering::Relaxed)).then_some(guard)
+    }
+
+    /// The body of the maintenance job: recycles or removes obsolete files, removes leftover spare
+    /// files, writes footers, and creates a spare file.
     fn run_maintenance(&self, disk: &Weak<dyn Disk>, tasks: MaintenanceTasks) -> io::Result<()> {
-        for Spare { name, file, .. } in tasks.obsolete_segments {
-            self.run_step(disk, |disk| {
-                self.recycle_or_remove(disk, &name, file, tasks.spares_max)
-            })?;
+        for Spare { name, file, .. } in tasks.obsolete_files {
+            self.run_step(disk, |disk| self.recycle_or_remove(disk, &name, file, &tasks.quota))?;
         }
 
-        for name in tasks.leftover_names {
+        let leftover_names = std::mem::take(&mut self.pool().leftover_names);
+        for name in leftover_names {
             self.run_step(disk, |disk| self.remove_leftover(disk, name))?;
         }
 
         for (sequence, bytes) in tasks.footers {
-            self.run_step(disk, |disk| {
-                // A missing footer only makes opening the log slower.
-                let _ = footer::write(disk, sequence, &bytes);
-                Ok(())
-            })?;
+            // A missing footer only makes opening the log slower.
+            let _ = self.run_step(disk, |disk| footer::write(disk, sequence, &bytes));
         }
 
-        while self.pool().files.len() < PREALLOCATED_MAX {
-            let mut was_created = false;
-            self.run_step(disk, |disk| {
-                // If the creation fails, `append` retries when it needs the file, and reports the
-                // error.
-                was_created = self.create_spare(disk).is_ok();
-                Ok(())
-            })?;
-            if !was_created {
-                break;
-            }
+        let has_file = self.pool().has_suitable_file(&tasks.quota);
+        if let Some(bytes) = tasks.spare_bytes.filter(|_| !has_file) {
+            // The write that needs the file tries again, and reports the error.
+            let _ = self.run_step(disk, |disk| self.create_spare(disk, bytes, &self.is_closed));
         }
         Ok(())
     }
 
-    /// Runs one step of a maintenance job, unless the log has been dropped or an earlier job has
-    /// failed.
+    /// Runs one step of a job, unless the log has been dropped or a maintenance job has failed.
     fn run_step(
         &self,
         disk: &Weak<dyn Disk>,
         work: impl FnOnce(&dyn Disk) -> io::Result<()>,
     ) -> io::Result<()> {
-        let log_state = lock(&self.step_lock);
+        // The disk is released before the guard, so that this thread never holds its last
+        // reference.
+        let Some(_step) = self.begin_step() else { return Ok(()) };
         let Some(disk) = disk.upgrade() else { return Ok(()) };
-        if *log_state == LogState::Closed || self.pool().health == JobHealth::Failed {
+        if self.pool().health == JobHealth::Failed {
             return Ok(());
         }
 
-        let result = work(&*disk);
-
-        // Release the disk before the lock, so that this thread never holds the last reference to
-        // the disk.
-        drop(disk);
-        drop(log_state);
-        result
+        work(&*disk)
     }
 
-    /// Creates a spare file and adds the file to the pool.
-    fn create_spare(&self, disk: &dyn Disk) -> io::Result<()> {
-        let bytes = self.pool().file_bytes;
-        self.add(disk, self.create_file(disk, bytes)?)
-    }
-
-    /// Creates a file of `bytes` under an unused name.
-    fn create_file(&self, disk: &dyn Disk, bytes: u64) -> io::Result<Spare> {
+    /// Creates a file of `bytes` under an unused name, and adds it to the pool.
+    fn create_spare(&self, disk: &dyn Disk, bytes: u64, is_urgent: &AtomicBool) -> io::Result<()> {
         loop {
             let name = self.next_name();
-            match disk.create(&name, bytes) {
-                Ok(file) => return Ok(Spare { name, file, trailer: Trailer::Zeroes }),
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
+            let file = match disk.create_spare(&name, bytes, is_urgent) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
+                result => result?,
+            };
 
-    /// Adds a file to the pool, or removes the file if the size of spare files has grown meanwhile.
-    fn add(&self, disk: &dyn Disk, spare: Spare) -> io::Result<()> {
-        let mut pool = self.pool();
-        if spare.file.len() == pool.file_bytes {
-            pool.files.push_back(spare);
+            self.pool().files.push(Spare { name, file, trailer: Trailer::Zeroes });
             return Ok(());
         }
-
-        drop(pool);
-        disk.remove(&spare.name)
     }
 
     fn next_name(&self) -> String {
@@ -345,25 +325,21 @@ impl SparesInner {
         spare_name(pool.last_number)
     }
 
-    /// Recycles an obsolete segment as a spare file if fewer than `spares_max` exist, the file has
-    /// the current segment size, and no reader references its mapped data; otherwise removes the
-    /// segment. The directory is synced before the next segment is processed, so that a crash
-    /// cannot leave a gap in the segment numbers.
+    /// Recycles an obsolete segment as a spare file if the quota allows it, and no reader
+    /// references its mapped data; otherwise removes the segment. The directory is synced before
+    /// the next segment is processed, so that a crash cannot leave a gap in the segment numbers.
     fn recycle_or_remove(
         &self,
         disk: &dyn Disk,
         name: &str,
         file: Arc<dyn File>,
-        spares_max: usize,
+        quota: &Quota,
     ) -> io::Result<()> {
         if let Some(sequence) = segment_sequence(name) {
             footer::remove(disk, sequence)?;
         }
 
-        let is_needed = {
-            let pool = self.pool();
-            pool.files.len() < spares_max && file.len() == pool.file_bytes
-        };
+        let is_needed = self.pool().has_room_for(&*file, quota);
         if !reclaim(&*file) || !is_needed {
             // Close the file first, so that `remove` can free a large file gradually.
             drop(file);
@@ -412,7 +388,8 @@ impl SparesInner {
             Err(error) if is_disk_full(&error) => disk.remove(&spare.name),
             zero_result => {
                 zero_result?;
-                self.add(disk, spare)
+                self.pool().files.push(spare);
+                Ok(())
             }
         }
     }
@@ -460,13 +437,15 @@ mod tests {
         for failing_syncs in [1, 0] {
             device.fail_syncs(failing_syncs);
             let disk = device.attach();
-            let spares = Spares::new(1024, std::slice::from_ref(&leftover_names));
             let exists = disk.open(&leftover_names).is_ok();
             let leftover_names = Vec::from_iter(exists.then(|| leftover_names.clone()));
-            spares.start_maintenance(
-                &disk,
-                MaintenanceTasks { leftover_names, ..MaintenanceTasks::default() },
-            );
+            let tasks = MaintenanceTasks {
+                obsolete_files: Vec::new(),
+                quota: Quota { sizes: 1024..=1024, total_bytes: 1024 },
+                footers: Vec::new(),
+                spare_bytes: Some(1024),
+            };
+            Spares::new(&leftover_names).start_maintenance(&disk, tasks);
             device.kill();
         }
         device.attach().sync_directory().expect("synced");
@@ -482,16 +461,16 @@ mod tests {
     fn failed_rename_is_retried_by_next_sync() {
         let device = SimDisk::new(1, SimDisk::inline_runner());
         let disk = device.attach();
-        let spares = Spares::new(1024, &[]);
+        let spares = Spares::new(&[]);
         for segment in ["segment-00000002.wal", "segment-00000003.wal"] {
-            spares.create_spare(&*disk).expect("made");
-            let spare = spares.take().expect("just made");
+            spares.create_now(&*disk, 1024).expect("made");
+            let spare = spares.take(1024).expect("just made");
             spares.queue_rename(spare.name, segment.to_owned());
         }
         device.stop_after(device.operations() + 1);
-        spares.pending_renames().run(&*disk).expect_err("the second one fails");
+        spares.sync_access().rename_segments(&*disk).expect_err("the second one fails");
         device.stop_after(u64::MAX);
-        spares.pending_renames().run(&*disk).expect("only the second one is left");
+        spares.sync_access().rename_segments(&*disk).expect("only the second one is left");
         let names = disk.list().expect("listed");
         assert_eq!(names, ["segment-00000002.wal", "segment-00000003.wal"]);
     }

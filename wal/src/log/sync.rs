@@ -3,14 +3,15 @@
 
 use crate::disk::{Disk, File, Job};
 use crate::error::Error;
+use crate::log::hint_file::{SlotWriter, Slots, SyncPoint};
 use crate::log::segment::{Segment, is_disk_full};
-use crate::log::spares::{MaintenanceTasks, PREALLOCATED_MAX, PendingRenames, Spare};
+use crate::log::spares::{SyncAccess, lock};
 use crate::log::{DiskSpace, Health, Wal};
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Index, WriteNumber, bug};
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// A pending fsync that makes all earlier writes to the log durable, returned by
 /// [`Wal::begin_sync`]. The log accepts further writes while the job runs.
@@ -19,8 +20,10 @@ pub struct SyncJob {
     disk: Arc<dyn Disk>,
     /// The files to sync, oldest first, because a segment is useless without its predecessors.
     files: Vec<Arc<dyn File>>,
-    renames: PendingRenames,
+    access: SyncAccess,
     directory: DirectoryState,
+    point: SyncPoint,
+    sync_points: Arc<Mutex<SlotWriter>>,
 }
 
 /// The state of the log that the in-flight sync will make durable.
@@ -52,13 +55,23 @@ impl UnsyncedSince {
 
 impl SyncJob {
     /// Converts the sync into a job for [`Disk::run`]. The job renames new segments, syncs the
-    /// files, and syncs the directory if necessary. It stops at the first error.
+    /// files and if necessary the directory, and records the sync point. It stops at the first
+    /// error.
     pub fn into_job(self) -> Job {
         Box::new(move || {
-            self.renames.run(&*self.disk)?;
+            self.access.rename_segments(&*self.disk)?;
             self.sync_files()?;
-            self.sync_directory()
+            self.sync_directory()?;
+            self.record_sync_point();
+            Ok(())
         })
+    }
+
+    /// Records how far the log is durable, before any of the synced entries is acknowledged.
+    fn record_sync_point(&self) {
+        // A failed write is harmless, because the previous sync point remains true.
+        let write = || lock(&self.sync_points).write_sync_point(&*self.disk, &self.point);
+        let _ = self.access.while_open(write);
     }
 
     fn sync_files(&self) -> io::Result<()> {
@@ -98,15 +111,55 @@ impl Wal {
         Ok(self.durable())
     }
 
+    /// Syncs the log and the record of its length, and closes the log. The next
+    /// [`open`](Self::open) then reports the loss of any record, even after a power failure.
+    /// Dropping the log syncs nothing.
+    ///
+    /// # Errors
+    /// As for [`sync`](Self::sync), or [`Error::Io`].
+    ///
+    /// # Panics
+    /// If a sync from [`begin_sync`](Self::begin_sync) is in flight.
+    pub fn close(mut self) -> Result<(), Error> {
+        self.sync()?;
+        lock(&self.sync_points).persist(&*self.disk, &self.sync_point())
+    }
+
+    /// Takes over the sync points in `slots`, and records that the whole log is durable.
+    pub(crate) fn continue_sync_points(&mut self, slots: &Slots) {
+        self.lost = slots.newest(&self.identity).lost();
+        let mut writer = slots.sync_point_writer(self.identity);
+
+        // The log must open on a full disk too. Each sync tries again.
+        let _ = writer.write_sync_point(&*self.disk, &self.sync_point());
+        *lock(&self.sync_points) = writer;
+    }
+
+    /// The sync point to record once all writes so far are durable.
+    fn sync_point(&self) -> SyncPoint {
+        SyncPoint {
+            position: self.end(),
+            hard_state: self.hard_state(),
+            last: self.last(),
+            lost: self.lost,
+            configuration: self.table.configurations().last().unwrap_or_default(),
+        }
+    }
+
     /// Starts an asynchronous sync of all previous writes. Run the returned job with [`Disk::run`],
     /// and pass its result to [`finish_sync`](Self::finish_sync).
     ///
     /// Returns `None` if a sync is already in flight, if everything is durable, or if the log is
     /// poisoned.
     pub fn begin_sync(&mut self) -> Option<SyncJob> {
-        let is_clean = self.durable == self.written && self.directory == DirectoryState::Durable;
         // `check_maintenance` also poisons the log if its background job has failed.
-        if self.in_flight_sync.is_some() || self.check_maintenance().is_err() || is_clean {
+        if self.in_flight_sync.is_some() || self.check_maintenance().is_err() {
+            return None;
+        }
+
+        self.leave_oversized_segment();
+        let is_clean = self.durable == self.written && self.directory == DirectoryState::Durable;
+        if is_clean || self.health == Health::Poisoned {
             return None;
         }
 
@@ -120,7 +173,9 @@ impl Wal {
         Some(SyncJob {
             disk: Arc::clone(&self.disk),
             files,
-            renames: self.spares.pending_renames(),
+            access: self.spares.sync_access(),
+            point: self.sync_point(),
+            sync_points: Arc::clone(&self.sync_points),
             directory,
         })
     }
@@ -179,11 +234,14 @@ impl Wal {
         bug!(AckWhatCameDuringASync => target = self.sync_target());
         self.space = DiskSpace::Available;
         self.durable = target.number;
+        self.demand.record_sync(target.end - self.durable_end);
         self.durable_end = target.end;
-        self.durable_start = target.start;
 
-        // The argument lists leftover files to remove, which exist only after recovery.
-        self.start_maintenance(Vec::new());
+        if target.start > self.durable_start {
+            self.durable_start = target.start;
+            self.on_compacted();
+        }
+        self.start_maintenance();
     }
 
     /// Poisons the log, unless the sync failed on a full disk and can therefore be retried.
@@ -200,80 +258,6 @@ impl Wal {
             self.directory = DirectoryState::Unsynced;
         }
         Err(self.disk_full_error(source))
-    }
-
-    /// Starts a background job that preallocates spare files for future segments, recycles obsolete
-    /// segments as spare files, and writes footers (index files) for full, durable segments. The
-    /// job also removes `leftover_names`, the spare files of an earlier run.
-    pub(crate) fn start_maintenance(&mut self, leftover_names: Vec<String>) {
-        // Start no job after a failed one: older segments may still exist, so removing newer ones
-        // would leave a gap. Start none while another runs either: the new job would only wait, on
-        // a thread that a sync may need. A later call starts the job instead.
-        if self.check_maintenance().is_err() || self.spares.is_job_in_flight() {
-            return;
-        }
-
-        let obsolete_segments = self.take_obsolete_segments();
-        let footers = self.footers.take_ready(|sequence| {
-            let segment = self.segments.iter().find(|segment| segment.sequence == sequence);
-            segment.map(|segment| segment.end() < self.durable_end)
-        });
-
-        // The log is likely to grow by its current number of segments again, so keep enough
-        // obsolete segments as spare files for that. A new file would have to be zero-filled before
-        // use, and freeing an old file's blocks stalls syncs on some devices.
-        let spares_max = self.segments.len() + 1;
-        self.spares.start_maintenance(
-            &self.disk,
-            MaintenanceTasks { obsolete_segments, spares_max, leftover_names, footers },
-        );
-    }
-
-    /// Starts a background job that removes the obsolete segments and all spare files but one,
-    /// which the log would otherwise keep for reuse. Returns `true` if nothing is left to remove.
-    /// Call this method repeatedly until then, while continuing to sync the log.
-    pub fn release_space(&mut self) -> bool {
-        if self.check_maintenance().is_err() || self.spares.is_job_in_flight() {
-            return false;
-        }
-
-        let mut obsolete_segments = self.take_obsolete_segments();
-        obsolete_segments.extend(self.spares.take_beyond(PREALLOCATED_MAX));
-        if obsolete_segments.is_empty() {
-            // A compaction makes segments obsolete only once the compaction is durable. On a full
-            // disk that sync fails, so the caller must not wait for it.
-            return self.durable_start == self.start().id.index || self.is_disk_full();
-        }
-
-        let spares_max = PREALLOCATED_MAX;
-        let tasks = MaintenanceTasks { obsolete_segments, spares_max, ..Default::default() };
-        self.spares.start_maintenance(&self.disk, tasks);
-        false
-    }
-
-    /// Removes the obsolete segments from the log, and returns their files.
-    fn take_obsolete_segments(&mut self) -> Vec<Spare> {
-        let obsolete_count = self.obsolete_segment_count();
-        let obsolete_segments = self.segments.drain(..obsolete_count);
-        let into_spare = |segment: Segment| Spare {
-            name: segment.name(),
-            file: segment.file,
-            trailer: segment.trailer,
-        };
-        obsolete_segments.map(into_spare).collect()
-    }
-
-    /// Counts the oldest segments that are obsolete: their entries are compacted, and both the
-    /// compaction and the start of the next segment are durable.
-    fn obsolete_segment_count(&self) -> usize {
-        let mut start = self.durable_start;
-        let mut end = self.durable_end;
-        bug!(RemovedBeforeDurable => (start, end) = (self.start().id.index, self.end()));
-
-        let sealed = self.segments.iter().take(self.segments.len() - 1);
-        let is_obsolete =
-            |segment: &&Segment| segment.highest_index <= start && segment.end() < end;
-        sealed.take_while(is_obsolete).count()
     }
 
     /// Flushes all previous writes to the kernel, without fsync. Benchmarks call this method to do

@@ -9,6 +9,7 @@ use crate::disk::Disk;
 use crate::error::Error;
 use crate::log::append::Batch;
 use crate::log::format::Identity;
+use crate::log::hint_file::Slots;
 use crate::log::segment::{creation_error, segment_sequence};
 use crate::log::{Options, Wal};
 use crate::recovery::finish_recovery;
@@ -112,6 +113,7 @@ fn compact_to_snapshot(
     let identity = replay.identity.unwrap_or_default();
     let mut wal =
         Wal::without_maintenance(Arc::clone(disk), options, identity, replay.segments, table, &[]);
+    wal.continue_sync_points(&Slots::read(&**disk)?);
 
     // Treat nothing as durable, so that no segment is recycled before the corrupt segments are
     // discarded.

@@ -4,12 +4,12 @@
 use crate::disk::{Disk, File};
 use crate::error::Error;
 use crate::log::Options;
-use crate::log::commit_hint::{Hint, Slots};
 use crate::log::footer::Footer;
 use crate::log::format::{
     HEADER_BYTES, Header, HeaderError, Identity, PREAMBLE_BYTES, RECORD_HEADER_BYTES, Record,
     Trailer, salt,
 };
+use crate::log::hint_file::{Hint, Slots};
 use crate::log::segment::{Segment, segment_name, segment_sequence};
 use crate::log::table::EntryTable;
 use crate::recovery::UNKNOWN_ENTRY;

@@ -4,11 +4,11 @@
 use crate::disk::{Disk, File, SECTOR_BYTES};
 use crate::error::Error;
 use crate::log::append::entry_record;
-use crate::log::commit_hint::{CommitHint, Hint, Slots, SyncPoint};
 use crate::log::format::{
     ALIGN, Checkpoint, ENTRY_HEADER_BYTES, HEADER_BYTES, Header, HeaderError, Identity,
     PREAMBLE_BYTES, ParsedRecord, Record, Retention, Trailer, salt, seed,
 };
+use crate::log::hint_file::{Hint, SlotWriter, Slots, SyncPoint};
 use crate::log::segment::{Segment, create_segment_file, segment_name, segment_sequence};
 use crate::log::{Options, Wal};
 use crate::recovery::discard::{self, parse_discard_marker};
@@ -29,16 +29,16 @@ const COPY_STEP_BYTES: usize = 1 << 20;
 ///
 /// The new log starts after the snapshot. It contains the subsequent entries up to the first
 /// corrupt entry, and the term and vote of the old log. Corruption in entries that the snapshot
-/// covers therefore loses nothing. If entries are [`lost`](Self::lost), the [`CommitHint`] records
-/// the loss, and the Raft core fetches the entries from a leader
-/// ([`Stored::lost`](holm_raft_core::Stored::lost)).
+/// covers therefore loses nothing. If entries are [`lost`](Self::lost), the
+/// [`CommitHint`](crate::CommitHint) records the loss, and the Raft core fetches the entries from a
+/// leader ([`Stored::lost`](holm_raft_core::Stored::lost)).
 ///
 /// The new log is a single segment, so at most 1 GiB of entries is kept.
 pub struct Salvage {
     disk: Arc<dyn Disk>,
     options: Options,
     survey: Survey,
-    commit_hint: CommitHint,
+    sync_points: SlotWriter,
     start: LogStart,
     kept: Vec<StoredEntry>,
     hard_state: HardState,
@@ -85,12 +85,12 @@ impl Salvage {
         kept.truncate(count_fitting_entries(&kept, &options));
 
         let disk = Arc::clone(disk);
-        let commit_hint = CommitHint::from_slots(Arc::clone(&disk), survey.identity, slots);
+        let sync_points = slots.sync_point_writer(survey.identity);
         Ok(Self {
             disk,
             options,
             survey,
-            commit_hint,
+            sync_points,
             start,
             kept,
             hard_state,
@@ -154,7 +154,7 @@ impl Salvage {
     ///
     /// # Errors
     /// [`Error::Full`], or any other I/O error.
-    pub fn apply(self) -> Result<(), Error> {
+    pub fn apply(mut self) -> Result<(), Error> {
         let disk = &*self.disk;
 
         // Write the commit hint file first, because only that file will record that entries were
@@ -163,13 +163,8 @@ impl Salvage {
         // outdated term.
         let position = if self.lost().is_some() { self.base } else { self.durable_end };
         let Self { hard_state, last, hinted_configuration: configuration, .. } = self;
-        self.commit_hint.persist(SyncPoint {
-            position,
-            hard_state,
-            last,
-            lost: last,
-            configuration,
-        })?;
+        self.sync_points
+            .persist(disk, &SyncPoint { position, hard_state, last, lost: last, configuration })?;
 
         remove_spares(disk)?;
         let name = self.write_segment()?;
@@ -190,7 +185,7 @@ impl Salvage {
         let file = create_segment_file(
             &*self.disk,
             Wal::TEMP_SEGMENT_NAME,
-            bytes.max(self.options.segment_bytes),
+            bytes.max(self.options.first_segment_bytes()),
         )?;
 
         let header = Header {

@@ -216,9 +216,9 @@ impl LogWriter {
     /// index. Sharing the job avoids waking a second thread.
     pub(super) fn start_sync(&mut self, cx: &Context, committed: Index) {
         // `begin_sync` returns the log's fsync job, if one is needed.
-        if let Some(job) = self.commit_hints.hint.begin_sync(&mut self.wal) {
+        if let Some(job) = self.wal.begin_sync() {
             probe::emit(|| Probe::SyncStarted(cx.me));
-            let sync = cx.metrics.timed(MetricsRecorder::syncs, job);
+            let sync = cx.metrics.timed(MetricsRecorder::syncs, job.into_job());
             let write_hint = self.commit_hint_job(committed);
 
             // The job holds the lock, so that `is_disk_responsive` can wait for its end.

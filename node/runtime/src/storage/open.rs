@@ -15,7 +15,6 @@ use crate::state::applier::AnyReplica;
 use crate::state::replica::database::Home;
 use crate::state::replica::{Replica, ReplicaError};
 use crate::state::system;
-use crate::storage::FIRST_SEGMENT_BYTES;
 use crate::storage::links::configured_peers;
 use crate::storage::witness::{check_kind, check_marker};
 use corruption::{Diagnosis, describe_loss, is_corruption};
@@ -172,7 +171,7 @@ pub(crate) fn replica_error(error: ReplicaError) -> OpenError {
 /// the log once reached. If that file shows that this member had entries, the storage is corrupt
 /// rather than empty.
 pub(crate) fn is_storage_empty(config: &Config, env: &Environment) -> Result<bool, Error> {
-    if Wal::exists(&*env.disk)? {
+    if Wal::has_segments(&*env.disk)? {
         return Ok(false);
     }
 
@@ -202,7 +201,7 @@ fn create_storage(
     let member = MemberId::new(NodeId(config.node), incarnation);
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
 
-    let mut wal = Wal::create_small(Arc::clone(&env.disk), options, identity, FIRST_SEGMENT_BYTES)?;
+    let mut wal = Wal::create(Arc::clone(&env.disk), options, identity)?;
     if config.verify_log == VerifyLog::Tail {
         // Write an index for each full segment, so that a later start need not read the segment.
         wal.keep_footers();

@@ -15,7 +15,7 @@ use crate::state::replica::epoch_start::EpochStart;
 use crate::state::witness::SNAPSHOT_DATA;
 use crate::storage::backup::{Backup, BackupFile, BackupHeader};
 use crate::storage::index_jump::first_entry_of_epoch;
-use crate::storage::{FIRST_SEGMENT_BYTES, append_and_sync, save_epoch_start, save_snapshot};
+use crate::storage::{append_and_sync, save_epoch_start, save_snapshot};
 use holm_raft_core::{Configuration, HardState, Incarnation, MemberId, NodeId, SnapshotMeta, bug};
 use holm_state::digest::digest;
 use holm_wal::{Batch, Identity, Options, Snapshots, Wal};
@@ -253,7 +253,7 @@ fn check_members(members: &[(Config, Environment)]) -> Result<&Config, RestoreEr
 /// Whether the storage has no log, no snapshot and no partially received snapshot.
 fn is_empty(env: &Environment) -> Result<bool, holm_wal::Error> {
     let (_, snapshot, receiving) = Snapshots::open(Arc::clone(&env.disk))?;
-    Ok(!Wal::exists(&*env.disk)? && snapshot.is_none() && receiving.is_none())
+    Ok(!Wal::has_segments(&*env.disk)? && snapshot.is_none() && receiving.is_none())
 }
 
 /// Writes the backup's state and an empty log to one member's storage. The snapshot is written
@@ -278,7 +278,7 @@ async fn restore_member(
 
     let identity = Identity { cluster: digest(config.cluster.as_bytes()), member };
     let options = Options { segment_bytes: config.segment_bytes };
-    let mut wal = Wal::create_small(Arc::clone(&disk), options, identity, FIRST_SEGMENT_BYTES)?;
+    let mut wal = Wal::create(Arc::clone(&disk), options, identity)?;
     let batch = Batch {
         hard_state: Some(HardState { term: meta.last.term, vote: None }),
         compact: Some(meta.log_start()),

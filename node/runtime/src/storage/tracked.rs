@@ -6,7 +6,7 @@
 use holm_wal::{Disk, Durability, File, Job, JobCallback};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::sync::Notify;
 
 /// A disk that delegates to another disk and counts its unfinished jobs.
@@ -66,6 +66,15 @@ impl Disk for TrackedDisk {
 
     fn create_to_fill(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
         self.disk.create_to_fill(name, bytes)
+    }
+
+    fn create_spare(
+        &self,
+        name: &str,
+        bytes: u64,
+        is_urgent: &AtomicBool,
+    ) -> io::Result<Arc<dyn File>> {
+        self.disk.create_spare(name, bytes, is_urgent)
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {

@@ -377,11 +377,7 @@ impl Running {
     /// Starts a sync of the log, if one is needed and none is in progress. Also saves the commit
     /// hint (the commit index for the next start), as the production driver does.
     fn sync(&mut self) {
-        let job = match &self.commit_hint {
-            Some(commit_hint) => commit_hint.begin_sync(&mut self.wal),
-            None => self.wal.begin_sync().map(SyncJob::into_job),
-        };
-        let Some(mut job) = job else { return };
+        let Some(mut job) = self.wal.begin_sync().map(SyncJob::into_job) else { return };
 
         self.syncing = WriteNumber(self.writes);
         self.raft.observe(Probe::SyncStarted(self.me));
