@@ -31,6 +31,7 @@ mod forwarding;
 mod health_log;
 mod identity;
 mod link_monitor;
+mod log_space;
 mod log_writer;
 mod membership;
 pub(crate) mod memory_budget;
@@ -256,7 +257,7 @@ impl Driver {
 
         // The recovered state may already require work, before any input arrives.
         self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)?;
-        self.process_output().await?;
+        self.process_output()?;
         trace::iteration(&self.cx, self.applier.applied());
 
         loop {
@@ -283,7 +284,7 @@ impl Driver {
             self.handle_input(first_input)?;
             let drained = self.drain_inputs()?;
             self.batcher.propose_batch(&mut self.cx, &self.log, &mut self.pending);
-            self.process_output().await?;
+            self.process_output()?;
 
             self.cx.metrics.record_iteration(started_at, 1 + drained);
             trace::iteration(&self.cx, self.applier.applied());
@@ -475,10 +476,10 @@ impl Driver {
             self.remove_expired(now);
         }
 
-        if self.log.wal().is_disk_full() {
-            // Retry the fsync, in case space has been freed.
-            self.log.start_sync(&self.cx, self.applier.committed());
-        }
+        // A shrinking log needs an fsync without any write, and one that found the disk full is
+        // retried.
+        self.log.release_space_if_quiet(now);
+        self.log.start_sync(&self.cx, self.applier.committed());
 
         // A copy of the database for a follower should end at a later index than the previous one.
         if self.snapshots.needs_entry(&self.applier) {
@@ -553,7 +554,7 @@ impl Driver {
 
     /// Processes the Raft core's output until the core has no more: writes the log, sends
     /// messages, applies committed entries, and resolves proposals and reads.
-    async fn process_output(&mut self) -> Result<(), Stop> {
+    fn process_output(&mut self) -> Result<(), Stop> {
         // The state machine's readers must know the cluster's epoch before any entry is applied.
         self.cx.publish_first_epoch();
 
@@ -584,9 +585,9 @@ impl Driver {
             // The snapshot comes first, because the log write drops the entries that it covers.
             if let Some(mut persist) = output.persist.take() {
                 if let Some(meta) = persist.snapshot.take() {
-                    self.install_snapshot(&meta).await?;
+                    self.install_snapshot(&meta)?;
                 }
-                self.log.append(&mut self.cx, persist).await?;
+                self.log.append(&mut self.cx, persist)?;
             }
             self.snapshots.store_chunks(&self.cx, std::mem::take(&mut output.chunks));
 
@@ -709,6 +710,7 @@ impl Driver {
             DiskEvent::Synced(result) => {
                 self.log.on_synced(&mut self.cx, self.applier.committed(), result)?
             }
+            DiskEvent::Reserved(result) => self.log.on_reserved(&mut self.cx, result)?,
             DiskEvent::SnapshotSaved(result) => {
                 self.snapshots.on_saved(&mut self.cx, &self.log, &mut self.applier, result)?;
 
@@ -739,8 +741,8 @@ impl Driver {
     /// Replaces the state machine's state with the leader's snapshot, once all of its chunks are on
     /// disk. Local proposals that the snapshot may contain fail with an unknown outcome. Reads that
     /// waited for an index within the snapshot proceed.
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta) -> Result<(), Stop> {
-        let snapshot = self.snapshots.adopt_received(&mut self.cx, meta).await?;
+    fn install_snapshot(&mut self, meta: &SnapshotMeta) -> Result<(), Stop> {
+        let snapshot = self.snapshots.adopt_received(&self.cx, meta);
         let last = snapshot.meta.last;
 
         self.log.clear_cache();

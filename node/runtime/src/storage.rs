@@ -29,10 +29,7 @@ pub(crate) fn is_disk_full(error: &io::Error) -> bool {
 }
 
 /// Runs a job on the disk's thread, and returns a future for its result.
-pub(crate) fn run_job(
-    disk: &Arc<dyn Disk>,
-    job: Job,
-) -> impl Future<Output = io::Result<()>> + use<> {
+fn run_job(disk: &Arc<dyn Disk>, job: Job) -> impl Future<Output = io::Result<()>> + use<> {
     let (sender, receiver) = oneshot::channel();
     let on_done = move |result| {
         // The send fails only if the caller has dropped the future.

@@ -30,6 +30,8 @@ holm_raft_core::mutations! {
     AlarmForgottenOnRestart,
     /// An fsync error is ignored.
     SyncErrorSwallowed,
+    /// The driver creates a missing segment file on its own thread.
+    SegmentCreatedByDriver,
     /// A follower serves a linearizable read at its own commit index, without ReadIndex.
     ReadAtTheOwnCommit,
     /// A snapshot is installed without its table of idempotency keys.

@@ -68,6 +68,13 @@ pub enum Input {
     /// leadership. If the driver has already installed the write's snapshot, the driver must clear
     /// [`Persist::snapshot`].
     Full(Persist),
+    /// The log can't take this write without blocking, for example until it has created a file. The
+    /// same rules apply as for [`Full`](Self::Full), but the disk counts only as slow: the core
+    /// keeps the write, adds later changes to it, and issues no write until
+    /// [`Writable`](Self::Writable), or until it has a snapshot to install.
+    Deferred(Persist),
+    /// The core may issue the [`Deferred`](Self::Deferred) write again. Ignored if there is none.
+    Writable,
     /// Reports how much of a received snapshot is durably stored. The driver must report on all
     /// chunks from [`Output::chunks`], in order; one report may cover several chunks. The core
     /// accepts no other snapshot while a report is outstanding.

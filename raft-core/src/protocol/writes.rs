@@ -5,7 +5,8 @@
 //!
 //! If the disk is full ([`DiskSpace`]), the refused write is merged back into the next write. The
 //! log reserves space for terms, votes, truncations and compactions, so these records are still
-//! written. Entries wait in memory, and the whole write is retried periodically.
+//! written. Entries wait in memory, and the whole write is retried periodically. A write that the
+//! driver has *deferred* is merged back too, but waits as a whole until the driver asks for it.
 
 use crate::limit::{self, Limit};
 use crate::mutation::bug;
@@ -44,6 +45,10 @@ pub(crate) struct Writes {
     pending_ack_write: WriteNumber,
     ticks: u64,
     space: DiskSpace,
+    /// Whether the driver has deferred the next write, and has not asked for it again.
+    is_deferred: bool,
+    /// The tick at which the next write was first issued, if the driver has deferred it.
+    first_issued_at_tick: Option<u64>,
 }
 
 /// Identifies an `Appended` message.
@@ -155,6 +160,12 @@ impl Writes {
         self.next.entries.clear();
         self.written = start.id.index;
         self.dirty = true;
+
+        // The driver must install the snapshot at once, even if it then hands the write back.
+        self.resume();
+        if let DiskSpace::Full { writable: writable @ Writable::Nothing, .. } = &mut self.space {
+            *writable = Writable::AllButEntries;
+        }
         bug!(InstallLeavesWritesInFlight => return);
 
         // The writes in flight belong to the replaced log, so they make no index durable.
@@ -182,7 +193,7 @@ impl Writes {
             *slot = None;
         }
 
-        if !self.dirty {
+        if !self.is_dirty() {
             return;
         }
         match self.space.writable() {
@@ -251,7 +262,7 @@ impl Writes {
     fn issue(&mut self, end: Index) -> WriteNumber {
         self.last_number.0 += 1;
         let number = self.last_number;
-        let issued_at_tick = self.ticks;
+        let issued_at_tick = self.first_issued_at_tick.take().unwrap_or(self.ticks);
         self.inflight.push_back(PendingWrite {
             number,
             end,
@@ -263,13 +274,34 @@ impl Writes {
         number
     }
 
-    /// Handles a write that a full disk refused: merges the write back into the next write, as if
-    /// it had never been issued.
+    /// Takes back a write that a full disk has refused.
+    pub(crate) fn on_disk_full(&mut self, persist: Persist) {
+        // If even a write without entries was refused, the disk accepts nothing.
+        let writable =
+            if persist.entries.is_empty() { Writable::Nothing } else { Writable::AllButEntries };
+        self.space.on_refused(self.ticks, writable);
+
+        self.take_back(persist);
+    }
+
+    /// Takes back a write until [`resume`](Self::resume). It keeps its age, so that a stalled disk
+    /// is still noticed.
+    pub(crate) fn defer(&mut self, persist: Persist) {
+        self.is_deferred = true;
+        self.first_issued_at_tick = self.inflight.back().map(|write| write.issued_at_tick);
+        self.take_back(persist);
+    }
+
+    pub(crate) const fn resume(&mut self) {
+        self.is_deferred = false;
+    }
+
+    /// Merges a write back into the next write, as if it had never been issued.
     ///
     /// # Panics
     /// Panics if `persist` is not the most recent write, or if state was added to the next write in
     /// the meantime.
-    pub(crate) fn on_disk_full(&mut self, persist: Persist) {
+    fn take_back(&mut self, persist: Persist) {
         let write = self.inflight.pop_back().expect("a write that was issued");
         assert!(
             write.number == persist.number && persist.number == self.last_number,
@@ -283,11 +315,6 @@ impl Writes {
             && (next.entries.is_empty() || persist.entries.is_empty());
         assert!(is_next_untouched, "a refusal is reported before anything else");
 
-        // If even a write without entries was refused, the disk accepts nothing.
-        let writable =
-            if persist.entries.is_empty() { Writable::Nothing } else { Writable::AllButEntries };
-        self.space.on_refused(self.ticks, writable);
-
         self.last_number.0 -= 1;
 
         // The refused write's number is reused, so a queued acknowledgement now waits for that
@@ -297,7 +324,7 @@ impl Writes {
         self.requeue(persist);
     }
 
-    /// Puts a write that a full disk has refused in front of the next write's entries and messages.
+    /// Puts a refused write in front of the next write's entries and messages.
     fn requeue(&mut self, mut refused: Persist) {
         bug!(RefusedWriteLosesItsVote => refused.hard_state = None);
         refused.entries.append(&mut self.next.entries);
@@ -306,9 +333,9 @@ impl Writes {
         self.dirty = true;
     }
 
-    /// Whether any data or messages are waiting for the next write.
+    /// Whether any data or messages are waiting for a write that is not deferred.
     pub(crate) const fn is_dirty(&self) -> bool {
-        self.dirty
+        self.dirty && !self.is_deferred
     }
 
     /// Whether the disk was too full for the most recent attempt to write.
@@ -350,7 +377,8 @@ impl Writes {
 
     /// The age in ticks of the oldest unacknowledged write.
     pub(crate) fn oldest_write_age_ticks(&self) -> u64 {
-        self.inflight.front().map_or(0, |write| self.ticks - write.issued_at_tick)
+        let in_flight = self.inflight.front().map(|write| write.issued_at_tick);
+        in_flight.or(self.first_issued_at_tick).map_or(0, |tick| self.ticks - tick)
     }
 
     /// Records that all writes up to `number` are durable. Returns the log index up to which these

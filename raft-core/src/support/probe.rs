@@ -59,6 +59,14 @@ pub enum Probe<'a> {
     SyncStarted(MemberId),
     /// That sync has succeeded.
     Synced(MemberId),
+    /// The driver's task begins or ceases to run.
+    DriverPolled {
+        is_running: bool,
+    },
+    /// The running task waits for a simulated disk, in the named call.
+    DiskCall(&'static str),
+    /// The driver has handed a write back to the core until its files exist.
+    WriteDeferred,
     /// The driver passes a message to the transport.
     Sent(&'a Message),
     /// The driver passes a message to the core.

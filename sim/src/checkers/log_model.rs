@@ -46,6 +46,8 @@ pub struct LogModel {
     entries: VecDeque<(Entry, PrefixHash)>,
     /// The entries that the member holds only in memory, because its disk is full.
     unwritten: VecDeque<(Entry, PrefixHash)>,
+    /// The last index and the hash of an installed snapshot whose write the log has not accepted.
+    pub(crate) unwritten_start: Option<(Index, PrefixHash)>,
     /// The latest hard state written.
     pub hard_state: HardState,
     /// The writes that are not durable yet, oldest first.
@@ -197,7 +199,10 @@ impl LogModel {
             Some(offset) => {
                 self.unwritten.get(usize::try_from(offset).ok()?).map(|(_, chain)| *chain)
             }
-            None => self.chain(index),
+            None => match self.unwritten_start {
+                Some((start, chain)) => (index == start).then_some(chain),
+                None => self.chain(index),
+            },
         }
     }
 
@@ -205,9 +210,8 @@ impl LogModel {
     pub fn set_unwritten_entries(&mut self, entries: impl Iterator<Item = Entry>) {
         self.unwritten.clear();
         for entry in entries {
-            let previous_hash = self.unwritten.back().map(|(_, chain)| *chain);
             let previous_hash =
-                previous_hash.or_else(|| self.chain(entry.id.index.prev())).unwrap_or_default();
+                self.chain_with_unwritten(entry.id.index.prev()).unwrap_or_default();
             let chain = previous_hash.extended_by(&entry);
             self.unwritten.push_back((entry, chain));
         }

@@ -130,7 +130,7 @@ impl Committed {
             // `chain` is the hash of all entries up to `index`. Compacted entries have none and are
             // skipped.
             let Some(chain) = log.chain_with_unwritten(index) else {
-                if index < log.start.index {
+                if index < log.unwritten_start.map_or(log.start.index, |(start, _)| start) {
                     continue;
                 }
                 let last = log.last();

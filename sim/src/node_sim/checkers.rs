@@ -1,5 +1,6 @@
 //! The checkers of what members do. Each workload checks the responses to its own clients.
 
+pub(crate) mod blocking;
 pub(crate) mod committed_log;
 pub(crate) mod log_time;
 pub(crate) mod outcomes;

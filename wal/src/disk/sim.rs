@@ -14,6 +14,7 @@ use crate::disk::{
 };
 use bytes::Bytes;
 use device::{Device, NameChange, TearPattern};
+use holm_raft_core::probe::{self, Probe};
 use inode::Inode;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -276,6 +277,7 @@ impl Disk for Handle {
     /// Creates a file unless the simulated disk is full. If the disk stops at this operation,
     /// leaves an empty or half-length file behind, as a crash would.
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn File>> {
+        probe::emit(|| Probe::DiskCall("create"));
         let mut device = self.device()?;
         if device.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -320,6 +322,7 @@ impl Disk for Handle {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        probe::emit(|| Probe::DiskCall("rename"));
         let mut device = self.device()?;
         let inode = device.inode_of(from)?;
         device.count_operation()?;
@@ -328,6 +331,7 @@ impl Disk for Handle {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
+        probe::emit(|| Probe::DiskCall("remove"));
         let mut device = self.device()?;
         device.inode_of(name)?;
         device.count_operation()?;
@@ -340,6 +344,7 @@ impl Disk for Handle {
     }
 
     fn sync_directory(&self) -> io::Result<()> {
+        probe::emit(|| Probe::DiskCall("sync_directory"));
         self.device()?.sync_directory()
     }
 
@@ -459,6 +464,7 @@ impl File for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        probe::emit(|| Probe::DiskCall("sync"));
         self.handle.device()?.sync(self.inode)
     }
 }

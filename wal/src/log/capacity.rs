@@ -1,6 +1,6 @@
 //! Finds the files for a batch before its first byte is written, so that a full disk never leaves a
-//! partial batch. Missing files are created by [`Wal::append`] itself, or beforehand by the job from
-//! [`Wal::reserve_job`].
+//! partial batch. Missing files are created by [`Wal::append`] itself, or beforehand by the job
+//! from [`Wal::reserve_job`].
 
 use crate::disk::Job;
 use crate::error::Error;
@@ -40,13 +40,11 @@ impl Wal {
     /// A program that must not block runs it whenever [`has_capacity_for`](Self::has_capacity_for)
     /// is false, and then checks again.
     ///
-    /// The job fails with `StorageFull` or `QuotaExceeded` on a full disk. No error poisons the log.
+    /// The job fails with `StorageFull` or `QuotaExceeded` on a full disk. No error poisons the
+    /// log.
     #[must_use]
     pub fn reserve_job(&mut self, batch: &Batch<'_>) -> Job {
-        // On a full disk, only the removal of obsolete segments makes room.
-        self.start_maintenance();
-
-        let layout = self.lay_out(record_sizes(batch), self.reserved_bytes_for(batch));
+        let layout = self.lay_out_making_room(record_sizes(batch), self.reserved_bytes_for(batch));
         self.spares.creation_job(&self.disk, layout.missing_files)
     }
 
@@ -56,11 +54,8 @@ impl Wal {
         records: &[Record<'_>],
         reserved_bytes: usize,
     ) -> Result<Vec<NewSegment>, Error> {
-        // On a full disk, only the removal of obsolete segments makes room.
-        self.start_maintenance();
-        self.check_maintenance()?;
-
-        let layout = self.lay_out(records.iter().map(Record::size_bytes), reserved_bytes);
+        let sizes = records.iter().map(Record::size_bytes);
+        let layout = self.lay_out_making_room(sizes, reserved_bytes);
         for bytes in layout.missing_files {
             let result = self.spares.create_now(&*self.disk, bytes);
             result.map_err(|source| creation_error("a segment file", bytes, source))?;
@@ -69,6 +64,23 @@ impl Wal {
         // The background job may have failed meanwhile.
         self.check_maintenance()?;
         Ok(layout.new_segments)
+    }
+
+    /// Like [`lay_out`](Self::lay_out), but if files are missing, also starts the removal of
+    /// obsolete segments. Nothing else makes room on a full disk.
+    fn lay_out_making_room(
+        &mut self,
+        sizes: impl Iterator<Item = usize> + Clone,
+        reserved_bytes: usize,
+    ) -> Layout {
+        let layout = self.lay_out(sizes.clone(), reserved_bytes);
+        if layout.missing_files.is_empty() {
+            return layout;
+        }
+
+        // This may also take spare files that the first layout has used.
+        self.start_maintenance();
+        self.lay_out(sizes, reserved_bytes)
     }
 
     /// Distributes records of these sizes. They must leave `reserved_bytes` or a spare file.

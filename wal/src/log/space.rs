@@ -1,9 +1,9 @@
 //! Makes the log's space follow its use: the size of new segments, when a spare file is created,
 //! and which files are kept for reuse.
 //!
-//! A new segment costs a few syncs, and a new file has to be zero-filled. A busy log therefore needs
-//! large, recycled files, whereas an idle one should take little space. The log has no clock, so it
-//! measures its write rate in bytes per sync.
+//! A new segment costs a few syncs, and a new file has to be zero-filled. A busy log therefore
+//! needs large, recycled files, whereas an idle one should take little space. The log has no clock,
+//! so it measures its write rate in bytes per sync.
 
 use crate::log::segment::Segment;
 use crate::log::spares::{MaintenanceTasks, Quota, Spare};
@@ -70,9 +70,9 @@ impl Options {
 
 impl Wal {
     /// Returns the space that the log keeps for further writes at the recent rate: removes obsolete
-    /// segments and surplus spare files in the background, and continues in a small segment. Returns
-    /// `true` if nothing is left to do. Call this method repeatedly until then, while continuing to
-    /// sync the log.
+    /// segments and surplus spare files in the background, and continues in a small segment.
+    /// Returns `true` if nothing is left to do. Call this method repeatedly until then, while
+    /// continuing to sync the log.
     ///
     /// Each compaction does the same as far as the write rate has fallen. But the log has no clock,
     /// and does not notice that writes have stopped altogether.
@@ -183,7 +183,8 @@ impl Wal {
         (is_filling || lacks_reserve || self.is_oversized()).then_some(bytes)
     }
 
-    /// Marks the active segment if it is too large for `quota`, and returns the surplus spare files.
+    /// Marks the active segment if it is too large for `quota`, and returns the surplus spare
+    /// files.
     fn shrink_to(&mut self, quota: &Quota) -> Vec<Spare> {
         let active = self.active();
         self.demand.oversized_segment =

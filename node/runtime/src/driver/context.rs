@@ -36,6 +36,8 @@ const SHUTDOWN_TIMEOUTS: u64 = 2;
 /// The completion of a background disk job.
 pub(crate) enum DiskEvent {
     Synced(io::Result<()>),
+    /// The files for a write of the log were created.
+    Reserved(io::Result<()>),
     SnapshotSaved(io::Result<()>),
     SnapshotVerified(io::Result<()>),
     ChunksStored(io::Result<()>),

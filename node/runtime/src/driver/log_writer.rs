@@ -6,6 +6,7 @@
 
 use super::context::{Context, DiskEvent};
 use super::entry_cache::EntryCache;
+use super::log_space::LogSpace;
 use crate::cluster::control::{ControlMessage, RepairOffer};
 use crate::cluster::status::{DiskState, DiskStatus};
 use crate::config::metrics::MetricsRecorder;
@@ -20,9 +21,7 @@ use holm_wal::{Batch, CommitHint, Job, Wal};
 use std::collections::VecDeque;
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex;
 
 /// The maximum number of times between two ticks that the commit index is saved to disk (the commit
 /// hint). Each hint costs a system call and may wake a thread, so a hint after every log write
@@ -44,8 +43,7 @@ pub(super) struct LogWriter {
     /// The last log write that was reported to the core as durable.
     durable_write: WriteNumber,
     disk_health: DiskHealth,
-    /// Held by the job of the fsync in flight.
-    sync_lock: Arc<Mutex<()>>,
+    space: LogSpace,
 }
 
 impl LogWriter {
@@ -65,7 +63,7 @@ impl LogWriter {
             held_messages: VecDeque::new(),
             durable_write: WriteNumber(0),
             disk_health: DiskHealth::default(),
-            sync_lock: Arc::default(),
+            space: LogSpace::default(),
         }
     }
 
@@ -159,19 +157,16 @@ impl LogWriter {
     }
 
     /// Appends a write of the Raft core to the log, and holds back the write's messages until the
-    /// write is durable. If the disk is full, returns the write to the core, which retries it
-    /// later.
-    pub(super) async fn append(
-        &mut self,
-        cx: &mut Context,
-        mut persist: Persist,
-    ) -> Result<(), Stop> {
+    /// write is durable. If the log has no room yet, returns the write to the core, which retries
+    /// it later.
+    pub(super) fn append(&mut self, cx: &mut Context, mut persist: Persist) -> Result<(), Stop> {
         let batch = Batch::from(&persist);
 
-        // Creating a segment file on a stalled disk would block the driver, so treat the disk as
-        // full instead.
-        if !self.wal.has_capacity_for(&batch) && !self.is_disk_responsive(cx).await {
-            cx.raft.step(Input::Full(persist));
+        // `Wal::append` would create the missing files on this thread.
+        let mut has_capacity = self.wal.has_capacity_for(&batch);
+        bug!(SegmentCreatedByDriver => has_capacity = true);
+        if !has_capacity {
+            self.hand_back(cx, persist);
             return Ok(());
         }
 
@@ -186,6 +181,7 @@ impl LogWriter {
         probe::emit(|| Probe::Written(cx.me, &persist));
         let number = result.map_err(|error| wal_failure(&error))?;
         assert_eq!(number, persist.number, "the core and the log count the same writes");
+        self.space.on_appended(&batch);
 
         // `persist.then` holds the messages that depend on this write.
         bug!(SentBeforeDurable => for message in persist.then.drain(..) {
@@ -196,19 +192,36 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Waits for the fsync in flight, if there is one. Returns `false` after a long stall, when a
-    /// leader gives up its role anyway. A merely slow disk must not count as full, because that
-    /// makes a leader step down too.
-    async fn is_disk_responsive(&mut self, cx: &mut Context) -> bool {
-        let long_stall = cx.config.tick * cx.config.election_ticks * LONG_STALL_TIMEOUTS;
-        // A write that the core retries has already waited.
-        let timeout = if cx.raft.is_full() {
-            Duration::ZERO
-        } else {
-            long_stall.saturating_sub(Duration::from_millis(self.disk_health.stalled_ms))
-        };
+    /// Returns a write to the core while its files are created. The disk counts as full only after
+    /// an attempt has failed, because that makes a leader step down.
+    fn hand_back(&mut self, cx: &mut Context, persist: Persist) {
+        self.space.reserve(cx, &mut self.wal, &Batch::from(&persist));
 
-        tokio::time::timeout(timeout, self.sync_lock.lock()).await.is_ok()
+        if let Some(shortage) = self.space.shortage() {
+            self.on_disk_full(cx, &shortage);
+            cx.raft.step(Input::Full(persist));
+        } else {
+            probe::emit(|| Probe::WriteDeferred);
+            cx.raft.step(Input::Deferred(persist));
+        }
+    }
+
+    /// Handles the end of the job that creates files for a write, and asks the core for that write.
+    pub(super) fn on_reserved(
+        &mut self,
+        cx: &mut Context,
+        result: io::Result<()>,
+    ) -> Result<(), Stop> {
+        let failure = |error| Stop::Disk(format!("creating a segment file failed: {error}"));
+        self.space.on_reserved(result).map_err(failure)?;
+
+        cx.raft.step(Input::Writable);
+        self.check()
+    }
+
+    /// Shrinks the files of a log that has become quiet. Called on each tick.
+    pub(super) fn release_space_if_quiet(&mut self, now: u64) {
+        self.space.release_if_quiet(&mut self.wal, now);
     }
 
     /// Starts an fsync in the background if the log has unsynced writes and no fsync is in flight.
@@ -221,10 +234,7 @@ impl LogWriter {
             let sync = cx.metrics.timed(MetricsRecorder::syncs, job.into_job());
             let write_hint = self.commit_hint_job(committed);
 
-            // The job holds the lock, so that `is_disk_responsive` can wait for its end.
-            let guard = Arc::clone(&self.sync_lock).try_lock_owned();
             let job = Box::new(move || {
-                let _guard = guard;
                 if let Some(write_hint) = write_hint {
                     write_hint()?;
                 }
@@ -275,7 +285,7 @@ impl LogWriter {
         health.now = health.now.max(now);
 
         let election_timeout = cx.config.tick * cx.config.election_ticks;
-        let stalled_ms = self.wal.stalled_for(health.now);
+        let stalled_ms = self.wal.stalled_for(health.now).max(self.space.waiting_ms(health.now));
         let is_stalled = u128::from(stalled_ms) >= election_timeout.as_millis();
 
         let long_stall = election_timeout * LONG_STALL_TIMEOUTS;
@@ -352,8 +362,8 @@ impl LogWriter {
     }
 
     /// Reads as many entries from the start of `range` as fit in one append message. Recently
-    /// written entries come from the entry cache, and older ones from the log. Entries that a full
-    /// disk has refused come from the Raft core.
+    /// written entries come from the entry cache, and older ones from the log. Entries that the log
+    /// has not accepted yet come from the Raft core.
     fn read_entries_for_append(
         &self,
         cx: &Context,
@@ -363,14 +373,14 @@ impl LogWriter {
 
         // `unwritten` returns the entries that the Raft core holds only in memory.
         if cx.raft.unwritten(*range.start()).is_none() {
-            let cached = self.entry_cache.entries(range.clone(), bytes_max);
-            if !cached.is_empty() {
-                return Ok(cached);
-            }
-
             let end = (*range.end()).min(self.wal.last().index);
-            let stored = self.wal.entries(*range.start()..=end, bytes_max);
-            return stored.map_err(|error| wal_failure(&error));
+            let mut entries = self.read_entries(*range.start()..=end, bytes_max)?;
+
+            // The write that the core holds may replace the end of the log.
+            entries.truncate(
+                entries.partition_point(|entry| cx.raft.unwritten(entry.id.index).is_none()),
+            );
+            return Ok(entries);
         }
 
         let mut entries = Vec::new();
@@ -518,6 +528,7 @@ mod tests {
     use super::*;
     use holm_raft_core::Term;
     use holm_wal::{Identity, MemoryDisk};
+    use std::sync::Arc;
 
     #[test]
     fn commit_hints_are_rate_limited_per_tick() {

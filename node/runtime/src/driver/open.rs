@@ -437,7 +437,9 @@ fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<S
         // Only a panic in `poll` leaves `is_polling` set, which tells the guard why the task ended.
         let run = poll_fn(|cx| {
             guard.is_polling = true;
+            probe::emit(|| Probe::DriverPolled { is_running: true });
             let poll = run.as_mut().poll(cx);
+            probe::emit(|| Probe::DriverPolled { is_running: false });
             guard.is_polling = false;
             poll
         });

@@ -16,7 +16,6 @@ use crate::state::replica::database::is_checkpoint;
 use crate::state::replica::frozen::{EncodeFn, Encoded, uncompressed_bytes};
 use crate::state::views::JobControl;
 use crate::state::witness;
-use crate::storage::run_job;
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
@@ -618,22 +617,10 @@ impl SnapshotManager {
     /// Makes the completely received snapshot of the leader the newest one, and returns it. The
     /// snapshot file becomes durable before the log drops the entries that it covers, so a crash in
     /// between loses nothing.
-    pub(super) async fn adopt_received(
-        &mut self,
-        cx: &mut Context,
-        meta: &SnapshotMeta,
-    ) -> Result<Snapshot, Stop> {
-        let received = self.files.take_received();
-        let snapshot = match received.filter(|snapshot| snapshot.meta.last == meta.last) {
-            Some(snapshot) => snapshot,
-            // This member had stored the snapshot before its last restart, but had not renamed the
-            // file.
-            None => {
-                let job = self.files.finish_job(meta.last);
-                run_job(&cx.env.disk, job).await.map_err(|error| receive_failure(&error))?;
-                self.files.take_received().expect("the job has completed the snapshot")
-            }
-        };
+    pub(super) fn adopt_received(&mut self, cx: &Context, meta: &SnapshotMeta) -> Snapshot {
+        let received =
+            self.files.take_received().filter(|snapshot| snapshot.meta.last == meta.last);
+        let snapshot = received.expect("the core learns of a snapshot only once it is finished");
 
         let index = snapshot.meta.last.index.0;
         let bytes = snapshot.data.len();
@@ -643,7 +630,7 @@ impl SnapshotManager {
 
         self.newest = Some(snapshot.clone());
         self.corrupt_index = self.files.newest_corrupt();
-        Ok(snapshot)
+        snapshot
     }
 
     /// Sends a follower up to `bytes_max` bytes of a snapshot, starting at the byte `offset`.

@@ -234,7 +234,8 @@ pub(crate) fn open_or_create(
         VerifyLog::All => Wal::open(disk, options)?,
         VerifyLog::Tail => Wal::open_fast(disk, options)?,
     };
-    let (snapshots, snapshot, receiving) = Snapshots::open_checked(Arc::clone(&env.disk))?;
+    let (mut snapshots, mut snapshot, mut receiving) =
+        Snapshots::open_checked(Arc::clone(&env.disk))?;
 
     // Fail if entries are missing between the snapshot and the log. If a snapshot is corrupt,
     // report that as the cause.
@@ -244,6 +245,14 @@ pub(crate) fn open_or_create(
     coverage.map_err(|missing| corrupt.unwrap_or(missing))?;
 
     check_owner(config, recovered.identity)?;
+
+    // A transfer that lacks only its rename is finished here, so that the driver need not wait.
+    if let Some(complete) = receiving.take_if(|partial| partial.stored == partial.length) {
+        let name = "the leader's snapshot".to_owned();
+        let finish = snapshots.finish_job(complete.meta.last);
+        finish().map_err(|source| Error::Io { doing: "renaming", name, source })?;
+        (snapshots, snapshot, receiving) = Snapshots::open_checked(Arc::clone(&env.disk))?;
+    }
 
     let node = config.node;
     if let Some(torn) = &recovered.torn {

@@ -42,6 +42,25 @@ fn entry_uses_fresh_clock_reading() {
 }
 
 #[test]
+fn deferred_write_grows_and_ages_until_log_is_writable() {
+    let mut raft = single_leader();
+    let proposal = |number| Input::Propose { number: RequestNumber(number), data: Bytes::new() };
+    raft.step(proposal(1));
+    let first = poll(&mut raft).persist.unwrap();
+
+    raft.step(Input::Deferred(first.clone()));
+    raft.step(proposal(2));
+    raft.step(Input::Tick { now: 1_010 });
+    assert_eq!(poll(&mut raft).persist, None);
+    assert!(!raft.is_full() && !raft.has_output());
+
+    raft.step(Input::Writable);
+    let again = poll(&mut raft).persist.unwrap();
+    assert_eq!((again.number, again.entries.len()), (first.number, 2));
+    assert_eq!(raft.core.writes.oldest_write_age_ticks(), 1);
+}
+
+#[test]
 fn reused_output_has_no_stale_contents() {
     let (mut raft, mut reused) = (single_leader(), Output::default());
     for number in (0..12).map(RequestNumber) {

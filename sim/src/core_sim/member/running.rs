@@ -12,6 +12,7 @@ use crate::checkers::{Checkers, ensure};
 use crate::common::machine::Command;
 use crate::common::random::Random;
 use crate::core_sim::guest::{GuestApplied, GuestFactory, GuestState};
+use crate::core_sim::schedule::Interface;
 use crate::core_sim::schedule::{Settings, Variation};
 use bytes::Bytes;
 use holm_raft_core::probe::Probe;
@@ -88,6 +89,10 @@ pub(in crate::core_sim) struct Running {
     commit_hint: Option<CommitHint>,
     /// Makes the choices that the core's contract leaves to the driver, in an adversarial run.
     choices: Option<Random>,
+    /// Whether the latest attempt to create files for a deferred write has failed.
+    has_failed_reservation: bool,
+    /// The number of such attempts in flight.
+    reservations: u32,
     batches: u64,
     batches_synced: u64,
     /// The number of syncs that made at least one batch durable.
@@ -111,6 +116,7 @@ pub(super) struct RunningParts {
 /// The result of a completed disk job.
 enum Completion {
     Sync(io::Result<()>),
+    Reservation(io::Result<()>),
     Snapshot(io::Result<()>),
     Chunks(io::Result<()>),
     Metadata(io::Result<()>),
@@ -189,6 +195,8 @@ impl Running {
             snapshot_failed_at: Index(0),
             commit_hint,
             choices: settings.is_adversarial().then(|| Random::new(seed, CHOICES_STREAM)),
+            has_failed_reservation: false,
+            reservations: 0,
             batches: 0,
             batches_synced: 0,
             syncs: 0,
@@ -218,6 +226,7 @@ impl Running {
     pub(super) fn has_work(&self) -> bool {
         self.is_simplified()
             || self.raft.has_output()
+            || self.reservations > 0
             || self.wal.is_disk_full()
             || !self.completions.lock().expect("the lock is not poisoned").is_empty()
     }
@@ -263,7 +272,8 @@ impl Running {
         self.snapshot_if_due(checkers)
     }
 
-    /// Tells the log model which entries the core holds only in memory, because the disk is full.
+    /// Tells the log model which entries the core holds only in memory, because the log has no
+    /// room.
     fn record_unwritten(&self, log_model: &mut LogModel, checkers: &Checkers) {
         let last = self.raft.status_summary().last.index;
         if log_model.has_unwritten_entries() || self.raft.unwritten(last).is_some() {
@@ -413,6 +423,19 @@ impl Running {
 
         if let Some(meta) = persist.snapshot.take() {
             self.install(&meta, log_model, effects, checkers)?;
+            let start = meta.last.index;
+            log_model.unwritten_start = checkers.committed.chain(start).map(|chain| (start, chain));
+        }
+
+        if self.should_defer(&persist) {
+            effects.coverage_events.push("write deferred");
+            let job = self.wal.reserve_job(&Batch::from(&persist));
+            self.disk.run(job, self.completion_callback(Completion::Reservation));
+            self.reservations += 1;
+
+            self.truncations += truncations;
+            self.raft.step(Input::Deferred(persist));
+            return Ok(());
         }
 
         let appended = self.wal.append(&Batch::from(&persist));
@@ -446,12 +469,23 @@ impl Running {
 
         assert_eq!(number, persist.number, "the core and the log count the same writes");
         self.writes = number.0;
+        self.has_failed_reservation &= persist.entries.is_empty();
         self.wrote_mixed |= persist.hard_state.is_some() && !persist.entries.is_empty();
         self.batches += u64::from(!persist.entries.is_empty() || persist.hard_state.is_some());
 
+        log_model.unwritten_start = None;
         log_model.write(&persist, chain_at);
         self.held_messages.push_back((number, persist.then));
         Ok(())
+    }
+
+    /// Whether to wait for a job that creates the write's files, as the real driver does. Otherwise
+    /// the log creates them, or reports why it can't.
+    fn should_defer(&self, persist: &Persist) -> bool {
+        let can_defer = self.raft.interface == Interface::Current && !self.is_simplified();
+        can_defer
+            && !self.has_failed_reservation
+            && !self.wal.has_capacity_for(&Batch::from(persist))
     }
 
     /// Releases the messages whose writes have become durable, and reports the durable write number
@@ -609,6 +643,11 @@ impl Running {
                     log_model.acknowledge(self.syncing);
                     self.raft.observe(Probe::Synced(self.me));
                 }
+            }
+            Completion::Reservation(result) => {
+                self.has_failed_reservation = result.is_err();
+                self.reservations -= 1;
+                self.raft.step(Input::Writable);
             }
             Completion::Metadata(result) => {
                 result.map_err(disk_error)?;

@@ -2,7 +2,7 @@
 
 use super::log_line::current_member;
 use crate::node_sim::checkers::{
-    committed_log, log_time, protocol, relay_sessions, system_model, witness,
+    blocking, committed_log, log_time, protocol, relay_sessions, system_model, witness,
 };
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::count_event;
@@ -51,6 +51,9 @@ pub(super) fn observe(probe: Probe<'_>) {
             store::record_entry(index.0, time.0, command)
         }
         Probe::EpochStarted { floor, .. } => store::record_epoch(floor.0),
+        Probe::DriverPolled { is_running } => blocking::record_poll(is_running),
+        Probe::DiskCall(call) => blocking::check_disk_call(current_member(), call),
+        Probe::WriteDeferred => count_event("writes that waited for a file"),
         Probe::SnapshotTaken => count_event("snapshots taken"),
         Probe::SnapshotInstalled => count_event("snapshots installed"),
         Probe::RepairOffered => witness::check_repair_offer(current_member()),
