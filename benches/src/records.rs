@@ -155,7 +155,7 @@ mod tests {
             let path = std::env::temp_dir().join(name);
             let disk = Arc::new(RealDisk::open(&path).unwrap());
             let options = Options { segment_bytes: 2 << 20 };
-            let mut wal = Wal::create(disk, options, Identity::default()).unwrap();
+            let mut wal = Wal::create_small(disk, options, Identity::default(), u64::MAX).unwrap();
             let records = Records::new(0, count, size);
             for (index, data) in (1..).zip(records.iter().cloned()) {
                 wal.flush().unwrap();

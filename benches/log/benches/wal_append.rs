@@ -78,7 +78,7 @@ fn main() -> Result<()> {
     long_run(&mut harness)
 }
 
-/// A file size that fits the round, so that no segment is created during the measurement.
+/// A file size that fits the round.
 fn file_bytes(records: &Records) -> u64 {
     const EXTRA_RECORDS: usize = 64;
     const PAGE_BYTES: usize = 4096;
@@ -125,8 +125,9 @@ fn append(wal: &mut Wal, records: &[Bytes], method: Method) -> Result<()> {
 /// Measures appending `records` to Holm's log, in a single segment.
 fn wal(path: &Path, records: &Records, method: Method) -> Result<f64> {
     let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(path)?));
-    let options = Options { segment_bytes: file_bytes(records) };
-    let mut wal = Wal::create(disk, options, Identity::default())?;
+    // The log would create its next segment once this one is half full.
+    let options = Options { segment_bytes: 2 * file_bytes(records) };
+    let mut wal = Wal::create_small(disk, options, Identity::default(), u64::MAX)?;
 
     measure(path, records, method, |first| {
         append(&mut wal, &records[first..][..method.batch], method)
@@ -186,7 +187,7 @@ impl LongRunFiles {
         let baseline_directory = tempfile::tempdir_in(data_directory()?)?;
 
         let disk = Arc::new(RealDisk::open(log_directory.path())?);
-        let wal = Wal::create(disk, Options::default(), Identity::default())?;
+        let wal = Wal::create_small(disk, Options::default(), Identity::default(), u64::MAX)?;
         let baseline = prewritten_file(baseline_directory.path(), baseline_bytes)?;
         Ok(Self { wal: RefCell::new(wal), baseline, log_directory, baseline_directory })
     }

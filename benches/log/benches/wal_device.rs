@@ -195,8 +195,9 @@ fn minimum(root: &Path, device: &Path, subject: Subject, case: Case) -> Result<(
 /// Returns a function that makes one durable append to a new log, and counts the pages touched.
 fn wal(path: &Path, case: Case) -> Result<Box<dyn FnMut() -> Result<u64>>> {
     let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(path)?));
-    // No segment fills up, and the spare file is created before counting starts.
-    let mut wal = Wal::create(disk, Options { segment_bytes: FILE_BYTES }, Identity::default())?;
+    // The log would create its next segment once this one is half full.
+    let options = Options { segment_bytes: 2 * FILE_BYTES };
+    let mut wal = Wal::create_small(disk, options, Identity::default(), u64::MAX)?;
     let data = bytes::Bytes::from(vec![7; case.record_bytes]);
 
     Ok(Box::new(move || {

@@ -45,7 +45,7 @@ fn main() -> Result<()> {
     let directory = tempfile::tempdir_in(data_directory()?)?;
     let path = directory.path();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
-    let mut wal = Wal::create(disk, Options::default(), Identity::default())?;
+    let mut wal = Wal::create_small(disk, Options::default(), Identity::default(), u64::MAX)?;
 
     println!("append by the log's length: records of {DATA_BYTES} bytes, syncs not counted\n");
     println!("{:>10} {:>12} {:>12} {:>12}", "GiB", "ns/append", "mean", "sync, ms");

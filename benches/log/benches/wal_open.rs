@@ -123,7 +123,8 @@ fn replay(wal: &Wal, records: u64) -> Result<()> {
 /// Creates a log of `records` entries of 1 KiB each, with a sync after every 1,024 entries.
 fn write(path: &Path, records: u64) -> Result<()> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
-    let mut wal = Wal::create(disk.clone(), Options::default(), Identity::default())?;
+    let mut wal =
+        Wal::create_small(disk.clone(), Options::default(), Identity::default(), u64::MAX)?;
     wal.keep_footers();
 
     for first in (1..=records).step_by(BATCH_ENTRIES) {
@@ -199,6 +200,8 @@ fn fetched_bytes() -> io::Result<u64> {
 /// Mapped segment files, divided into records of equal size.
 struct MappedRecords {
     files: Vec<Bytes>,
+    /// The number of records before each file. The files differ in size.
+    starts: Vec<usize>,
     bytes: usize,
 }
 
@@ -206,21 +209,25 @@ impl MappedRecords {
     /// Maps the segments of `disk`, whose records have `bytes` bytes each.
     fn map(disk: &dyn Disk, bytes: usize) -> io::Result<Self> {
         let mut files = Vec::new();
+        let mut starts = Vec::new();
+        let mut records = 0;
         for name in disk.list()?.into_iter().filter(|name| name.starts_with("segment-")) {
             let file = disk.open(&name)?;
             let len = usize::try_from(file.len()).map_err(io::Error::other)?;
             files.push(file.read(0, len)?);
+            starts.push(records);
+            records += len / bytes;
         }
-        Ok(Self { files, bytes })
+        Ok(Self { files, starts, bytes })
     }
 
     /// Computes the checksums of the given records, which are numbered from 1.
     fn checksum_all(&self, numbers: impl Iterator<Item = u64>) -> Result<()> {
-        let records_per_file = self.files[0].len() / self.bytes;
         for number in numbers {
             let index = usize::try_from(number - 1)?;
-            let start = index % records_per_file * self.bytes;
-            let bytes = &self.files[index / records_per_file][start..start + self.bytes];
+            let file = self.starts.partition_point(|start| *start <= index) - 1;
+            let start = (index - self.starts[file]) * self.bytes;
+            let bytes = &self.files[file][start..start + self.bytes];
             std::hint::black_box(crc32fast::hash(bytes));
         }
         Ok(())

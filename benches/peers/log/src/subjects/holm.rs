@@ -1,5 +1,5 @@
 //! Benchmarks holm-wal with its default options. The thread that appends also runs the sync. The
-//! measurement starts only after the log has created its next segment file in the background.
+//! first segment has the full size, like the files of the baselines.
 
 use super::{Durability, Log, Result, Subject, Syncs};
 use bytes::Bytes;
@@ -13,7 +13,8 @@ pub(super) const SUBJECT: Subject = Subject {
     syncs: Syncs::OnRequest,
     create: |path, _| {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
-        let mut wal = Wal::create(disk.clone(), Options::default(), Identity::default())?;
+        let mut wal =
+            Wal::create_small(disk.clone(), Options::default(), Identity::default(), u64::MAX)?;
         wal.keep_footers();
         settle(&*disk)?;
         Ok(Box::new(Holm { wal, disk, entries: Vec::new() }))
