@@ -7,15 +7,15 @@
 #[path = "../../../wal/tests/disks/inline_jobs.rs"]
 mod inline_jobs;
 
-use bytes::Bytes;
 use holm_benches::harness::Harness;
 use holm_benches::records::Records;
 use holm_benches::{Result, data_directory, to_f64};
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogStart, LogTime, Term};
+use holm_log_benches::{HEADER_BYTES, entries_after, prewritten_file};
+use holm_raft_core::{Entry, LogStart, LogTime};
 use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
 use inline_jobs::InlineJobDisk;
 use std::cell::{LazyCell, RefCell};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ const SIZES: [usize; 3] = [128, 1 << 10, 16 << 10];
 const ROUND_BYTES: usize = 48 << 20;
 /// An upper bound for the overhead of a record, in bytes.
 const RECORD_OVERHEAD_BYTES: usize = 64;
-/// The size of the header that the log writes before each record.
-const HEADER_BYTES: usize = 40;
+/// The name of the baseline that writes as many bytes as the log.
+const EQUAL_BYTES: &str = "pwrite, with the headers' bytes";
 const UNIT: &str = "records per second";
 
 /// The batch size and durability of a case.
@@ -69,7 +69,7 @@ fn main() -> Result<()> {
                     ("holm-wal", &|| run(wal, records)),
                     ("mapped", &|| run(mapped, records)),
                     ("pwrite", &|| run(pwrite, records)),
-                    ("pwrite, with the headers' bytes", &|| run(pwrite, padded)),
+                    (EQUAL_BYTES, &|| run(pwrite, padded)),
                 ],
             )?;
         }
@@ -105,15 +105,9 @@ fn measure(
     Ok(rate)
 }
 
-/// Appends the records as one batch, as a member does, and passes them to the kernel.
-fn append(wal: &mut Wal, records: &[Bytes], method: Method) -> Result<()> {
-    let entry = |(index, data): (u64, &Bytes)| {
-        let id = EntryId::new(Term(1), Index(index));
-        Entry { id, time: LogTime(0), kind: EntryKind::Command, data: data.clone() }
-    };
-    let entries: Vec<Entry> = (wal.last().index.0 + 1..).zip(records).map(entry).collect();
-
-    wal.append(&Batch { entries: &entries, ..Batch::default() })?;
+/// Appends the entries as one batch, as a member does, and passes them to the kernel.
+fn append(wal: &mut Wal, entries: &[Entry], method: Method) -> Result<()> {
+    wal.append(&Batch { entries, ..Batch::default() })?;
     if method.is_synced {
         wal.sync()?;
     } else {
@@ -128,9 +122,10 @@ fn wal(path: &Path, records: &Records, method: Method) -> Result<f64> {
     // The log would create its next segment once this one is half full.
     let options = Options { segment_bytes: 2 * file_bytes(records) };
     let mut wal = Wal::create_small(disk, options, Identity::default(), u64::MAX)?;
+    let entries = entries_after(wal.last().index, records);
 
     measure(path, records, method, |first| {
-        append(&mut wal, &records[first..][..method.batch], method)
+        append(&mut wal, &entries[first..][..method.batch], method)
     })
 }
 
@@ -150,12 +145,6 @@ fn mapped(path: &Path, records: &Records, method: Method) -> Result<f64> {
 fn pwrite(path: &Path, records: &Records, method: Method) -> Result<f64> {
     let file = prewritten_file(path, file_bytes(records))?;
     pwrite_at(path, &file, 0, records, method)
-}
-
-/// Creates a file that is written in small pages, like the log's files.
-fn prewritten_file(path: &Path, bytes: u64) -> Result<File> {
-    RealDisk::open(path)?.create("floor", bytes)?;
-    Ok(OpenOptions::new().write(true).open(path.join("floor"))?)
 }
 
 /// Measures writing each batch of `records` with one `pwrite`, from offset `start` of `file` on.
@@ -201,7 +190,7 @@ fn long_run(harness: &mut Harness) -> Result<()> {
     const SIZE: usize = 1 << 10;
 
     let method = Method { name: "long_run", batch: 64, is_synced: true, batches_max: usize::MAX };
-    let round_bytes = (RECORDS * SIZE) as u64;
+    let round_bytes = (RECORDS * (SIZE + HEADER_BYTES)) as u64;
     let files =
         LazyCell::new(|| LongRunFiles::create(2 * round_bytes).expect("the files can be created"));
 
@@ -210,21 +199,22 @@ fn long_run(harness: &mut Harness) -> Result<()> {
     let wal = || {
         let records = Records::new(round(), RECORDS, SIZE);
         let mut wal = files.wal.borrow_mut();
+        let entries = entries_after(wal.last().index, &records);
         let compact = Some(LogStart { id: wal.last(), time: LogTime(0) });
         measure(files.log_directory.path(), &records, method, |first| {
             if first + method.batch == RECORDS {
                 wal.append(&Batch { compact, ..Batch::default() })?;
             }
-            append(&mut wal, &records[first..][..method.batch], method)
+            append(&mut wal, &entries[first..][..method.batch], method)
         })
     };
 
     // The baseline alternates between the two halves of its file.
     let pwrite = || {
-        let records = Records::new(round(), RECORDS, SIZE);
+        let records = Records::new(round(), RECORDS, SIZE + HEADER_BYTES);
         let start = round() % 2 * round_bytes;
         pwrite_at(files.baseline_directory.path(), &files.baseline, start, &records, method)
     };
 
-    harness.compare(method.name, UNIT, [("holm-wal", &wal), ("pwrite", &pwrite)]).map(drop)
+    harness.compare(method.name, UNIT, [("holm-wal", &wal), (EQUAL_BYTES, &pwrite)]).map(drop)
 }

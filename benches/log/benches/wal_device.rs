@@ -12,10 +12,10 @@ mod inline_jobs;
 
 use clap::Parser;
 use holm_benches::{Result, csv, data_directory, to_f64};
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, Term};
+use holm_log_benches::{entries_after, prewritten_file};
 use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
 use inline_jobs::InlineJobDisk;
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -198,14 +198,10 @@ fn wal(path: &Path, case: Case) -> Result<Box<dyn FnMut() -> Result<u64>>> {
     // The log would create its next segment once this one is half full.
     let options = Options { segment_bytes: 2 * FILE_BYTES };
     let mut wal = Wal::create_small(disk, options, Identity::default(), u64::MAX)?;
-    let data = bytes::Bytes::from(vec![7; case.record_bytes]);
+    let records = vec![bytes::Bytes::from(vec![7; case.record_bytes]); case.records];
 
     Ok(Box::new(move || {
-        let entry = |index| {
-            let id = EntryId::new(Term(1), Index(index));
-            Entry { id, time: LogTime(0), kind: EntryKind::Command, data: data.clone() }
-        };
-        let entries: Vec<_> = (wal.last().index.0 + 1..).take(case.records).map(entry).collect();
+        let entries = entries_after(wal.last().index, &records);
 
         let start = wal.bytes();
         wal.append(&Batch { entries: &entries, ..Batch::default() })?;
@@ -218,8 +214,7 @@ fn wal(path: &Path, case: Case) -> Result<Box<dyn FnMut() -> Result<u64>>> {
 
 /// Returns a function that appends with `pwrite` and `fdatasync`, and counts the pages touched.
 fn pwrite(path: &Path, case: Case) -> Result<Box<dyn FnMut() -> Result<u64>>> {
-    RealDisk::open(path)?.create("floor", FILE_BYTES)?;
-    let file = OpenOptions::new().write(true).open(path.join("floor"))?;
+    let file = prewritten_file(path, FILE_BYTES)?;
     let data = vec![7; case.records * case.record_bytes];
 
     let mut end = 0;

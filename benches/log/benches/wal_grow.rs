@@ -7,7 +7,7 @@ use clap::Parser;
 use holm_benches::plot::{self, Axis};
 use holm_benches::records::Records;
 use holm_benches::{Result, csv, data_directory, median, to_f64};
-use holm_raft_core::{Entry, EntryId, EntryKind, LogTime, Term};
+use holm_log_benches::entries_after;
 use holm_wal::{Batch, Disk, Identity, Options, RealDisk, Wal};
 use std::path::Path;
 use std::sync::Arc;
@@ -88,12 +88,11 @@ fn measure(wal: &mut Wal, path: &Path, records: &Records, appends: u64) -> Resul
 
     while remaining > 0 {
         let count = remaining.min(SYNC_APPENDS);
+        let entries = entries_after(wal.last().index, &records[..count]);
+
         let start = Instant::now();
-        for record in &records[..count] {
-            let id = EntryId::new(Term(1), wal.last().index.next());
-            let data = record.clone();
-            let entries = [Entry { id, time: LogTime(0), kind: EntryKind::Command, data }];
-            wal.append(&Batch { entries: &entries, ..Batch::default() })?;
+        for entries in entries.chunks(1) {
+            wal.append(&Batch { entries, ..Batch::default() })?;
             wal.flush()?;
         }
         timings.append_time += start.elapsed();

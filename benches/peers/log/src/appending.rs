@@ -140,6 +140,8 @@ fn run(
     let time_limit = Duration::from_millis(effort.run_millis);
     let (warm_up, measured) = records.split_at(method.batch);
 
+    log.prepare(records);
+
     // The first append of some logs creates files.
     log.append(warm_up, method.durability)?;
 

@@ -88,6 +88,7 @@ fn write(root: &Path, count: u64) -> Result<Vec<Subject>> {
             let is_last = batch == count / BATCH;
             let is_sync_due = batch % BATCHES_PER_SYNC == 0 || is_last;
             let durability = if is_sync_due { Durability::Durable } else { Durability::Buffered };
+            log.prepare(&pool);
             log.append(&pool, durability)?;
         }
         drop(log);

@@ -28,7 +28,11 @@ pub(crate) enum Durability {
 
 /// An open log. Its records are numbered from 1.
 pub(crate) trait Log {
-    /// Appends these records, as one batch if the log supports that.
+    /// Converts the records of the following appends to the type that the log accepts, outside the
+    /// measured time. Encoding and checksums belong to `append`.
+    fn prepare(&mut self, _records: &[Bytes]) {}
+
+    /// Appends the next of the prepared records, as one batch if the log supports that.
     fn append(&mut self, records: &[Bytes], durability: Durability) -> Result<()>;
 
     /// Waits for the log's background work, so that it does not affect the measurement.

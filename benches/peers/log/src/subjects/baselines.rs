@@ -26,7 +26,7 @@ pub(super) const PWRITE: Subject = Subject {
     create: |path, _| {
         drop(RealDisk::open(path)?.create("floor", FILE_BYTES)?);
         let file = OpenOptions::new().write(true).open(Path::new(path).join("floor"))?;
-        Ok(Box::new(Pwrite { file, end: 0, batch: Vec::new() }))
+        Ok(Box::new(Pwrite { file, end: 0, joined: Vec::new(), written: 0 }))
     },
     open: &[],
 };
@@ -56,21 +56,23 @@ impl Log for Mapped {
 struct Pwrite {
     file: std::fs::File,
     end: u64,
-    batch: Vec<u8>,
+    /// The bytes of the prepared records.
+    joined: Vec<u8>,
+    /// The number of those bytes that are in the file.
+    written: usize,
 }
 
 impl Log for Pwrite {
+    fn prepare(&mut self, records: &[Bytes]) {
+        self.joined = records.concat();
+        self.written = 0;
+    }
+
     /// Writes all records with one `pwrite`, and syncs the file if `durability` requires it.
     fn append(&mut self, records: &[Bytes], durability: Durability) -> Result<()> {
-        let bytes: &[u8] = if let [record] = records {
-            record
-        } else {
-            self.batch.clear();
-            for record in records {
-                self.batch.extend_from_slice(record);
-            }
-            &self.batch
-        };
+        let len: usize = records.iter().map(Bytes::len).sum();
+        let bytes = &self.joined[self.written..][..len];
+        self.written += len;
 
         self.file.write_all_at(bytes, self.end)?;
         self.end += bytes.len() as u64;

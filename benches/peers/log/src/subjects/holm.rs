@@ -17,7 +17,7 @@ pub(super) const SUBJECT: Subject = Subject {
             Wal::create_small(disk.clone(), Options::default(), Identity::default(), u64::MAX)?;
         wal.keep_footers();
         settle(&*disk)?;
-        Ok(Box::new(Holm { wal, disk, entries: Vec::new() }))
+        Ok(Box::new(Holm { wal, disk, entries: Vec::new(), appended: 0 }))
     },
     open: &[
         ("holm-wal", |path| open(path, Wal::open)),
@@ -29,6 +29,8 @@ struct Holm {
     wal: Wal,
     disk: Arc<dyn Disk>,
     entries: Vec<Entry>,
+    /// The number of `entries` that are in the log.
+    appended: usize,
 }
 
 type Open = fn(Arc<dyn Disk>, Options) -> std::result::Result<(Wal, Recovered), holm_wal::Error>;
@@ -36,7 +38,7 @@ type Open = fn(Arc<dyn Disk>, Options) -> std::result::Result<(Wal, Recovered), 
 fn open(path: &Path, open: Open) -> Result<Box<dyn Log>> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
     let (wal, _) = open(disk.clone(), Options::default())?;
-    Ok(Box::new(Holm { wal, disk, entries: Vec::new() }))
+    Ok(Box::new(Holm { wal, disk, entries: Vec::new(), appended: 0 }))
 }
 
 /// The number of threads on which a `RealDisk` runs its jobs.
@@ -69,11 +71,11 @@ fn settle(disk: &dyn Disk) -> Result<()> {
 }
 
 impl Log for Holm {
-    /// Appends the records as one batch of Raft entries, whose term and time are arbitrary. Then
-    /// passes the batch to the kernel, or syncs it, as `durability` requires.
-    fn append(&mut self, records: &[Bytes], durability: Durability) -> Result<()> {
+    /// Wraps the records in Raft entries, whose term and time are arbitrary.
+    fn prepare(&mut self, records: &[Bytes]) {
         let mut index = self.wal.last().index;
         self.entries.clear();
+        self.appended = 0;
         for record in records {
             index = index.next();
             self.entries.push(Entry {
@@ -83,8 +85,13 @@ impl Log for Holm {
                 data: record.clone(),
             });
         }
+    }
 
-        self.wal.append(&Batch { entries: &self.entries, ..Batch::default() })?;
+    fn append(&mut self, records: &[Bytes], durability: Durability) -> Result<()> {
+        let entries = &self.entries[self.appended..][..records.len()];
+        self.appended += records.len();
+
+        self.wal.append(&Batch { entries, ..Batch::default() })?;
         match durability {
             Durability::Buffered => self.wal.flush()?,
             Durability::Durable => {

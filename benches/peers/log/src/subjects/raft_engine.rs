@@ -20,6 +20,9 @@ const GROUP: u64 = 1;
 struct Peer {
     engine: Engine,
     last: u64,
+    entries: Vec<Entry>,
+    /// The number of `entries` that are in the log.
+    appended: usize,
 }
 
 struct Entries;
@@ -41,25 +44,30 @@ fn open(path: &Path) -> Result<Box<dyn Log>> {
     };
     let engine = Engine::open(config)?;
     let last = engine.last_index(GROUP).unwrap_or(0);
-    Ok(Box::new(Peer { engine, last }))
+    Ok(Box::new(Peer { engine, last, entries: Vec::new(), appended: 0 }))
 }
 
 impl Log for Peer {
-    /// Appends the records as one batch of Raft entries of term 1, with a sync if `durability`
-    /// requires it.
-    fn append(&mut self, records: &[Bytes], durability: Durability) -> Result<()> {
-        let mut entries = Vec::with_capacity(records.len());
+    /// Wraps the records in Raft entries of term 1.
+    fn prepare(&mut self, records: &[Bytes]) {
+        self.entries.clear();
+        self.appended = 0;
         for record in records {
             self.last += 1;
             let mut entry = Entry::default();
             entry.set_index(self.last);
             entry.set_term(1);
             entry.set_data(record.clone());
-            entries.push(entry);
+            self.entries.push(entry);
         }
+    }
+
+    fn append(&mut self, records: &[Bytes], durability: Durability) -> Result<()> {
+        let entries = &self.entries[self.appended..][..records.len()];
+        self.appended += records.len();
 
         let mut batch = LogBatch::with_capacity(1);
-        batch.add_entries::<Entries>(GROUP, &entries)?;
+        batch.add_entries::<Entries>(GROUP, entries)?;
         self.engine.write(&mut batch, durability == Durability::Durable)?;
         Ok(())
     }

@@ -6,6 +6,7 @@ use super::{Durability, Log, Result, Subject, Syncs};
 use bytes::Bytes;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{Config, RaftLog, Types};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -18,7 +19,11 @@ pub(super) const SUBJECT: Subject = Subject {
         std::fs::create_dir_all(path)?;
         let mut config = Config::new(path.to_str().ok_or("the directory name is not UTF-8")?);
         config.wal.flush_batch_wait = Some(Duration::ZERO);
-        Ok(Box::new(Peer { log: RaftLog::open(Arc::new(config))?, last: 0 }))
+        Ok(Box::new(Peer {
+            log: RaftLog::open(Arc::new(config))?,
+            last: 0,
+            entries: VecDeque::new(),
+        }))
     },
     open: &[],
 };
@@ -26,6 +31,7 @@ pub(super) const SUBJECT: Subject = Subject {
 struct Peer {
     log: RaftLog<Kinds>,
     last: u64,
+    entries: VecDeque<((u64, u64), Vec<u8>)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,13 +55,16 @@ impl Types for Kinds {
 }
 
 impl Log for Peer {
-    /// Appends the records as entries with the ids `(term 1, index)`, and waits until they are
-    /// flushed.
+    /// Copies the records into entries with the ids `(term 1, index)`.
+    fn prepare(&mut self, records: &[Bytes]) {
+        for record in records {
+            self.last += 1;
+            self.entries.push_back(((1, self.last), record.to_vec()));
+        }
+    }
+
     fn append(&mut self, records: &[Bytes], durability: Durability) -> Result<()> {
-        let first = self.last + 1;
-        self.last += records.len() as u64;
-        let entries = (first..).zip(records).map(|(index, record)| ((1, index), record.to_vec()));
-        self.log.append(entries.collect::<Vec<_>>())?;
+        self.log.append(self.entries.drain(..records.len()))?;
 
         // The log's own thread writes the records, with or without a sync.
         let (done, finished) = sync_channel(1);
