@@ -1,9 +1,10 @@
 //! The results of a benchmark as CSV, with one line per figure. A process writes one file, so that
 //! every part of a benchmark can add to it.
 
-use crate::{Result, Summary, output_directory};
+use crate::{Result, Summary, vacate_result_path};
 use std::fs::File;
 use std::io::Write;
+use std::path::Path;
 use std::sync::OnceLock;
 
 const HEADER: &str = "case,subject,unit,median,spread_percent,rounds\n";
@@ -15,8 +16,15 @@ static FILE: OnceLock<File> = OnceLock::new();
 /// # Errors
 /// If the file can't be written, or this process has already created one.
 pub fn create(name: &str) -> Result<()> {
-    let path = output_directory()?.join(format!("{name}.csv"));
-    let mut file = File::create(&path)?;
+    create_at(&vacate_result_path(name, "csv")?)
+}
+
+/// Like [`create`], but at any path that does not exist yet.
+///
+/// # Errors
+/// As for [`create`].
+pub fn create_at(path: &Path) -> Result<()> {
+    let mut file = File::create_new(path)?;
     file.write_all(HEADER.as_bytes())?;
 
     eprintln!("writing the results to {}", path.display());

@@ -85,6 +85,18 @@ impl Harness {
         }
         Ok(Some(medians))
     }
+
+    /// Checks that `cargo bench` has measured something.
+    ///
+    /// # Errors
+    /// If the filter on the command line has selected no case.
+    pub fn finish(self) -> Result<()> {
+        let has_flag = |flag: &str| std::env::args_os().any(|argument| argument == flag);
+        if !self.has_results && has_flag("--bench") && !has_flag("--list") {
+            return Err(format!("the filter matches no case of {}; try --list", self.name).into());
+        }
+        Ok(())
+    }
 }
 
 /// A time that the subjects measure themselves. A `Duration` would round it to nanoseconds.

@@ -3,13 +3,14 @@
 
 pub mod baseline;
 pub mod csv;
+pub mod disk;
 #[cfg(feature = "harness")]
 pub mod harness;
 pub mod memory;
 pub mod plot;
 pub mod records;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The result of a benchmark.
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -19,18 +20,41 @@ pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 /// # Errors
 /// If the directory can't be created.
 pub fn output_directory() -> Result<PathBuf> {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("no repository")?;
-    let directory = root.join("target/bench");
+    let directory = repository()?.join("target/bench");
     std::fs::create_dir_all(&directory)?;
     Ok(directory)
 }
 
-/// Returns the directory whose disk is measured: `BENCH_DIR`, or else the directory for results.
+/// Returns the directory whose disk is measured, after creating it: `BENCH_DIR`, or else the
+/// directory for results. A relative path starts at the root of the repository, because Cargo runs
+/// each benchmark in the directory of its package.
 ///
 /// # Errors
-/// As for [`output_directory`].
+/// If the directory can't be created.
 pub fn data_directory() -> Result<PathBuf> {
-    std::env::var_os("BENCH_DIR").map_or_else(output_directory, |path| Ok(path.into()))
+    let Some(path) = std::env::var_os("BENCH_DIR") else { return output_directory() };
+
+    let directory = repository()?.join(path);
+    std::fs::create_dir_all(&directory)
+        .map_err(|error| format!("creating BENCH_DIR {}: {error}", directory.display()))?;
+    Ok(directory)
+}
+
+fn repository() -> Result<&'static Path> {
+    Ok(Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("no repository")?)
+}
+
+/// Returns the path `target/bench/NAME.EXTENSION` for a new result. An earlier result at that path
+/// moves to `NAME.N.EXTENSION`, with the first free number.
+fn vacate_result_path(name: &str, extension: &str) -> Result<PathBuf> {
+    let path = output_directory()?.join(format!("{name}.{extension}"));
+    if path.exists() {
+        let mut numbered =
+            (1_u64..).map(|number| path.with_extension(format!("{number}.{extension}")));
+        let free = numbered.find(|path| !path.exists()).ok_or("no free file name")?;
+        std::fs::rename(&path, free)?;
+    }
+    Ok(path)
 }
 
 /// Sorts the values and returns their upper median, or 0 if there are none.

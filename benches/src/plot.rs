@@ -196,7 +196,7 @@ fn write_text(svg: &mut String, x: f64, y: f64, anchor: &str, text: &str) {
 /// # Errors
 /// If the file can't be written.
 pub fn write(name: &str, axes: [Axis<'_>; 2], lines: &[Line<'_>]) -> crate::Result<()> {
-    let path = crate::output_directory()?.join(format!("{name}.svg"));
+    let path = crate::vacate_result_path(name, "svg")?;
     let [x_axis, y_axis] = axes;
     std::fs::write(&path, chart(x_axis, y_axis, lines))?;
     eprintln!("wrote the chart {}", path.display());

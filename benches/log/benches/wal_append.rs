@@ -30,6 +30,10 @@ const RECORD_OVERHEAD_BYTES: usize = 64;
 /// The name of the baseline that writes as many bytes as the log.
 const EQUAL_BYTES: &str = "pwrite, with the headers' bytes";
 const UNIT: &str = "records per second";
+const LEGEND: &str = "\
+A case is METHOD/RECORDS_PER_BATCH/BYTES_PER_RECORD. `sync` makes each batch durable, and `buffered`
+only passes it to the kernel. `time` is the mean per record, not the latency of a sync.
+For latencies and other sizes: cargo run --release -p holm-log-benches -- --help\n";
 
 /// The batch size and durability of a case.
 #[derive(Clone, Copy)]
@@ -42,16 +46,19 @@ struct Method {
 }
 
 const METHODS: [Method; 4] = [
-    Method { name: "no_sync/1", batch: 1, is_synced: false, batches_max: usize::MAX },
-    Method { name: "no_sync/64", batch: 64, is_synced: false, batches_max: usize::MAX },
     Method { name: "sync/1", batch: 1, is_synced: true, batches_max: 400 },
     Method { name: "sync/64", batch: 64, is_synced: true, batches_max: 100 },
+    Method { name: "buffered/1", batch: 1, is_synced: false, batches_max: usize::MAX },
+    Method { name: "buffered/64", batch: 64, is_synced: false, batches_max: usize::MAX },
 ];
 
 type Subject = fn(&Path, &Records, Method) -> Result<f64>;
 
 fn main() -> Result<()> {
     let mut harness = Harness::new("wal_append");
+    eprintln!("{}", holm_benches::disk::describe(&data_directory()?));
+    eprintln!("{LEGEND}");
+
     for method in METHODS {
         for size in SIZES {
             let batches = ROUND_BYTES / (size + RECORD_OVERHEAD_BYTES) / method.batch;
@@ -75,7 +82,8 @@ fn main() -> Result<()> {
         }
     }
 
-    long_run(&mut harness)
+    long_run(&mut harness)?;
+    harness.finish()
 }
 
 /// A file size that fits the round.

@@ -85,6 +85,7 @@ fn main() -> Result<ExitCode> {
         }
     };
 
+    eprintln!("{}", holm_benches::disk::describe(&root));
     csv::create("wal_device")?;
     println!("per append at {}, the least of {RUNS} runs", device.display());
     println!("{:<28}{}", "", COUNTER_NAMES.map(|name| format!("{name:>15}")).concat());

@@ -40,6 +40,7 @@ struct Arguments {
 /// because this log is written faster than the disk can create them.
 fn main() -> Result<()> {
     let bytes = u64::from(Arguments::parse().gib) * GIBIBYTE;
+    eprintln!("{}", holm_benches::disk::describe(&data_directory()?));
     csv::create("wal_grow")?;
 
     let directory = tempfile::tempdir_in(data_directory()?)?;

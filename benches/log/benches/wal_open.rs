@@ -39,6 +39,8 @@ struct Opened {
 
 fn main() -> Result<()> {
     let mut harness = Harness::new("wal_open");
+    eprintln!("{}", holm_benches::disk::describe(&data_directory()?));
+
     let directory = LazyCell::new(|| {
         let directory = tempfile::tempdir_in(data_directory().expect("a directory for the log"));
         let directory = directory.expect("a directory for the log");
@@ -78,7 +80,8 @@ fn main() -> Result<()> {
     let read = |index| Ok(opened.wal.entry(Index(index)).map(drop)?);
     let random = || rate(RANDOM_READS, || scattered(RECORDS).try_for_each(read));
     let baseline = || rate(RANDOM_READS, || opened.baseline.checksum_all(scattered(RECORDS)));
-    harness.compare("random", UNIT, [("holm-wal", &random), ("baseline", &baseline)]).map(drop)
+    harness.compare("random", UNIT, [("holm-wal", &random), ("baseline", &baseline)])?;
+    harness.finish()
 }
 
 /// Runs `measure` after dropping the log's pages from the cache. Fails if they were not dropped.

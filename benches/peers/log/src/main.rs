@@ -77,7 +77,9 @@ fn main() -> Result<()> {
         return run_with_variable(&root);
     }
 
-    println!("logs in {}, load average {}", root.display(), load_average());
+    fs::create_dir_all(&root)?;
+    println!("{}", holm_benches::disk::describe(&root));
+    println!("load average {}", load_average());
     println!(
         "medians and interquartile ranges of {} rounds, one thread that waits for each sync",
         effort.rounds
