@@ -1,6 +1,7 @@
 //! The bodies of the fuzz targets: `wal_recovery` opens arbitrary bytes as a segment,
-//! `wal_operations` runs random operation histories with crashes (see `crash`), and `wal_files`
-//! edits the files of a data directory (see `files`).
+//! `wal_operations` runs random operation histories with crashes (see `crash`), `wal_files` edits
+//! the files of a data directory (see `files`), and `wal_real_files` runs operations on the file
+//! system (see `real`).
 
 #[cfg(test)]
 mod corruption;
@@ -9,6 +10,7 @@ pub(crate) mod files;
 mod model;
 #[cfg(test)]
 mod mutations;
+pub(crate) mod real;
 
 use crate::disk::{Disk, memory::MemoryDisk};
 use crate::log::append::Batch;

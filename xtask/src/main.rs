@@ -43,7 +43,8 @@ enum Task {
         /// By default all.
         platforms: Vec<platforms::Platform>,
     },
-    /// Fuzz each target in turn (installs cargo-fuzz; uses a nightly toolchain if there is one).
+    /// Fuzz each target in turn (installs cargo-fuzz; only the target that runs `unsafe` code gets
+    /// a sanitizer, if there is a nightly toolchain).
     Fuzz {
         /// Only this target.
         target: Option<String>,

@@ -333,6 +333,14 @@ fn core_fuzz_targets_omit_the_server() {
 }
 
 #[test]
+fn log_fuzz_targets_omit_the_server() {
+    let crates = compiled(&["--manifest-path", "fuzz/Cargo.toml", "--package", "holm-fuzz-wal"]);
+    let names = crates.iter().filter_map(|name| name.split(' ').next());
+    let own_names: Vec<_> = names.filter(|name| name.starts_with("holm")).collect();
+    assert_eq!(own_names, ["holm-fuzz", "holm-fuzz-wal", "holm-raft-core", "holm-wal"]);
+}
+
+#[test]
 fn transport_has_no_entropy_source() {
     // Keys and challenges must come from the configured seed, in production as in the simulator.
     let crates = compiled(&["--package", "holm-transport", "--all-features"]);
