@@ -1,0 +1,196 @@
+//! [`RealFile`]: an open file of a `RealDisk`, with its write buffer and its memory map.
+
+use super::lock::DirectoryLock;
+use crate::disk::map::Map;
+use crate::disk::system::{FileExt, Platform};
+use crate::disk::write_buffer::{Extents, WriteBuffer};
+use crate::disk::{File, Slice, checked_range, read_beyond_end_error, total_len};
+use crate::log::segment::is_disk_full;
+use bytes::Bytes;
+use std::fs;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The typical block size of a file system.
+const BLOCK_BYTES: usize = 4 << 10;
+
+pub(super) struct RealFile {
+    /// Dropped before `file`, whose inode number may be reused once the file is closed.
+    pub(super) map: Arc<Map>,
+    pub(super) file: fs::File,
+    pub(super) platform: Platform,
+    pub(super) write_mode: WriteMode,
+    pub(super) buffer: WriteBuffer,
+    /// At and after this offset, the file contains only zeroes or obsolete bytes.
+    pub(super) unused_start: AtomicU64,
+    pub(super) bytes_written: Arc<AtomicU64>,
+    /// Keeps the directory locked while this file is writable.
+    pub(super) _lock: Arc<DirectoryLock>,
+}
+
+/// The write strategy of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum WriteMode {
+    /// Writes go to a memory buffer, which the syncing thread flushes with system calls.
+    #[default]
+    Buffered,
+    /// Writes are immediate system calls. Used for large files that a background job fills.
+    Direct,
+    /// Writes are immediate stores into the memory map.
+    #[cfg(feature = "floors")]
+    Stores,
+}
+
+impl RealFile {
+    /// Calls `add` to put `len` bytes at `offset` into the write buffer. If `add` returns `false`,
+    /// flushes the buffer and retries.
+    #[inline]
+    fn write_buffered(
+        &self,
+        offset: u64,
+        len: usize,
+        add: impl Fn(&mut Extents) -> bool,
+    ) -> io::Result<()> {
+        loop {
+            let mut extents = self.buffer.lock();
+            self.map.check_writable(offset, len)?;
+            if add(&mut extents) {
+                return Ok(());
+            }
+            drop(extents);
+
+            // Only repairs and zeroing reach this point, because appended records are contiguous.
+            // `hand_over` flushes the buffer to the kernel, without fsync.
+            self.hand_over()?;
+        }
+    }
+
+    fn write_unbuffered(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
+        self.bytes_written.fetch_add(total_len(slices) as u64, Ordering::Relaxed);
+        self.platform.write_all(&self.file, offset, slices)
+    }
+
+    /// Writes bytes from the write buffer to the file. If the bytes end inside a file system block
+    /// that holds no live data yet, pads them with zeroes to the end of that block. Otherwise the
+    /// kernel would have to read the block from disk before the partial write, unless it is cached.
+    /// The padding is safe, because readers hold only bytes before the buffered range.
+    fn write_padded(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
+        let end = offset + total_len(slices) as u64;
+        let padded_end = end.next_multiple_of(BLOCK_BYTES as u64).min(self.len());
+
+        // The file holds no live data from `unused_start` on. Test that offset, and raise it past
+        // this write.
+        let is_unused = self.unused_start.fetch_max(padded_end, Ordering::Relaxed) <= end;
+
+        // Padding only helps on Linux, where all slices go into one write.
+        if !is_unused || self.platform != Platform::Linux {
+            return self.write_unbuffered(offset, slices);
+        }
+
+        let padding_bytes = usize::try_from(padded_end - end).expect("less than a block");
+        self.write_unbuffered(offset, &[slices, &[&[0; BLOCK_BYTES][..padding_bytes]]].concat())
+    }
+}
+
+impl File for RealFile {
+    fn len(&self) -> u64 {
+        self.map.len() as u64
+    }
+
+    /// Writes according to the file's mode: into the write buffer, directly with a system call, or
+    /// (in benchmarks) through the memory map.
+    fn write(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
+        let len = total_len(slices);
+        match self.write_mode {
+            WriteMode::Buffered => {
+                self.write_buffered(offset, len, |extents| extents.write(offset, slices))
+            }
+            WriteMode::Direct => {
+                self.map.write_with(offset, len, || self.write_unbuffered(offset, slices))
+            }
+            #[cfg(feature = "floors")]
+            WriteMode::Stores => self.map.write(offset, len, slices),
+        }
+    }
+
+    fn write_shared(&self, offset: u64, slices: &[Slice<'_>]) -> io::Result<()> {
+        if self.write_mode != WriteMode::Buffered {
+            return self.write(offset, &Slice::as_byte_slices(slices));
+        }
+
+        let len = slices.iter().map(|slice| slice.bytes().len()).sum();
+        self.write_buffered(offset, len, |extents| extents.write_shared(offset, slices))
+    }
+
+    /// Returns a zero-copy slice of the memory map if none of the bytes is still in the write
+    /// buffer, and otherwise a copy. In both cases the range becomes write-protected.
+    fn read(&self, offset: u64, len: usize) -> io::Result<Bytes> {
+        {
+            let extents = self.buffer.lock();
+            let end = offset.saturating_add(len as u64);
+            // The buffer is locked, so no write to these bytes can intervene.
+            if end <= extents.start()
+                && let Some(bytes) = self.map.borrow_range(offset, len)?
+            {
+                return Ok(bytes);
+            }
+            self.map.protect(offset, len)?;
+        }
+
+        self.copy(offset, len)
+    }
+
+    /// Reads from the file, and overlays any newer bytes from the write buffer.
+    fn copy_to(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        checked_range(self.map.len(), offset, buffer.len()).ok_or_else(read_beyond_end_error)?;
+
+        let extents = self.buffer.lock();
+        if !extents.contains(offset, buffer.len()) {
+            self.file.read_exact_at(buffer, offset)?;
+        }
+        extents.overlay(offset, buffer);
+        Ok(())
+    }
+
+    fn will_copy(&self, offset: u64, len: u64) {
+        self.platform.read_ahead(&self.file, offset, len);
+    }
+
+    /// Flushes the write buffer, then makes the file writable again unless a reader still holds a
+    /// slice of its memory map.
+    fn reclaim(&self) -> bool {
+        self.hand_over().is_ok() && self.map.reclaim()
+    }
+
+    fn will_overwrite(&self) {
+        self.unused_start.store(0, Ordering::Relaxed);
+    }
+
+    /// Flushes the write buffer to the kernel, without fsync.
+    fn hand_over(&self) -> io::Result<()> {
+        let skip_sync = || Ok(());
+        self.buffer.flush(|offset, slices| self.write_padded(offset, slices), skip_sync)
+    }
+
+    /// Flushes the write buffer and calls `fdatasync`. A failure of `fdatasync` is never retryable.
+    fn sync(&self) -> io::Result<()> {
+        self.buffer.flush(
+            |offset, slices| self.write_padded(offset, slices),
+            || self.file.sync_data().map_err(into_fatal),
+        )
+    }
+}
+
+impl Drop for RealFile {
+    fn drop(&mut self) {
+        // These bytes were never synced, so losing them is acceptable.
+        let _ = self.hand_over();
+    }
+}
+
+/// Makes a sync error non-retryable. After a failed fsync the kernel may have dropped data, even if
+/// the disk was only full, so the error must not have a kind that allows a retry.
+pub(super) fn into_fatal(error: io::Error) -> io::Error {
+    if is_disk_full(&error) { io::Error::other(error) } else { error }
+}
