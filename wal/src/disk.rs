@@ -196,6 +196,9 @@ pub trait File: Send + Sync {
 
     /// Makes all bytes that [`read`](Self::read) has returned writable again. Returns `false`,
     /// without any effect, while any of the returned `Bytes` is still alive.
+    ///
+    /// Also returns `false` if the file has another link, and so must not be recycled. Its bytes do
+    /// become writable then, but the first write has to copy the file.
     fn reclaim(&self) -> bool;
 
     /// A hint that the file's contents are no longer needed: bytes that are not overwritten may

@@ -1,5 +1,10 @@
 //! The log on real files: locking, mapping, allocation and recovery.
 
+#[cfg(unix)]
+mod links;
+#[cfg(target_os = "linux")]
+mod system;
+
 use crate::inline_jobs::InlineJobDisk;
 use crate::{CHILD, assert_passes, child, command, directory, sync};
 use holm_raft_core::{Configuration, Entry, EntryKind, Index};

@@ -31,6 +31,13 @@ enum PoolState {
     Closed,
 }
 
+/// Whether a new job found an idle worker.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dispatch {
+    WorkerWoken,
+    NoIdleWorker,
+}
+
 impl JobPool {
     pub(super) fn new(jobs_max: usize) -> Self {
         let queue = JobQueue { jobs: VecDeque::new(), state: PoolState::Open, idle: Vec::new() };
@@ -38,7 +45,7 @@ impl JobPool {
     }
 
     /// Enqueues a job and wakes one worker. Returns the job if the queue is full or closed.
-    pub(super) fn add(&self, job: Job, done: JobCallback) -> Result<(), (Job, JobCallback)> {
+    pub(super) fn add(&self, job: Job, done: JobCallback) -> Result<Dispatch, (Job, JobCallback)> {
         let mut queue = self.lock();
         if queue.state == PoolState::Closed || queue.jobs.len() >= self.jobs_max {
             return Err((job, done));
@@ -49,10 +56,9 @@ impl JobPool {
 
         // Unlock first, or the woken thread would block on the lock.
         drop(queue);
-        if let Some(worker) = idle_worker {
-            worker.unpark();
-        }
-        Ok(())
+        let Some(worker) = idle_worker else { return Ok(Dispatch::NoIdleWorker) };
+        worker.unpark();
+        Ok(Dispatch::WorkerWoken)
     }
 
     /// Closes the queue. The workers finish the queued jobs and then exit.
@@ -64,12 +70,18 @@ impl JobPool {
         }
     }
 
-    /// The loop of a worker thread: runs jobs until the queue is closed and empty. A panic in a job
-    /// is reported as an I/O error.
+    /// The loop of a worker thread: runs jobs until the queue is closed and empty.
     pub(super) fn run_worker(&self) {
         while let Some((job, done)) = self.next_job() {
-            let result = catch_unwind(AssertUnwindSafe(job));
-            done(result.unwrap_or_else(|_| Err(io::Error::other("a disk job panicked"))));
+            done(run_job(job));
+        }
+    }
+
+    /// Runs the oldest queued job, if there is one, on the caller's thread.
+    pub(super) fn run_one(&self) {
+        let next = self.lock().jobs.pop_front();
+        if let Some((job, done)) = next {
+            done(run_job(job));
         }
     }
 
@@ -98,6 +110,12 @@ impl JobPool {
         // No code panics while holding the lock.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Runs a job, and reports a panic as an I/O error.
+fn run_job(job: Job) -> io::Result<()> {
+    let result = catch_unwind(AssertUnwindSafe(job));
+    result.unwrap_or_else(|_| Err(io::Error::other("a disk job panicked")))
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@
 #![allow(unsafe_code)]
 
 use crate::disk::mappings::Registration;
+use crate::disk::system::syscall;
 use crate::disk::{
     checked_range, read_beyond_end_error, write_beyond_end_error, write_over_reader_error,
 };
@@ -31,12 +32,14 @@ use std::ops::Range;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A shared, writable memory map of a whole file.
+/// A shared memory map of a whole file. The map is read-only, except in benchmarks.
 pub(super) struct Map {
     /// Dropped before `raw`, since the inode number may be reused once the file is unmapped.
     registration: Registration,
     /// `None` if the file is not mapped.
     raw: Option<MmapRaw>,
+    #[cfg(feature = "floors")]
+    is_writable: bool,
     len: usize,
     /// References may exist to bytes before this offset, so those bytes must not be written. See
     /// the module documentation.
@@ -120,15 +123,34 @@ struct MappedSlice {
 }
 
 impl Map {
-    /// Maps the first `len` bytes of the file, which must be at least that long.
-    pub(super) fn new(file: &fs::File, len: usize, registration: Registration) -> io::Result<Self> {
-        let raw = MmapOptions::new().len(len).map_raw(file)?;
-        Ok(Self { registration, raw: Some(raw), len, borrowed_end: Mutex::new(0) })
+    /// Maps the first `len` bytes of the file, which must be at least that long. If `mmap` fails,
+    /// as on FUSE with `direct_io`, the file stays unmapped, and is read by copying.
+    pub(super) fn read_only(file: &fs::File, len: usize, registration: Registration) -> Self {
+        let raw = syscall("mmap", || MmapOptions::new().len(len).map_raw_read_only(file)).ok();
+        Self { raw, ..Self::unmapped(len, registration) }
+    }
+
+    /// Maps the first `len` bytes of the file for [`write`](Self::write).
+    #[cfg(feature = "floors")]
+    pub(super) fn writable(
+        file: &fs::File,
+        len: usize,
+        registration: Registration,
+    ) -> io::Result<Self> {
+        let raw = syscall("mmap", || MmapOptions::new().len(len).map_raw(file))?;
+        Ok(Self { raw: Some(raw), is_writable: true, ..Self::unmapped(len, registration) })
     }
 
     /// Creates a `Map` that only tracks writable bytes, for an unmapped file of `len` bytes.
     pub(super) const fn unmapped(len: usize, registration: Registration) -> Self {
-        Self { registration, raw: None, len, borrowed_end: Mutex::new(0) }
+        Self {
+            registration,
+            raw: None,
+            #[cfg(feature = "floors")]
+            is_writable: false,
+            len,
+            borrowed_end: Mutex::new(0),
+        }
     }
 
     /// Prefaults all pages for writing, in the smallest units of the page cache (see "large folios"
@@ -154,7 +176,8 @@ impl Map {
     /// Stores the slices, which total `len` bytes, consecutively into the map at `offset`.
     #[cfg(feature = "floors")]
     pub(super) fn write(&self, offset: u64, len: usize, slices: &[&[u8]]) -> io::Result<()> {
-        let raw = self.raw.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        let raw =
+            self.raw.as_ref().filter(|_| self.is_writable).ok_or(io::ErrorKind::Unsupported)?;
         let range = checked_range(self.len, offset, len).ok_or_else(write_beyond_end_error)?;
 
         // No code panics while holding the lock.

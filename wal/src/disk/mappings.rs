@@ -10,7 +10,7 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The device and inode number of a file.
-type FileId = (u64, u64);
+pub(super) type FileId = (u64, u64);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Usage {

@@ -5,11 +5,9 @@
 
 use crate::disk::SYNC_STEP_BYTES;
 use crate::disk::mappings::Registration;
-use crate::disk::system::file_id;
+use crate::disk::system::{DirectoryHandle, OpenMode, file_status, syscall};
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 
 /// A file up to this size is freed at once.
 const SMALL_FILE_BYTES_MAX: u64 = 2 * SYNC_STEP_BYTES;
@@ -18,23 +16,23 @@ const SMALL_FILE_BYTES_MAX: u64 = 2 * SYNC_STEP_BYTES;
 /// `sync_directory` before the first step, and `sync` after each step. A file that is still mapped
 /// or has another hard link is not truncated.
 pub(super) fn remove(
-    path: &Path,
+    directory: &DirectoryHandle,
+    name: &str,
     sync_directory: impl FnOnce() -> io::Result<()>,
     mut sync: impl FnMut(&fs::File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let open_result = fs::File::options().write(true).open(path);
-    let open_result = open_result.and_then(|file| Ok((file_id(&file)?, file)));
-    fs::remove_file(path)?;
+    let open_result = directory.open_file(name, OpenMode::Existing);
+    directory.unlink(name)?;
 
     // If the file is not truncated here, closing it frees all its space at once.
-    let Ok((id, file)) = open_result else { return Ok(()) };
-    let Ok(metadata) = file.metadata() else { return Ok(()) };
-    if metadata.len() <= SMALL_FILE_BYTES_MAX || metadata.nlink() > 0 {
+    let Ok(file) = open_result else { return Ok(()) };
+    let Ok(status) = file_status(&file) else { return Ok(()) };
+    if status.len <= SMALL_FILE_BYTES_MAX || status.link_count > 0 {
         return Ok(());
     }
 
     // Dropped before `file`, whose inode number may be reused once the file is closed.
-    let Some(_reserved) = Registration::for_truncation(id) else { return Ok(()) };
+    let Some(_reserved) = Registration::for_truncation(status.id) else { return Ok(()) };
 
     // Without a directory sync, a crash could restore the name with only a part of the file. The
     // kernel reports a failed sync only once, so the error must reach the caller.
@@ -42,9 +40,9 @@ pub(super) fn remove(
 
     // Sync each step, because a journaling file system discards blocks when the journal is
     // committed. After an error, closing the file frees the rest.
-    for steps_left in (0..metadata.len().div_ceil(SYNC_STEP_BYTES)).rev() {
-        let result = file.set_len(steps_left * SYNC_STEP_BYTES).and_then(|()| sync(&file));
-        if result.is_err() {
+    for steps_left in (0..status.len.div_ceil(SYNC_STEP_BYTES)).rev() {
+        let result = syscall("ftruncate", || file.set_len(steps_left * SYNC_STEP_BYTES));
+        if result.and_then(|()| sync(&file)).is_err() {
             break;
         }
     }
@@ -57,7 +55,7 @@ mod tests {
     use crate::disk::Disk;
     use crate::disk::real::RealDisk;
     use crate::disk::system::Platform;
-    use std::path::PathBuf;
+    use std::path::{Path, PathBuf};
 
     const LARGE: u64 = 2 * SYNC_STEP_BYTES + 1;
 
@@ -66,11 +64,12 @@ mod tests {
     }
 
     /// Removes the file, and returns its size after each truncation step.
-    fn sizes_during_removal(path: PathBuf) -> Vec<u64> {
+    fn sizes_during_removal(directory: &Path, name: &str) -> Vec<u64> {
         let mut sizes = Vec::new();
         let record_size =
             |file: &fs::File| file.metadata().map(|metadata| sizes.push(metadata.len()));
-        remove(&path, || Ok(()), record_size).expect("removed");
+        let handle = DirectoryHandle::open(directory).expect("opened");
+        remove(&handle, name, || Ok(()), record_size).expect("removed");
         sizes
     }
 
@@ -81,13 +80,13 @@ mod tests {
         let create = |name| disk.create_to_fill(name, LARGE).expect("created");
         drop((create("unused"), create("linked")));
         assert_eq!(
-            sizes_during_removal(directory.join("unused")),
+            sizes_during_removal(&directory, "unused"),
             [2 * SYNC_STEP_BYTES, SYNC_STEP_BYTES, 0]
         );
         fs::hard_link(directory.join("linked"), directory.join("link")).expect("linked");
-        assert_eq!(sizes_during_removal(directory.join("linked")), []);
+        assert_eq!(sizes_during_removal(&directory, "linked"), []);
         let _open = create("open");
-        assert_eq!(sizes_during_removal(directory.join("open")), []);
+        assert_eq!(sizes_during_removal(&directory, "open"), []);
         assert_eq!(disk.list().expect("listed"), ["link"]);
         fs::remove_dir_all(directory).expect("there");
     }
@@ -101,7 +100,7 @@ mod tests {
         drop((file, disk));
         // The portable disk returns copies, which don't need the file.
         let is_copy = Platform::new() != Platform::Linux;
-        assert_eq!(sizes_during_removal(directory.join("mapped")).is_empty(), !is_copy);
+        assert_eq!(sizes_during_removal(&directory, "mapped").is_empty(), !is_copy);
         assert_eq!(mapped, [0; 9_000][..]);
         fs::remove_dir_all(directory).expect("there");
     }
@@ -112,7 +111,8 @@ mod tests {
         let disk = RealDisk::open(&directory).expect("made");
         drop(disk.create_to_fill("large", LARGE).expect("created"));
         let reader = fs::File::open(directory.join("large")).expect("opened");
-        let failed = remove(&directory.join("large"), || Err(io::Error::other("sync")), |_| Ok(()));
+        let handle = DirectoryHandle::open(&directory).expect("opened");
+        let failed = remove(&handle, "large", || Err(io::Error::other("sync")), |_| Ok(()));
         assert_eq!(failed.expect_err("reported").to_string(), "sync");
         assert_eq!(reader.metadata().expect("open").len(), LARGE);
         fs::remove_dir_all(directory).expect("there");

@@ -1,11 +1,11 @@
 //! Space allocation for files on the real disk, and durable directory creation.
 
 use crate::disk::SYNC_STEP_BYTES;
-use crate::disk::system::{FileExt, open_directory, sync_open_directory};
+use crate::disk::system::{DirectoryHandle, FileExt, syscall};
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The guarantee that a file system gives for a file's preallocated space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,25 +21,9 @@ pub(super) enum Allocation {
     Unknown,
 }
 
-/// Fails if the file system of `file` reports fewer than `bytes` free bytes. Zero-filling would
-/// find that out only by filling the disk.
-#[cfg(unix)]
-pub(super) fn check_free_space(file: &fs::File, bytes: u64) -> io::Result<()> {
-    // A file system without a fixed size reports no blocks.
-    let is_too_large = rustix::fs::fstatvfs(file).is_ok_and(|stats| {
-        stats.f_blocks > 0 && stats.f_bfree.saturating_mul(stats.f_frsize) < bytes
-    });
-    if is_too_large { Err(rustix::io::Errno::NOSPC.into()) } else { Ok(()) }
-}
-
-/// The same check for Windows, which reports the free space of a directory instead of a file.
-#[cfg(windows)]
-pub(super) fn check_free_space(directory: &Path, bytes: u64) -> io::Result<()> {
-    // Windows would report the boot volume for a relative path.
-    let free_bytes = std::path::absolute(directory).and_then(fs4::available_space);
-    let is_too_large = free_bytes.is_ok_and(|free_bytes| free_bytes < bytes);
-    if is_too_large { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
-}
+/// The size of the writes that fill a new file. Larger writes would create large folios in the page
+/// cache; see `docs/internals/wal-format.md`.
+pub(super) const FILL_CHUNK_BYTES: usize = 64 << 10;
 
 /// The smallest step in which a new file is zero-filled.
 const ZERO_STEP_BYTES_MIN: u64 = SYNC_STEP_BYTES / 8;
@@ -50,30 +34,36 @@ const ZERO_STEP_BYTES_MIN: u64 = SYNC_STEP_BYTES / 8;
 /// file must be ready before the log needs it, so each step is twice the amount that the log wrote
 /// during the previous step. If the log wrote nothing, the step doubles instead, up to
 /// [`SYNC_STEP_BYTES`]. `log_bytes` counts the bytes written by the log and its snapshots.
+///
+/// Once `is_urgent` is set, at most one more sync follows. The remaining zeroes are skipped if the
+/// space is preallocated, and are otherwise written in one step.
 pub(super) fn write_zeroes(
     file: &fs::File,
     bytes: u64,
+    allocation: Allocation,
+    is_urgent: &AtomicBool,
     log_bytes: &AtomicU64,
     mut sync: impl FnMut(&fs::File) -> io::Result<()>,
 ) -> io::Result<()> {
-    // Larger writes would create large folios in the page cache; see
-    // `docs/internals/wal-format.md`.
-    const ZEROES: &[u8] = &[0; 64 << 10];
+    const ZEROES: &[u8] = &[0; FILL_CHUNK_BYTES];
+
+    let is_preallocated = allocation != Allocation::Unknown;
+    let is_done = |offset| offset == bytes || (is_preallocated && is_urgent.load(Relaxed));
 
     let mut offset = 0;
     let mut step = ZERO_STEP_BYTES_MIN;
     loop {
         let end = bytes.min(offset + step);
         let log_bytes_before = log_bytes.load(Relaxed);
-        while offset < end {
+        while !is_done(offset) && (offset < end || is_urgent.load(Relaxed)) {
             let remaining = usize::try_from(bytes - offset).unwrap_or(usize::MAX);
             let chunk = &ZEROES[..remaining.min(ZEROES.len())];
-            file.write_all_at(chunk, offset)?;
+            syscall("pwrite", || file.write_all_at(chunk, offset))?;
             offset += chunk.len() as u64;
         }
 
         sync(file)?;
-        if offset == bytes {
+        if is_done(offset) {
             return Ok(());
         }
 
@@ -96,7 +86,7 @@ pub(super) fn create_directory(
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.recursive(true).create(path)?;
+    syscall("mkdir", || builder.recursive(true).create(path))?;
 
     for parent in created.into_iter().filter_map(Path::parent) {
         sync(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })?;
@@ -104,19 +94,10 @@ pub(super) fn create_directory(
     Ok(())
 }
 
-/// Returns options that open a file for writing, and make a new file private to its owner.
-pub(super) fn private_file_options() -> fs::OpenOptions {
-    let mut options = fs::OpenOptions::new();
-    options.write(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options
-}
-
 /// Syncs a directory, which makes its file names durable.
 pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
-    match open_directory(path) {
-        Ok(directory) => sync_open_directory(&directory),
+    match DirectoryHandle::open(path) {
+        Ok(directory) => directory.sync(),
         // A directory that is writable but not readable cannot be synced.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         Err(error) => Err(error),
@@ -137,9 +118,42 @@ mod tests {
             file.metadata().map(|metadata| synced.push(metadata.len() - synced.iter().sum::<u64>()))
         };
         let steps = [256, 512, 1024, 2048, 2048, 256, 448, 2048, 7].map(|kib| kib << 10);
-        write_zeroes(&file, steps.iter().sum(), &log_bytes, sync).expect("written");
+        let is_urgent = AtomicBool::new(false);
+        write_zeroes(
+            &file,
+            steps.iter().sum(),
+            Allocation::Allocated,
+            &is_urgent,
+            &log_bytes,
+            sync,
+        )
+        .expect("written");
         assert_eq!(synced, steps);
         fs::remove_file(path).expect("there");
+    }
+
+    #[test]
+    fn urgent_zero_fill_syncs_at_most_once_more() {
+        let sizes_at_syncs = |allocation, is_urgent_at_start| {
+            let file = tempfile::tempfile().expect("created");
+            let is_urgent = AtomicBool::new(is_urgent_at_start);
+            let mut sizes = Vec::new();
+            let sync = |file: &fs::File| {
+                is_urgent.store(true, Relaxed);
+                file.metadata().map(|metadata| sizes.push(metadata.len()))
+            };
+            write_zeroes(&file, SYNC_STEP_BYTES, allocation, &is_urgent, &AtomicU64::new(0), sync)
+                .expect("written");
+            sizes
+        };
+
+        assert_eq!(sizes_at_syncs(Allocation::Allocated, true), [0]);
+        assert_eq!(sizes_at_syncs(Allocation::Allocated, false), [ZERO_STEP_BYTES_MIN]);
+        assert_eq!(sizes_at_syncs(Allocation::Unknown, true), [SYNC_STEP_BYTES]);
+        assert_eq!(
+            sizes_at_syncs(Allocation::Unknown, false),
+            [ZERO_STEP_BYTES_MIN, SYNC_STEP_BYTES]
+        );
     }
 
     #[test]

@@ -1,19 +1,39 @@
 //! Platform differences: [`Platform`] selects the Linux fast paths or their portable fallbacks, and
-//! the free functions wrap features that `std` offers only on Unix or only on Windows.
+//! the modules `unix` and `windows` give both systems one interface.
 
+mod call;
+#[cfg(unix)]
+mod unix;
 #[cfg(windows)]
 mod windows;
 
+use crate::disk::mappings::FileId;
 use crate::disk::space::Allocation;
+pub(super) use call::syscall;
 use std::fs;
 use std::io;
 #[cfg(unix)]
-pub(super) use std::os::unix::fs::FileExt;
-use std::path::Path;
+pub(super) use unix::{DirectoryHandle, FileExt, file_status, is_out_of_descriptors, sync_data};
 #[cfg(windows)]
-pub(super) use windows::{
-    FileExt, file_id, is_out_of_descriptors, open_directory, sync_open_directory,
-};
+pub(super) use windows::{DirectoryHandle, FileExt, file_status, is_out_of_descriptors, sync_data};
+
+/// Whether opening a file may, or must, create it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OpenMode {
+    Existing,
+    New,
+    ExistingOrNew,
+}
+
+/// The metadata of an open file.
+pub(super) struct FileStatus {
+    pub(super) id: FileId,
+    pub(super) len: u64,
+    /// The number of hard links.
+    pub(super) link_count: u64,
+    /// Whether less space is allocated than the file's length needs.
+    pub(super) has_holes: bool,
+}
 
 /// Returns whether mapped files could use up the address space: with 32 bits, or under `ulimit -v`.
 #[cfg(target_os = "linux")]
@@ -87,7 +107,7 @@ impl Platform {
         }
 
         for slice in slices {
-            file.write_all_at(slice, offset)?;
+            syscall("pwrite", || file.write_all_at(slice, offset))?;
             offset += slice.len() as u64;
         }
         Ok(())
@@ -97,14 +117,15 @@ impl Platform {
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
     pub(super) fn remove(
         self,
-        path: &Path,
+        directory: &DirectoryHandle,
+        name: &str,
         sync_directory: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if self == Self::Linux {
-            return super::removal::remove(path, sync_directory, fs::File::sync_data);
+            return super::removal::remove(directory, name, sync_directory, sync_data);
         }
-        fs::remove_file(path)
+        directory.unlink(name)
     }
 
     /// Hints that `len` bytes at `offset` will be read soon. Does nothing on the portable path.
@@ -119,9 +140,11 @@ impl Platform {
 
 #[cfg(target_os = "linux")]
 mod linux {
+    use super::syscall;
+    use super::unix::is_unsupported;
     use crate::disk::space::Allocation;
     use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatfs};
-    use rustix::io::{Errno, pwritev};
+    use rustix::io::pwritev;
     use std::fs;
     use std::io::{self, IoSlice};
     use std::num::NonZeroU64;
@@ -132,15 +155,15 @@ mod linux {
         /// `BTRFS_SUPER_MAGIC` in `linux/magic.h`.
         const BTRFS: u32 = 0x9123_683e;
 
-        match fallocate(file, FallocateFlags::empty(), 0, bytes) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(Allocation::Unknown),
-            Err(error) => Err(error.into()),
-            // The integer type of `f_type` depends on the target, so compare its low bytes.
-            Ok(()) if fstatfs(file)?.f_type.to_le_bytes().starts_with(&BTRFS.to_le_bytes()) => {
-                Ok(Allocation::CopiedOnWrite)
-            }
-            Ok(()) => Ok(Allocation::Allocated),
+        match syscall("fallocate", || fallocate(file, FallocateFlags::empty(), 0, bytes)) {
+            Err(error) if is_unsupported(&error) => return Ok(Allocation::Unknown),
+            result => result?,
         }
+
+        // The integer type of `f_type` depends on the target, so compare its low bytes.
+        let magic = syscall("fstatfs", || fstatfs(file))?.f_type.to_le_bytes();
+        let is_btrfs = magic.starts_with(&BTRFS.to_le_bytes());
+        Ok(if is_btrfs { Allocation::CopiedOnWrite } else { Allocation::Allocated })
     }
 
     /// Writes all slices at `offset` with `pwritev`, and retries partial or interrupted writes.
@@ -151,47 +174,19 @@ mod linux {
         let mut remaining = &mut slices[..];
         while !remaining.is_empty() {
             // One call accepts at most 1,024 slices, and may write only some of them.
-            match pwritev(file, remaining, offset) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => {
-                    IoSlice::advance_slices(&mut remaining, count);
-                    offset += count as u64;
-                }
-                Err(Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
+            let count = syscall("pwritev", || pwritev(file, remaining, offset))?;
+            if count == 0 {
+                return Err(io::Error::new(io::ErrorKind::WriteZero, "pwritev: wrote no bytes"));
             }
+
+            IoSlice::advance_slices(&mut remaining, count);
+            offset += count as u64;
         }
         Ok(())
     }
 
     pub(super) fn read_ahead(file: &fs::File, offset: u64, len: u64) {
-        let _ = fadvise(file, offset, NonZeroU64::new(len), Advice::WillNeed);
+        let _ =
+            syscall("fadvise", || fadvise(file, offset, NonZeroU64::new(len), Advice::WillNeed));
     }
-}
-
-/// Returns the device and inode number, which identify an open file.
-#[cfg(unix)]
-pub(super) fn file_id(file: &fs::File) -> io::Result<(u64, u64)> {
-    use std::os::unix::fs::MetadataExt;
-    let metadata = file.metadata()?;
-    Ok((metadata.dev(), metadata.ino()))
-}
-
-/// Opens a directory, so that the directory can be synced.
-#[cfg(unix)]
-pub(super) fn open_directory(path: &Path) -> io::Result<fs::File> {
-    fs::File::open(path)
-}
-
-/// Syncs an open directory, which makes its file names durable.
-#[cfg(unix)]
-pub(super) fn sync_open_directory(directory: &fs::File) -> io::Result<()> {
-    directory.sync_all()
-}
-
-/// Returns whether the error means that too many files are open.
-#[cfg(unix)]
-pub(super) fn is_out_of_descriptors(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }

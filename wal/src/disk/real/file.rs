@@ -1,32 +1,39 @@
 //! [`RealFile`]: an open file of a `RealDisk`, with its write buffer and its memory map.
 
-use super::lock::DirectoryLock;
+mod unshare;
+
+use super::directory::{Directory, OpenFile, OpenFiles};
 use crate::disk::map::Map;
-use crate::disk::system::{FileExt, Platform};
+use crate::disk::mappings::Registration;
+use crate::disk::system::{FileExt, Platform, file_status, sync_data, syscall};
 use crate::disk::write_buffer::{Extents, WriteBuffer};
 use crate::disk::{File, Slice, checked_range, read_beyond_end_error, total_len};
 use crate::log::segment::is_disk_full;
 use bytes::Bytes;
 use std::fs;
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use unshare::PrivateCopy;
 
 /// The typical block size of a file system.
 const BLOCK_BYTES: usize = 4 << 10;
 
 pub(super) struct RealFile {
-    /// Dropped before `file`, whose inode number may be reused once the file is closed.
+    /// The map of `original`. Dropped first, because the inode number may be reused once the file
+    /// is closed.
     pub(super) map: Arc<Map>,
-    pub(super) file: fs::File,
-    pub(super) platform: Platform,
-    pub(super) write_mode: WriteMode,
-    pub(super) buffer: WriteBuffer,
+    /// The file as it was opened.
+    original: fs::File,
+    /// Whether `original` was found to have another name. It is then never written again.
+    is_original_shared: AtomicBool,
+    private_copy: OnceLock<PrivateCopy>,
+    write_mode: WriteMode,
+    buffer: WriteBuffer,
     /// At and after this offset, the file contains only zeroes or obsolete bytes.
-    pub(super) unused_start: AtomicU64,
-    pub(super) bytes_written: Arc<AtomicU64>,
+    unused_start: AtomicU64,
     /// Keeps the directory locked while this file is writable.
-    pub(super) _lock: Arc<DirectoryLock>,
+    directory: Arc<Directory>,
 }
 
 /// The write strategy of a file.
@@ -43,6 +50,72 @@ pub(super) enum WriteMode {
 }
 
 impl RealFile {
+    /// Wraps an open file, maps it if possible, and adds it to `open_files`. If the file is already
+    /// there, returns the existing `RealFile`.
+    pub(super) fn register(
+        directory: &Arc<Directory>,
+        open_files: &mut OpenFiles,
+        name: &str,
+        file: fs::File,
+        write_mode: WriteMode,
+    ) -> io::Result<Arc<Self>> {
+        let id = file_status(&file)?.id;
+        open_files.retain(|_, open| open.file.strong_count() > 0);
+        if let Some(open) = open_files.get(name)
+            && open.id == id
+            && let Some(file) = open.file.upgrade()
+        {
+            file.detect_sharing();
+            return Ok(file);
+        }
+
+        // The length is reliable only once the registration prevents truncation.
+        let registration = Registration::for_map(id)?;
+        let status = file_status(&file)?;
+        let len = usize::try_from(status.len).map_err(|_| io::ErrorKind::FileTooLarge)?;
+
+        // A shared file is not mapped: once this log has removed or replaced its link, another log
+        // may overwrite bytes that a reader still holds.
+        let is_shared = status.link_count > 1 || directory.handle.is_symlink(name)?;
+        let map = match write_mode {
+            _ if is_shared || !directory.platform.should_map(name) => {
+                Map::unmapped(len, registration)
+            }
+            WriteMode::Buffered | WriteMode::Direct => Map::read_only(&file, len, registration),
+            #[cfg(feature = "floors")]
+            WriteMode::Stores => Map::writable(&file, len, registration)?,
+        };
+
+        let file = Arc::new(Self {
+            map: Arc::new(map),
+            original: file,
+            is_original_shared: AtomicBool::new(is_shared),
+            private_copy: OnceLock::new(),
+            write_mode,
+            buffer: WriteBuffer::default(),
+            // Until `will_overwrite` is called, any byte may hold live data.
+            unused_start: AtomicU64::new(u64::MAX),
+            directory: Arc::clone(directory),
+        });
+        open_files.insert(name.to_owned(), OpenFile { id, file: Arc::downgrade(&file) });
+        Ok(file)
+    }
+
+    /// Preallocates the holes that a copied file may have, because a write to a hole needs free
+    /// space. Leaves other files alone, since `fallocate` changes the modification time.
+    pub(super) fn allocate_holes(&self) -> io::Result<()> {
+        let is_shared = self.is_original_shared.load(Ordering::Relaxed);
+        if is_shared || !file_status(&self.original)?.has_holes {
+            return Ok(());
+        }
+
+        match self.directory.platform.allocate(&self.original, self.len()) {
+            // The write that needs the space will report the error.
+            Err(error) if is_disk_full(&error) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
     /// Calls `add` to put `len` bytes at `offset` into the write buffer. If `add` returns `false`,
     /// flushes the buffer and retries.
     #[inline]
@@ -67,8 +140,8 @@ impl RealFile {
     }
 
     fn write_unbuffered(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
-        self.bytes_written.fetch_add(total_len(slices) as u64, Ordering::Relaxed);
-        self.platform.write_all(&self.file, offset, slices)
+        self.directory.bytes_written.fetch_add(total_len(slices) as u64, Ordering::Relaxed);
+        self.directory.platform.write_all(self.writable_file()?, offset, slices)
     }
 
     /// Writes bytes from the write buffer to the file. If the bytes end inside a file system block
@@ -84,7 +157,7 @@ impl RealFile {
         let is_unused = self.unused_start.fetch_max(padded_end, Ordering::Relaxed) <= end;
 
         // Padding only helps on Linux, where all slices go into one write.
-        if !is_unused || self.platform != Platform::Linux {
+        if !is_unused || self.directory.platform != Platform::Linux {
             return self.write_unbuffered(offset, slices);
         }
 
@@ -131,6 +204,7 @@ impl File for RealFile {
             let end = offset.saturating_add(len as u64);
             // The buffer is locked, so no write to these bytes can intervene.
             if end <= extents.start()
+                && !self.is_original_shared.load(Ordering::Relaxed)
                 && let Some(bytes) = self.map.borrow_range(offset, len)?
             {
                 return Ok(bytes);
@@ -147,20 +221,22 @@ impl File for RealFile {
 
         let extents = self.buffer.lock();
         if !extents.contains(offset, buffer.len()) {
-            self.file.read_exact_at(buffer, offset)?;
+            syscall("pread", || self.current_file().read_exact_at(buffer, offset))?;
         }
         extents.overlay(offset, buffer);
         Ok(())
     }
 
     fn will_copy(&self, offset: u64, len: u64) {
-        self.platform.read_ahead(&self.file, offset, len);
+        self.directory.platform.read_ahead(self.current_file(), offset, len);
     }
 
     /// Flushes the write buffer, then makes the file writable again unless a reader still holds a
     /// slice of its memory map.
     fn reclaim(&self) -> bool {
-        self.hand_over().is_ok() && self.map.reclaim()
+        let is_shared = self.detect_sharing();
+        let is_writable = self.hand_over().is_ok() && self.map.reclaim();
+        is_writable && !is_shared
     }
 
     fn will_overwrite(&self) {
@@ -177,7 +253,7 @@ impl File for RealFile {
     fn sync(&self) -> io::Result<()> {
         self.buffer.flush(
             |offset, slices| self.write_padded(offset, slices),
-            || self.file.sync_data().map_err(into_fatal),
+            || sync_data(self.current_file()).map_err(into_fatal),
         )
     }
 }
