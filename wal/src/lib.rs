@@ -63,6 +63,7 @@ mod mutation;
 mod recovery;
 mod snapshot;
 
+pub use bytes::Bytes;
 pub use compat::*;
 pub use disk::map::exit_on_unreadable_page;
 #[doc(hidden)]
@@ -79,7 +80,11 @@ pub use fuzzing::{
     files::fuzz_files,
     fuzz_recovery, random_bytes,
 };
-pub use holm_raft_core::LogStart;
+pub use holm_raft_core::{
+    Chunk, Configuration, ConfigurationError, Entry, EntryId, EntryKind, HardState, Incarnation,
+    Index, LogStart, LogTime, Member, MemberId, MemberRole, NodeId, Partial, SnapshotId,
+    SnapshotMeta, Term, WriteNumber,
+};
 pub use log::append::Batch;
 pub use log::commit_hint::CommitHint;
 pub use log::format::Identity;
