@@ -60,6 +60,7 @@ mod fuzzing;
 mod log;
 #[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
 mod mutation;
+mod reader;
 mod recovery;
 mod snapshot;
 
@@ -92,6 +93,7 @@ pub use log::sync::SyncJob;
 pub use log::{Options, Wal};
 #[cfg(feature = "mutations")]
 pub use mutation::{Mutation, on as mutation_is_on, with as with_mutation};
+pub use reader::ReadOnlyWal;
 pub use recovery::inspect::{Depth, Verdict, inspect};
 pub use recovery::repair::{Proof, Repair};
 pub use recovery::salvage::Salvage;

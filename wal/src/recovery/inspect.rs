@@ -1,16 +1,16 @@
 //! Read-only inspection of a log: `inspect` prints segments and records, and locates corruption.
 
-use crate::disk::{Disk, read_only::ReadOnlyDisk};
+use crate::disk::{Disk, File, read_only::ReadOnlyDisk};
 use crate::error::Error;
 use crate::log::Options;
 use crate::log::format::{
     HEADER_BYTES, Header, HeaderError, PREAMBLE_BYTES, RECORD_HEADER_BYTES, Record, Retention,
     Trailer,
 };
-use crate::log::segment::segment_sequence;
+use crate::log::segment::{segment_name, segment_sequence};
 use crate::log::spares::spare_number;
 use crate::recovery::TornTail;
-use crate::recovery::replay::{Replay, ReplayMode};
+use crate::recovery::replay::Replay;
 use crate::recovery::scan::Scanner;
 use holm_raft_core::Index;
 use std::io::{self, Write};
@@ -44,19 +44,29 @@ const DATA_BYTES: usize = 64;
 /// Prints a description of the log in the directory `path` to `out`, and returns the verdict.
 ///
 /// Inspection only reads, so the log may be in use. In that case a record that is being written may
-/// look like a torn tail.
+/// look like a torn tail, and a segment that is compacted meanwhile may be printed only in part.
+/// Neither causes the verdict [`Verdict::Refused`].
 ///
 /// # Errors
 /// [`Error::Io`] if the directory cannot be listed or writing to `out` fails. Other errors are
 /// printed, and are part of the verdict.
 pub fn inspect(path: &Path, depth: Depth, out: &mut dyn Write) -> Result<Verdict, Error> {
-    let display_path = path.display().to_string();
     let disk = ReadOnlyDisk::new(path, std::fs::File::options().read(true));
-    let names = disk.list().map_err(Error::io("listing", &display_path))?;
+    inspect_disk(&disk, &path.display().to_string(), depth, out)
+}
+
+/// Like [`inspect`], but for any disk. `directory` names the disk in errors.
+pub(crate) fn inspect_disk(
+    disk: &dyn Disk,
+    directory: &str,
+    depth: Depth,
+    out: &mut dyn Write,
+) -> Result<Verdict, Error> {
+    let names = disk.list().map_err(Error::io("listing", directory))?;
 
     for name in &names {
         let print_result = match segment_sequence(name) {
-            Some(_) => print_segment(&disk, name, depth, out),
+            Some(_) => print_segment(disk, name, depth, out),
             None if spare_number(name).is_some() => {
                 writeln!(out, "{name}: spare file, preallocated or recycled")
             }
@@ -65,7 +75,7 @@ pub fn inspect(path: &Path, depth: Depth, out: &mut dyn Write) -> Result<Verdict
         print_result.map_err(Error::io("printing", name))?;
     }
 
-    let verdict = compute_verdict(&disk, &names);
+    let verdict = compute_verdict(disk);
     let print_result = match &verdict {
         Verdict::Sound => writeln!(out, "sound"),
         Verdict::Torn(torn) => writeln!(
@@ -80,11 +90,8 @@ pub fn inspect(path: &Path, depth: Depth, out: &mut dyn Write) -> Result<Verdict
 }
 
 /// Replays the log without modifying it, to determine the result that opening the log would have.
-fn compute_verdict(disk: &dyn Disk, names: &[String]) -> Verdict {
-    let result = Replay::run(disk, names, ReplayMode::All).and_then(|mut replay| {
-        replay.validate()?;
-        Ok(replay.stop.filter(|stop| stop.is_torn))
-    });
+fn compute_verdict(disk: &dyn Disk) -> Verdict {
+    let result = Replay::run_unlocked(disk).map(|replay| replay.stop.filter(|stop| stop.is_torn));
 
     match result {
         Ok(None) => Verdict::Sound,
@@ -110,6 +117,9 @@ fn print_segment(disk: &dyn Disk, name: &str, depth: Depth, out: &mut dyn Write)
         Err(error) => return writeln!(out, "{name}: cannot be read: {error}"),
     };
     let header = match header_result {
+        _ if is_removed(disk, name) => {
+            return writeln!(out, "{name}: compacted during the inspection");
+        }
         Ok(header) => header,
         Err(HeaderError::Version(found)) => {
             return writeln!(out, "{name}: unsupported format version {found}");
@@ -127,20 +137,28 @@ fn print_segment(disk: &dyn Disk, name: &str, depth: Depth, out: &mut dyn Write)
         header.sequence, header.base, member.node.0, member.incarnation.0
     )?;
 
-    match print_records(&mut scanner, &header, depth, out)? {
+    match print_records(disk, &*file, len, &header, depth, out)? {
         Ok(()) => Ok(()),
         Err(error) => writeln!(out, "  cannot be read further: {error}"),
     }
 }
 
+/// Returns whether a running writer has removed the segment, and may thus have reused its file.
+fn is_removed(disk: &dyn Disk, name: &str) -> bool {
+    disk.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+}
+
 /// Prints the records of a segment, any corrupt ranges between them, and a summary. The outer
 /// result reports errors of `out`, and the inner result reports read errors.
 fn print_records(
-    scanner: &mut Scanner<'_>,
+    disk: &dyn Disk,
+    file: &dyn File,
+    len: usize,
     header: &Header,
     depth: Depth,
     out: &mut dyn Write,
 ) -> io::Result<io::Result<()>> {
+    let mut scanner = Scanner::new(file, len, Vec::new());
     let salt = header.salt();
     let mut offset = HEADER_BYTES;
     let mut count = 0_u64;
@@ -164,6 +182,16 @@ fn print_records(
                     Err(error) => return Ok(Err(error)),
                 };
                 let Some(next) = next else { break };
+
+                // A running writer may have filled the gap since it was buffered, so read it again.
+                scanner = Scanner::new(file, len, scanner.into_buffer());
+                if matches!(scanner.record_at(offset, salt), Ok(Some(_))) {
+                    continue;
+                }
+                if is_removed(disk, &segment_name(header.sequence)) {
+                    return writeln!(out, "  compacted during the inspection").map(Ok);
+                }
+
                 writeln!(out, "  {offset:>9}  no intact record up to byte {next}")?;
                 offset = next;
             }

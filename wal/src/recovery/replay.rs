@@ -1,6 +1,8 @@
 //! `Replay`: reads the segments of a log without modifying them, and records where and why reading
 //! stopped (`StopPoint`). Recovery, inspection and repair all start with a replay.
 
+mod unlocked;
+
 use crate::disk::{Disk, File};
 use crate::error::Error;
 use crate::log::Options;
