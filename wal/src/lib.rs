@@ -1,31 +1,75 @@
-//! A segmented, memory-mapped write-ahead log for Raft, with crash recovery, corruption detection
-//! and snapshot storage.
+//! A segmented write-ahead log with crash recovery, corruption detection and snapshot storage, for
+//! Raft or on its own.
+//!
+//! **Reads are memory-mapped, and writes are not.** On Linux, entries and snapshots are slices of a
+//! map, so reading them copies nothing. Entries that were read count in the process's RSS, as page
+//! cache that the kernel can reclaim. Appends use `pwritev` and recovery uses `pread`, which report
+//! a full or failing disk as an error rather than SIGBUS. Without a map, reads return copies.
+//!
+//! # Example
+//!
+//! ```
+//! use holm_wal::{Batch, Entry, EntryId, EntryKind, LogTime, Options, ReadOnlyWal, Term, Wal};
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let path = std::env::temp_dir().join(format!("holm-wal-example-{}", std::process::id()));
+//!     let mut wal = Wal::open_or_create(&path, Options::default())?;
+//!
+//!     // Indexes are consecutive. Without Raft, the term and the time can be constants.
+//!     let index = wal.last().index.next();
+//!     let id = EntryId::new(Term(1), index);
+//!     let entry = Entry { id, time: LogTime(0), kind: EntryKind::Command, data: "hello".into() };
+//!     wal.append(&Batch { entries: &[entry], ..Batch::default() })?;
+//!     wal.sync()?; // The entry is now durable.
+//!     assert_eq!(wal.entry(index)?.data, "hello");
+//!
+//!     // Any process can read the log while it is in use.
+//!     assert_eq!(ReadOnlyWal::open(&path)?.entry(index)?.data, "hello");
+//!
+//!     wal.compact_to(index)?; // Discards the entries up to and including `index`.
+//!     wal.close()?;
+//!
+//!     std::fs::remove_dir_all(&path)?;
+//!     Ok(())
+//! }
+//! ```
 //!
 //! [`Wal::append`] writes a batch without blocking, and [`Wal::sync`] makes all appended batches
 //! durable. A program that must not block on the disk calls [`Wal::begin_sync`] instead, runs the
 //! returned job on one of the [`Disk`]'s threads, and passes the result to [`Wal::finish_sync`].
-//! [`Snapshots`] stores snapshot files on the same disk.
+//! [`Snapshots`] stores snapshot files on the same disk. The types of entries and snapshots are
+//! re-exported, so this crate is the only dependency that you need.
 //!
 //! # Guarantees
 //!
 //! - A synced entry survives any crash, provided that the disk honours fsync.
-//! - Recovery verifies the checksum of every record. It truncates a torn tail that was never
-//!   acknowledged, and reports corruption of durable data as an error. [`Repair`] and [`Salvage`]
-//!   restore a corrupt log.
+//! - Recovery verifies the checksum of every record. The log records how far it was synced, and any
+//!   loss or corruption up to that sync point is an error. After [`Wal::close`], that covers the
+//!   whole log. A torn tail beyond the sync point is truncated. [`Repair`] and [`Salvage`] restore
+//!   a corrupt log.
 //! - A failed fsync is never retried: it poisons the log until the next recovery.
 //!
 //! The log itself spawns no threads, never sleeps, and reads neither a clock nor an entropy source.
 //! All I/O goes through the [`Disk`] trait, which is implemented by [`RealDisk`], by
 //! [`MemoryDisk`], and by a deterministic simulated disk (feature `sim`).
 //!
-//! # Example
+//! # Benchmark and fuzz
+//!
+//! In Holm's repository, `cargo run --release -p holm-log-benches -- --dir DIR` measures the log on
+//! the disk that holds `DIR`. `cargo xtask fuzz wal_recovery` fuzzes recovery, and `fuzz/README.md`
+//! lists the other targets.
+//!
+//! # Use with Raft
+//!
+//! The repository has an adapter for openraft in `benches/peers/log/tests/outside/store.rs`.
+//! openraft counts entries from 0, but here index 0 means "no entry", so the adapter adds 1.
 //!
 //! The driver of a [`Raft`](holm_raft_core::Raft) core persists the core's writes, and restores the
 //! core from the log after a restart:
 //!
 //! ```
 //! use holm_raft_core::*;
-//! use holm_wal::{Batch, Disk, Identity, MemoryDisk, Options, Wal};
+//! use holm_wal::*;
 //! use std::sync::Arc;
 //!
 //! let me = MemberId::new(NodeId(1), Incarnation(7));
