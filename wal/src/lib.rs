@@ -124,6 +124,7 @@ pub use fuzzing::{
     crash::{CrashOutcome, RunEnd, fuzz_operations, run_crash_history},
     files::fuzz_files,
     fuzz_recovery, random_bytes,
+    real::fuzz_real_files,
 };
 pub use holm_raft_core::{
     Chunk, Configuration, ConfigurationError, Entry, EntryId, EntryKind, HardState, Incarnation,
