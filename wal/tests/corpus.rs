@@ -56,6 +56,14 @@ fn files_corpus_keeps_invariants() {
     }
 }
 
+#[test]
+fn real_files_corpus_matches_model() {
+    let inputs = corpus("wal_real_files");
+    let compared_count: usize =
+        inputs.iter().map(|(_, data)| holm_wal::fuzz_real_files(data)).sum();
+    assert!(compared_count > 0);
+}
+
 proptest! {
     #[test]
     fn random_operations_keep_invariants(
