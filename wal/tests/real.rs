@@ -66,7 +66,7 @@ fn reopen_finds_entries_across_segments() {
     let (wal, recovered) = Wal::open(disk.clone(), OPTIONS).expect("recovered");
     assert_eq!((recovered.last, recovered.torn), (command(300, 0).id, None));
     assert_eq!(wal.entries(Index(1)..=Index(300), u64::MAX).expect("held"), entries);
-    assert_eq!(segments(&*disk).len(), 5);
+    assert!(segments(&*disk).len() >= 5, "the sizes depend on when each spare file was made");
     #[cfg(unix)]
     for name in disk.list().expect("listed") {
         let metadata = fs::metadata(path.join(name)).expect("exists");

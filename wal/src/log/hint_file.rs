@@ -184,6 +184,11 @@ impl SlotWriter {
         write().map_err(Error::io("writing", FILE_NAME))
     }
 
+    /// Makes the next write open the file again, and so notice a new hard link.
+    pub(super) fn reopen(&mut self) {
+        self.file = None;
+    }
+
     /// Passes a record to the kernel, for `offset` within the next slot.
     fn write(&mut self, disk: &dyn Disk, offset: u64, record: &[u8]) -> io::Result<()> {
         let file = match &self.file {

@@ -69,9 +69,14 @@ impl SyncJob {
 
     /// Records how far the log is durable, before any of the synced entries is acknowledged.
     fn record_sync_point(&self) {
+        // A hard-linked copy of the log lacks a new segment, so it must keep the old sync point.
+        let mut writer = lock(&self.sync_points);
+        if self.directory == DirectoryState::Unsynced {
+            writer.reopen();
+        }
+
         // A failed write is harmless, because the previous sync point remains true.
-        let write = || lock(&self.sync_points).write_sync_point(&*self.disk, &self.point);
-        let _ = self.access.while_open(write);
+        let _ = self.access.while_open(|| writer.write_sync_point(&*self.disk, &self.point));
     }
 
     fn sync_files(&self) -> io::Result<()> {

@@ -54,6 +54,22 @@ fn log_and_linked_copy_diverge_independently() {
 }
 
 #[test]
+fn linked_copy_of_running_log_ends_with_its_last_segment() {
+    let original = directory("original");
+    let mut wal = log_with_one_entry(&original);
+    let copy = linked_copy(&original);
+
+    while wal.segment_count() < 2 {
+        let index = wal.last().index.0 + 1;
+        append_durably(&mut wal, &[command(index, 10_000)]);
+    }
+    let last = wal.last().index;
+    drop(wal);
+
+    assert_eq!(open(&copy).last().index, last.prev());
+}
+
+#[test]
 fn file_linked_while_open_is_repairable_but_not_recycled() {
     let path = directory("original");
     let file = disk(&path).create("file", 3).expect("created");
