@@ -127,7 +127,7 @@ fn append(wal: &mut Wal, entries: &[Entry], method: Method) -> Result<()> {
 /// Measures appending `records` to Holm's log, in a single segment.
 fn wal(path: &Path, records: &Records, method: Method) -> Result<f64> {
     let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(path)?));
-    // The log would create its next segment once this one is half full.
+    // The log would create its next segment in a file without a wide margin.
     let options = Options { segment_bytes: 2 * file_bytes(records) };
     let mut wal = Wal::create_small(disk, options, Identity::default(), u64::MAX)?;
     let entries = entries_after(wal.last().index, records);

@@ -196,7 +196,7 @@ fn minimum(root: &Path, device: &Path, subject: Subject, case: Case) -> Result<(
 /// Returns a function that makes one durable append to a new log, and counts the pages touched.
 fn wal(path: &Path, case: Case) -> Result<Box<dyn FnMut() -> Result<u64>>> {
     let disk: Arc<dyn Disk> = Arc::new(InlineJobDisk(RealDisk::open(path)?));
-    // The log would create its next segment once this one is half full.
+    // The log would create its next segment in a file without a wide margin.
     let options = Options { segment_bytes: 2 * FILE_BYTES };
     let mut wal = Wal::create_small(disk, options, Identity::default(), u64::MAX)?;
     let records = vec![bytes::Bytes::from(vec![7; case.record_bytes]); case.records];

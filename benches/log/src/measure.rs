@@ -121,7 +121,7 @@ fn records_per_round(directory: &Path, case: Case, time: Duration) -> Result<usi
 
 /// Appends `records` to a new file, and checks that they have arrived there.
 fn run_round(parent: &Path, case: Case, subject: Subject, records: &Records) -> Result<Round> {
-    // The log would create its next segment once the file is half full.
+    // The log would create its next segment in a file without a wide margin.
     let bytes = records.len() / case.batch * case.batch_bytes();
     let file_bytes = (2 * bytes + FILE_MARGIN_BYTES).next_multiple_of(FILE_MARGIN_BYTES);
     let directory = tempfile::tempdir_in(parent)?;

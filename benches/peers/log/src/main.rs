@@ -23,8 +23,7 @@ use subjects::Result;
 #[derive(Clone, Copy)]
 pub(crate) struct Effort {
     rounds: usize,
-    /// The maximum number of bytes that one run appends. Below half a segment of Holm's log, which
-    /// would otherwise create a segment that the run never uses.
+    /// The maximum number of bytes that one run appends.
     run_bytes: usize,
     run_millis: u64,
     /// The number of syncs in a run.
@@ -45,7 +44,7 @@ const QUICK: Effort = Effort {
 
 const FULL: Effort = Effort {
     rounds: 7,
-    run_bytes: 30 << 20,
+    run_bytes: 48 << 20,
     run_millis: 1000,
     syncs: 100,
     log_bytes: 1 << 30,

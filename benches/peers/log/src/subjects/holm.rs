@@ -42,7 +42,7 @@ fn open(path: &Path, open: Open) -> Result<Box<dyn Log>> {
 }
 
 /// The number of threads on which a `RealDisk` runs its jobs.
-const DISK_THREADS: usize = 5;
+const DISK_THREADS: usize = 6;
 
 /// Waits until all earlier jobs of the disk have finished. It queues one barrier job per disk
 /// thread: once all threads reach the barrier, no earlier job can still be running.
