@@ -335,7 +335,10 @@ impl Raft {
         // What a diverged member remembers must not stop the history that continues.
         if !core.has_diverged() {
             report.committed = core.last_committed();
-            report.bounds = core.bounds_for(to);
+            report.bounds = core.bounds_for(to, request);
+            if kind == Kind::Request {
+                core.name_connected_voters(&mut report);
+            }
 
             // A follower needs its leader's history back to its own last committed entry.
             let follower_request = request.filter(|_| is_leader);
@@ -495,13 +498,17 @@ impl Core {
         History(selected.collect())
     }
 
-    /// Selects the bounds for a report: those of both ends, of the voters, and the newest others.
-    fn bounds_for(&self, to: MemberId) -> BTreeMap<MemberId, Position> {
+    /// Selects the bounds for a report: those of both ends, of the voters, of the members that the
+    /// `request` names, and the newest others.
+    fn bounds_for(&self, to: MemberId, request: Option<&Report>) -> BTreeMap<MemberId, Position> {
         if self.exchange.bounds.len() <= OTHER_BOUNDS_MAX {
             return self.exchange.bounds.clone();
         }
 
-        let is_needed = |id| id == to || id == self.config.me || self.configuration().is_voter(id);
+        let is_named = |id| request.is_some_and(|request| request.bounds.contains_key(&id));
+        let is_needed = |id| {
+            id == to || is_named(id) || id == self.config.me || self.configuration().is_voter(id)
+        };
         let (needed, mut others): (Vec<_>, Vec<_>) =
             self.exchange.bounds.clone().into_iter().partition(|(id, _)| is_needed(*id));
 
@@ -510,6 +517,16 @@ impl Core {
             Reverse((!self.exchange.is_replaced(*id, *bound), bound.voted, bound.progress))
         });
         needed.into_iter().chain(others.into_iter().take(OTHER_BOUNDS_MAX)).collect()
+    }
+
+    /// Gives each connected voter a bound in `request`, so that the response has one too. The
+    /// recipient may have another configuration, and can't tell which incarnations vote here.
+    fn name_connected_voters(&self, request: &mut Report) {
+        for &peer in self.exchange.connections.keys() {
+            if self.configuration().is_voter(peer) {
+                request.bounds.entry(peer).or_default();
+            }
+        }
     }
 
     /// Limits the memory for the bounds of former members.

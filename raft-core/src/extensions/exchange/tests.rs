@@ -420,7 +420,13 @@ fn replaced_incarnations_do_not_crowd_out_other_bounds() {
         core.raise_bound(MemberId::new(NodeId(4), Incarnation(number)), bound);
     }
 
-    assert!(core.bounds_for(id(2)).contains_key(&id(5)));
+    assert!(core.bounds_for(id(2), None).contains_key(&id(5)));
+
+    // A new incarnation that is still behind looks replaced, except to a member that it votes with.
+    let behind = MemberId::new(NodeId(4), Incarnation(2));
+    let request = Report { bounds: [(behind, Default::default())].into(), ..Report::default() };
+    assert!(!core.bounds_for(id(2), None).contains_key(&behind));
+    assert!(core.bounds_for(id(2), Some(&request)).contains_key(&behind));
 }
 
 #[test]
