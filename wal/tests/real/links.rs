@@ -84,6 +84,12 @@ fn file_linked_while_open_is_repairable_but_not_recycled() {
     assert_eq!(fs::read(path.join("file")).expect("read"), [0, 7, 0]);
     assert_eq!(fs::read(copy.join("file")).expect("read"), [0, 0, 0]);
     assert!(file.reclaim(), "no longer shared");
+
+    fs::hard_link(path.join("file"), copy.join("second")).expect("linked");
+    assert!(!file.reclaim());
+    file.write(2, &[&[8]]).and_then(|()| file.sync()).expect("synced");
+    assert_eq!(fs::read(path.join("file")).expect("read"), [0, 7, 8]);
+    assert_eq!(fs::read(copy.join("second")).expect("read"), [0, 7, 0]);
 }
 
 #[test]

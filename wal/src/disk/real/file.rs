@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::fs;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 use unshare::PrivateCopy;
 
 /// The typical block size of a file system.
@@ -27,7 +27,7 @@ pub(super) struct RealFile {
     original: fs::File,
     /// Whether `original` was found to have another name. It is then never written again.
     is_original_shared: AtomicBool,
-    private_copy: OnceLock<PrivateCopy>,
+    private_copy: Mutex<Option<Arc<PrivateCopy>>>,
     write_mode: WriteMode,
     buffer: WriteBuffer,
     /// At and after this offset, the file contains only zeroes or obsolete bytes.
@@ -90,7 +90,7 @@ impl RealFile {
             map: Arc::new(map),
             original: file,
             is_original_shared: AtomicBool::new(is_shared),
-            private_copy: OnceLock::new(),
+            private_copy: Mutex::default(),
             write_mode,
             buffer: WriteBuffer::default(),
             // Until `will_overwrite` is called, any byte may hold live data.
@@ -141,7 +141,7 @@ impl RealFile {
 
     fn write_unbuffered(&self, offset: u64, slices: &[&[u8]]) -> io::Result<()> {
         self.directory.bytes_written.fetch_add(total_len(slices) as u64, Ordering::Relaxed);
-        self.directory.platform.write_all(self.writable_file()?, offset, slices)
+        self.with_writable_file(|file| self.directory.platform.write_all(file, offset, slices))
     }
 
     /// Writes bytes from the write buffer to the file. If the bytes end inside a file system block
@@ -221,14 +221,14 @@ impl File for RealFile {
 
         let extents = self.buffer.lock();
         if !extents.contains(offset, buffer.len()) {
-            syscall("pread", || self.current_file().read_exact_at(buffer, offset))?;
+            self.with_current_file(|file| syscall("pread", || file.read_exact_at(buffer, offset)))?;
         }
         extents.overlay(offset, buffer);
         Ok(())
     }
 
     fn will_copy(&self, offset: u64, len: u64) {
-        self.directory.platform.read_ahead(self.current_file(), offset, len);
+        self.with_current_file(|file| self.directory.platform.read_ahead(file, offset, len));
     }
 
     /// Flushes the write buffer, then makes the file writable again unless a reader still holds a
@@ -253,7 +253,7 @@ impl File for RealFile {
     fn sync(&self) -> io::Result<()> {
         self.buffer.flush(
             |offset, slices| self.write_padded(offset, slices),
-            || sync_data(self.current_file()).map_err(into_fatal),
+            || self.with_current_file(sync_data).map_err(into_fatal),
         )
     }
 }

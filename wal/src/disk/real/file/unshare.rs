@@ -12,63 +12,79 @@ use crate::disk::system::{FileExt, OpenMode, file_status, sync_data, syscall};
 use crate::disk::{File, SYNC_STEP_BYTES};
 use std::fs;
 use std::io;
-use std::sync::PoisonError;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, PoisonError};
 
 /// The file that has replaced a shared file.
 pub(super) struct PrivateCopy {
     /// Prevents truncation while the copy is open.
     _registration: Registration,
     file: fs::File,
+    /// Whether the copy has got another name in turn.
+    is_shared: AtomicBool,
     /// The result of making the replacement durable. A failed sync must not be retried, so an error
     /// fails all later writes.
     directory_sync: io::Result<()>,
 }
 
 impl RealFile {
-    /// Returns the file that has the current contents.
-    pub(super) fn current_file(&self) -> &fs::File {
-        self.private_copy.get().map_or(&self.original, |copy| &copy.file)
+    /// Calls `access` with the file that has the current contents.
+    pub(super) fn with_current_file<T>(&self, access: impl FnOnce(&fs::File) -> T) -> T {
+        let copy = self.private_copy();
+        access(copy.as_ref().map_or(&self.original, |copy| &copy.file))
     }
 
-    /// Returns the file to write to, after copying it if it is shared.
-    pub(super) fn writable_file(&self) -> io::Result<&fs::File> {
+    fn private_copy(&self) -> Option<Arc<PrivateCopy>> {
+        self.private_copy.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Calls `write` with the file to write to, after copying it if it is shared.
+    pub(super) fn with_writable_file(
+        &self,
+        write: impl FnOnce(&fs::File) -> io::Result<()>,
+    ) -> io::Result<()> {
         if !self.is_original_shared.load(Relaxed) {
-            return Ok(&self.original);
+            return write(&self.original);
         }
 
-        // Writes to one file never run concurrently, so only one copy is made.
-        let copy = match self.private_copy.get() {
-            Some(copy) => copy,
-            None => self.unshare()?,
+        // Writes to one file never run concurrently, so only one copy is made at a time.
+        let copy = match self.private_copy() {
+            Some(copy) if !copy.is_shared.load(Relaxed) => copy,
+            _ => self.unshare()?,
         };
         match &copy.directory_sync {
-            Ok(()) => Ok(&copy.file),
+            Ok(()) => write(&copy.file),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
         }
     }
 
     /// Returns whether the file is shared, after checking for new hard links.
     pub(super) fn detect_sharing(&self) -> bool {
-        let has_one_name =
-            file_status(self.current_file()).is_ok_and(|status| status.link_count <= 1);
-        if !has_one_name {
-            self.is_original_shared.store(true, Relaxed);
-            return true;
+        let detect = |file: &fs::File, is_shared: &AtomicBool| {
+            if !file_status(file).is_ok_and(|status| status.link_count <= 1) {
+                is_shared.store(true, Relaxed);
+            }
+            is_shared.load(Relaxed)
+        };
+
+        match &self.private_copy() {
+            Some(copy) => detect(&copy.file, &copy.is_shared),
+            None => detect(&self.original, &self.is_original_shared),
         }
-        self.is_original_shared.load(Relaxed) && self.private_copy.get().is_none()
     }
 
     /// Replaces the file with a private copy. After an error, the call may be retried.
-    fn unshare(&self) -> io::Result<&PrivateCopy> {
+    fn unshare(&self) -> io::Result<Arc<PrivateCopy>> {
         let _guard = self.directory.temp_file_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let result = self.replace_with_copy();
 
         // The temporary name remains after an error, or if the shared file has been removed.
         let _ = self.directory.handle.unlink(TEMP_NAME);
 
-        let copy = result?;
-        Ok(self.private_copy.get_or_init(|| copy))
+        let copy = Arc::new(result?);
+        *self.private_copy.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&copy));
+        Ok(copy)
     }
 
     fn replace_with_copy(&self) -> io::Result<PrivateCopy> {
@@ -80,13 +96,18 @@ impl RealFile {
         let metadata = syscall("fstat", || self.original.metadata())?;
         let _ = syscall("fchmod", || file.set_permissions(metadata.permissions()));
 
-        self.copy_contents(&file)?;
+        self.with_current_file(|source| self.copy_contents(source, &file))?;
         self.rename_copy(id)?;
-        Ok(PrivateCopy { _registration: registration, file, directory_sync: self.directory.sync() })
+        Ok(PrivateCopy {
+            _registration: registration,
+            file,
+            is_shared: AtomicBool::new(false),
+            directory_sync: self.directory.sync(),
+        })
     }
 
     /// Durably copies all bytes. `io::copy` might share extents instead of allocating space.
-    fn copy_contents(&self, target: &fs::File) -> io::Result<()> {
+    fn copy_contents(&self, source: &fs::File, target: &fs::File) -> io::Result<()> {
         self.directory.handle.check_free_space(self.len())?;
 
         let mut buffer = vec![0; FILL_CHUNK_BYTES];
@@ -97,7 +118,7 @@ impl RealFile {
             }
 
             buffer.truncate(self.map.len() - start);
-            syscall("pread", || self.original.read_exact_at(&mut buffer, offset))?;
+            syscall("pread", || source.read_exact_at(&mut buffer, offset))?;
             syscall("pwrite", || target.write_all_at(&buffer, offset))?;
         }
         sync_data(target)
