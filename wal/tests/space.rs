@@ -108,6 +108,17 @@ fn reserved_batch_creates_no_file() {
 }
 
 #[test]
+fn nearly_full_disk_gets_small_segment() {
+    let disk = SimDisk::new(1, SimDisk::inline_runner());
+    disk.stall();
+    let mut wal = Wal::create(disk.attach(), SMALL, Identity::default()).unwrap();
+    disk.set_capacity(disk.attach().used_bytes().unwrap() + SMALL.segment_bytes / 4);
+
+    write(&mut wal, 60, 100);
+    assert_eq!(wal.segment_count(), 2);
+}
+
+#[test]
 fn release_ends_on_full_disk() {
     let disk = SimDisk::new(1, SimDisk::inline_runner());
     let mut wal = Wal::create(disk.attach(), SMALL, Identity::default()).unwrap();

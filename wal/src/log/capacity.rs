@@ -8,13 +8,14 @@ use crate::log::append::Batch;
 use crate::log::format::{PREAMBLE_BYTES, Record, Retention};
 use crate::log::segment::creation_error;
 use crate::log::{Options, Wal};
+use std::ops::RangeInclusive;
 
 /// The distribution of a batch over the active segment and new ones.
 #[derive(Default)]
 struct Layout {
     new_segments: Vec<NewSegment>,
-    /// The sizes of the files that have to be created first.
-    missing_files: Vec<u64>,
+    /// The files that have to be created first, each with its least and its preferred size.
+    missing_files: Vec<RangeInclusive<u64>>,
 }
 
 /// A segment that begins within a batch.
@@ -55,10 +56,16 @@ impl Wal {
         reserved_bytes: usize,
     ) -> Result<Vec<NewSegment>, Error> {
         let sizes = records.iter().map(Record::size_bytes);
-        let layout = self.lay_out_making_room(sizes, reserved_bytes);
-        for bytes in layout.missing_files {
-            let result = self.spares.create_now(&*self.disk, bytes);
-            result.map_err(|source| creation_error("a segment file", bytes, source))?;
+        let mut layout = self.lay_out_making_room(sizes.clone(), reserved_bytes);
+        while !layout.missing_files.is_empty() {
+            for file_sizes in layout.missing_files {
+                let bytes = *file_sizes.start();
+                let result = self.spares.create_now(&*self.disk, file_sizes);
+                result.map_err(|source| creation_error("a segment file", bytes, source))?;
+            }
+
+            // A file may not have got its preferred size.
+            layout = self.lay_out(sizes.clone(), reserved_bytes);
         }
 
         // The background job may have failed meanwhile.
@@ -97,7 +104,11 @@ impl Wal {
                     self.options.segment_bytes.min((PREAMBLE_BYTES + size_bytes) as u64);
                 let file_bytes = match spares.iter().position(|bytes| *bytes >= bytes_min) {
                     Some(position) => spares.remove(position),
-                    None => *layout.missing_files.push_mut(self.file_bytes_for(remaining_bytes)),
+                    None => {
+                        let file_sizes = self.file_sizes_for(remaining_bytes);
+                        layout.missing_files.push(file_sizes.clone());
+                        *file_sizes.end()
+                    }
                 };
 
                 layout.new_segments.push(NewSegment { first_record, file_bytes });
@@ -109,15 +120,16 @@ impl Wal {
         }
 
         if free_bytes < reserved_bytes && spares.is_empty() {
-            layout.missing_files.push(self.next_segment_bytes());
+            layout.missing_files.push(self.file_sizes_for(reserved_bytes));
         }
         layout
     }
 
-    /// Returns the size of a new file that takes as many of `record_bytes` as a segment can.
-    fn file_bytes_for(&self, record_bytes: usize) -> u64 {
+    /// Returns the least and the preferred size of a file that takes as many of `record_bytes` as a segment can.
+    fn file_sizes_for(&self, record_bytes: usize) -> RangeInclusive<u64> {
         let bytes = ((PREAMBLE_BYTES + record_bytes) as u64).next_power_of_two();
-        bytes.clamp(self.next_segment_bytes(), self.options.segment_bytes)
+        let bytes_min = self.options.segment_bytes_within(bytes);
+        bytes_min..=bytes_min.max(self.next_segment_bytes())
     }
 
     /// The number of bytes that the batch must leave free in its last segment if no spare file

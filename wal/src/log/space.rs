@@ -54,7 +54,7 @@ impl Options {
 
     /// Returns the largest segment size within `bytes`, or else the smallest. Sizes are powers of
     /// two, so that files are often fit for reuse.
-    fn segment_bytes_within(&self, bytes: u64) -> u64 {
+    pub(super) fn segment_bytes_within(&self, bytes: u64) -> u64 {
         /// Segments can shrink by at least this factor, even if the maximum is small.
         const SHRINK_FACTOR_MIN: u64 = 4;
 

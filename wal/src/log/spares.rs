@@ -159,19 +159,22 @@ impl Spares {
     }
 
     /// Creates a spare file as fast as possible, on the caller's thread.
-    pub(crate) fn create_now(&self, disk: &dyn Disk, bytes: u64) -> io::Result<()> {
-        self.shared.create_spare(disk, bytes, &AtomicBool::new(true))
+    pub(crate) fn create_now(&self, disk: &dyn Disk, sizes: RangeInclusive<u64>) -> io::Result<()> {
+        self.shared.create_urgently(disk, sizes)
     }
 
     /// Returns a job that creates spare files of these sizes as fast as possible.
-    pub(crate) fn creation_job(&self, disk: &Arc<dyn Disk>, sizes: Vec<u64>) -> Job {
+    pub(crate) fn creation_job(
+        &self,
+        disk: &Arc<dyn Disk>,
+        files: Vec<RangeInclusive<u64>>,
+    ) -> Job {
         let weak_disk = Arc::downgrade(disk);
         let shared = Arc::clone(&self.shared);
 
         Box::new(move || {
-            let is_urgent = AtomicBool::new(true);
-            for bytes in sizes {
-                shared.run_step(&weak_disk, |disk| shared.create_spare(disk, bytes, &is_urgent))?;
+            for sizes in files {
+                shared.run_step(&weak_disk, |disk| shared.create_urgently(disk, sizes))?;
             }
             Ok(())
         })
@@ -303,6 +306,17 @@ impl SparesInner {
         }
 
         work(&*disk)
+    }
+
+    /// Creates a file of the largest of `sizes`, or on a nearly full disk of the smallest.
+    fn create_urgently(&self, disk: &dyn Disk, sizes: RangeInclusive<u64>) -> io::Result<()> {
+        let is_urgent = AtomicBool::new(true);
+        match self.create_spare(disk, *sizes.end(), &is_urgent) {
+            Err(error) if is_disk_full(&error) && sizes.start() < sizes.end() => {
+                self.create_spare(disk, *sizes.start(), &is_urgent)
+            }
+            result => result,
+        }
     }
 
     /// Creates a file of `bytes` under an unused name, and adds it to the pool.
@@ -463,7 +477,7 @@ mod tests {
         let disk = device.attach();
         let spares = Spares::new(&[]);
         for segment in ["segment-00000002.wal", "segment-00000003.wal"] {
-            spares.create_now(&*disk, 1024).expect("made");
+            spares.create_now(&*disk, 1024..=1024).expect("made");
             let spare = spares.take(1024).expect("just made");
             spares.queue_rename(spare.name, segment.to_owned());
         }
