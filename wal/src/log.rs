@@ -299,6 +299,11 @@ impl Wal {
         Err(Error::Sync { source })
     }
 
+    /// Whether [`check`](Self::check) would fail. Leaves the error for that call to report.
+    fn has_failed(&self) -> bool {
+        self.health == Health::Poisoned || self.spares.has_failed()
+    }
+
     /// The segment to which records are appended.
     pub(crate) fn active(&self) -> &Segment {
         self.segments.back().expect("never empty")

@@ -125,7 +125,8 @@ impl Wal {
         layout
     }
 
-    /// Returns the least and the preferred size of a file that takes as many of `record_bytes` as a segment can.
+    /// Returns the least and the preferred size of a file that takes as many of `record_bytes` as a
+    /// segment can.
     fn file_sizes_for(&self, record_bytes: usize) -> RangeInclusive<u64> {
         let bytes = ((PREAMBLE_BYTES + record_bytes) as u64).next_power_of_two();
         let bytes_min = self.options.segment_bytes_within(bytes);

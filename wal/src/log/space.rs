@@ -18,6 +18,11 @@ const SYNCS_PER_SEGMENT: u64 = 512;
 const COMPACTIONS_PER_SEGMENT: u64 = 64;
 /// A log should have about this many segments, because each takes a file descriptor.
 const SEGMENTS_PER_LOG: u64 = 8;
+/// Files within this factor of the wanted size are kept, because the write rate fluctuates.
+const SIZE_TOLERANCE: u64 = 2;
+/// A spare file is due when the active segment has room for only this share of it. The file is
+/// filled at twice the log's rate, so half would only just do.
+const MARGIN_PERCENT: u64 = 75;
 
 /// How much the log has recently written and discarded.
 #[derive(Default)]
@@ -69,15 +74,16 @@ impl Options {
 }
 
 impl Wal {
-    /// Returns the space that the log keeps for further writes at the recent rate: removes obsolete
+    /// Frees the space that the log keeps for further writes at the recent rate: removes obsolete
     /// segments and surplus spare files in the background, and continues in a small segment.
     /// Returns `true` if nothing is left to do. Call this method repeatedly until then, while
     /// continuing to sync the log.
     ///
     /// Each compaction does the same as far as the write rate has fallen. But the log has no clock,
-    /// and does not notice that writes have stopped altogether.
+    /// and does not notice that writes have stopped altogether. A segment stays as long as one of
+    /// its entries does.
     pub fn release_space(&mut self) -> bool {
-        if self.check_maintenance().is_err() || self.spares.is_job_in_flight() {
+        if self.has_failed() || self.spares.is_job_in_flight() {
             return false;
         }
 
@@ -136,11 +142,11 @@ impl Wal {
         let regrowth_bytes = self.demand.compacted_bytes + file_bytes;
 
         // Even after a large compaction, spare files take little more space than the segments.
-        let segment_bytes: u64 = self.segments.iter().map(|segment| segment.len as u64).sum();
-        let total_bytes = regrowth_bytes.min(segment_bytes + self.options.segment_bytes);
+        let log_bytes: u64 = self.segments.iter().map(|segment| segment.len as u64).sum();
+        let total_bytes = regrowth_bytes.min(log_bytes + self.options.segment_bytes);
 
-        // A tolerance of a factor of two avoids replacing files when the rate fluctuates.
-        let sizes = file_bytes / 2..=self.options.segment_bytes.min(2 * file_bytes);
+        let sizes = file_bytes / SIZE_TOLERANCE
+            ..=self.options.segment_bytes.min(SIZE_TOLERANCE * file_bytes);
         Quota { sizes, total_bytes }
     }
 
@@ -150,7 +156,7 @@ impl Wal {
         // Start no job after a failed one: older segments may still exist, so removing newer ones
         // would leave a gap. Start none while another runs either: the new job would only wait, on
         // a thread that a sync may need. A later call starts the job instead.
-        if self.spares.is_job_in_flight() || self.check_maintenance().is_err() {
+        if self.spares.is_job_in_flight() || self.has_failed() {
             return;
         }
 
@@ -172,10 +178,9 @@ impl Wal {
 
     /// Returns the size of a spare file that should exist by now, if any.
     fn due_spare_bytes(&self) -> Option<u64> {
-        // The file is filled at twice the log's rate, so this margin is enough. A log that is only
-        // read needs no file.
+        // A log that is only read needs no file.
         let bytes = self.next_segment_bytes();
-        let margin_bytes = bytes * 3 / 4;
+        let margin_bytes = bytes * MARGIN_PERCENT / 100;
         let is_filling = self.written.0 > 0 && (self.active().free_bytes() as u64) < margin_bytes;
 
         // Opening the log may have removed the spare file that stood in for the reserve.

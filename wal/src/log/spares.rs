@@ -152,6 +152,10 @@ impl Spares {
         SyncAccess { spares: Arc::clone(&self.shared) }
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.shared.pool().health == JobHealth::Failed
+    }
+
     /// Takes the error of a failed maintenance job. After such an error, it is unknown which file
     /// names are durable.
     pub(crate) fn take_error(&self) -> Option<io::Error> {

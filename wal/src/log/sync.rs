@@ -157,8 +157,7 @@ impl Wal {
     /// Returns `None` if a sync is already in flight, if everything is durable, or if the log is
     /// poisoned.
     pub fn begin_sync(&mut self) -> Option<SyncJob> {
-        // `check_maintenance` also poisons the log if its background job has failed.
-        if self.in_flight_sync.is_some() || self.check_maintenance().is_err() {
+        if self.in_flight_sync.is_some() || self.has_failed() {
             return None;
         }
 
