@@ -186,7 +186,11 @@ impl Wal {
         first_bytes: u64,
     ) -> Result<Self, Error> {
         options.check()?;
-        if Self::has_segments(&*disk)? {
+
+        // A log that has lost all its segments must not silently start again.
+        let slots = Slots::read(&*disk)?;
+        let has_lost_segments = slots.proves_data() && slots.identity() == Some(identity);
+        if Self::has_segments(&*disk)? || has_lost_segments {
             return Err(Error::Exists);
         }
 

@@ -49,16 +49,14 @@ fn commit_hint_and_sync_point_keep_each_other() {
 }
 
 #[test]
-fn loss_of_every_segment_is_reported_until_log_is_created_again() {
+fn loss_of_every_segment_is_reported() {
     let (disk, wal) = log_of_three(1);
     wal.close().unwrap();
     disk.attach().remove(SEGMENT).unwrap();
 
     assert!(Wal::exists(&*disk.attach()).unwrap());
     assert!(matches!(Wal::open(disk.attach(), OPTIONS), Err(Error::Missing { .. })));
-
-    Wal::create(disk.attach(), OPTIONS, Identity::default()).unwrap();
-    assert_eq!(Wal::open(disk.attach(), OPTIONS).unwrap().1.last.index, Index(0));
+    assert!(matches!(Wal::create(disk.attach(), OPTIONS, Identity::default()), Err(Error::Exists)));
 }
 
 #[test]

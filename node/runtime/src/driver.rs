@@ -239,6 +239,9 @@ impl Driver {
         // limit.
         self.log.reset_hint_rate_limit();
         self.log.write_commit_hint(&self.cx, self.applier.committed());
+        if matches!(stop, Stop::Shutdown) {
+            self.log.persist_sync_point(&self.cx);
+        }
         self.publish_status(Some(&stop));
 
         // Stopping the applier drops the response channels, which wakes the waiting callers.

@@ -256,3 +256,22 @@ async fn verify_tail_does_not_wait_for_repair() {
     let opened = tokio::time::timeout(TIMEOUT, cluster.open(3)).await;
     assert_eq!(opened.expect("opening does not wait for peers").status_now().stopped, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_makes_sync_point_durable() {
+    let mut cluster = with_small_segments(1);
+    let disk = cluster.disk(1).clone();
+    let sync_points = || {
+        let file = disk.attach().open("committed").unwrap();
+        [32, 512 + 32].map(|offset| file.copy(offset, 128).unwrap())
+    };
+
+    for number in 0..5 {
+        propose(&cluster.open(1).await, number..number + 1).await;
+        cluster[1].shutdown().await;
+
+        let before = sync_points();
+        disk.power_cut();
+        assert_eq!(sync_points(), before);
+    }
+}

@@ -5,7 +5,7 @@ use crate::disk::{Disk, Job};
 use crate::error::Error;
 use crate::log::Wal;
 use crate::log::format::Identity;
-use crate::log::hint_file::{SlotWriter, Slots};
+use crate::log::hint_file::{FILE_NAME, SlotWriter, Slots};
 use holm_raft_core::{EntryId, Stored};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -94,6 +94,14 @@ impl CommitHint {
         stored.lost = self.lost;
     }
 
+    /// Returns a job that syncs the file with the hint and the log's sync point, for a program that
+    /// can't wait for [`Wal::close`].
+    #[must_use]
+    pub fn sync_job(&self) -> Job {
+        let disk = Arc::clone(&self.shared.disk);
+        Box::new(move || disk.open(FILE_NAME)?.sync())
+    }
+
     /// Returns a job for [`Disk::run`] that records `last` as committed. The entry must be durable
     /// on this disk. Returns `None` while another such job is in flight; retry later.
     ///
@@ -127,7 +135,7 @@ impl HintFile {
 mod tests {
     use super::*;
     use crate::disk::sim::SimDisk;
-    use crate::log::hint_file::{COMMIT_BYTES, FILE_NAME};
+    use crate::log::hint_file::COMMIT_BYTES;
     use holm_raft_core::{Index, Term};
 
     fn id(index: u64) -> EntryId {

@@ -217,7 +217,7 @@ fn open_or_create(disk: &dyn Disk) -> io::Result<Arc<dyn File>> {
 
 /// Creates the file for a new log. The caller must sync the directory.
 pub(super) fn create_empty(disk: &dyn Disk) -> Result<(), Error> {
-    // The records of an earlier log with the same identity would make the new log look truncated.
+    // The records of an earlier log must not be taken for those of the new one.
     match disk.remove(FILE_NAME) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         result => {

@@ -252,6 +252,12 @@ impl LogWriter {
         }
     }
 
+    /// Makes the sync point durable in the background, so that it covers all acknowledged writes
+    /// even if the power fails after the member has stopped.
+    pub(super) fn persist_sync_point(&self, cx: &Context) {
+        cx.env.disk.run(self.commit_hints.hint.sync_job(), Box::new(drop));
+    }
+
     /// Returns a disk job that saves `committed` as the commit hint, from which a restart learns
     /// the commit index. Returns `None` if no new hint is due.
     fn commit_hint_job(&mut self, committed: Index) -> Option<Job> {
