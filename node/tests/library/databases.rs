@@ -277,12 +277,12 @@ async fn failed_commit_stops_member_without_reply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn empty_member_takes_under_16_megabytes() {
+async fn empty_member_takes_under_2_megabytes() {
     let cluster = Banks::on(Medium::Files, 1);
     let default =
         Config::new("local", 1, cluster.topology.clone(), Security::Insecure).segment_bytes;
     let cluster = cluster.configure(move |config| config.segment_bytes = default);
     let member = Calls::default().open(&cluster, 1).await;
     let bytes = member.snapshot().await.unwrap().disk_bytes_after;
-    assert!((12 << 20..16_000_000).contains(&bytes), "{bytes}");
+    assert!((1 << 20..2_000_000).contains(&bytes), "{bytes}");
 }

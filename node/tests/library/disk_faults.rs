@@ -275,3 +275,17 @@ async fn shutdown_makes_sync_point_durable() {
         assert_eq!(sync_points(), before);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn quiet_member_continues_in_small_segment() {
+    let cluster = with_small_segments(1).configure(|it| it.snapshot_entries = 4).started().await;
+    propose(&cluster[1], 0..100).await;
+
+    let disk = cluster.disk(1).attach();
+    let active_bytes = || {
+        let name = disk.list().unwrap().into_iter().rfind(|name| name.starts_with("segment-"));
+        disk.open(&name.unwrap()).unwrap().len()
+    };
+    assert_eq!(active_bytes(), 64 << 10);
+    wait_until(async || active_bytes() == 16 << 10).await;
+}

@@ -11,11 +11,14 @@ const WRITES_PER_ROUND: u64 = SEGMENT_BYTES / VALUE_BYTES as u64;
 const ROUNDS: u64 = 4;
 
 /// Waits until a member's files are within their bounds. The log starts after the older of two
-/// snapshots, which are a quarter of a segment apart, so it spans at most two segments.
+/// snapshots, which are a quarter of a segment apart, so it fits into two full segments.
 fn wait_for_bounds(cluster: &TestCluster, id: u64) {
     let is_bounded = |files: &Vec<(String, u64)>| {
-        let count = |prefix| files.iter().filter(|(name, _)| name.starts_with(prefix)).count();
-        count("segment-") <= 2 && count("spare-") <= 2 && count("snapshot-") <= 2
+        let named = |prefix| files.iter().filter(move |(name, _)| name.starts_with(prefix));
+        let bytes = |prefix| named(prefix).map(|(_, bytes)| bytes).sum::<u64>();
+        bytes("segment-") <= 2 * SEGMENT_BYTES
+            && bytes("spare-") <= 2 * SEGMENT_BYTES
+            && named("snapshot-").count() <= 2
     };
     poll(|| cluster.files_of(id).unwrap(), is_bounded);
     cluster.wait_for_status(id, |status| status.log_bytes <= 2 * SEGMENT_BYTES);

@@ -16,7 +16,8 @@ pub(super) struct LogSpace {
     reserving_since: Option<u64>,
     /// Why the latest such job has found no space, unless the log has accepted entries since.
     shortage: Option<String>,
-    period_end: u64,
+    /// `None` until the first tick of a period.
+    period_end: Option<u64>,
     period_bytes: u64,
 }
 
@@ -62,13 +63,14 @@ impl LogSpace {
 
     /// Lets the log release its surplus space at the end of a quiet period. Called on each tick.
     pub(super) fn release_if_quiet(&mut self, wal: &mut Wal, now: u64) {
-        if now < self.period_end || self.reserving_since.is_some() {
+        let period_end = *self.period_end.get_or_insert(now + PERIOD_MS);
+        if now < period_end || self.reserving_since.is_some() {
             return;
         }
 
         // A release takes several ticks, during which the period goes on.
         if self.period_bytes > QUIET_BYTES_MAX || wal.release_space() {
-            self.period_end = now + PERIOD_MS;
+            self.period_end = None;
             self.period_bytes = 0;
         }
     }
