@@ -263,6 +263,7 @@ impl Wal {
             identity,
             segments,
             table,
+
             written: WriteNumber(0),
             durable: WriteNumber(0),
             directory: DirectoryState::Durable,

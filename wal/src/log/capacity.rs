@@ -45,7 +45,8 @@ impl Wal {
     /// log.
     #[must_use]
     pub fn reserve_job(&mut self, batch: &Batch<'_>) -> Job {
-        let layout = self.lay_out_making_room(record_sizes(batch), self.reserved_bytes_for(batch));
+        let layout =
+            self.lay_out_freeing_space(record_sizes(batch), self.reserved_bytes_for(batch));
         self.spares.creation_job(&self.disk, layout.missing_files)
     }
 
@@ -56,7 +57,7 @@ impl Wal {
         reserved_bytes: usize,
     ) -> Result<Vec<NewSegment>, Error> {
         let sizes = records.iter().map(Record::size_bytes);
-        let mut layout = self.lay_out_making_room(sizes.clone(), reserved_bytes);
+        let mut layout = self.lay_out_freeing_space(sizes.clone(), reserved_bytes);
         while !layout.missing_files.is_empty() {
             for file_sizes in layout.missing_files {
                 let bytes = *file_sizes.start();
@@ -74,8 +75,8 @@ impl Wal {
     }
 
     /// Like [`lay_out`](Self::lay_out), but if files are missing, also starts the removal of
-    /// obsolete segments. Nothing else makes room on a full disk.
-    fn lay_out_making_room(
+    /// obsolete segments. Nothing else frees space on a full disk.
+    fn lay_out_freeing_space(
         &mut self,
         sizes: impl Iterator<Item = usize> + Clone,
         reserved_bytes: usize,

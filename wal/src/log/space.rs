@@ -20,7 +20,7 @@ const COMPACTIONS_PER_SEGMENT: u64 = 64;
 const SEGMENTS_PER_LOG: u64 = 8;
 /// Files within this factor of the wanted size are kept, because the write rate fluctuates.
 const SIZE_TOLERANCE: u64 = 2;
-/// A spare file is due when the active segment has room for only this share of it. The file is
+/// A spare file is due when the active segment has space for only this share of it. The file is
 /// filled at twice the log's rate, so half would only just do.
 const MARGIN_PERCENT: u64 = 75;
 
@@ -199,7 +199,7 @@ impl Wal {
         self.spares.take_surplus(quota, usize::from(!self.has_reserve()))
     }
 
-    /// Whether the active segment has room for votes and compactions on a full disk.
+    /// Whether the active segment has space for votes and compactions on a full disk.
     fn has_reserve(&self) -> bool {
         self.active().free_bytes() >= self.reserved_bytes
     }

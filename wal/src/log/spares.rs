@@ -87,7 +87,7 @@ pub(super) struct MaintenanceTasks {
 }
 
 impl Pool {
-    fn has_room_for(&self, file: &dyn File, quota: &Quota) -> bool {
+    fn accepts(&self, file: &dyn File, quota: &Quota) -> bool {
         let total_bytes: u64 = self.files.iter().map(|spare| spare.file.len()).sum();
         quota.sizes.contains(&file.len()) && total_bytes < quota.total_bytes
     }
@@ -133,7 +133,7 @@ impl Spares {
         let mut surplus = Vec::new();
 
         for spare in std::mem::take(&mut pool.files) {
-            if pool.files.len() < count_min || pool.has_room_for(&*spare.file, quota) {
+            if pool.files.len() < count_min || pool.accepts(&*spare.file, quota) {
                 pool.files.push(spare);
             } else {
                 surplus.push(spare);
@@ -357,7 +357,7 @@ impl SparesInner {
             footer::remove(disk, sequence)?;
         }
 
-        let is_needed = self.pool().has_room_for(&*file, quota);
+        let is_needed = self.pool().accepts(&*file, quota);
         if !reclaim(&*file) || !is_needed {
             // Close the file first, so that `remove` can free a large file gradually.
             drop(file);

@@ -68,7 +68,7 @@ impl LogSpace {
             return;
         }
 
-        // A release takes several ticks, during which the period goes on.
+        // A release takes several ticks, during which the period continues.
         if self.period_bytes > QUIET_BYTES_MAX || wal.release_space() {
             self.period_end = None;
             self.period_bytes = 0;

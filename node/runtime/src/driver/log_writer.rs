@@ -157,7 +157,7 @@ impl LogWriter {
     }
 
     /// Appends a write of the Raft core to the log, and holds back the write's messages until the
-    /// write is durable. If the log has no room yet, returns the write to the core, which retries
+    /// write is durable. If the log has no space yet, returns the write to the core, which retries
     /// it later.
     pub(super) fn append(&mut self, cx: &mut Context, mut persist: Persist) -> Result<(), Stop> {
         let batch = Batch::from(&persist);

@@ -273,7 +273,7 @@ impl Running {
     }
 
     /// Tells the log model which entries the core holds only in memory, because the log has no
-    /// room.
+    /// space.
     fn record_unwritten(&self, log_model: &mut LogModel, checkers: &Checkers) {
         let last = self.raft.status_summary().last.index;
         if log_model.has_unwritten_entries() || self.raft.unwritten(last).is_some() {

@@ -435,6 +435,7 @@ impl AsyncRead for Reader {
                     // madsim never cancels a timer, and runs each for at least a millisecond. With
                     // a new timer on each poll, the wake-ups would multiply on a shorter link.
                     timer.take_if(|(arrival, _)| *arrival != time);
+
                     let (_, sleep) =
                         timer.get_or_insert_with(|| (time, Box::pin(sleep_until(time))));
                     if sleep.as_mut().poll(context).is_pending() {
