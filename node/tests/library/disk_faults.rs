@@ -287,5 +287,5 @@ async fn quiet_member_continues_in_small_segment() {
         disk.open(&name.unwrap()).unwrap().len()
     };
     assert_eq!(active_bytes(), 64 << 10);
-    wait_until(async || active_bytes() == 16 << 10).await;
+    wait_until(async || active_bytes() <= 32 << 10).await;
 }

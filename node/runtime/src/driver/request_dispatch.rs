@@ -10,7 +10,7 @@ use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::state::reply::RequestError;
 use bytes::Bytes;
-use holm_raft_core::{NodeId, bug};
+use holm_raft_core::{Index, NodeId, bug};
 use holm_transport::KeyRing;
 
 impl Driver {
@@ -83,7 +83,8 @@ impl Driver {
             DriverRequest::Copy { reply } => {
                 self.snapshots.copy_state(&self.cx, &self.log, &self.applier, reply)?
             }
-            DriverRequest::Snapshot(reply) => self.snapshots.request(&self.applier, reply),
+            DriverRequest::Snapshot(reply) => self.snapshots.request(self.applier.sent(), reply),
+            DriverRequest::ReleaseSpace(reply) => self.snapshots.request(Index(0), reply),
             DriverRequest::MeasureDisk(reply) => snapshots::measure_disk(&self.cx, reply),
             DriverRequest::Shutdown => self.cx.begin_shutdown(Stop::Shutdown),
         }

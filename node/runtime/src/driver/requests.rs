@@ -84,6 +84,8 @@ pub(crate) enum DriverRequest {
     },
     /// Takes a snapshot of the applied state, and removes the files that are no longer needed.
     Snapshot(super::snapshots::SnapshotReply),
+    /// Shrinks the log as far as the existing snapshots allow.
+    ReleaseSpace(super::snapshots::SnapshotReply),
     /// Returns the total size of the member's files, in bytes.
     MeasureDisk(oneshot::Sender<u64>),
     /// Sends a remote procedure call to another member.

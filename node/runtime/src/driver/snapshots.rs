@@ -173,10 +173,10 @@ impl SnapshotManager {
         }
     }
 
-    /// Requests a snapshot of all entries that were sent to the applier so far.
-    pub(super) fn request(&mut self, applier: &ApplierHandle, reply: SnapshotReply) {
+    /// Requests a snapshot that reaches `index`, and the release of the log's surplus space.
+    pub(super) fn request(&mut self, index: Index, reply: SnapshotReply) {
         self.requests.retain(|(_, reply)| !reply.is_closed());
-        self.requests.push((applier.sent(), reply));
+        self.requests.push((index, reply));
     }
 
     /// Responds to the callers whose snapshot is durable, once the log has removed the files that

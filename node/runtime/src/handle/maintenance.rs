@@ -78,6 +78,10 @@ impl<S: StateMachine> Node<S> {
         let _exclusive = self.system.snapshot_lock.lock().await;
         let disk_bytes_before = self.ask_driver(DriverRequest::MeasureDisk).await?;
 
+        // The entries that outlast the compaction must go into a small segment, which they keep
+        // alive.
+        self.ask_driver(DriverRequest::ReleaseSpace).await??;
+
         let mut complete = true;
         let mut newest = Default::default();
         for _ in 0..holm_wal::Snapshots::KEPT {
