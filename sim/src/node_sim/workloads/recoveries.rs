@@ -78,8 +78,12 @@ impl Survivor {
         let disk = self.to_disk(0)?;
         let (wal, _) =
             Wal::open(disk.attach(), Options { segment_bytes: Options::SEGMENT_BYTES_MIN })?;
-        let (_, newest, _) = Snapshots::open_checked(disk.attach())?;
-        let snapshot = newest.map(|snapshot| snapshot.meta.last);
+        let (_, newest, receiving) = Snapshots::open_checked(disk.attach())?;
+
+        // A completely received snapshot counts, even before its file is renamed.
+        let received = receiving.filter(|partial| partial.stored == partial.length);
+        let received_last = received.map(|partial| partial.meta.last);
+        let snapshot = newest.map(|snapshot| snapshot.meta.last).max(received_last);
         Ok(snapshot.filter(|id| wal.term(id.index) != Some(id.term)).unwrap_or(wal.last()))
     }
 }
