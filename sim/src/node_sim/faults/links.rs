@@ -159,6 +159,14 @@ impl Nemesis {
         self.reachability().quorum(&configurations::latest_committed().voters())
     }
 
+    /// Whether the connected members are a quorum of each configuration that may be in force.
+    fn connects_every_quorum(&self) -> bool {
+        let Some(connected) = self.quorum() else { return false };
+        configurations::in_force().iter().all(|configuration| {
+            configuration.has_quorum(|member| connected.contains(&member.node))
+        })
+    }
+
     /// Ends all link and relay faults.
     pub(crate) fn heal_links(&self) {
         self.net.relays().heal();
@@ -183,7 +191,7 @@ impl Nemesis {
             }
 
             self.net.cut_link(one, other);
-            if Excuse::NoMajority.applies_if(self.quorum().is_none()) {
+            if Excuse::NoMajority.applies_if(!self.connects_every_quorum()) {
                 self.net.heal_link(one, other);
             } else {
                 cut.push((one, other));

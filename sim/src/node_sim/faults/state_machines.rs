@@ -99,11 +99,13 @@ impl Nemesis {
 
     /// Returns whether the leader is connected to a voter that could lead instead.
     pub(super) fn has_healthy_successor(&self) -> bool {
-        let voters = configurations::latest_committed().voters();
+        let in_force = configurations::in_force();
         self.survey().unwrap_or_default().into_iter().any(|node| {
             let is_healthy =
                 self.member(node).is_some_and(|member| member.state_problem().is_none());
-            let is_follower = voters.contains(&node) && cluster::leader() != Some(node);
+            let is_voter =
+                in_force.iter().all(|configuration| configuration.voters().contains(&node));
+            let is_follower = is_voter && cluster::leader() != Some(node);
             is_follower && is_healthy && !cluster::needs_snapshot(node)
         })
     }
