@@ -371,6 +371,7 @@ impl Simulation {
             SimEvent::EndAction(action_idx) => self.end_action(action_idx),
             SimEvent::RepeatAction(action_idx) => self.repeat_action(action_idx),
             SimEvent::Start(member_idx) => self.start(member_idx),
+            SimEvent::Restart(member_idx) if self.is_paused_survivor(member_idx) => {}
             SimEvent::Restart(member_idx) => self.restart_unless_corrupt(member_idx),
             SimEvent::ClientTimeout(client, request) => self.on_client_timeout(client, request),
             SimEvent::ClientRetry(client, request) => self.retry(client, request),

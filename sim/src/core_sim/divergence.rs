@@ -67,6 +67,14 @@ impl Simulation {
             && self.has_quorum_without(&[survivor])
     }
 
+    /// Whether the member waits in the first history while the checkers follow the second. They
+    /// could not judge its restart.
+    pub(super) fn is_paused_survivor(&self, member_idx: usize) -> bool {
+        self.fork.as_ref().is_some_and(|fork| {
+            fork.survivor == member_idx && matches!(fork.stage, Stage::SecondHistory)
+        })
+    }
+
     /// Copies all disks and the checkers.
     pub(super) fn begin_fork(&mut self, survivor: usize) {
         self.fork = Some(Fork {
