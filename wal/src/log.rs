@@ -523,7 +523,11 @@ impl Wal {
     /// The position of the first entry that is not compacted, or the end of an empty log.
     fn start_position(&self) -> u64 {
         match self.table.location(self.start().id.index.next()) {
-            Some(location) => self.segment(location).base + u64::from(location.offset),
+            // A corrupt footer may give an offset beyond the segment's records.
+            Some(location) => {
+                let segment = self.segment(location);
+                segment.end().min(segment.base + u64::from(location.offset))
+            }
             None => self.end(),
         }
     }
