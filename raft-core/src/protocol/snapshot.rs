@@ -121,6 +121,10 @@ impl Core {
     /// Reconciles the log with the restored snapshot at startup. A crash during an installation can
     /// leave a snapshot whose last entry is not in the log. The snapshot then replaces the log.
     pub(crate) fn restore_snapshot(&mut self, snapshot: &SnapshotMeta) {
+        // The snapshot may have been saved before its term was. That holds even if the log starts
+        // at the snapshot, because corrupt segments were discarded.
+        self.advance_term(self.term.max(snapshot.last.term));
+
         if self.log.contains(snapshot.last) || snapshot.last.index <= self.log.start().index {
             return;
         }
@@ -131,7 +135,6 @@ impl Core {
         // `None`: the snapshot is already installed on disk, so only the log's new start is
         // written.
         self.writes.install(start, None);
-        self.advance_term(self.term.max(snapshot.last.term));
     }
 
     /// Replaces the log and everything derived from it with a snapshot. Returns the log's new

@@ -163,3 +163,15 @@ fn second_transfer_gets_full_deferral() {
     compact(&mut raft, 12);
     assert_eq!(log_start(&raft), 8, "the follower needs the entries after 8");
 }
+
+#[test]
+fn log_that_starts_at_snapshot_of_later_term_raises_term() {
+    let me = MemberId::new(NodeId(1), Incarnation(1));
+    let last = EntryId::new(Term(7), Index(9));
+    let snapshot = Some(SnapshotMeta { last, ..SnapshotMeta::default() });
+    let log = Restored { start: last, last: last.index, snapshot, ..Restored::default() };
+
+    let stored = Stored::new(log, Metadata::default());
+    let mut raft = Raft::start(Config::new(me, Boot(1), 1), stored).unwrap();
+    assert_eq!(poll(&mut raft).persist.unwrap().hard_state.unwrap().term, Term(7));
+}
