@@ -149,7 +149,7 @@ pub(super) async fn open(
     state_machine.identity.claim_storage(&config, &*env.disk, me)?;
     probe::emit(|| Probe::Started { raft: &raft, is_witness: config.is_witness() });
 
-    let ((transport, inbound), access) = match repair_links {
+    let ((transport, inbound), mut access) = match repair_links {
         // Reuse the transport that was started for the log repair. Its peers come from the topology
         // file.
         Some((transport, inbound)) => {
@@ -161,6 +161,10 @@ pub(super) async fn open(
         }
         None => start_transport(&mut config, &env, me, raft.configuration()).await?,
     };
+
+    // The log may already hold this member's removal.
+    access.last_membership_index = storage.last_membership_index();
+
     transport.set_fallback_addresses(addresses_from_file(&config));
     log_start(&config, me, raft.configuration());
     // Requests from nodes that are not accepted as peers, such as requests to join.

@@ -44,7 +44,7 @@ pub(super) struct PeerAccess {
     /// The previous committed configuration, with the tick at which its members lose access.
     previous: Option<(u64, Configuration)>,
     /// The index of the last configuration in the local log that includes this member.
-    last_membership_index: Option<Index>,
+    pub(super) last_membership_index: Option<Index>,
     /// A configuration that is newer than the local log and that a peer has vouched for, with its
     /// index.
     vouched: Option<IndexedConfiguration>,

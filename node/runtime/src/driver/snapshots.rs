@@ -342,7 +342,10 @@ impl SnapshotManager {
         let is_needed = (new_entries > 0 && needs_later_snapshot) || self.newest_has_image();
 
         let is_backing_off = cx.ticks < self.retry_at;
-        is_needed && !is_backing_off
+
+        // A removed member must keep the proof that it was one, or a restart would wait to be
+        // added.
+        is_needed && !is_backing_off && cx.raft.configuration().contains(cx.me)
     }
 
     /// Saves the snapshot that was fetched to replace a lost database like one of this member's

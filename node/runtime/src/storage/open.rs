@@ -90,6 +90,22 @@ pub(crate) struct OpenedStorage {
 }
 
 impl OpenedStorage {
+    /// The index of the newest stored configuration that includes this member, if any.
+    pub(crate) fn last_membership_index(&self) -> Option<Index> {
+        let me = self.wal.identity().member;
+        let meta = self.snapshot.as_ref().map(|snapshot| &snapshot.meta);
+        let mut last = meta
+            .filter(|meta| meta.configuration.contains(me))
+            .map(|meta| meta.configuration_index);
+
+        for entry in &self.recovered.as_ref()?.configurations {
+            if Configuration::decode(entry.data.clone()).is_ok_and(|decoded| decoded.contains(me)) {
+                last = last.max(Some(entry.id.index));
+            }
+        }
+        last
+    }
+
     /// Returns what the state machine's database needs to know about this storage: the cluster and
     /// member that own it, and the `disk` for temporary files.
     pub(crate) fn home(&self, cluster: &str, disk: &Arc<dyn Disk>) -> Home {
