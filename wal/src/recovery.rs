@@ -192,12 +192,6 @@ impl Wal {
         }
         replay.validate()?;
 
-        // A sealed segment becomes the active one again, so its footer must not be trusted.
-        if mode == ReplayMode::Footers && !replay.segments_after_stop.is_empty() {
-            drop(replay);
-            return Self::recover(disk, options, ReplayMode::All);
-        }
-
         // The records before the sync point need not be written again.
         let identity = replay.identity.unwrap_or_default();
         let sync_point = slots.newest(&identity).sync_point.unwrap_or_default();

@@ -83,13 +83,30 @@ impl Replay {
     /// belong to the log. [`Error::Damaged`] if a record contradicts earlier records, or if the
     /// preamble of the first segment is corrupt. Any I/O error.
     pub(crate) fn run(disk: &dyn Disk, names: &[String], mode: ReplayMode) -> Result<Self, Error> {
+        let last_sequence = names.iter().rev().find_map(|name| segment_sequence(name));
+        let replay = Self::run_with_last(disk, names, mode, last_sequence)?;
+
+        // If the log ends in an earlier segment, that one must not be read through its footer
+        // either.
+        let end_sequence = replay.segments.back().map(|segment| segment.sequence);
+        if mode == ReplayMode::Footers && end_sequence != last_sequence {
+            return Self::run_with_last(disk, names, mode, end_sequence);
+        }
+        Ok(replay)
+    }
+
+    /// Like [`run`](Self::run), for a log that is expected to end in the segment `last_sequence`.
+    fn run_with_last(
+        disk: &dyn Disk,
+        names: &[String],
+        mode: ReplayMode,
+        last_sequence: Option<u32>,
+    ) -> Result<Self, Error> {
         let mut replay = Self { mode, ..Self::default() };
 
         // Read the commit hint before the segments, because the log may be in use and grow
         // meanwhile.
         let slots = Slots::read(disk)?;
-
-        let last_sequence = names.iter().rev().find_map(|name| segment_sequence(name));
 
         // A discard marker is a file whose name gives up all segments up to a corrupt one.
         let markers = names.iter().filter(|name| parse_discard_marker(name).is_some());
