@@ -13,6 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const CHANGES: &str = "a returned change is committed";
 
+/// A consumed ticket is kept for this long, so that its consumer can retry.
+const TICKET_RETRY_MS: u64 = 600_000;
+
 // The header of a system command: the envelope, followed by the command's version.
 const HEADER_BYTES: usize = 20;
 const ENVELOPE_V2: u8 = 2;
@@ -69,6 +72,7 @@ struct ClaimRequest {
 pub(crate) struct Ticket {
     pub(crate) payload: Vec<u8>,
     pub(crate) issued_at: u64,
+    expires_at: u64,
     kept_until: u64,
     /// The time and the consumer of the first attempt to consume the ticket.
     pub(crate) first_use: Option<(u64, Vec<u8>)>,
@@ -143,20 +147,34 @@ impl SystemModel {
                 let (hash, _, payload, [ttl, retention, void_after]): (_, &[u8], _, [u64; 3]) =
                     from_bytes(issue)?;
 
+                let kept = self.tickets.values().filter(|ticket| ticket.kept_until > now);
+                let is_full = kept.count() >= limit::value(Limit::Tickets, usize::MAX);
+
                 // A call that outlasts its own ticket issues it again.
                 if now < void_after
+                    && !is_full
                     && self.tickets.get(&hash).is_none_or(|ticket| ticket.kept_until <= now)
                 {
                     let kept_until = void_after.max(now + ttl + retention);
                     self.tickets.insert(
                         hash,
-                        Ticket { payload, issued_at: now, kept_until, first_use: None },
+                        Ticket {
+                            payload,
+                            issued_at: now,
+                            expires_at: now + ttl,
+                            kept_until,
+                            first_use: None,
+                        },
                     );
                 }
             }
             [TICKETS, CONSUME, consume @ ..] => {
                 let (hash, _, consumer): (_, &[u8], _) = from_bytes(consume)?;
-                self.tickets.entry(hash).or_default().first_use.get_or_insert((now, consumer));
+                let ticket = self.tickets.entry(hash).or_default();
+                if ticket.first_use.is_none() && now < ticket.expires_at {
+                    ticket.kept_until = ticket.kept_until.max(now + TICKET_RETRY_MS);
+                }
+                ticket.first_use.get_or_insert((now, consumer));
             }
             [CLAIMS, ACQUIRE, claim @ ..] => self.claim(index, now, from_bytes(claim)?),
             [CLAIMS, RENEW, renewal @ ..] => {

@@ -128,12 +128,19 @@ impl Nemesis {
         if self.one_in(3) {
             let pause = || sleep(Duration::from_micros(self.in_range(PAUSE_MICROS)));
             pause().await;
-            if !has_joined(member) {
-                count_event("joins amid a power cut");
+
+            // A member in memory may vote by now, and would take its part of the quorum with it.
+            let is_listed = configurations::in_force()
+                .iter()
+                .any(|listed| listed.member(member.node).is_some());
+            if !member.is_in_memory() || !is_listed || self.has_quorum_without(member) {
+                if !has_joined(member) {
+                    count_event("joins amid a power cut");
+                }
+                member.power_cut();
+                pause().await;
+                member.host.restart();
             }
-            member.power_cut();
-            pause().await;
-            member.host.restart();
         }
 
         let factor = if self.plan.is_wide_area() { WIDE_AREA_FACTOR } else { 1 };

@@ -12,7 +12,7 @@ use crate::common::disk_image::{copy_files, restore_files};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::checkers::log_time;
-use crate::node_sim::context::conditions::is_witness;
+use crate::node_sim::context::conditions::{is_witness, uses_store};
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::world::any_node::{AnyNode, with_node};
@@ -48,6 +48,15 @@ impl Survivor {
         let files = copy_files(&member.disk())
             .ok()
             .filter(|files| !files.is_empty() && !is_witness(member.node))?;
+
+        // The operator may have started the store by mistake, and that storage is not this
+        // program's.
+        let names_store = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("holm-store");
+        if !uses_store()
+            && files.iter().any(|(name, bytes)| name == "state-machine" && names_store(bytes))
+        {
+            return None;
+        }
 
         let (config, database) = member.copy_settings();
         if Excuse::NoRecentDatabase.applies_if(

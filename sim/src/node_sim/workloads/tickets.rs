@@ -172,7 +172,10 @@ impl NodeClient {
                 // The error does not say which of the two members has returned it.
                 let is_other = match &error {
                     Error::StateUnavailable { problem, .. } => has_cause(other.id(), problem),
-                    _ => matches!(other.read_local(|_| ()).await, Err(Error::Stopped { .. })),
+                    _ => {
+                        other.status_now().stopped.is_some()
+                            || matches!(other.read_local(|_| ()).await, Err(Error::Stopped { .. }))
+                    }
                 };
                 self.check_error(if is_other { other.id() } else { node.id() }, &error);
             }
