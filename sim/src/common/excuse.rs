@@ -23,18 +23,18 @@ excuses! {
     // Limits on the protocol.
     LeaseWithoutPromises: "raft-core/src/protocol/reads.rs",
         "The voters' promises, which further limit the lease if members exchange promises.";
-    ManyTerms: "docs/guide/guarantees.md",
+    ManyTerms: "docs/reference/limits.md",
         "A reverted member notices a loss only in the first 64 terms that it leaves \
          after its start";
-    LostLeadershipRecord: "docs/guide/guarantees.md",
+    LostLeadershipRecord: "docs/reference/limits.md",
         "A member can't tell two leaderships of one term apart if a crash right after the election";
     ReplacedIncarnation: "docs/guide/guarantees.md",
         "A member that has not yet learned of a replacement attributes the new member's \
          acknowledgements to the replaced one";
 
     // Limits on the results of operations.
-    ClockDrift: "docs/guide/guarantees.md", "no monotonic clock runs more than 10 % fast or slow";
-    CourierClock: "docs/guide/guarantees.md", "the older branch may be taken for the newer one";
+    ClockDrift: "docs/reference/limits.md", "no monotonic clock runs more than 10 % fast or slow";
+    CourierClock: "docs/reference/limits.md", "the older branch may be taken for the newer one";
     CourierEffectLost: "docs/guide/couriers.md",
         "A reset does not bring back the requests, or their effects, that the recovery lost.";
     CourierGap: "docs/internals/bundle-format.md",
@@ -53,12 +53,12 @@ excuses! {
          time";
     InsecureRelay: "node/runtime/src/handle/calls.rs",
         "Only encrypted links protect against a faulty relay that duplicates the call.";
-    LimitReached: "docs/guide/guarantees.md",
+    LimitReached: "docs/reference/limits.md",
         "A request that finds a queue or a table full fails with an error that names the limit.";
     MemberStopped: "node/runtime/src/cluster/error.rs",
         "The node has stopped. A proposal that was in flight may or may not take effect.";
-    ReplyEvicted: "docs/guide/guarantees.md", "A full cache evicts replies above 1 MiB";
-    RetentionOver: "docs/guide/guarantees.md",
+    ReplyEvicted: "docs/reference/limits.md", "A full cache evicts replies above 1 MiB";
+    RetentionOver: "docs/reference/limits.md",
         "for as long as the cluster retains the key or the client's session";
     SameChange: "docs/guide/members.md",
         "it also succeeds if someone else has made the same change meanwhile";
@@ -73,37 +73,37 @@ excuses! {
         "A member has not confirmed that it supports the command";
 
     // Limits on faults, and on progress during faults.
-    OnlyWitnessUpToDate: "docs/guide/guarantees.md",
+    OnlyWitnessUpToDate: "docs/reference/limits.md",
         "A connected majority elects a leader only if one of its data voters has every entry that \
          the witness has acknowledged";
-    NoMajority: "docs/guide/guarantees.md",
+    NoMajority: "docs/reference/limits.md",
         "The cluster serves writes and linearizable reads while a majority of the voters is \
          running and connected";
-    UnstableConnections: "docs/guide/guarantees.md",
+    UnstableConnections: "docs/reference/limits.md",
         "A link whose connections keep breaking within an election timeout does not count";
-    Overload: "docs/guide/guarantees.md",
+    Overload: "docs/reference/limits.md",
         "so its requests time out while links or disks can't keep up with the writes";
     QuorumWithFailedDisk: "docs/guide/guarantees.md",
         "the only quorum that the leader reaches includes a voter whose disk is stalled or full";
-    MajorityLost: "docs/guide/guarantees.md", "the permanent loss of a majority | no progress";
-    LostEntries: "docs/guide/guarantees.md",
+    MajorityLost: "docs/reference/limits.md", "the permanent loss of a majority | no progress";
+    LostEntries: "docs/reference/limits.md",
         "If a voter has lost entries to corruption, the majority must include a member that \
          has them";
-    CorruptTail: "docs/guide/guarantees.md",
+    CorruptTail: "docs/reference/limits.md",
         "Corruption of the last records just before a power loss can be indistinguishable from a \
          torn write";
     Irreparable: "docs/guide/troubleshooting.md",
         "Intact records follow corrupt bytes that may contain a vote";
-    IgnoredSync: "docs/guide/guarantees.md", "Durability assumes that the disk honours `fsync`";
-    SingleCopy: "docs/guide/guarantees.md",
+    IgnoredSync: "docs/reference/limits.md", "Durability assumes that the disk honours `fsync`";
+    SingleCopy: "docs/reference/limits.md",
         "With two data voters, it is on one disk, and the loss or corruption of that disk loses it";
-    LogInMemory: "docs/guide/guarantees.md",
+    LogInMemory: "docs/reference/limits.md",
         "Members that keep their log in memory lose it at a restart";
-    EvidenceOutOfReach: "docs/guide/guarantees.md",
+    EvidenceOutOfReach: "docs/reference/limits.md",
         "No protocol can detect a rollback if all evidence of it is out of reach";
-    LeaderChange: "docs/guide/guarantees.md",
+    LeaderChange: "docs/reference/limits.md",
         "Log time advances only while there is a leader, so an outage delays expiry";
-    UnknownOutcome: "docs/guide/guarantees.md",
+    UnknownOutcome: "docs/reference/limits.md",
         "A command whose call times out may still take effect";
     StartNeedsSpace: "docs/guide/troubleshooting.md",
         "A member may need free space before it can *start* on a full disk";
@@ -111,9 +111,9 @@ excuses! {
         "Keep space free for one compressed copy on each member";
     LoadNeedsSpace: "docs/guide/databases.md",
         "member whose disk is full when it loads the copy stops";
-    NoRecentDatabase: "docs/guide/guarantees.md",
+    NoRecentDatabase: "docs/reference/limits.md",
         "provided that it reaches a member whose database is recent enough for its log to continue";
-    NoHealthyVoter: "docs/guide/guarantees.md", "if an up-to-date voter has no such problem";
+    NoHealthyVoter: "docs/reference/limits.md", "if an up-to-date voter has no such problem";
     UnknownAddresses: "docs/guide/members.md",
         "The returning member can't be dialled, and none of the addresses that it knows is \
          still in use";
