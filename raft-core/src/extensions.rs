@@ -17,13 +17,17 @@
 //! | [`timeouts`]: slow links | `effective_ticks`, `timeout_with` | the election timeout |
 //! | | `draw_election_timeout` | one to two election timeouts |
 //! | | `expects_leader`, `is_transmitting_with`, `yield_to_rival` | no effect |
+//! | [`disks`]: slow disks | `awaits_votes_on_disks`, `transfer_allowance_ticks` | no wait |
+//! | [`handover`]: a leader without progress | `tick_handover`, `is_pausing` | the leader stays |
 //! | [`pacing`]: traffic | `round_interval`, `inflight_limits`, `chunk_limits` | as configured |
 //! | | `is_heartbeat_due`, `voters_for_reads` | each round goes to all followers |
 //! | | `keeps_up`, `overtaking_rounds`, `snapshot_buffer_bytes` | no effect |
 //!
 //! [`peers`] holds the measurements and announcements that several extensions read.
 
+mod disks;
 mod exchange;
+mod handover;
 mod pacing;
 mod peers;
 mod priority;
@@ -36,7 +40,9 @@ pub use exchange::{Report, Rollback};
 pub use peers::{Announcement, PeerLink};
 pub use witness::WitnessStatus;
 
+pub(crate) use disks::Disk;
 pub(crate) use exchange::{Exchange, History, report};
+pub(crate) use handover::{Backoff, Watchdog};
 pub(crate) use pacing::Pacing;
 pub(crate) use peers::Peers;
 pub(crate) use priority::{Eligibility, Preference};
@@ -55,6 +61,8 @@ impl Raft {
 
         // The effective timeout comes first, because the others measure time by it.
         self.tick_timeouts();
+        self.tick_disk();
+        self.tick_backoff();
         self.tick_priority();
         self.tick_exchange();
         self.advance_exchange(observe);

@@ -1,5 +1,5 @@
 //! What a member knows about its peers beyond the Raft protocol: the driver's measurements of each
-//! link ([`PeerLink`]), and each peer's timeouts and priority ([`Announcement`]).
+//! link ([`PeerLink`]), and each peer's timeouts, priority and health ([`Announcement`]).
 //!
 //! Both inputs are optional, and safety depends on neither. A wrong or outdated value can only cost
 //! time.
@@ -31,8 +31,8 @@ pub struct PeerLink {
     pub is_receiving: bool,
 }
 
-/// The timeouts and the priority that a member tells its peers. The driver delivers announcements
-/// outside the Raft protocol, from [`Raft::announcement`] to
+/// The timeouts, priority and health that a member tells its peers. The driver delivers
+/// announcements outside the Raft protocol, from [`Raft::announcement`] to
 /// [`Input::Announcement`](crate::Input::Announcement).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -49,9 +49,15 @@ pub struct Announcement {
     pub can_lead: bool,
     /// The target of a recent manual leadership transfer by this member.
     pub chosen_leader: Option<NodeId>,
-    /// Whether a quorum can rely on the member. A driver may clear `can_lead` alone, for a problem
-    /// that only matters in a leader.
+    /// Whether a quorum can rely on the member to store entries. A driver may clear `can_lead`
+    /// alone, for a problem that only matters in a leader.
     pub can_follow: bool,
+    /// The time that the member's next sync is expected to take, in milliseconds, or `u64::MAX` if
+    /// it stores nothing. Older versions announce none.
+    pub sync_millis: Option<u64>,
+    /// The same for the slowest disk of the member's fastest quorum. That quorum consists of the
+    /// member and connected voters, without the leader that it follows.
+    pub quorum_sync_millis: Option<u64>,
 }
 
 /// The latest measurements and announcements.
@@ -113,6 +119,9 @@ impl Raft {
     pub fn announcement(&self) -> Announcement {
         let core = &self.core;
         let millis = |ticks| core.config.millis(ticks);
+        let me = core.config.me.node;
+        let followed = self.leader().map(|leader| leader.node).filter(|leader| *leader != me);
+
         Announcement {
             base_timeout_millis: millis(core.config.election_ticks),
             effective_timeout_millis: millis(core.timeouts.effective_ticks()),
@@ -120,7 +129,9 @@ impl Raft {
             priority: core.preference.priority(),
             can_lead: core.can_lead(),
             chosen_leader: core.preference.chosen_leader(),
-            can_follow: core.can_lead(),
+            can_follow: core.can_store(me),
+            sync_millis: Some(core.expected_sync_millis()),
+            quorum_sync_millis: Some(core.sync_millis_as_leader(followed)),
         }
     }
 }

@@ -272,13 +272,9 @@ impl Core {
     pub(crate) fn can_lead(&self) -> bool {
         let is_connected =
             |node| u64::from(node == self.config.me.node || self.peers.is_connected(node));
-        let is_stalled =
-            self.writes.oldest_write_age_ticks() >= u64::from(self.config.stalled_write_ticks);
-        let is_faulty = self.writes.is_full() || self.is_repairing() || self.is_withdrawn();
 
         !self.is_witness()
-            && !is_stalled
-            && !is_faulty
+            && self.can_store(self.config.me.node)
             && quorum::majority_value(self.configuration(), is_connected) == 1
     }
 
@@ -301,7 +297,8 @@ impl Core {
             && announcement.can_lead
             && self.peers.is_connected(node)
             && self.configuration().data_voters().any(|voter| voter == node)
-            && self.has_caught_up(progress);
+            && self.has_caught_up(progress)
+            && !self.would_hand_back(node);
         is_eligible.then_some(announcement.priority)
     }
 

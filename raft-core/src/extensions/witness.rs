@@ -28,7 +28,7 @@ use alloc::collections::BTreeMap;
 const ACTIVATION_TIMEOUTS: u32 = 2;
 /// Entries in transit postpone the activation by their transmission time, and at most this margin.
 /// Without a bound, other traffic on the link could hide a stalled disk.
-const TRANSIT_MARGIN_MILLIS: u64 = 10_000;
+pub(super) const TRANSIT_MARGIN_MILLIS: u64 = 10_000;
 
 /// A leader's view of the witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -264,8 +264,13 @@ impl Core {
 
         // Start another round. Its target omits the entries that wait for the throttle, because
         // under full load those never run out.
+        Mode::active(self.last_committable())
+    }
+
+    /// Returns the last entry that does not wait for the throttle.
+    pub(super) fn last_committable(&self) -> Index {
         let last = self.log.last().index;
-        Mode::active(self.paced_index().map_or(last, |paced| paced.min(last)))
+        self.paced_index().map_or(last, |paced| paced.min(last))
     }
 
     /// Returns the next mode of a witness on standby: active, once the data voters have been silent

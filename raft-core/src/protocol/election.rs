@@ -43,6 +43,9 @@ impl Raft {
     /// restarted member may not campaign while a leader's lease may still rely on its earlier
     /// [promise](Raft::promise_millis).
     pub(crate) fn on_election_timeout(&mut self) {
+        if self.core.awaits_votes_on_disks() || self.core.backoff.is_pausing() {
+            return;
+        }
         self.back_off_after_failed_election();
 
         let candidacy =

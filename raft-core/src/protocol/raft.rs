@@ -3,7 +3,9 @@
 
 #[cfg(doc)]
 use crate::Input;
-use crate::extensions::{Exchange, Peers, Preference, Promise, Repair, Throttle, Timeouts};
+use crate::extensions::{
+    Backoff, Disk, Exchange, Peers, Preference, Promise, Repair, Throttle, Timeouts,
+};
 use crate::mutation::bug;
 use crate::probe::Probe;
 use crate::protocol::election::{Candidate, PreCandidate};
@@ -91,6 +93,8 @@ pub(crate) struct Core {
     pub(crate) dropped: Dropped,
 
     // The state of the extensions, which is private to each of them.
+    pub(crate) backoff: Backoff,
+    pub(crate) disk: Disk,
     pub(crate) exchange: Exchange,
     pub(crate) peers: Peers,
     pub(crate) preference: Preference,
@@ -126,6 +130,8 @@ impl Raft {
             pending_chunk: None,
             deferred_compaction: None,
             repair: None,
+            backoff: Backoff::default(),
+            disk: Disk::default(),
             exchange: Exchange::default(),
             writes: Writes::restore(log.last().index),
             log,
@@ -205,6 +211,9 @@ impl Raft {
     /// Handles the completion of all writes up to `number`, which may win an election or advance
     /// the commit index.
     pub(crate) fn on_persisted(&mut self, number: WriteNumber) {
+        if let Some(age_ticks) = self.core.writes.age_of_data_up_to(number) {
+            self.core.disk.on_synced(age_ticks);
+        }
         if let Some(end) = self.core.writes.on_persisted(number) {
             self.core.log.mark_durable(end);
         }
@@ -444,6 +453,7 @@ impl Core {
         bug!(VoteClearedOnSameTermStepDown => is_later_term = true);
         if is_later_term {
             self.record_term_end(term);
+            self.disk.on_new_term();
             self.term = term;
             self.vote = None;
 

@@ -2,7 +2,7 @@
 //! commits the entries that a quorum holds. A follower runs the consistency check, appends the
 //! entries, and acknowledges them once they are durable.
 
-use crate::extensions::Witness;
+use crate::extensions::{Watchdog, Witness};
 use crate::mutation::bug;
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum;
@@ -13,6 +13,7 @@ use crate::vocabulary::{
     Body, Configuration, Entry, EntryId, EntryKind, Index, LogTime, MemberId, NodeId, Outbound,
     Round,
 };
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -31,6 +32,7 @@ pub(crate) struct Leader {
     /// The clock reading at the start of this leadership, in milliseconds.
     pub(crate) elected_at: u64,
     pub(crate) transfer: Option<Transfer>,
+    pub(crate) watchdog: Box<Watchdog>,
     pub(crate) witness: Option<Witness>,
     /// Whether there may be something to send. The flag saves an idle leader from scanning its
     /// followers on every tick.
@@ -65,6 +67,7 @@ impl Raft {
             time_base: self.core.initial_log_time(),
             elected_at: self.core.now,
             transfer: None,
+            watchdog: Box::default(),
             witness: None,
             dirty: true,
         };
@@ -106,7 +109,7 @@ impl Raft {
     }
 
     /// Runs a leader's periodic work: snapshot retransmission, deferred compaction, transfer
-    /// timeouts, learner promotion, the witness, check-quorum and heartbeats.
+    /// timeouts, the handover, learner promotion, the witness, check-quorum and heartbeats.
     pub(crate) fn tick_leader(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         self.core.tick_followers(leader);
@@ -114,7 +117,8 @@ impl Raft {
         self.compact_deferred();
 
         self.tick_transfer();
-        if self.step_aside_for_failing_disk() {
+        self.tick_handover();
+        if !self.is_leader() {
             return;
         }
 

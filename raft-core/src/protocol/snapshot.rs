@@ -61,6 +61,11 @@ impl Raft {
             && let Some(sender) = progress.snapshot_sender_mut()
         {
             sender.on_backpressure();
+
+            // Another leader would have to prepare its snapshot from the beginning.
+            if self.core.configuration().is_voter(progress.member) && self.core.can_store(to) {
+                leader.watchdog.on_progress();
+            }
         }
     }
 

@@ -1,12 +1,11 @@
 //! Leadership transfer (thesis §3.10), which happens on request, when the leader is removed, or
-//! when its disk is stalled or full.
+//! when an extension prefers another leader.
 
 use crate::mutation::bug;
 use crate::protocol::raft::{Raft, Role};
-use crate::protocol::writes::FULL_DISK_TRANSFER_TICKS;
 use crate::vocabulary::{Body, MemberId, NodeId};
 
-/// A leadership transfer is aborted after this many election timeouts.
+/// A leadership transfer is aborted after this many election timeouts, plus the target's syncs.
 const TRANSFER_TIMEOUTS: u32 = 2;
 
 /// A leadership transfer in progress. The leader refuses proposals during the transfer, so that the
@@ -76,48 +75,11 @@ impl Raft {
         transfer.ticks += 1;
 
         let timeout_ticks = self.core.timeout_with(transfer.to.node);
-        if transfer.ticks >= timeout_ticks.saturating_mul(TRANSFER_TIMEOUTS) {
+        let disk_ticks = self.core.transfer_allowance_ticks(transfer.to.node);
+        if transfer.ticks
+            >= timeout_ticks.saturating_mul(TRANSFER_TIMEOUTS).saturating_add(disk_ticks)
+        {
             leader.transfer = None;
         }
-    }
-
-    /// Transfers leadership if the leader's disk is stalled or full. Otherwise the leader's
-    /// heartbeats would prevent the election of a leader that can write. If the transfer does not
-    /// succeed within an election timeout, the leader steps down. Returns whether the leader
-    /// stepped down.
-    pub(crate) fn step_aside_for_failing_disk(&mut self) -> bool {
-        let timeout_ticks = u64::from(self.core.timeouts.effective_ticks());
-        let stall_limit = u64::from(self.core.config.stalled_write_ticks);
-
-        // For each kind of failure: the ticks since the transfer became due, or `None` if no
-        // transfer is due.
-        let stalled_overdue = self.core.writes.oldest_write_age_ticks().checked_sub(stall_limit);
-        let full_ticks = self.core.writes.full_for_ticks();
-        let full_overdue = full_ticks.and_then(|ticks| ticks.checked_sub(FULL_DISK_TRANSFER_TICKS));
-        bug!(StalledLeaderStays => if full_overdue.is_none() { return false });
-
-        if stalled_overdue.is_none() && full_overdue.is_none() {
-            return false;
-        }
-
-        let successor = self.best_successor(|_| true);
-        let has_transfer_failed =
-            |overdue: Option<u64>| overdue.is_some_and(|ticks| ticks >= timeout_ticks);
-
-        // With a full disk and no other voter, stepping down does not help.
-        if has_transfer_failed(stalled_overdue)
-            || (has_transfer_failed(full_overdue) && successor.is_some())
-        {
-            self.become_follower(self.core.term, None);
-            return true;
-        }
-
-        // Start the transfer only on the tick at which it becomes due.
-        if (stalled_overdue == Some(0) || full_overdue == Some(0))
-            && let Some(node) = successor
-        {
-            self.transfer(node);
-        }
-        false
     }
 }

@@ -68,6 +68,8 @@ struct PendingWrite {
     issued_at_tick: u64,
     /// The last log index in the writes before this one.
     previous_end: Index,
+    /// Whether the write has entries or a term. Other writes say little about the time of a sync.
+    has_data: bool,
 }
 
 impl Writes {
@@ -213,7 +215,7 @@ impl Writes {
 
         let persist = slot.insert(core::mem::take(&mut self.next));
         bug!(TermAndVoteApart => self.next.hard_state = persist.split_off_vote());
-        persist.number = self.issue(log_end);
+        persist.number = self.issue(persist, log_end);
     }
 
     /// Issues the part of the next write that a full disk can still store: everything except the
@@ -253,13 +255,13 @@ impl Writes {
             self.pending_ack_write.0 += 1;
         }
 
-        Some(Persist { number: self.issue(written), ..persist })
+        Some(Persist { number: self.issue(&persist, written), ..persist })
     }
 
     /// Registers a write in flight that makes the log durable up to `end`, and returns the write's
     /// number.
     #[inline]
-    fn issue(&mut self, end: Index) -> WriteNumber {
+    fn issue(&mut self, persist: &Persist, end: Index) -> WriteNumber {
         self.last_number.0 += 1;
         let number = self.last_number;
         let issued_at_tick = self.first_issued_at_tick.take().unwrap_or(self.ticks);
@@ -268,6 +270,7 @@ impl Writes {
             end,
             issued_at_tick,
             previous_end: self.written,
+            has_data: !persist.entries.is_empty() || persist.hard_state.is_some(),
         });
 
         self.written = end;
@@ -379,6 +382,12 @@ impl Writes {
     pub(crate) fn oldest_write_age_ticks(&self) -> u64 {
         let in_flight = self.inflight.front().map(|write| write.issued_at_tick);
         in_flight.or(self.first_issued_at_tick).map_or(0, |tick| self.ticks - tick)
+    }
+
+    /// Returns the age in ticks of the oldest unacknowledged write with data, up to `number`.
+    pub(crate) fn age_of_data_up_to(&self, number: WriteNumber) -> Option<u64> {
+        let mut writes = self.inflight.iter().take_while(|write| write.number <= number);
+        writes.find(|write| write.has_data).map(|write| self.ticks - write.issued_at_tick)
     }
 
     /// Records that all writes up to `number` are durable. Returns the log index up to which these

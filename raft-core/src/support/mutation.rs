@@ -219,6 +219,14 @@ mutations! {
     TimeoutNowSentEarly,
     /// A leader whose disk is stalled keeps its leadership.
     StalledLeaderStays,
+    /// A leader that commits nothing stays, as long as its own disk works.
+    StuckLeaderStays,
+    /// A leader with a slow disk stays, although the other voters are fast.
+    SlowLeaderStays,
+    /// A slow leader yields to voters that are no faster.
+    LeaderYieldsToAnyVoter,
+    /// A new election begins while the votes of the previous one wait for disks.
+    ElectionIgnoresDisks,
     /// A configuration stays in effect after its entry is truncated.
     ConfigurationOutlivesItsEntry,
     /// A member that has lost entries votes and campaigns as if the entries had never existed.

@@ -62,8 +62,8 @@ pub struct Config {
     /// an election timeout without responses from a quorum, and a member that is in contact with a
     /// leader votes for no other candidate.
     pub check_quorum: Switch,
-    /// A leader transfers leadership once a write has been pending for this many ticks, so that a
-    /// stalled disk does not block the cluster. Must be at least `election_ticks`.
+    /// A leader yields to a faster quorum once its disk or its next commit has made no progress for
+    /// this many ticks. Slow links and disks raise the limit. Must be at least `election_ticks`.
     pub stalled_write_ticks: u32,
     /// A learner counts as caught up when its log lags by at most this many entries.
     pub caught_up_entries: u64,

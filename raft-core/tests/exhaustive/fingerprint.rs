@@ -15,14 +15,17 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// The fields that the fingerprint ignores: timers, because the model ticks until a timer expires;
 /// counters, which affect no decision; the promises to a leader, because the model has no lease
 /// reads; and the followers' activity flags, because the model runs one quorum check per timeout.
-const IGNORED_FIELDS: [&str; 19] = [
+const IGNORED_FIELDS: [&str; 23] = [
     "active",
+    "backoff",
     "config",
     "connected_at_tick",
+    "disk",
     "dropped",
     "earlier_ticks",
     "elapsed_ticks",
     "elected_at",
+    "has_data",
     "issued_at_tick",
     "elections",
     "may_be_pending",
@@ -35,6 +38,7 @@ const IGNORED_FIELDS: [&str; 19] = [
     "ticks",
     "timeout_ticks",
     "waited_ticks",
+    "watchdog",
 ];
 const WRITE_NUMBER: &str = "WriteNumber(";
 

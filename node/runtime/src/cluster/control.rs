@@ -592,6 +592,13 @@ fn encode_announcement(announcement: &Announcement, buffer: &mut BytesMut) {
         health::CANNOT_FOLLOW
     };
     buffer.put_slice(&[announcement.priority, health]);
+
+    if let Some(own) = announcement.sync_millis
+        && let Some(quorum) = announcement.quorum_sync_millis
+    {
+        buffer.put_u64_le(own);
+        buffer.put_u64_le(quorum);
+    }
 }
 
 /// Decodes an announcement. Further bytes are ignored, so that a later version can add fields.
@@ -609,6 +616,14 @@ fn decode_announcement(mut buffer: Bytes) -> Option<Announcement> {
     let health = buffer.try_get_u8().ok()?;
     announcement.can_lead = health == health::CAN_LEAD;
     announcement.can_follow = health != health::CANNOT_FOLLOW;
+
+    // Older versions announce no sync times.
+    if let Ok(own) = buffer.try_get_u64_le()
+        && let Ok(quorum) = buffer.try_get_u64_le()
+    {
+        announcement.sync_millis = Some(own);
+        announcement.quorum_sync_millis = Some(quorum);
+    }
     Some(announcement)
 }
 
@@ -762,6 +777,13 @@ mod tests {
         assert_eq!(message.encode(), encoded(&[70, 1]));
         assert_eq!(ControlMessage::decode(encoded(&[70, 1, 9])), Ok(message));
         assert_eq!(ControlMessage::decode(encoded(&[70])), Err(ControlMessageError::Malformed));
+
+        announcement.sync_millis = Some(20);
+        announcement.quorum_sync_millis = Some(800);
+        let message = ControlMessage::Announcement(announcement);
+        let with_sync_times = [&encoded(&[70])[..], &bytes(1, &[20, 800], b"")].concat();
+        assert_eq!(message.encode(), with_sync_times);
+        assert_eq!(ControlMessage::decode(with_sync_times.into()), Ok(message));
     }
 
     #[test]

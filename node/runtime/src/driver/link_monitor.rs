@@ -24,6 +24,11 @@ const ATTEMPT_MS_MIN: u64 = 500;
 const ATTEMPTS_PER_REQUEST: u64 = 3;
 /// A change of the heartbeat interval by at most the interval divided by this is not announced.
 const HEARTBEAT_TOLERANCE_DIVISOR: u64 = 8;
+/// A change of a sync time is announced only if it exceeds both this fraction and this many ticks.
+const SYNC_TOLERANCE_DIVISOR: u64 = 4;
+const SYNC_TOLERANCE_TICKS: u64 = 2;
+/// Sync times cause at most this many announcements per election timeout.
+const SYNC_UPDATES_PER_TIMEOUT: u64 = 2;
 
 /// The measurements of the connected peers, and the announcements that were sent to them.
 #[derive(Default)]
@@ -43,6 +48,25 @@ struct SentAnnouncement {
     /// The tick at which the announcement was sent, and the pause until it is repeated.
     sent_at: u64,
     pause_ticks: u64,
+}
+
+impl SentAnnouncement {
+    /// Whether the sync times are due for an update. On a busy disk, they change at every tick.
+    fn needs_new_sync_times(&self, cx: &Context, current: Announcement) -> bool {
+        let tick_ms = millis(cx.config.tick);
+        let age_ms = (cx.ticks - self.sent_at) * tick_ms;
+        if age_ms < current.effective_timeout_millis / SYNC_UPDATES_PER_TIMEOUT {
+            return false;
+        }
+
+        let differs = |sent: Option<u64>, current: Option<u64>| {
+            let sent = sent.unwrap_or(0);
+            let tolerance_ms = (sent / SYNC_TOLERANCE_DIVISOR).max(SYNC_TOLERANCE_TICKS * tick_ms);
+            sent.abs_diff(current.unwrap_or(0)) > tolerance_ms
+        };
+        differs(self.announcement.sync_millis, current.sync_millis)
+            || differs(self.announcement.quorum_sync_millis, current.quorum_sync_millis)
+    }
 }
 
 impl LinkMonitor {
@@ -135,7 +159,10 @@ impl LinkMonitor {
         for node in recipients.filter(|node| self.links.contains_key(node)) {
             // An unchanged announcement is repeated with exponential backoff, in case it was lost.
             let pause_ticks = match self.sent.get(&node) {
-                Some(sent) if is_similar(sent.announcement, announcement) => {
+                Some(sent)
+                    if is_similar(sent.announcement, announcement)
+                        && !sent.needs_new_sync_times(cx, announcement) =>
+                {
                     if cx.ticks < sent.sent_at + sent.pause_ticks {
                         continue;
                     }
@@ -192,8 +219,8 @@ impl LinkMonitor {
     }
 }
 
-/// Whether the announcement `sent` is still accurate enough. Every measurement changes the timeouts
-/// a little.
+/// Whether the announcement `sent` is still accurate enough, apart from its sync times. Every
+/// measurement changes the timeouts a little.
 fn is_similar(mut sent: Announcement, current: Announcement) -> bool {
     let tolerance_ms = sent.heartbeat_millis / HEARTBEAT_TOLERANCE_DIVISOR;
     let is_close = sent.heartbeat_millis.abs_diff(current.heartbeat_millis) <= tolerance_ms;
@@ -201,6 +228,8 @@ fn is_similar(mut sent: Announcement, current: Announcement) -> bool {
     // Apart from the measured values, all fields must be equal.
     sent.heartbeat_millis = current.heartbeat_millis;
     sent.effective_timeout_millis = current.effective_timeout_millis;
+    sent.sync_millis = current.sync_millis;
+    sent.quorum_sync_millis = current.quorum_sync_millis;
     is_close && sent == current
 }
 

@@ -1,0 +1,207 @@
+//! The speed and the health of the voters' disks. Each member measures its own syncs, and learns
+//! those of its peers from their announcements.
+//!
+//! Heartbeats need no disk, so the election timeout does not depend on these times, and a failed
+//! leader is noticed equally soon on any disk. Only the steps that wait for syncs allow for them:
+//! an election, a leadership transfer, and the [`handover`](super::handover).
+
+use crate::mutation::bug;
+use crate::protocol::quorum;
+use crate::protocol::raft::{Core, Raft};
+use crate::vocabulary::NodeId;
+
+/// The sync time of a disk that stores nothing, or of a quorum that does not exist.
+pub(super) const NEVER: u64 = u64::MAX;
+/// The number of recent syncs whose median is the usual sync time.
+const SAMPLES: usize = 5;
+/// The time for which a single slow sync counts, unless another sync completes. It bridges the
+/// first syncs of a slow period, until the median has risen.
+const LATEST_SAMPLE_MILLIS: u64 = 2_000;
+/// The syncs for which a step of the protocol allows. An election takes up to three: the
+/// candidate's vote, a voter's sync in progress, and that voter's vote.
+const ALLOWED_SYNCS: u64 = 4;
+/// The longest time that a step of the protocol allows for syncs.
+const ALLOWANCE_MILLIS_MAX: u64 = 10_000;
+
+/// The measurements of this member's disk. Times are in ticks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Disk {
+    /// The durations of the recent syncs, newest first.
+    samples: [u32; SAMPLES],
+    median_ticks: u32,
+    ticks_since_sync: u32,
+    /// The time since this member entered its term, until the term has a leader.
+    election_age_ticks: Option<u32>,
+}
+
+impl Disk {
+    /// Records that a write has become durable, `age_ticks` after it was issued.
+    pub(crate) fn on_synced(&mut self, age_ticks: u64) {
+        // A driver may report the writes of one sync one by one.
+        if self.ticks_since_sync == 0 && age_ticks > 0 {
+            return;
+        }
+
+        self.samples.copy_within(..SAMPLES - 1, 1);
+        self.samples[0] = self.sync_ticks_of(age_ticks);
+        self.ticks_since_sync = 0;
+
+        let mut sorted = self.samples;
+        sorted.sort_unstable();
+        self.median_ticks = sorted[SAMPLES / 2];
+    }
+
+    /// Returns a write's age without the time for which it waited behind the previous sync.
+    fn sync_ticks_of(&self, age_ticks: u64) -> u32 {
+        u32::try_from(age_ticks).unwrap_or(u32::MAX).min(self.ticks_since_sync)
+    }
+
+    pub(crate) const fn on_new_term(&mut self) {
+        self.election_age_ticks = Some(0);
+    }
+}
+
+impl Raft {
+    /// Returns the median duration of this member's last five syncs in milliseconds, with the
+    /// resolution of one tick.
+    #[must_use]
+    pub fn sync_millis(&self) -> u64 {
+        self.core.usual_sync_millis()
+    }
+
+    /// Whether a sync has been in progress for the *stall limit*:
+    /// [`stalled_write_ticks`](crate::Config::stalled_write_ticks), scaled with the effective
+    /// election timeout, and at least four usual syncs, up to 10 s.
+    #[must_use]
+    pub fn is_disk_stalled(&self) -> bool {
+        self.core.is_disk_stalled()
+    }
+
+    /// Whether a quorum can rely on `node`, which may be this member or the witness, to store
+    /// entries. A peer is judged by its announcement, and passes if it has made none. The result
+    /// says nothing about the connection to the peer.
+    #[must_use]
+    pub fn can_store(&self, node: NodeId) -> bool {
+        self.core.can_store(node)
+    }
+
+    /// Advances the timers of the measurements. Called on each tick.
+    pub(crate) fn tick_disk(&mut self) {
+        let has_leader = self.leader().is_some();
+        let disk = &mut self.core.disk;
+        disk.ticks_since_sync = disk.ticks_since_sync.saturating_add(1);
+        disk.election_age_ticks = match disk.election_age_ticks {
+            Some(age) if !has_leader => Some(age.saturating_add(1)),
+            _ => None,
+        };
+    }
+}
+
+impl Core {
+    pub(crate) fn can_store(&self, node: NodeId) -> bool {
+        if node == self.config.me.node {
+            return !self.has_disk_failed() && !self.is_repairing() && !self.is_withdrawn();
+        }
+        let Some(announcement) = self.peers.announcement(node) else { return true };
+
+        // The witness of an older version announces a problem even if it is healthy.
+        let is_older_witness =
+            announcement.sync_millis.is_none() && self.configuration().witness == Some(node);
+        announcement.can_follow || is_older_witness
+    }
+
+    /// Whether this member's disk is stalled or full.
+    pub(super) fn has_disk_failed(&self) -> bool {
+        self.is_disk_stalled() || self.writes.is_full()
+    }
+
+    pub(super) fn is_disk_stalled(&self) -> bool {
+        self.pending_sync_ticks() >= self.stall_limit_ticks()
+    }
+
+    /// Returns the time without progress after which a disk or a commit counts as stalled.
+    pub(super) fn stall_limit_ticks(&self) -> u32 {
+        let configured = u64::from(self.config.stalled_write_ticks);
+        let scaled = configured * u64::from(self.timeouts.effective_ticks())
+            / u64::from(self.config.election_ticks);
+
+        let for_links = u32::try_from(scaled).unwrap_or(u32::MAX);
+        for_links.max(self.allowance_ticks(self.usual_sync_millis()))
+    }
+
+    /// Returns the duration of the sync in progress, or 0 if there is none.
+    fn pending_sync_ticks(&self) -> u32 {
+        self.disk.sync_ticks_of(self.writes.oldest_write_age_ticks())
+    }
+
+    pub(super) fn usual_sync_millis(&self) -> u64 {
+        self.config.millis(self.disk.median_ticks)
+    }
+
+    /// Returns the time that this member's next sync is expected to take. Unlike the usual time, it
+    /// rises during the first slow sync, so that peers see at once when all disks slow down.
+    pub(super) fn expected_sync_millis(&self) -> u64 {
+        if self.writes.is_full() || self.is_withdrawn() {
+            return NEVER;
+        }
+
+        let disk = &self.disk;
+        let is_recent = self.config.millis(disk.ticks_since_sync) < LATEST_SAMPLE_MILLIS;
+        let latest_ticks = if is_recent { disk.samples[0] } else { 0 };
+        self.config.millis(disk.median_ticks.max(latest_ticks).max(self.pending_sync_ticks()))
+    }
+
+    /// Returns the expected sync time of any member. A peer that announces none is assumed to have
+    /// the same kind of disk as this member.
+    pub(super) fn sync_millis_of(&self, node: NodeId) -> u64 {
+        if node == self.config.me.node {
+            return self.expected_sync_millis();
+        }
+        if self.peers.has_links() && !self.peers.is_connected(node) {
+            return NEVER;
+        }
+
+        match self.peers.announcement(node).and_then(|announcement| announcement.sync_millis) {
+            Some(millis) => millis,
+            None if self.can_store(node) => self.usual_sync_millis(),
+            None => NEVER,
+        }
+    }
+
+    /// Returns the sync time of the fastest quorum that this member reaches without `excluded`.
+    fn quorum_sync_millis(&self, excluded: Option<NodeId>) -> u64 {
+        // `majority_value` finds the highest value of a quorum, so the times are inverted.
+        let speed =
+            |node| if excluded == Some(node) { 0 } else { NEVER - self.sync_millis_of(node) };
+        NEVER - quorum::majority_value(self.configuration(), speed)
+    }
+
+    /// Returns the time that a write would spend on disks if this member led without `excluded`. A
+    /// leader needs its own disk too, because it applies only durable entries.
+    pub(super) fn sync_millis_as_leader(&self, excluded: Option<NodeId>) -> u64 {
+        self.quorum_sync_millis(excluded).max(self.expected_sync_millis())
+    }
+
+    /// Whether the votes of this term may still be waiting for disks. Another election would then
+    /// abort that one, and take equally long.
+    pub(crate) fn awaits_votes_on_disks(&self) -> bool {
+        bug!(ElectionIgnoresDisks => return false);
+        let Some(age_ticks) = self.disk.election_age_ticks else { return false };
+        self.peers.has_links() && age_ticks < self.allowance_ticks(self.quorum_sync_millis(None))
+    }
+
+    /// Returns the ticks that a leadership transfer allows for the disk of its `target`. Proposals
+    /// wait during a transfer, so a failed disk gets no time.
+    pub(crate) fn transfer_allowance_ticks(&self, target: NodeId) -> u32 {
+        if self.can_store(target) { self.allowance_ticks(self.sync_millis_of(target)) } else { 0 }
+    }
+
+    /// Returns the ticks that a step of the protocol allows for a disk with this sync time.
+    fn allowance_ticks(&self, sync_millis: u64) -> u32 {
+        // No wait helps a disk that stores nothing. Even the fastest sync may span one tick.
+        if sync_millis == NEVER || sync_millis <= self.config.tick_millis {
+            return 0;
+        }
+        self.config.ticks(sync_millis.saturating_mul(ALLOWED_SYNCS).min(ALLOWANCE_MILLIS_MAX))
+    }
+}

@@ -1,0 +1,1 @@
+//! Tests of the handover, and of elections on slow disks.
