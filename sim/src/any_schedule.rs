@@ -25,12 +25,12 @@ enum Plan {
 impl AnySchedule {
     /// Generates a seed's plan for the core simulator.
     pub fn core(seed: u64, mode: Mode) -> Self {
-        Self(Plan::Core(core_sim::schedule::Plan::generate(seed, mode)))
+        Self(Plan::Core(core_sim::schedule::Plan::generate(seed, mode).degraded()))
     }
 
     /// Generates a seed's plan for the core simulator, with a witness.
     pub fn core_with_witness(seed: u64, mode: Mode) -> Self {
-        Self(Plan::Core(core_sim::schedule::Plan::generate_with_witness(seed, mode)))
+        Self(Plan::Core(core_sim::schedule::Plan::generate_with_witness(seed, mode).degraded()))
     }
 
     /// Generates a seed's plan for the core simulator, on a fixed topology.

@@ -10,6 +10,9 @@
 //! after each event. In the liveness phase, the faults have ended: all members must catch up, and
 //! all client requests must complete.
 
+mod announcements;
+mod benchmark;
+mod capacity;
 mod clients;
 mod connections;
 mod context;
@@ -115,6 +118,8 @@ enum SimEvent {
     CheckConvergence,
     /// The simulator checks the progress of a second history.
     CheckFork,
+    /// The simulator advances the benchmark.
+    PollBenchmark,
 }
 
 /// A packet in transit.
@@ -177,6 +182,7 @@ struct Simulation {
     /// The sum of all clock jumps, in milliseconds.
     clock_jumps_millis: u64,
     outages: outages::Outages,
+    benchmark: benchmark::Benchmark,
     rollbacks: rollbacks::Rollbacks,
     /// The second history that ends the run, if one is planned.
     fork: Option<divergence::Fork>,
@@ -238,6 +244,7 @@ impl Simulation {
             outages: outages::Outages::default(),
             rollbacks: rollbacks::Rollbacks::new(&plan),
             fork: None,
+            benchmark: benchmark::Benchmark::default(),
             faults_ended: false,
             kept_down: Vec::new(),
             witness: plan.witness().map(|id| WitnessHistory::new(network::index_of_member(id))),
@@ -382,6 +389,7 @@ impl Simulation {
             SimEvent::EndFaults => self.end_faults(),
             SimEvent::CheckConvergence => self.check_convergence(),
             SimEvent::CheckFork => self.advance_fork(),
+            SimEvent::PollBenchmark => self.poll_benchmark(),
         }
     }
 

@@ -18,6 +18,20 @@ use std::fmt;
 const CORE_ROLLBACKS: [&str; 5] =
     ["revert-disk", "revert-others", "step Revert", "rollbacks detected", "members that diverged"];
 
+/// Further such actions and events, which only a very long sweep is sure to reach.
+const CORE_DEGRADATIONS: [&str; 10] = [
+    "drop-entries",
+    "failovers across a follower",
+    "failovers across a witness",
+    "failovers for lost entries",
+    "outages on slow disks",
+    "pause-retries",
+    "slow leaders that stayed",
+    "slow leaders that yielded",
+    "slow-disk",
+    "throughput measured",
+];
+
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
@@ -57,20 +71,30 @@ impl Coverage {
         let keywords = keywords.filter(|keyword| !self.happened.contains_key(*keyword));
         let others = self.world.expected_events().into_iter();
         let missing = keywords.chain(others.filter(|name| !self.others.contains_key(*name)));
-        missing.filter(|name| self.world != World::Core || !CORE_ROLLBACKS.contains(name)).collect()
+
+        let is_private =
+            |name: &&str| CORE_ROLLBACKS.contains(name) || CORE_DEGRADATIONS.contains(name);
+        missing.filter(|name| self.world != World::Core || !is_private(name)).collect()
     }
 
     /// Returns what a sweep of the command line must also reach: the core's reverted disks.
     #[doc(hidden)]
     #[must_use]
     pub fn missing_rollbacks(&self) -> BTreeSet<&'static str> {
+        self.missing_in_core(&CORE_ROLLBACKS)
+    }
+
+    /// Returns what a very long sweep of the command line must also reach.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missing_degradations(&self) -> BTreeSet<&'static str> {
+        self.missing_in_core(&CORE_DEGRADATIONS)
+    }
+
+    fn missing_in_core(&self, names: &[&'static str]) -> BTreeSet<&'static str> {
         let is_missing =
             |name: &&str| !self.happened.contains_key(*name) && !self.others.contains_key(*name);
-        CORE_ROLLBACKS
-            .into_iter()
-            .filter(|_| self.world == World::Core)
-            .filter(is_missing)
-            .collect()
+        names.iter().copied().filter(|_| self.world == World::Core).filter(is_missing).collect()
     }
 
     /// Returns the rare events that a very long sweep should reach but that never occurred.

@@ -91,6 +91,7 @@ impl Raft {
         let me = self.core.config.me;
         let votes = BTreeMap::from([(me.node, true)]);
         self.become_role(Role::PreCandidate(PreCandidate { votes }));
+        bug!(CampaignsBackOffWithoutBound => self.core.back_off_without_bound());
 
         let term = self.core.term.next();
         let last = self.core.log.last();

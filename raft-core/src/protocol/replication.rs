@@ -314,7 +314,8 @@ impl Core {
             return self.send_chunk(to, sender);
         }
 
-        let limits = self.inflight_limits(to.node);
+        let mut limits = self.inflight_limits(to.node);
+        bug!(OneEntryPerRoundTrip => limits.appends_max = 1; limits.entries_max = 1);
         if !progress.can_send(limits) {
             return false;
         }

@@ -239,6 +239,10 @@ mutations! {
     LeaseFromMeasuredTimeout,
     /// A voter refuses candidates whose priority is lower than its own.
     PriorityAffectsVote,
+    /// The pause between two campaigns grows with the time without a leader.
+    CampaignsBackOffWithoutBound,
+    /// A leader sends the next entry only once the previous one is acknowledged.
+    OneEntryPerRoundTrip,
     /// The witness never returns to standby.
     WitnessAlwaysActive,
     /// The witness stays on standby while the data voters have no quorum.
@@ -290,6 +294,11 @@ mutations! {
 }
 
 impl Core {
+    /// Lengthens the election timer by a quarter of the time without a leader.
+    pub(crate) const fn back_off_without_bound(&mut self) {
+        self.timeout_ticks = self.timeout_ticks.saturating_add(self.ticks_since_leader / 4);
+    }
+
     /// Whether this member has a higher priority than `candidate`.
     pub(crate) fn outranks(&self, candidate: MemberId) -> bool {
         self.priority_of(candidate.node).is_some_and(|other| other < self.preference.priority())

@@ -83,8 +83,6 @@ excuses! {
         "A link whose connections keep breaking within an election timeout does not count";
     Overload: "docs/reference/limits.md",
         "so its requests time out while links or disks can't keep up with the writes";
-    QuorumWithFailedDisk: "docs/guide/guarantees.md",
-        "the only quorum that the leader reaches includes a voter whose disk is stalled or full";
     MajorityLost: "docs/reference/limits.md", "the permanent loss of a majority | no progress";
     LostEntries: "docs/reference/limits.md",
         "If a voter has lost entries to corruption, the majority must include a member that \

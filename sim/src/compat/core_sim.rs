@@ -10,8 +10,8 @@ use crate::core_sim::search::Search;
 use crate::{Mode, Outcome, Shrunk, Tracing};
 use plan::Plan;
 
-/// Generates the plan for `seed` and runs it. Unlike the command line, it reverts no disk, because
-/// a [`Plan`] has no such action.
+/// Generates the plan for `seed` and runs it. Unlike the command line, it has no reverted or slow
+/// disks, stuck leaders, long faults or benchmark, because a [`Plan`] can't express them.
 #[must_use]
 pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
     replay(Plan::generate(seed, mode), tracing)

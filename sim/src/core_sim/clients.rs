@@ -1,6 +1,7 @@
 //! Simulated clients. Each client has one request in flight at a time. If the request is refused or
 //! times out, the client retries it at the next member with the same command number.
 
+use super::benchmark::BENCHMARK_CLIENT;
 use super::guest::{GuestApplied, GuestClients};
 use super::liveness::PROBE_CLIENT;
 use super::member::ClientResponse;
@@ -23,6 +24,8 @@ const TIMEOUT_MICROS: u64 = 500_000;
 const BACKOFF_MICROS: u64 = 30_000;
 /// The factor by which both are longer in a wide-area run.
 const WIDE_AREA_FACTOR: u64 = 16;
+/// The jobs of the slowest disk by which the timeout is longer.
+const TIMEOUT_DISK_JOBS: u64 = 6;
 /// The backoff of the timeout. Without it, retries alone overload a leader with tiny windows.
 const TIMEOUTS_PER_DOUBLING: u64 = 4;
 const DOUBLINGS_MAX: u64 = 3;
@@ -38,6 +41,8 @@ pub(super) struct Clients {
     requests_by_member: Vec<Vec<SentRequest>>,
     /// The simulated time at which a request last completed.
     pub(super) last_completed_at: u64,
+    /// The time before which no client retries.
+    retries_paused_until: u64,
     /// The clients of the guest, if the run has a guest.
     guest_clients: Option<Box<dyn GuestClients>>,
 }
@@ -105,6 +110,10 @@ impl InFlightRequest {
 impl Clients {
     pub(super) fn new(guest_clients: Option<Box<dyn GuestClients>>) -> Self {
         Self { guest_clients, ..Self::default() }
+    }
+
+    pub(super) const fn pause_retries(&mut self, until: u64) {
+        self.retries_paused_until = until;
     }
 
     /// Returns whether no client has a request queued or in flight.
@@ -260,8 +269,8 @@ impl Simulation {
 
         // Back off, because retries alone can overload a leader with small replication windows.
         let doublings = (request.timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
-        let timeout = TIMEOUT_MICROS << doublings;
-        self.schedule_for_client(timeout, SimEvent::ClientTimeout(client, attempt));
+        let timeout = self.client_timeout() << doublings;
+        self.schedule_after(timeout, SimEvent::ClientTimeout(client, attempt));
 
         self.deliver_request(client, &request, guest_command);
     }
@@ -282,8 +291,7 @@ impl Simulation {
         // A witness has no state machine. Its driver refuses requests, because the core may not
         // know yet that it is a witness.
         if self.members[member_idx].is_witness {
-            return self
-                .schedule_for_client(BACKOFF_MICROS, SimEvent::ClientRetry(client, attempt));
+            return self.schedule_retry(client, attempt);
         }
 
         let _scope = active_member::enter(member_idx);
@@ -308,13 +316,17 @@ impl Simulation {
 
     /// Returns the timeout of one attempt, in microseconds.
     pub(super) fn client_timeout(&self) -> u64 {
-        TIMEOUT_MICROS * if self.plan.settings.is_wide_area() { WIDE_AREA_FACTOR } else { 1 }
+        TIMEOUT_MICROS * self.wide_area_factor() + TIMEOUT_DISK_JOBS * self.highest_disk_latency()
     }
 
-    /// Schedules a client's timeout or retry after `delay` microseconds, or later on slow links.
-    fn schedule_for_client(&mut self, delay: u64, event: SimEvent) {
-        let factor = if self.plan.settings.is_wide_area() { WIDE_AREA_FACTOR } else { 1 };
-        self.schedule_after(delay * factor, event);
+    /// Schedules the retry of a refused attempt.
+    fn schedule_retry(&mut self, client: u64, attempt: u64) {
+        let backoff = BACKOFF_MICROS * self.wide_area_factor();
+        self.schedule_after(backoff, SimEvent::ClientRetry(client, attempt));
+    }
+
+    fn wide_area_factor(&self) -> u64 {
+        if self.plan.settings.is_wide_area() { WIDE_AREA_FACTOR } else { 1 }
     }
 
     /// Handles the timeout of an attempt: cancels the request at its member, and retries at the
@@ -340,6 +352,11 @@ impl Simulation {
     /// Retries the client's request at the next member, unless `attempt` is no longer the current
     /// attempt.
     pub(super) fn retry(&mut self, client: u64, attempt: u64) {
+        let paused_until = self.clients.retries_paused_until;
+        if self.now < paused_until {
+            return self.schedule_at(paused_until, SimEvent::ClientRetry(client, attempt));
+        }
+
         let count = self.members.len();
 
         // During an outage, the client `PROBE_CLIENT + n` tests whether member `n` serves requests,
@@ -427,8 +444,7 @@ impl Simulation {
                 self.serve_read(member_idx, client, current, read_mode, index);
             }
             (ClientResponse::Refused | ClientResponse::Proposed(ProposalOutcome::Refused), _) => {
-                let retry = SimEvent::ClientRetry(client, current.attempt);
-                self.schedule_for_client(BACKOFF_MICROS, retry);
+                self.schedule_retry(client, current.attempt);
             }
             // An accepted write completes when its command is applied.
             _ => {}
@@ -520,8 +536,8 @@ impl Simulation {
             state.current = None;
 
             // `retries` counts all attempts. If the first attempt failed, remember the member that
-            // responded, except for the client that probes every member.
-            if current.retries > 1 && client != PROBE_CLIENT {
+            // responded, except for the clients that test a particular member.
+            if current.retries > 1 && client != PROBE_CLIENT && client < BENCHMARK_CLIENT {
                 state.preferred = Some(current.member_idx);
             }
         }

@@ -10,7 +10,7 @@ use crate::common::corruption::older_files;
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Site;
-use crate::common::units::{MILLISECOND, PERMILLE};
+use crate::common::units::{MILLISECOND, PERMILLE, SECOND};
 use crate::trace::TraceEvent;
 use holm_wal::Faults;
 
@@ -22,6 +22,8 @@ const FLAP_PERIOD_MIN: u64 = MILLISECOND;
 const CORRUPTION_POLL_INTERVAL: u64 = 100 * MILLISECOND;
 /// The most power cuts that one fault causes.
 const POWER_CUTS_MAX: u64 = 30;
+/// The highest latency of a slow disk.
+const DISK_LATENCY_MAX: u64 = 10 * SECOND;
 /// The most restarts of one restart loop.
 const RESTARTS_MAX: u64 = 20;
 /// The random stream that times a series of power cuts.
@@ -131,6 +133,7 @@ impl Simulation {
             Action::Cut { .. }
             | Action::Partition { .. }
             | Action::HalfOpen { .. }
+            | Action::DropEntries { .. }
             | Action::Flap { .. }
             | Action::Slow { .. }
             | Action::Lossy { .. }
@@ -197,6 +200,9 @@ impl Simulation {
             Action::FailRead { member } => self.members[index_of_member(member)].disk.fail_reads(1),
             Action::FillDisk { member, .. } => self.fill_disk(index_of_member(member)),
             Action::Stall { member, .. } => self.stall_disk(index_of_member(member)),
+            Action::SlowDisk { member, micros } => {
+                self.members[index_of_member(member)].disk_latency = micros.min(DISK_LATENCY_MAX);
+            }
             Action::CorruptLog { member } => self.corrupt_log(index_of_member(member)),
             Action::FlipBit { member, .. } => self.flip_bit(index_of_member(member)),
             Action::MisdirectWrite { member, .. } => {
@@ -215,7 +221,7 @@ impl Simulation {
         }
     }
 
-    /// Carries out a membership change, a leadership transfer or a snapshot.
+    /// Carries out an operator's action.
     fn begin_operator_action(&mut self, action: Action) {
         let change = match action {
             Action::Add { member } => MemberChange::Add(index_of_member(member)),
@@ -229,6 +235,9 @@ impl Simulation {
             },
             Action::Transfer { member } => return self.transfer(index_of_member(member)),
             Action::Snapshot { member } => return self.snapshot(index_of_member(member)),
+            Action::PauseRetries { lasting } => {
+                return self.clients.pause_retries(self.now + lasting);
+            }
             _ => return,
         };
         self.request_change(change);
@@ -316,6 +325,7 @@ impl Simulation {
             Action::ClockRate { member, .. } => {
                 self.members[index_of_member(member)].clock.set_rate(self.now, PERMILLE);
             }
+            Action::PauseRetries { .. } => {}
             other => self.change_links(action_idx, &other, Phase::End),
         }
     }
@@ -555,6 +565,7 @@ pub(crate) enum Phase {
 pub(crate) fn affected_links(action: &Action, islands: &[Site]) -> Vec<(usize, usize)> {
     let is_affected = |a: u64, b: u64| match *action {
         Action::Cut { from, to, .. }
+        | Action::DropEntries { from, to, .. }
         | Action::Slow { from, to, .. }
         | Action::Lossy { from, to, .. }
         | Action::Duplicate { from, to, .. }
@@ -586,6 +597,7 @@ pub(crate) fn apply_link_fault(link: &mut LinkDirection, action: &Action, phase:
 
     match action {
         Action::HalfOpen { .. } => link.half_open = count(link.half_open),
+        Action::DropEntries { .. } => link.drops_entries = count(link.drops_entries),
         Action::Slow { factor, .. } => link.latency_factor = value((*factor).max(1), 1),
         Action::Lossy { millionths, .. } => link.loss = value(*millionths, 0),
         Action::Duplicate { millionths, .. } => link.repeats = value(*millionths, 0),

@@ -3,13 +3,17 @@
 //! at once.
 
 mod clients;
+mod degradation;
 mod focus;
+mod long_faults;
 mod rollbacks;
+mod slow_disks;
+mod stuck_leaders;
 mod wide_area;
 mod witness;
 
 use super::schedule::{
-    Action, Class, Interface, Latency, Link, Plan, SEED_MAX, Settings, Variation,
+    Action, Class, Interface, Latency, Link, Plan, SEED_MAX, Settings, Step, Variation,
 };
 use super::topology;
 use super::topology::FixedTopology;
@@ -31,6 +35,7 @@ const FEW_FAULTS_STREAM: u64 = 20;
 const FAULT_SELECTION_STREAM: u64 = 21;
 const INTERFACE_STREAM: u64 = 22;
 const ROLLBACK_STREAM: u64 = 23;
+const DEGRADATION_STREAM: u64 = 24;
 
 /// One in this many seeds drives the Raft core through its deprecated calls.
 const RELEASED_INTERFACE_ONE_IN: u64 = 16;
@@ -80,24 +85,33 @@ impl Plan {
     /// Adds up to two outages: faults that persist until the cluster has made progress.
     fn add_outages(&mut self, random: &mut Random) {
         const OUTAGES_MAX: u64 = 2;
-        const NARROW_BYTES_PER_MILLI: u64 = 500;
 
-        let Settings { faults_end, drift, .. } = self.settings;
+        let faults_end = self.settings.faults_end;
         for _ in 0..random.between(0, OUTAGES_MAX) {
             let time = random.between(faults_end / 2, faults_end - 1);
-            for mut fault in
-                outage::generate::<Action>(&self.islands, "duplicate reorder flap", random)
-            {
-                // `set` leaves a fault without the key unchanged.
-                let clock_rate = random.pick(&[PERMILLE - drift, PERMILLE + drift]);
-                fault.action.set("permille", clock_rate.value());
-                fault.action.set("bytes", NARROW_BYTES_PER_MILLI.value());
-                fault.normalize();
+            for fault in self.sample_outage(random) {
                 self.steps.push((time, fault));
             }
         }
 
         self.steps.sort();
+    }
+
+    /// Samples the faults of one outage.
+    fn sample_outage(&self, random: &mut Random) -> Vec<Step> {
+        const NARROW_BYTES_PER_MILLI: u64 = 500;
+
+        let drift = self.settings.drift;
+        let mut faults =
+            outage::generate::<Action>(&self.islands, "duplicate reorder flap", random);
+        for fault in &mut faults {
+            // `set` leaves a fault without the key unchanged.
+            let clock_rate = random.pick(&[PERMILLE - drift, PERMILLE + drift]);
+            fault.action.set("permille", clock_rate.value());
+            fault.action.set("bytes", NARROW_BYTES_PER_MILLI.value());
+            fault.normalize();
+        }
+        faults
     }
 
     /// Generates the plan for `seed` on a fixed topology.

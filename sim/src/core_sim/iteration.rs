@@ -35,7 +35,9 @@ impl Simulation {
         self.update_connections(member_idx);
         self.broadcast_match_indexes(member_idx);
         self.measure_links(member_idx);
+        self.receive_announcements(member_idx);
         self.members[member_idx].tick(now);
+        self.announce(member_idx);
 
         // Most ticks cause no work, so skip the iteration unless one is needed.
         if self.members[member_idx].has_work() {
@@ -86,6 +88,10 @@ impl Simulation {
         if !self.members[to].is_up() || !self.passes_rollbacks(&in_transit) {
             self.trace.record(self.now, || in_transit.lost_event());
             return;
+        }
+
+        if let Some(connection) = self.members[to].connections.get_mut(in_transit.from) {
+            connection.heard_at = self.now;
         }
 
         let _scope = active_member::enter(to);
@@ -205,7 +211,8 @@ impl Simulation {
             let random = self.streams.stream(member_idx, self.now);
             let is_slow = settings.is_adversarial() && random.one_in(SLOW_JOB_ONE_IN);
             let factor = if is_slow { SLOW_JOB_FACTOR } else { 1 };
-            let duration = factor * random.between(settings.disk_low, settings.disk_high);
+            let duration = factor * random.between(settings.disk_low, settings.disk_high)
+                + self.members[member_idx].disk_latency;
 
             let slot = self.jobs.insert(DiskJob { member_idx, job });
             self.schedule_after(duration, SimEvent::DiskJobDone(slot));

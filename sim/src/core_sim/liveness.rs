@@ -17,7 +17,7 @@ use holm_wal::Faults;
 const CHECK_INTERVAL_MICROS: u64 = 100_000;
 /// The id of the client that sends probe requests to every member once the faults have ended.
 pub(super) const PROBE_CLIENT: u64 = 60_001;
-/// The number of probe rounds. A wide-area run, whose requests are slow, has only one.
+/// The number of probe rounds. A run with slow links or disks has only one.
 const PROBE_ROUNDS: u64 = 3;
 
 impl Simulation {
@@ -82,7 +82,8 @@ impl Simulation {
         // If an application's state machine is under test, only the schedule may write. Simplified
         // runs (version 2 schedules) always probe with writes.
         let probe_writes = self.guests.is_none() || self.plan.settings.is_simplified();
-        let rounds = if self.plan.settings.is_wide_area() { 1 } else { PROBE_ROUNDS };
+        let is_slow = self.plan.settings.is_wide_area() || self.highest_disk_latency() > 0;
+        let rounds = if is_slow { 1 } else { PROBE_ROUNDS };
 
         let client = PROBE_CLIENT;
         for _ in 0..rounds {
@@ -154,6 +155,7 @@ impl Simulation {
 
         match self.convergence_blocker() {
             None if self.fork.is_some() => self.advance_fork(),
+            None if self.has_benchmark() => self.begin_benchmark(),
             None => self.has_converged = true,
             Some(_) if self.now < last_progress_at + self.plan.settings.recovery_timeout => {
                 self.schedule_after(CHECK_INTERVAL_MICROS, SimEvent::CheckConvergence);

@@ -55,6 +55,8 @@ pub(super) struct Member {
     /// The number of the latest request to the current process.
     requests: u64,
     pub(super) disk: SimDisk,
+    /// The time that a slow disk adds to each job, in microseconds.
+    pub(super) disk_latency: u64,
     metadata: Rc<RefCell<MetadataFile>>,
     jobs: Arc<Mutex<Vec<Job>>>,
     /// The connections of the current process.
@@ -230,6 +232,7 @@ impl Member {
             own_settings: MemberSettings::default(),
             requests: 0,
             disk: SimDisk::new(seed, queueing_runner(&jobs)),
+            disk_latency: 0,
             metadata: Rc::default(),
             jobs,
             connections: Connections::default(),

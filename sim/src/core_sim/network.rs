@@ -23,7 +23,7 @@ pub(crate) const HEADER_BYTES: u64 = 64;
 /// On wide-area links, the longest wait of a message without data behind data, in microseconds.
 pub(crate) const OVERTAKING_MICROS: u64 = 50_000;
 /// The window that a measurement reports, in bytes.
-const WINDOW_BYTES: u64 = 4_096;
+pub(super) const WINDOW_BYTES: u64 = 4_096;
 /// The most data that waits for a link, measured by the time to transmit it.
 const QUEUE_TIME_MAX: u64 = 2 * SECOND;
 /// A reordered message is delayed by up to about this multiple of the link's highest latency.
@@ -75,6 +75,8 @@ pub(crate) struct LinkDirection {
     pub(crate) cuts: u32,
     /// The number of active faults that drop all messages without routing noticing.
     pub(crate) half_open: u32,
+    /// The number of active faults that drop only the appends with entries.
+    pub(crate) drops_entries: u32,
     pub(crate) latency_factor: u64,
     pub(crate) loss: u64,
     pub(crate) repeats: u64,
@@ -101,6 +103,7 @@ pub(crate) enum SendOutcome {
 pub(crate) enum Loss {
     NoRoute,
     HalfOpen,
+    DroppedEntries,
     Random,
     FullQueue,
 }
@@ -111,6 +114,7 @@ impl Loss {
         match self {
             Self::NoRoute => "no way",
             Self::HalfOpen => "half-open",
+            Self::DroppedEntries => "dropped entries",
             Self::Random => "loss",
             Self::FullQueue => "full queue",
         }
@@ -180,6 +184,7 @@ impl Network {
         for link in &mut self.links {
             link.cuts = 0;
             link.half_open = 0;
+            link.drops_entries = 0;
             link.latency_factor = 1;
             link.loss = 0;
             link.repeats = 0;
@@ -308,26 +313,54 @@ impl Network {
 
         measured.round_trip_millis = micros / MILLISECOND;
         measured.window_bytes = WINDOW_BYTES;
-        // Messages arrive whole, so nothing but a message shows that the peer is alive.
+        // Only a connection knows when the peer was last heard.
         measured.silence_millis = u64::MAX;
         Some(measured)
     }
 
-    /// Returns each pair of sender and receiver, numbered from 1, whose route delivers messages.
+    /// Returns each pair of sender and receiver, numbered from 1, whose route delivers all kinds of
+    /// messages.
     pub(crate) fn connected_pairs(&mut self) -> Vec<(u64, u64)> {
         let count = self.member_count;
         let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
-        let delivers = |&(mut from, to): &(usize, usize)| {
-            while from != to
-                && let Some(next) = self.next_hop(from, to)
-                && self.direction(from, next).half_open == 0
-            {
-                from = next;
-            }
-            from == to
+        let delivers = |&(from, to): &(usize, usize)| {
+            self.highest_latency(from, to).is_some() && !self.drops_entries(from, to)
         };
 
         pairs.filter(delivers).map(|(from, to)| (from as u64 + 1, to as u64 + 1)).collect()
+    }
+
+    /// Returns the highest latency of a route without queues, in microseconds, or `None` if the
+    /// route is missing or half-open.
+    pub(super) fn highest_latency(&mut self, mut from: usize, to: usize) -> Option<u64> {
+        let mut latency = 0;
+        while from != to {
+            let next = self.next_hop(from, to)?;
+            let link = self.direction(from, next);
+            if link.half_open > 0 {
+                return None;
+            }
+
+            latency += link.high * link.latency_factor;
+            if next != to {
+                latency += RELAY_MICROS;
+            }
+            from = next;
+        }
+        Some(latency)
+    }
+
+    /// Returns whether a link on the route drops the appends with entries.
+    fn drops_entries(&mut self, mut from: usize, to: usize) -> bool {
+        while from != to
+            && let Some(next) = self.next_hop(from, to)
+        {
+            if self.direction(from, next).drops_entries > 0 {
+                return true;
+            }
+            from = next;
+        }
+        false
     }
 
     /// Returns the members on the shortest path from `from` to `to`, including both.
@@ -512,7 +545,12 @@ impl Simulation {
         self.messages += 1;
         let id = self.messages;
         let mut via = std::mem::take(&mut self.relay_path);
-        let sent = self.network.send(self.now, from, to, packet.bytes(), &mut via);
+        let sent = if packet.has_entries() && self.network.drops_entries(from, to) {
+            via.clear();
+            SendOutcome::Lost(Loss::DroppedEntries)
+        } else {
+            self.network.send(self.now, from, to, packet.bytes(), &mut via)
+        };
         if !via.is_empty() {
             self.coverage.count_event("relayed");
         }

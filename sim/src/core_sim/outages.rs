@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const POLL_TICKS: u64 = 8;
 /// The disk jobs, each with an iteration, that are allowed for one election.
 const ELECTION_DISK_JOBS: u64 = 4;
+/// The jobs of a slow disk that are allowed per timeout, so that two timeouts cover an election.
+const ELECTION_SLOW_JOBS: u64 = 2;
 /// A member needs a long catch-up if it is behind by more than this many full appends.
 const LONG_CATCH_UP_APPENDS: u64 = 8;
 
@@ -26,6 +28,8 @@ pub(super) struct Outages {
     waiting: BTreeMap<u64, Vec<usize>>,
     pub(super) active: Vec<usize>,
     began_at: u64,
+    /// The leader at that time.
+    first_leader: Option<u64>,
     /// The time until which transient faults last, or at which a member last started.
     disturbed_until: u64,
     /// The time at which the last message of a disturbance arrives. Later ones queue behind it.
@@ -143,6 +147,7 @@ impl Simulation {
         faults.retain(|action_idx| self.active_faults.contains(action_idx));
         self.outages.active = faults;
         self.outages.began_at = self.now;
+        self.outages.first_leader = leader;
         self.outages.round = Round { began_at: self.now, ..Round::default() };
     }
 
@@ -183,7 +188,7 @@ impl Simulation {
             let is_over = round.began_at >= *began_at + DURATION_TIMEOUTS * timeout;
             *round = Round { began_at: self.now, ..Round::default() };
             if is_over {
-                self.coverage.count_event("outages with progress");
+                self.count_outage();
             }
             return is_over;
         }
@@ -203,7 +208,6 @@ impl Simulation {
             && !Excuse::Overload.applies_if(are_catching_up)
             && !Excuse::NoPreVote.applies_if(!self.plan.settings.pre_vote && is_disrupted)
             && !Excuse::UnstableConnections.applies_if(self.needs_flapping_link(&waiting))
-            && !Excuse::QuorumWithFailedDisk.applies_if(self.needs_failed_disk(are_connected))
         {
             self.report_no_progress(waiting, bound);
         }
@@ -231,17 +235,26 @@ impl Simulation {
         self.configurations_in_force().iter().all(|voters| has_quorum(voters, is_in_group))
     }
 
-    /// Returns whether a healthy leader reaches a quorum only with a stalled or full disk.
-    fn needs_failed_disk(&self, are_connected: impl Fn(u64, u64) -> bool) -> bool {
-        // No member has the number 0, so the result is false without a leader.
-        let leader = self.leader_number().unwrap_or(0);
-        let mut group = self.survivors();
-        group.retain(|member| are_connected(member.node, leader));
+    /// Counts an outage that has ended with progress, and the rare situations that it included.
+    fn count_outage(&mut self) {
+        self.coverage.count_event("outages with progress");
+        if self.highest_disk_latency() > 0 {
+            self.coverage.count_event("outages on slow disks");
+        }
+        if self.outages.first_leader.is_none() || self.outages.first_leader == self.leader_number()
+        {
+            return;
+        }
 
-        self.outage_faults()
-            .any(|fault| ["stall", "slow-start", "fill-disk"].contains(&fault.keyword()))
-            && group.iter().any(|member| member.node == leader)
-            && !self.is_quorum(&group)
+        if self.outage_faults().any(|fault| matches!(fault, Action::DropEntries { .. })) {
+            self.coverage.count_event("failovers for lost entries");
+        }
+        if self.outage_faults().any(|fault| matches!(fault, Action::NoRelay { .. })) {
+            self.coverage.count_event(match self.witness {
+                Some(_) => "failovers across a witness",
+                None => "failovers across a follower",
+            });
+        }
     }
 
     /// Returns whether an election, a commit or each waiting member depends on a flapping link.
@@ -350,6 +363,7 @@ impl Simulation {
 
         u64::from(ticks.max().unwrap_or(0)) * settings.tick
             + ELECTION_DISK_JOBS * (settings.disk_high + settings.batch_window)
+            + ELECTION_SLOW_JOBS * self.highest_disk_latency()
     }
 
     /// Returns whether messages are lost at random, or a member needs a snapshot or many appends.

@@ -2,7 +2,7 @@
 
 use super::network::{self, HEADER_BYTES};
 use bytes::Bytes;
-use holm_raft_core::{Index, MemberId, Message, Term};
+use holm_raft_core::{Body, Index, MemberId, Message, Term};
 
 #[derive(Clone)]
 pub(super) enum Packet {
@@ -48,6 +48,11 @@ impl Packet {
                 pairs.collect::<Vec<_>>().join(" ")
             }
         }
+    }
+
+    pub(super) fn has_entries(&self) -> bool {
+        let Self::Message(message) = self else { return false };
+        matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty())
     }
 
     /// Returns the size for the network. Only Raft messages count as data, which the others may

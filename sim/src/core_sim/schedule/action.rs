@@ -11,6 +11,8 @@ actions! {
     Link "partition" Partition { a, b, lasting }
     /// Silently drops all messages between two members, without routing noticing.
     Link "half-open" HalfOpen { a, b, lasting }
+    /// Drops the appends with entries from one member to another, but no heartbeat.
+    Link "drop-entries" DropEntries { from, to, lasting } [Scripted]
     /// Cuts and restores a link repeatedly.
     Link "flap" Flap { a, b, period, lasting }
     /// Multiplies the latency from one member to another by `factor`.
@@ -65,6 +67,8 @@ actions! {
     Disk "fill-disk" FillDisk { member, lasting }
     /// Stalls the disk, so that no operation completes.
     Disk "stall" Stall { member, lasting }
+    /// Adds a latency to each job of the disk, for the rest of the run.
+    Disk "slow-disk" SlowDisk { member, micros as "latency" in Micros } [Scripted]
     /// Kills the process and corrupts the newest log segment: flips a bit, zeroes the segment's
     /// end, truncates the segment or deletes it.
     Disk "corrupt-log" CorruptLog { member } [Scripted]
@@ -100,6 +104,8 @@ actions! {
     Operator "transfer" Transfer { member }
     /// Makes a member take a snapshot now.
     Operator "snapshot" Snapshot { member }
+    /// Postpones the retries of all clients, which would make a long fault expensive.
+    Operator "pause-retries" PauseRetries { lasting } [Scripted]
 
     /// Sets a key, through the member `at`.
     Client "put" Put { client, key, value, at }

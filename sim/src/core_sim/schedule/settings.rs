@@ -81,6 +81,10 @@ settings! {
     /// Whether one member stays down in the liveness phase, provided that the others keep a quorum.
     /// If the cluster has a witness and is redundant, a whole island stays down.
     keep_down: bool = false;
+    /// The number of clients in the benchmark that ends the run, or 0 for no benchmark.
+    benchmark_clients: u64 = 0, Plain in 0..=64;
+    /// The latency that the leader's disk gets during the benchmark, in microseconds.
+    slow_leader: u64 = 0, Micros in 0..=10_000_000;
 }
 
 /// The calls through which members drive the Raft core.
