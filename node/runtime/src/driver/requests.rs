@@ -28,6 +28,8 @@ use tokio::time::Instant;
 
 /// The shortest wait for the leader's response to a forwarded proposal, in milliseconds.
 const RESPONSE_MS_MIN: u64 = 1_000;
+/// The limit up to which repeated losses prolong that wait, in milliseconds.
+const BACKOFF_MS_MAX: u64 = 16_000;
 /// The wait for that response on a slow link, in round trips.
 const RESPONSE_ROUND_TRIPS: u64 = 4;
 
@@ -239,7 +241,7 @@ impl PendingRequests {
 
         if self.proposals.len() < count {
             // Retries must not starve the callers of a leader that is only slow.
-            self.backoff_ms = timeout_ms.saturating_mul(2);
+            self.backoff_ms = timeout_ms.saturating_mul(2).min(BACKOFF_MS_MAX);
         }
     }
 
