@@ -276,6 +276,12 @@ holm_raft_core::mutations! {
     FailedSaveIgnored,
     /// A leader whose `save` hangs keeps leading.
     HungSaveIgnored,
+    /// The timeouts of requests and of a shutdown allow no time for syncs.
+    RequestsIgnoreDisks,
+    /// A caller gives up on a leadership transfer that still waits for its target's disk.
+    TransferWaitIgnoresDisks,
+    /// Only one append is in flight to a follower, whatever the path can carry.
+    WindowIgnoresPath,
     /// An idle applier counts as stalled.
     IdleApplierStalls,
     /// Members do not compare their state machines.

@@ -28,6 +28,9 @@ pub struct Timeouts {
     /// Whether data has recently been in transit to or from a responsive peer.
     #[serde(skip)]
     pub(crate) is_transmitting: bool,
+    /// The time that a leadership transfer may spend on disks, in milliseconds.
+    #[serde(skip)]
+    pub(crate) transfer_syncs_ms: u64,
 }
 
 /// The measurements of the link to a peer, and the settings that the peer has announced. Only

@@ -30,8 +30,15 @@ use tokio::sync::mpsc;
 
 /// The number of round trips to allow for a request that involves a quorum.
 const ROUND_TRIPS_PER_EXCHANGE: u64 = 4;
+/// The number of syncs to allow for such a request. A write waits for the sync in progress, and its
+/// own takes three if it begins a segment.
+const SYNCS_PER_EXCHANGE: u64 = 4;
+/// The limit up to which slow disks prolong the time for such a request, in milliseconds.
+const EXCHANGE_MS_MAX: u64 = 10_000;
 /// The time to allow for a graceful shutdown, in configured election timeouts.
 const SHUTDOWN_TIMEOUTS: u64 = 2;
+/// The steps of a successor that a write may wait for: its election, and its first commit.
+const SUCCESSOR_EXCHANGES: u64 = 2;
 
 /// The completion of a background disk job.
 pub(crate) enum DiskEvent {
@@ -153,10 +160,53 @@ impl Context {
     }
 
     /// Returns the time in milliseconds to allow for a request that involves a quorum: four round
-    /// trips, but at most the election timeout in effect.
+    /// trips, but at most the election timeout in effect, and four syncs.
     pub(super) fn exchange_ms(&self) -> u64 {
         let round_trip_ms = self.raft.quorum_round_trip_millis();
-        round_trip_ms.saturating_mul(ROUND_TRIPS_PER_EXCHANGE).min(self.election_timeout_ms())
+        let links_ms =
+            round_trip_ms.saturating_mul(ROUND_TRIPS_PER_EXCHANGE).min(self.election_timeout_ms());
+        (links_ms + self.exchange_syncs_ms()).min(EXCHANGE_MS_MAX).max(links_ms)
+    }
+
+    /// Returns the time in milliseconds that a request may spend on the disks of a quorum, or on
+    /// that of this member, which applies only durable entries.
+    fn exchange_syncs_ms(&self) -> u64 {
+        bug!(RequestsIgnoreDisks => return 0);
+        let majority = self.raft.configuration().voters().count() / 2 + 1;
+        let quorum_sync_ms = self.voter_sync_times_ms().into_iter().take(majority).max();
+        self.time_for_syncs_ms(quorum_sync_ms.unwrap_or(0).max(self.raft.sync_millis()))
+    }
+
+    /// Returns the time in milliseconds that a leadership transfer to any voter may spend on disks.
+    pub(super) fn transfer_syncs_ms(&self) -> u64 {
+        bug!(TransferWaitIgnoresDisks => return 0);
+        self.time_for_syncs_ms(self.voter_sync_times_ms().pop().unwrap_or(0))
+    }
+
+    /// Returns the known sync times of the data voters whose disks work, in ascending order. A
+    /// commit waits for those voters before it relies on the witness.
+    fn voter_sync_times_ms(&self) -> Vec<u64> {
+        let sync_ms = |node| {
+            if node == self.me.node {
+                return Some(self.raft.sync_millis());
+            }
+            self.raft.announcement_of(node)?.sync_millis
+        };
+
+        let voters = self.raft.configuration().data_voters();
+        let working = voters.filter(|node| self.raft.can_store(*node));
+        let mut times: Vec<u64> = working.filter_map(sync_ms).collect();
+        times.sort_unstable();
+        times
+    }
+
+    /// Returns the time to allow for the syncs of one request, if each takes `sync_ms`.
+    fn time_for_syncs_ms(&self, sync_ms: u64) -> u64 {
+        // Syncs are measured in ticks, and even the fastest one may span a tick.
+        if sync_ms <= millis(self.config.tick) {
+            return 0;
+        }
+        sync_ms.saturating_mul(SYNCS_PER_EXCHANGE).min(EXCHANGE_MS_MAX)
     }
 
     /// Returns the [time for an exchange](Self::exchange_ms) in ticks, but at least `ticks_min`.
@@ -297,14 +347,17 @@ impl Context {
 
     /// Starts a graceful shutdown, and a leadership transfer if this member is the leader. The
     /// member stops once the transfer has completed and all callers have a response, or after two
-    /// configured election timeouts or four round trips, whichever is longer.
+    /// configured election timeouts or the time for an exchange, whichever is longer, plus the
+    /// successor's syncs.
     pub(super) fn begin_shutdown(&mut self, stop: Stop) {
         if self.shutdown.is_some() {
             return;
         }
 
         let ticks_min = u64::from(self.config.election_ticks) * SHUTDOWN_TIMEOUTS;
-        let timeout_ticks = self.exchange_ticks(ticks_min);
+        let successor_ms = SUCCESSOR_EXCHANGES * self.exchange_syncs_ms();
+        let successor_ticks = successor_ms.div_ceil(millis(self.config.tick));
+        let timeout_ticks = self.exchange_ticks(ticks_min) + successor_ticks;
         self.shutdown = Some(Shutdown { stop, deadline: self.ticks + timeout_ticks });
 
         if self.is_leader()

@@ -8,7 +8,7 @@ use crate::cluster::control::ControlMessage;
 use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
 use crate::config::Config;
 use crate::config::time::millis;
-use holm_raft_core::{Announcement, Input, NodeId, PeerLink, Switch};
+use holm_raft_core::{Announcement, Input, NodeId, PeerLink, Switch, bug};
 use holm_transport::{Adaptation, PathEstimate};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -100,6 +100,7 @@ impl LinkMonitor {
             link.is_relayed = estimate.is_relayed;
             link.is_sending = estimate.is_sending;
             link.is_receiving = estimate.is_receiving;
+            bug!(WindowIgnoresPath => link.window_bytes = 1; link.is_relayed = true);
             (node, link)
         };
         self.links = cx.transport.path_estimates().into_iter().map(link).collect();
@@ -194,7 +195,7 @@ impl LinkMonitor {
             }
         };
 
-        // Only the default request timeout grows on slow links. A configured one is kept.
+        // Only the default request timeout grows on slow links and disks. A configured one is kept.
         let adaptive = self.options.adaptive_timeouts;
         let exchange_ms = cx.exchange_ms();
         let mut request_timeout_ms = millis(cx.config.request_timeout);
@@ -206,6 +207,7 @@ impl LinkMonitor {
         let is_recent = |tick| (cx.ticks - tick) * millis(cx.config.tick) < request_timeout_ms;
         self.timeouts.send_replace(Timeouts {
             is_transmitting: self.transmitted_at.is_some_and(is_recent),
+            transfer_syncs_ms: cx.transfer_syncs_ms(),
             adaptive,
             round_trip_ms: cx.raft.quorum_round_trip_millis(),
             base_election_timeout_ms: own.base_timeout_millis,

@@ -102,10 +102,11 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Returns the longest wait for a leadership transfer: two election timeouts, each randomized
-    /// up to twice its minimum. The old leader aborts the transfer earlier.
+    /// up to twice its minimum, and the target's syncs. The old leader aborts the transfer earlier.
     pub(crate) fn transfer_timeout(&self) -> Duration {
-        let election_timeout_ms = self.timeouts.borrow().election_timeout_ms;
-        Duration::from_millis(election_timeout_ms.saturating_mul(TRANSFER_ELECTION_TIMEOUTS))
+        let timeouts = self.timeouts.borrow();
+        let elections_ms = timeouts.election_timeout_ms.saturating_mul(TRANSFER_ELECTION_TIMEOUTS);
+        Duration::from_millis(elections_ms.saturating_add(timeouts.transfer_syncs_ms))
     }
 }
 
