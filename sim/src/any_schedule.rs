@@ -40,7 +40,7 @@ impl AnySchedule {
 
     /// Generates a seed's plan for the node simulator.
     pub fn node(seed: u64, mode: Mode) -> Self {
-        Self(Plan::Node(node_sim::schedule::Plan::generate(seed, mode)))
+        Self(Plan::Node(node_sim::schedule::Plan::for_seed(seed, mode)))
     }
 
     /// Generates a seed's plan for the node simulator, with a witness.

@@ -8,6 +8,10 @@ holm_raft_core::mutations! {
     RelaySendsBack,
     /// The replay window is ignored, so a replayed frame is accepted.
     WindowIgnored,
+    /// The pause between two dials doubles without a limit.
+    DialBackoffUnbounded,
+    /// The pause between two handshakes through a relay doubles without a limit.
+    RelayBackoffUnbounded,
     /// A relay session from before the peer's restart still decrypts frames.
     OldSessionAccepted,
     /// A relay session is still used for encryption after the peer has restarted.

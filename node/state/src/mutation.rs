@@ -280,8 +280,8 @@ holm_raft_core::mutations! {
     RequestsIgnoreDisks,
     /// A caller gives up on a leadership transfer that still waits for its target's disk.
     TransferWaitIgnoresDisks,
-    /// Only one append is in flight to a follower, whatever the path can carry.
-    WindowIgnoresPath,
+    /// A leader sends each append twice, which wastes half of a link's bandwidth.
+    AppendsSentTwice,
     /// An idle applier counts as stalled.
     IdleApplierStalls,
     /// Members do not compare their state machines.

@@ -70,7 +70,8 @@ fn released_plans_convert_in_both_directions() {
         assert_eq!(core_sim::plan::Plan::parse(&core.decode().text()), Ok(core));
 
         let node = node_sim::plan::Plan::generate(seed, Mode::Within);
-        assert_eq!(parse(&node.text()), AnySchedule::node(seed, Mode::Within));
+        let mixed = node_sim::schedule::Plan::generate(seed, Mode::Within);
+        assert_eq!(node_sim::schedule::Plan::parse(&node.text()), Ok(mixed));
         assert_eq!(node_sim::plan::Plan::parse(&node.decode().text()), Ok(node));
 
         let couriers = courier_plan::Plan::generate(seed);

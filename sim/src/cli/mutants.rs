@@ -399,8 +399,8 @@ impl Mutant {
             }
             #[cfg(madsim)]
             Self::None(World::Node) => {
-                let report = holm_sim::node_sim::run(seed, Mode::Within, Tracing::Off);
-                return (report.violation, 0);
+                let plan = AnySchedule::node(seed, Mode::Within);
+                (plan.run(Tracing::Off).expect("this build runs nodes"), 0)
             }
             #[cfg(madsim)]
             Self::None(World::Couriers) => {

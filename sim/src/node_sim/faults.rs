@@ -6,6 +6,7 @@ mod crash_points;
 mod data_loss;
 mod joining;
 mod links;
+mod long_faults;
 mod machines;
 mod operators;
 pub(crate) mod outages;

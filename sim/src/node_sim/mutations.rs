@@ -31,7 +31,7 @@ impl Bug {
         } else if format!("{self:?}").contains("Witness") {
             self.run_plan(Plan::generate_with_witness(seed, Mode::Within), Tracing::Off)
         } else {
-            self.run_plan(Plan::generate(seed, Mode::Within), Tracing::Off)
+            self.run_plan(Plan::for_seed(seed, Mode::Within), Tracing::Off)
         }
     }
 

@@ -20,9 +20,10 @@ use crate::node_sim::context::{
 };
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
-    address_change, divergence, first_use, idle_expiry, old_cluster, site_failures, stability,
+    address_change, divergence, first_use, idle_expiry, old_cluster, site_failures, slow_disks,
+    stability,
 };
-use crate::node_sim::schedule::{Plan, streams};
+use crate::node_sim::schedule::{Plan, Scenario, streams};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
 use crate::node_sim::workloads::{claims, watches};
 use crate::node_sim::world::host::switch_off;
@@ -54,7 +55,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest tick with which the idle expiry scenario runs.
 const IDLE_EXPIRY_TICK_MICROS_MAX: u64 = 10_000;
 
-/// Generates the plan of a seed and runs it.
+/// Runs the [generated plan](crate::node_sim::plan::Plan::generate) of a seed.
 #[must_use]
 pub fn run(seed: u64, mode: Mode, tracing: Tracing) -> Outcome {
     run_plan(Plan::generate(seed, mode), tracing)
@@ -130,7 +131,9 @@ fn run_on_current_thread(plan: &Plan) {
 
         // A backstop for runs that hang. `recovery_timeout` applies to each step of the recovery.
         let planned = Duration::from_micros(settings.faults_end + 3 * settings.recovery_timeout);
-        runtime.set_time_limit(planned + EXTRA_TIME);
+        let durations = plan.steps.iter().filter_map(|(_, step)| step.action.duration());
+        let fault_time: Duration = durations.map(Duration::from_micros).sum();
+        runtime.set_time_limit(planned + fault_time + EXTRA_TIME);
         runtime.block_on(simulate(plan));
     });
 }
@@ -145,10 +148,15 @@ async fn simulate(plan: &Plan) {
     let members = Rc::new(Member::create_all(&shared, &net));
     let observations = Rc::new(Observations::default());
 
-    findings::until_violation(run_phases(shared, net, &members, &observations)).await;
+    if plan.is_mixed() {
+        findings::until_violation(run_phases(shared, net, &members, &observations)).await;
+    } else {
+        let nemesis = Nemesis::new(shared, net, Rc::clone(&members), Instant::now());
+        findings::until_violation(run_scenario(&nemesis)).await;
+    }
 
-    // The store's workload counts its own operations.
-    if !uses_store() {
+    // The store's workload and the scenarios count their own operations.
+    if !uses_store() && plan.is_mixed() {
         let (started, completed) = observations.history.borrow().counts();
         Findings::with(|findings| findings.operations = OperationCounts { started, completed });
     }
@@ -213,6 +221,27 @@ async fn run_phases(
     check_final_state(members, observations).await;
     copies.abort();
     run_closing_scenarios(&nemesis).await;
+}
+
+/// Forms the cluster, and runs the scenario of a plan that is not mixed.
+async fn run_scenario(nemesis: &Nemesis) {
+    let Nemesis { plan, members, .. } = nemesis;
+    if plan.settings.scenario == Scenario::SlowDisks {
+        slow_disks::prepare(plan);
+    }
+
+    wait_until_formed(plan, members).await;
+    trace_event(|| TraceEvent::Phase { phase: "liveness" });
+    nemesis.wait_for_members().await;
+    nemesis.require_progress("after the formation").await;
+
+    match plan.settings.scenario {
+        Scenario::Mixed => unreachable!("a mixed plan runs in phases"),
+        Scenario::SlowDisks => nemesis.check_slow_disks().await,
+        Scenario::DiskSlowsDown => nemesis.check_disk_slowdown().await,
+        Scenario::Throughput => nemesis.check_throughput().await,
+        Scenario::LongFaults => nemesis.check_long_faults().await,
+    }
 }
 
 /// Creates the network of a plan, and counts its kind.

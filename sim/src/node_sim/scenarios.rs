@@ -1,13 +1,16 @@
-//! The scripted phases before and after the planned faults.
+//! The scripted phases before and after the planned faults, and the scenarios that fill a run.
 
 pub(crate) mod address_change;
 pub(crate) mod divergence;
 mod fault_tolerance;
 pub(crate) mod first_use;
 pub(crate) mod idle_expiry;
+mod long_faults;
 pub(crate) mod old_cluster;
 pub(crate) mod recovery;
 pub(crate) mod site_failures;
 pub(crate) mod sleepers;
+pub(crate) mod slow_disks;
 pub(crate) mod stability;
 mod thin_link;
+mod throughput;

@@ -7,6 +7,7 @@ pub(crate) mod call;
 mod generate;
 pub(crate) mod limits;
 mod ranges;
+mod scenario;
 mod settings;
 mod sites;
 pub(crate) mod streams;
@@ -23,6 +24,7 @@ use crate::common::schedule::{Mode, Site, step, summarize};
 pub(crate) use action::{Action, BatchApi, StateFault};
 use holm_runtime::PublicKey;
 use holm_runtime::topology::{Island, Link, Member, Topology};
+pub(crate) use scenario::Scenario;
 pub(crate) use settings::{Settings, Voters};
 use std::collections::BTreeSet;
 
@@ -223,7 +225,9 @@ impl Plan {
 
     /// Returns whether the members keep their registers, if they have any, in databases.
     pub(crate) fn uses_databases(&self) -> bool {
+        // A simulated database crashes at random, which would spoil a measurement.
         self.settings.mode == Mode::Within
+            && matches!(self.settings.scenario, Scenario::Mixed | Scenario::LongFaults)
             && Random::new(self.settings.seed, streams::USES_DATABASES).one_in(3)
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod claims;
 pub(crate) mod clients;
 mod leaders;
 mod lifetimes;
+pub(crate) mod load;
 pub(crate) mod operations;
 mod proposals;
 mod recoveries;

@@ -9,3 +9,4 @@ pub(crate) mod member;
 pub(crate) mod network;
 pub(crate) mod process;
 pub(crate) mod register;
+pub(crate) mod slow_disk;

@@ -9,6 +9,7 @@ use crate::network::Stream;
 use crate::peer::PeerHandle;
 use crate::shared::Shared;
 use crate::status::{HandshakeError, RefusalReason};
+use holm_raft_core::bug;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -253,7 +254,9 @@ impl Backoff {
 
     /// Records a failed attempt or a lost link, and returns the delay before the next attempt.
     pub(crate) fn next_delay(&mut self, timing: &Timing) -> Duration {
-        let ceiling = exponential_delay(timing.backoff_min, self.failures).min(timing.backoff_max);
+        let doubled = exponential_delay(timing.backoff_min, self.failures);
+        let mut ceiling = doubled.min(timing.backoff_max);
+        bug!(DialBackoffUnbounded => ceiling = doubled);
         self.failures = self.failures.saturating_add(1);
 
         // The jitter keeps members that were disconnected together from redialling in lockstep.

@@ -22,7 +22,7 @@ use crate::secure::handshake::{
 use crate::secure::primitives::SecureRng;
 use crate::status::{HandshakeError, RefusalReason};
 use bytes::{BufMut, Bytes, BytesMut};
-use holm_raft_core::NodeId;
+use holm_raft_core::{NodeId, bug};
 use std::collections::VecDeque;
 use std::time::Duration;
 use zeroize::Zeroizing;
@@ -212,7 +212,9 @@ impl RelayHandshakes {
             return None;
         }
 
-        let delay = exponential_delay(RETRY_DELAY_MIN, self.attempts).min(RETRY_DELAY_MAX);
+        let doubled = exponential_delay(RETRY_DELAY_MIN, self.attempts);
+        let mut delay = doubled.min(RETRY_DELAY_MAX);
+        bug!(RelayBackoffUnbounded => delay = doubled);
         self.retry_at = local.now + delay.max(self.response_timeout());
         self.attempts = self.attempts.saturating_add(1);
 

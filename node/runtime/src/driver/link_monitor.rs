@@ -8,7 +8,7 @@ use crate::cluster::control::ControlMessage;
 use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
 use crate::config::Config;
 use crate::config::time::millis;
-use holm_raft_core::{Announcement, Input, NodeId, PeerLink, Switch, bug};
+use holm_raft_core::{Announcement, Input, NodeId, PeerLink, Switch};
 use holm_transport::{Adaptation, PathEstimate};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -100,7 +100,6 @@ impl LinkMonitor {
             link.is_relayed = estimate.is_relayed;
             link.is_sending = estimate.is_sending;
             link.is_receiving = estimate.is_receiving;
-            bug!(WindowIgnoresPath => link.window_bytes = 1; link.is_relayed = true);
             (node, link)
         };
         self.links = cx.transport.path_estimates().into_iter().map(link).collect();

@@ -356,6 +356,8 @@ impl LogWriter {
 
             let end = entries.last().map_or(prev, |entry: &Entry| entry.id);
             let body = Body::Append { prev, entries, commit };
+            bug!(AppendsSentTwice =>
+                cx.send_message(Message { from: cx.me, to, term, body: body.clone() }));
             cx.send_message(Message { from: cx.me, to, term, body });
 
             if end.index >= last.index {

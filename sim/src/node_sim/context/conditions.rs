@@ -27,7 +27,9 @@ pub(crate) fn choose(plan: &Plan) {
     };
     Conditions::with(|run| *run = conditions);
 
-    limits::choose(plan);
+    if plan.is_mixed() {
+        limits::choose(plan);
+    }
 }
 
 pub(crate) fn is_witness(node: u64) -> bool {

@@ -64,6 +64,13 @@ impl Nemesis {
                 let worse = |quality: Quality| Quality { garbled: millionths, ..quality };
                 self.change_quality(planned, from, to, worse).await;
             }
+            Action::DropRelayed { .. } => {
+                planned.record_begin();
+                self.net.relays().begin_dropping();
+                planned.sleep_for_duration().await;
+                self.net.relays().end_dropping();
+                planned.record_end();
+            }
             // Only record the link here. The recovery phase cuts it after the other faults.
             Action::StayCut { a, b } => self.stay_cut_links.borrow_mut().push((a, b)),
             _ => {}

@@ -27,13 +27,16 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time in which members find a new route, in microseconds: 2 s to detect a silent link, 1 s of
 /// backoff, 5 s for its advertisement to expire, and 2 s for a new relayed session.
 const RECONNECT_MICROS: u64 = 10_000_000;
+/// The syncs that a failover may take on slow disks: four for each of three elections, and two each
+/// for the new leader's first entry and for a write.
+const FAILOVER_SYNCS: u64 = 16;
 /// Longer than any bound, so that only Holm's own retries can replace a lost request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The time for which an outage waits for a cluster with a witness to become redundant.
 const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of bursts of entries that use up the free space in a log.
-const FILL_BURSTS: u64 = 10;
+pub(super) const FILL_BURSTS: u64 = 10;
 
 /// The reason why a cluster has made no progress.
 pub(crate) enum NoProgress {
@@ -117,6 +120,16 @@ impl Nemesis {
         self.wait_for_progress().await
     }
 
+    /// Like [`wait_for_progress`](Self::wait_for_progress), but reports a failure. Its message
+    /// begins with `occasion`.
+    pub(crate) async fn require_progress(&self, occasion: &str) {
+        match self.wait_for_progress().await {
+            Ok(()) => {}
+            Err(NoProgress::Excused(excuse)) => excuse.count(),
+            Err(NoProgress::Violation(message)) => report!("liveness", "{occasion}, {message}"),
+        }
+    }
+
     /// Waits until the leader and the healthy members that are connected to it have each served a
     /// write and a read. Fails if that takes too long, or if no progress is guaranteed.
     pub(crate) async fn wait_for_progress(&self) -> Result<(), NoProgress> {
@@ -162,7 +175,8 @@ impl Nemesis {
             };
             let extra_time = if has_more_time { settings.recovery_timeout } else { 0 };
             let start = reconnected_at.max(began_at + extra_time);
-            if now() > start + FAILOVER_TIMEOUTS * election_timeout {
+            let sync_time = FAILOVER_SYNCS * settings.slow_sync;
+            if now() > start + FAILOVER_TIMEOUTS * election_timeout + sync_time {
                 break Err(self.explain_timeout(leader, waiting, began_at));
             }
 

@@ -8,6 +8,7 @@ use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::workloads::store;
+use crate::node_sim::world::slow_disk;
 use holm_raft_core::probe::Probe;
 
 /// Passes an event from a member's code to the checkers and counters that need it.
@@ -52,7 +53,10 @@ pub(super) fn observe(probe: Probe<'_>) {
         }
         Probe::EpochStarted { floor, .. } => store::record_epoch(floor.0),
         Probe::DriverPolled { is_running } => blocking::record_poll(is_running),
-        Probe::DiskCall(call) => blocking::check_disk_call(current_member(), call),
+        Probe::DiskCall(call) => {
+            blocking::check_disk_call(current_member(), call);
+            slow_disk::record_call(call);
+        }
         Probe::WriteDeferred => count_event("writes that waited for a file"),
         Probe::SnapshotTaken => count_event("snapshots taken"),
         Probe::SnapshotInstalled => count_event("snapshots installed"),

@@ -72,7 +72,7 @@ impl Nemesis {
 
     /// Waits until all members that lost their disks are readmitted and all membership changes have
     /// finished.
-    pub(super) async fn wait_for_members(&self) {
+    pub(crate) async fn wait_for_members(&self) {
         let timeout = self.recovery_timeout();
         if !wait_until(timeout, POLL_INTERVAL, || self.is_membership_healthy()).await {
             let members = configurations::latest_committed().describe_members();

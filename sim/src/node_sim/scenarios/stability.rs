@@ -73,7 +73,7 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
 }
 
 /// Waits until a voter with the highest priority leads.
-async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
+pub(super) async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
     const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
     let voters = || members.iter().filter(|member| is_data_voter(member.node));

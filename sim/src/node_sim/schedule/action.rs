@@ -38,6 +38,8 @@ actions! {
     /// Leaves a link cut after the other faults have ended, if the remaining links connect a
     /// quorum.
     Link "stay-cut" StayCut { a, b } [NeverPersists]
+    /// Makes all relays drop every frame, while they still advertise their links.
+    Link "drop-relayed" DropRelayed { lasting } [Scripted, NeverPersists]
 
     /// Kills a process and restarts it. Its machine closes the connections.
     Process "kill" Kill { member, lasting }

@@ -1,5 +1,6 @@
 //! The settings of a run in the node simulator.
 
+use super::Scenario;
 use super::topologies::Shape;
 use crate::common::schedule::Mode;
 use crate::common::schedule::settings::settings;
@@ -56,6 +57,10 @@ settings! {
     disk_low: u64 = 50, Micros in 0..=1_000_000;
     /// The maximum duration of a disk job, in microseconds.
     disk_high: u64 = 3_000, Micros in 0..=10_000_000;
+    /// What the run consists of.
+    scenario: Scenario = Scenario::Mixed;
+    /// The duration of each sync on the disks that the scenario slows down, in microseconds.
+    slow_sync: u64 = 0, Micros in 0..=10_000_000;
     /// The end of the fault injection phase, in microseconds. Faults that are in progress run to
     /// their end.
     faults_end: u64 = 10_000_000, Micros in 0..=3_600_000_000;

@@ -46,6 +46,7 @@ mod during_run {
     pub(crate) const PROXY_PROTOCOL: u64 = 64;
     pub(crate) const LIFETIMES: u64 = 70;
     pub(crate) const OPERATOR_MISTAKES: u64 = 81;
+    pub(crate) const SLOW_DISKS: u64 = 97;
     pub(crate) const INJECTOR_BASE: u64 = 100;
     pub(crate) const COURIER_OPERATOR: u64 = 200;
     pub(crate) const COURIER_CLUSTERS: u64 = 202;

@@ -1,7 +1,7 @@
 //! Checks the constraints that span several lines of a schedule.
 
 use super::call::{Call, CallKind, REPETITIONS_MAX};
-use super::{Action, Class, Plan, Settings, Step};
+use super::{Action, Class, Plan, Scenario, Settings, Step};
 use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::cluster;
 use crate::common::schedule::text::{Item, Problem};
@@ -80,6 +80,14 @@ impl Plan {
         Ok(())
     }
 
+    /// Returns whether the plan's scenario would execute a step.
+    fn executes(&self, step: &Step) -> bool {
+        self.is_mixed()
+            || self.settings.scenario == Scenario::LongFaults
+                && step.action.class().is_fault()
+                && !step.is_persistent
+    }
+
     fn validate_step(&self, step: &Step) -> Result<(), String> {
         let action = &step.action;
         let keys = if needs_registers(action) { self.settings.keys } else { Call::KEY_MAX + 1 };
@@ -88,6 +96,7 @@ impl Plan {
 
         let members: Vec<_> = action.members().map(|(_, member)| member).collect();
         let problem = match action {
+            _ if !self.executes(step) => "can't run in this scenario; remove it, or `set scenario`",
             _ if matches!(members[..], [one, other] if one == other) => {
                 "names the same member twice; use two different members"
             }

@@ -2,7 +2,7 @@
 //! name lookups, and stretches its schedule to match. The members keep a short election
 //! timeout, so they must adapt to the links by themselves.
 
-use super::{Plan, Quality, Step, streams};
+use super::{Plan, Quality, Scenario, Step, streams};
 use crate::common::random::Random;
 use crate::node_sim::schedule::Class;
 
@@ -83,11 +83,13 @@ impl Plan {
     }
 
     fn has_priorities(&self) -> bool {
-        self.is_wide_area() && Random::new(self.settings.seed, streams::HAS_PRIORITIES).one_in(2)
+        let is_long = self.is_wide_area() && self.is_mixed()
+            || self.settings.scenario == Scenario::LongFaults;
+        is_long && Random::new(self.settings.seed, streams::HAS_PRIORITIES).one_in(2)
     }
 
-    /// Returns a member's priority as leader. Priorities differ in half of the wide-area plans,
-    /// which run long enough for a transfer.
+    /// Returns a member's priority as leader. Priorities differ in half of the wide-area plans
+    /// and of those with long faults, which run long enough for a transfer.
     #[cfg(madsim)]
     pub(crate) fn priority(&self, member: u64) -> u8 {
         const NORMAL: u8 = 50;

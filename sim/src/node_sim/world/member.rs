@@ -7,6 +7,7 @@ use super::host::{DiskLatency, Host, HostState, ProcessFault, base_config};
 use super::network::{Net, proxy};
 use super::process::{Invitation, serve};
 use super::register::Register;
+use super::slow_disk::SlowDisk;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::node_sim::checkers::log_time;
@@ -14,7 +15,7 @@ use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, store_bytes_max, uses_store};
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::{configurations, limits};
-use crate::node_sim::schedule::{Plan, Settings, streams};
+use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use holm_runtime::members::{NewMember, StorageKind};
 use holm_runtime::store::Store;
 use holm_runtime::topology::Topology;
@@ -441,6 +442,10 @@ impl MemberState {
         }
 
         let env = match self.storage {
+            StorageKind::Disk if self.shared.plan.settings.slow_sync > 0 => {
+                let disk = SlowDisk { member: self.node, inner: self.host.disk().attach() };
+                self.host.env_with_disk(Arc::new(disk))
+            }
             StorageKind::Disk => self.host.env(),
             StorageKind::Memory => self.host.env_with_disk(Arc::new(MemoryDisk::new())),
         };
@@ -541,14 +546,15 @@ impl MemberState {
     }
 }
 
-/// In a third of the runs, gives a member its own random timeouts and size limits at each start, so
-/// that members run with different settings. Runs whose faults exceed the fault model are exempt.
+/// In a third of the mixed runs, gives a member its own random timeouts and size limits at each
+/// start. Runs whose faults exceed the fault model are exempt.
 /// The election timeout only grows, because the plan's value is the shortest that suits the
 /// network.
 pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl FnOnce() -> u64) {
     const EXTRA_SEGMENT_BYTES: [u64; 3] = [512, 1_024, 4_096];
 
     if settings.mode != Mode::Within
+        || settings.scenario != Scenario::Mixed
         || !Random::new(settings.seed, streams::VARIES_SETTINGS).one_in(3)
     {
         return;

@@ -113,8 +113,10 @@ impl MemberState {
         let settings = &self.plan().settings;
         let random = &mut Random::new(settings.seed, streams::OPERATOR_MISTAKES);
         let is_chosen = random.between(1, settings.members) == self.node && !is_witness(self.node);
-        let is_possible =
-            settings.mode == Mode::Within && self.storage == StorageKind::Disk && !uses_store();
+        let is_possible = settings.mode == Mode::Within
+            && self.plan().is_mixed()
+            && self.storage == StorageKind::Disk
+            && !uses_store();
         if !is_chosen || !is_possible || self.host.random().one_in(2) {
             return None;
         }

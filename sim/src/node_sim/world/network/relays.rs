@@ -29,6 +29,8 @@ pub(crate) struct Relays(Mutex<RelayState>);
 struct RelayState {
     security: LinkSecurity,
     faults: RelayFaults,
+    /// The number of overlapping faults that make the relays drop every frame.
+    dropping_faults: u32,
     random: Random,
     held: BTreeMap<u64, Vec<RelayedFrame>>,
     /// For each relay, source and destination, a frame that waits for their next handshake.
@@ -80,6 +82,7 @@ impl Relays {
         Self(Mutex::new(RelayState {
             security,
             faults,
+            dropping_faults: 0,
             random,
             held: BTreeMap::new(),
             stale: BTreeMap::new(),
@@ -90,6 +93,15 @@ impl Relays {
     /// Stops injecting relay faults. Frames that are still held back may be released later.
     pub(crate) fn heal(&self) {
         self.state().faults = RelayFaults::default();
+    }
+
+    /// Drops every frame until the matching call of `end_dropping`.
+    pub(crate) fn begin_dropping(&self) {
+        self.state().dropping_faults += 1;
+    }
+
+    pub(crate) fn end_dropping(&self) {
+        self.state().dropping_faults -= 1;
     }
 
     /// Drops the frames that a member held back, because its process has ended.
@@ -165,7 +177,7 @@ impl RelayState {
         let Self { security, random, held, paths, .. } = self;
         let can_hold = held.get(&host).is_none_or(|held| held.len() < HELD_MAX);
 
-        if random.happens(lose) {
+        if self.dropping_faults > 0 || random.happens(lose) {
             return RelayOutcome::Lost;
         }
         if random.happens(repeat) {

@@ -1,0 +1,226 @@
+//! The plans of runs that consist of a single scenario, and measure how the cluster degrades.
+//!
+//! Bounds on rates and times hold only without other faults, so these runs have no random faults,
+//! no lowered limits and no scheduled requests.
+
+use super::topologies::Shape;
+use super::{Action, Directed, Plan, Quality, Settings, Step, Voters, streams};
+use crate::common::random::Random;
+use crate::common::schedule::Mode;
+use crate::common::schedule::step::{LEADER, Naming};
+use crate::common::schedule::value::words;
+use crate::common::units::{MILLISECOND, SECOND};
+
+/// What a run consists of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scenario {
+    /// Any faults and requests at their scheduled times, followed by the recovery.
+    Mixed,
+    /// One disk or all disks are slow, while the cluster forms, serves a light load and fails over.
+    SlowDisks,
+    /// One disk of three becomes slow under load.
+    DiskSlowsDown,
+    /// Clients saturate a cluster whose members have different links and disks.
+    Throughput,
+    /// The scheduled faults take turns, and the cluster must recover after each.
+    LongFaults,
+}
+
+words!(Scenario {
+    "mixed" => Scenario::Mixed,
+    "slow-disks" => Scenario::SlowDisks,
+    "disk-slows-down" => Scenario::DiskSlowsDown,
+    "throughput" => Scenario::Throughput,
+    "long-faults" => Scenario::LongFaults,
+});
+
+/// The last of each this many seeds runs a scenario. The number is coprime to the periods of the
+/// scenarios that close a mixed run.
+const SEED_PERIOD: u64 = 7;
+/// The scenarios take turns, so that a short sweep has all of them. Repetitions are weights.
+const ROTATION: [Scenario; 8] = [
+    Scenario::LongFaults,
+    Scenario::SlowDisks,
+    Scenario::DiskSlowsDown,
+    Scenario::LongFaults,
+    Scenario::SlowDisks,
+    Scenario::Throughput,
+    Scenario::LongFaults,
+    Scenario::SlowDisks,
+];
+
+const MINUTE: u64 = 60 * SECOND;
+const HOUR: u64 = 60 * MINUTE;
+const SLOW_SYNC_MILLIS: [u64; 5] = [100, 300, 800, 1_000, 1_000];
+/// The node's default, which is the only timeout that adapts.
+const DEFAULT_REQUEST_TIMEOUT: u64 = 5 * SECOND;
+
+impl Plan {
+    /// Returns the plan that a sweep runs for a seed: that of a scenario, or else a mixed one.
+    pub(crate) fn for_seed(seed: u64, mode: Mode) -> Self {
+        if mode != Mode::Within || seed % SEED_PERIOD != SEED_PERIOD - 1 {
+            return Self::generate(seed, mode);
+        }
+
+        let turn = seed / SEED_PERIOD % ROTATION.len() as u64;
+        let scenario = ROTATION[usize::try_from(turn).expect("small value")];
+        let settings = Settings {
+            seed,
+            scenario,
+            request_timeout: DEFAULT_REQUEST_TIMEOUT,
+            snapshot_chunk_bytes: 4 << 10,
+            ..Settings::default()
+        };
+
+        let mut plan = Self { settings, ..Self::default() };
+        let random = &mut Random::new(seed, streams::PLAN);
+        match scenario {
+            Scenario::Mixed => unreachable!("the rotation has no mixed plans"),
+            Scenario::SlowDisks => plan.prepare_slow_disks(random),
+            Scenario::DiskSlowsDown => {
+                plan.place_members(3, Shape::OneIsland, random);
+                plan.choose_slow_storage(random);
+            }
+            Scenario::Throughput => plan.prepare_throughput(random),
+            Scenario::LongFaults => plan.prepare_long_faults(random),
+        }
+        plan
+    }
+
+    pub(crate) fn is_mixed(&self) -> bool {
+        self.settings.scenario == Scenario::Mixed
+    }
+
+    fn place_members(&mut self, members: usize, shape: Shape, random: &mut Random) {
+        self.settings.members = members as u64;
+        self.settings.shape = shape;
+        (self.places, self.closed) = shape.generate(members, random);
+    }
+
+    /// Chooses the sync time, and sizes with which a run has a few snapshots and new segments.
+    fn choose_slow_storage(&mut self, random: &mut Random) {
+        self.settings.slow_sync = random.pick(&SLOW_SYNC_MILLIS) * MILLISECOND;
+        self.settings.segment_bytes = 16 << 10;
+        self.settings.snapshot_entries = 50;
+    }
+
+    /// Chooses a cluster that has either a witness, or a spare machine that joins later.
+    fn prepare_slow_disks(&mut self, random: &mut Random) {
+        self.choose_slow_storage(random);
+
+        let voters = random.pick(&[1, 3, 3, 3, 3, 5]);
+        if voters > 1 && random.one_in(3) {
+            self.place_members(voters, Shape::OneIsland, random);
+            self.add_witness();
+        } else {
+            self.place_members(voters + 1, Shape::OneIsland, random);
+            self.settings.voters = Voters::First(voters as u64);
+        }
+    }
+
+    /// Connects all members directly. Each has an uplink that determines the quality of its links.
+    fn prepare_throughput(&mut self, random: &mut Random) {
+        const LATENCY_MILLIS: [u64; 3] = [5, 20, 75];
+        const BYTES_PER_SECOND: [u64; 3] = [32_000, 250_000, 12_500_000];
+        const SYNC_MILLIS: [u64; 3] = [10, 50, 200];
+
+        self.place_members(random.pick(&[3, 3, 5]), Shape::OneIsland, random);
+        self.settings = Settings {
+            wide_area: true,
+            tick: 40 * MILLISECOND,
+            election_ticks: 5,
+            heartbeat_ticks: 2,
+            slow_sync: random.pick(&SYNC_MILLIS) * MILLISECOND,
+            segment_bytes: 256 << 10,
+            snapshot_entries: 50_000,
+            request_timeout: MINUTE,
+            ..self.settings
+        };
+
+        let uplink = |_| Quality {
+            latency: random.pick(&LATENCY_MILLIS) * MILLISECOND,
+            bandwidth: random.pick(&BYTES_PER_SECOND),
+            window: 256 << 10,
+            ..Quality::PLAIN
+        };
+        let uplinks: Vec<_> = (0..self.settings.members).map(uplink).collect();
+
+        for (from, near) in (1..).zip(&uplinks) {
+            for (to, far) in (1..).zip(&uplinks).filter(|(to, _)| *to != from) {
+                let latency = near.latency + far.latency;
+                let bandwidth = near.bandwidth.min(far.bandwidth);
+                let quality = Quality { latency, bandwidth, ..*near };
+                self.qualities.push(Directed { from, to, quality });
+            }
+        }
+    }
+
+    /// Schedules a few faults of minutes or, rarely, one of hours. Long ticks keep the run cheap.
+    fn prepare_long_faults(&mut self, random: &mut Random) {
+        const SHAPES: [Shape; 4] = [Shape::OneIsland, Shape::Hub, Shape::Chain, Shape::Bridge];
+        /// A member retries a failed write of a file after 100 ticks.
+        const RECOVERY_TICKS: u64 = 150;
+
+        let lasts_hours = random.one_in(12);
+        let members = if !lasts_hours && random.one_in(6) { 5 } else { 3 };
+        self.place_members(members, random.pick(&SHAPES), random);
+        if random.one_in(4) {
+            self.add_witness();
+        }
+
+        self.settings.tick = if lasts_hours { SECOND } else { 200 * MILLISECOND };
+        self.settings.election_ticks = 5;
+        self.settings.heartbeat_ticks = 2;
+        self.settings.recovery_timeout = RECOVERY_TICKS * self.settings.tick;
+
+        if lasts_hours {
+            return self.add_long_fault(0, random.between(HOUR, 3 * HOUR), random);
+        }
+
+        let mut time = 0;
+        for turn in 0..3 {
+            let lasting = random.between(2 * MINUTE, 5 * MINUTE);
+            if turn == 0 && !self.is_full_mesh() {
+                self.add_relay_fault(time, lasting, random);
+            } else {
+                self.add_long_fault(time, lasting, random);
+            }
+            time += lasting;
+        }
+    }
+
+    /// Makes the relays drop all frames. A relayed session outlasts that, so in most plans the
+    /// members restart, and keep retrying their handshakes.
+    fn add_relay_fault(&mut self, time: u64, lasting: u64, random: &mut Random) {
+        self.add(time, Action::DropRelayed { lasting });
+        if random.one_in(4) {
+            return;
+        }
+
+        for member in 2..=self.settings.members {
+            self.add(time, Action::Kill { member, lasting: SECOND });
+        }
+    }
+
+    /// Schedules a fault of one member, or faults of so many that no quorum remains.
+    fn add_long_fault(&mut self, time: u64, lasting: u64, random: &mut Random) {
+        let members = self.settings.members;
+        let count = random.pick(&[1, members / 2 + 1]);
+        let first = random.pick(&[LEADER, LEADER + 1]);
+
+        for member in first..first + count {
+            let other = member % members + 1;
+            let action = match random.below(8) {
+                0 => Action::Isolate { member, lasting },
+                1 => Action::Partition { a: member, b: other, lasting },
+                2 => Action::Cut { from: member, to: other, lasting },
+                3 => Action::Kill { member, lasting },
+                4 => Action::PowerCut { member, lasting },
+                5 => Action::Pause { member, lasting },
+                6 => Action::Stall { member, lasting },
+                _ => Action::FillDisk { member, lasting },
+            };
+            self.steps.push((time, Step { action, naming: Naming::ByRole, is_persistent: false }));
+        }
+    }
+}
