@@ -257,7 +257,11 @@ async fn check_read<S: StateMachine>(
     node: &Node<S>,
     timeout: Option<Duration>,
 ) -> Result<(), Problem> {
-    let wait = READY_TIMEOUT.max(round_trips(&node.timeouts(), READY_ROUND_TRIPS));
+    // The time for one attempt allows for slow disks, which would make all members unready at once.
+    let timeouts = node.timeouts();
+    let attempt = Duration::from_millis(timeouts.attempt_timeout_ms);
+    let wait = READY_TIMEOUT.max(round_trips(&timeouts, READY_ROUND_TRIPS)).max(attempt);
+
     node.read_within(wait.min(timeout.unwrap_or(wait)), |_| ()).await.map_err(|_| {
         let causes = "it is catching up or overloaded, or its leader has no quorum";
         let detail = format!("member {} can't serve a read: {causes}", node.id());
