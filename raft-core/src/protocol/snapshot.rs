@@ -62,7 +62,7 @@ impl Raft {
         {
             sender.on_backpressure();
 
-            // Another leader would have to prepare its snapshot from the beginning.
+            // The rate limit would delay the snapshot of any other leader too.
             if self.core.configuration().is_voter(progress.member) && self.core.can_store(to) {
                 leader.watchdog.on_progress();
             }

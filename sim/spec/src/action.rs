@@ -57,6 +57,7 @@ actions! {
     Lead => lead, "becomes the leader";
     StepDown => step_down, "steps down";
     Transfer(to: Id) => transfer, "transfers leadership to #{to}";
+    HandOver(voter: Id, delay: Time, other: Time) => hand_over, "yields to the quorum of #{voter}";
     // replication.rs
     Bootstrap(first: Entry, voters: Configuration) => bootstrap, "begins its log with {first}";
     Append => append, "appends a command";

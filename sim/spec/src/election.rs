@@ -2,7 +2,7 @@
 //! `raft-core/src/protocol/election.rs`.
 
 use crate::{Bound, Check, Cluster, Entry, Guard, Id, Leadership, Member, Record, Role};
-use crate::{Term, require};
+use crate::{Term, Time, require};
 use std::collections::BTreeSet;
 
 /// The messages of one campaign.
@@ -177,6 +177,16 @@ impl Cluster {
 
         self.progress_mut(log.term, to).is_successor = true;
         Ok(())
+    }
+
+    /// Lets the leader `me`, which delays writes by `delay`, decide to yield to a quorum of `voter`
+    /// that would need `alternative`. `Transfer` and `StepDown` have the effects, and are always
+    /// safe.
+    pub(crate) fn hand_over(&mut self, me: Id, voter: Id, delay: Time, alternative: Time) -> Check {
+        let log = self.leading(me)?.log;
+        require(self.is_voter(log, voter) && voter != me, "a leader yields to another voter")?;
+        require(self.is_quorum(log, |id| id != me), "a leader that every quorum needs stays")?;
+        require(delay > alternative.saturating_mul(2), "the other quorum is twice as fast")
     }
 
     /// Whether `voter` has sent its vote of `term` to `candidate`.

@@ -50,6 +50,7 @@ struct Process {
     activation: Activation,
     flow_control: FlowControl,
     reactions: Reactions,
+    is_handing_over: bool,
     /// The message that is being handled.
     message: Option<MessageInfo>,
     /// If that is a vote request: its sender.
@@ -261,6 +262,21 @@ impl Protocol {
         Ok(())
     }
 
+    /// Validates the decision for a handover that has just begun.
+    fn validate_handover(&mut self, me: Id, raft: &Raft) -> Check {
+        let handover = View(raft).handover();
+        let was_handing_over =
+            std::mem::replace(&mut self.processes[me].is_handing_over, handover.is_some());
+        let Some((voter, delay)) = handover.filter(|_| !was_handing_over) else { return Ok(()) };
+        let Some((member, _)) = View(raft).matched(voter) else { return Ok(()) };
+
+        // Without an announced time, a leader assumes disks like its own.
+        let announced = raft.announcement_of(voter).and_then(|voter| voter.quorum_sync_millis);
+        let alternative = announced.unwrap_or(raft.sync_millis());
+        let voter = self.validator.id(member);
+        self.validator.take(me, Action::HandOver(voter, delay, alternative))
+    }
+
     /// Checks what the member has done in response to an event.
     fn after_step(&mut self, me: Id, raft: &Raft) -> Check {
         let role = |validator: &Validator| {
@@ -268,6 +284,7 @@ impl Protocol {
         };
         let term_before = self.validator.spec.members[me].state.term;
         let role_before = role(&self.validator);
+        self.validate_handover(me, raft)?;
         self.validator.step(me, View(raft), Outputs::in_outbox(View(raft)))?;
 
         // A vote for itself in a new term shows that the member has begun a campaign.

@@ -10,12 +10,17 @@ pub(crate) const fn id(node: u64) -> MemberId {
     MemberId::new(NodeId(node), Incarnation(node))
 }
 
-/// Members with default settings and immediate disks. Times are in milliseconds.
+/// Members with default settings. Times are in milliseconds.
 pub(crate) struct Cluster {
     pub(crate) members: BTreeMap<u64, Node>,
     /// The round-trip time between two members is the larger of their values.
     pub(crate) round_trips: BTreeMap<u64, u64>,
     pub(crate) stopped: BTreeSet<u64>,
+    /// The pairs of members without a connection, with the lower number first.
+    pub(crate) cut: BTreeSet<(u64, u64)>,
+    /// The duration of a sync, for the members whose disks are not immediate.
+    pub(crate) sync_millis: BTreeMap<u64, u64>,
+    syncs: BTreeMap<u64, PendingSync>,
     /// The members that announce nothing, like older versions.
     pub(crate) unannounced: BTreeSet<u64>,
     /// The rate at which the entries of an append are transmitted. Other messages overtake them.
@@ -30,6 +35,11 @@ pub(crate) struct Cluster {
     pub(crate) sent: Vec<Message>,
     pub(crate) now: u64,
     requests: u64,
+}
+
+struct PendingSync {
+    began_at: u64,
+    writes: usize,
 }
 
 impl Cluster {
@@ -62,6 +72,9 @@ impl Cluster {
             members: nodes.clone().map(start).collect(),
             round_trips: nodes.map(|node| (node, round_trip)).collect(),
             stopped: BTreeSet::new(),
+            cut: BTreeSet::new(),
+            sync_millis: BTreeMap::new(),
+            syncs: BTreeMap::new(),
             unannounced: BTreeSet::new(),
             bytes_per_second: u64::MAX,
             reported_bytes_per_second: None,
@@ -142,6 +155,10 @@ impl Cluster {
         self.sent.iter().filter(is_heartbeat).filter(|message| message.to == id(node)).count()
     }
 
+    fn are_connected(&self, a: u64, b: u64) -> bool {
+        a != b && !self.cut.contains(&(a.min(b), a.max(b)))
+    }
+
     fn round_trip(&self, a: u64, b: u64) -> u64 {
         self.round_trips[&a].max(self.round_trips[&b])
     }
@@ -160,7 +177,8 @@ impl Cluster {
                 link.bytes_per_second = self.reported_bytes_per_second;
                 (NodeId(*peer), link)
             };
-            let links = running.iter().filter(|peer| **peer != node).map(link).collect();
+            let peers = running.iter().filter(|peer| self.are_connected(node, **peer));
+            let links = peers.map(link).collect();
             self.raft(node).step(Input::Links(links));
             self.raft(node).step(Input::Tick { now });
 
@@ -182,10 +200,38 @@ impl Cluster {
         }
     }
 
-    fn process_output(&mut self, node: u64) {
+    /// Executes a member's output as far as its disk allows, and returns its messages.
+    fn settle(&mut self, node: u64) -> Vec<Message> {
         let member = self.members.get_mut(&node).unwrap();
-        let messages = member.settle();
+        let Some(&sync_millis) = self.sync_millis.get(&node) else { return member.settle() };
 
+        let mut messages = Vec::new();
+        if let Some(sync) = self.syncs.get(&node)
+            && self.now - sync.began_at >= sync_millis
+        {
+            let (released, persisted) = member.complete_writes(sync.writes);
+            messages.extend(released);
+            member.raft.step(persisted.expect("a sync has writes"));
+            self.syncs.remove(&node);
+        }
+
+        while member.raft.has_output() {
+            messages.extend(member.process_output().sent);
+            member.save_metadata();
+        }
+
+        // A sync covers the writes that were issued before it began.
+        let writes = member.pending_writes.len();
+        if writes > 0 {
+            self.syncs.entry(node).or_insert(PendingSync { began_at: self.now, writes });
+        }
+        messages
+    }
+
+    fn process_output(&mut self, node: u64) {
+        let messages = self.settle(node);
+
+        let member = self.members.get_mut(&node).unwrap();
         for control in std::mem::take(&mut member.control) {
             let to = control.to.node.0;
             let arrives_at = self.now + self.round_trip(node, to) / 2;
@@ -207,7 +253,7 @@ impl Cluster {
             *busy_until = sent_at;
         }
 
-        if !(self.is_lost)(&message) {
+        if self.are_connected(from, to) && !(self.is_lost)(&message) {
             let arrives_at = sent_at + self.round_trip(from, to) / 2;
             self.in_transit
                 .entry(arrives_at)

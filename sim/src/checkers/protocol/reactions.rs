@@ -26,13 +26,8 @@ pub(super) struct Reactions {
     transferred_term: Term,
     /// The latest proposal that each peer has forwarded.
     proposals: BTreeMap<MemberId, RequestNumber>,
-    /// The term, the configuration's index and the durable index of a leader that waits for its
-    /// disk.
-    stall: Option<(Term, Index, Index)>,
-    /// The ticks since `stall` has changed.
-    stalled_ticks: u32,
-    /// The latest term in which this member has begun a transfer.
-    transferring_term: Term,
+    /// The ticks for which this leader's handover has been due without beginning.
+    overdue_ticks: u32,
 }
 
 /// An input that requires a reaction.
@@ -170,34 +165,36 @@ impl Reactions {
         })
     }
 
-    /// Checks that a leader with a stalled disk begins a transfer in time.
+    /// Checks that a leader with a stalled disk yields to a fast quorum in time.
     fn check_stall(&mut self, view: View<'_>) -> Check {
-        let status = view.0.status_summary();
-        let config = view.config();
-        if view.transfer_target().is_some() {
-            self.transferring_term = status.term;
-        }
+        let is_overdue =
+            view.0.is_disk_stalled() && view.handover().is_none() && has_fast_successor(view);
+        self.overdue_ticks = if is_overdue { self.overdue_ticks + 1 } else { 0 };
 
-        // The disk is stalled while entries are written, but the durable index does not advance.
-        let (index, configuration) = view.0.configuration_at(status.last.index);
-        let is_waiting =
-            view.0.unwritten(status.durable.next()).is_none() && status.durable < status.last.index;
-        let state =
-            (is_waiting && index <= status.durable).then_some((status.term, index, status.durable));
-        let is_stalled = state.is_some() && state == self.stall;
-        self.stalled_ticks = if is_stalled { self.stalled_ticks + 1 } else { 0 };
-        self.stall = state;
-
-        let me = config.me.node;
-        let ticks = self.stalled_ticks;
-        let is_due = ticks > config.stalled_write_ticks + TOLERANCE_TICKS
-            && configuration.data_voters().any(|voter| voter != me);
-        ensure((!is_due || self.transferring_term == status.term).into(), TRANSFER, || {
-            format!(
-                "member {me} begins no transfer, although its disk has stalled for {ticks} ticks"
-            )
+        let me = view.config().me.node;
+        ensure((self.overdue_ticks <= TOLERANCE_TICKS).into(), TRANSFER, || {
+            format!("member {me} begins no transfer, although its disk has stalled")
         })
     }
+}
+
+/// Whether a leader hears from a nearby data voter that has the whole log and a fast quorum.
+fn has_fast_successor(view: View<'_>) -> bool {
+    let config = view.config();
+    let configuration = view.0.configuration();
+    let last = view.0.status_summary().last.index;
+    let short_millis = u64::from(config.election_ticks) * config.tick_millis / 2;
+
+    let is_successor = |node| {
+        let announced = view.0.announcement_of(node).and_then(|voter| voter.quorum_sync_millis);
+        let link = view.links().get(&node);
+        announced.is_some_and(|millis| millis < short_millis)
+            && link
+                .is_some_and(|link| link.round_trip_millis.max(link.silence_millis) < short_millis)
+            && view.matched(node).is_some_and(|(_, matched)| matched == last)
+    };
+    is_quorum(configuration, |id: MemberId| id != config.me)
+        && configuration.data_voters().any(is_successor)
 }
 
 /// Checks that a leader has dropped the acknowledgements that a follower has withdrawn, unless it
