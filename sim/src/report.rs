@@ -15,8 +15,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 /// The actions and events of the core simulator that a public plan can't cause.
-const CORE_ROLLBACKS: [&str; 5] =
-    ["revert-disk", "revert-others", "step Revert", "rollbacks detected", "members that diverged"];
+const CORE_ROLLBACKS: [&str; 6] = [
+    "revert-disk",
+    "revert-others",
+    "stale-history",
+    "step Revert",
+    "rollbacks detected",
+    "members that diverged",
+];
 
 /// Further such actions and events, which only a very long sweep is sure to reach.
 const CORE_DEGRADATIONS: [&str; 10] = [

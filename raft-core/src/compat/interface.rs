@@ -116,6 +116,7 @@ impl Raft {
     #[deprecated = "use `Raft::start`"]
     pub fn exchange_reports(&mut self, history: &[u8]) {
         self.core.exchange.enable_reports(history);
+        self.core.discard_stale_history();
     }
 
     #[doc(hidden)]

@@ -35,6 +35,7 @@ impl Raft {
 
         self.enable_promises(promise_millis);
         self.core.exchange.enable_reports(&history);
+        self.core.discard_stale_history();
         self.core.infer_leaderships();
 
         // The peer that revealed a fault may be gone, so an alarm outlasts the restart.

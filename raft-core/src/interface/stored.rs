@@ -56,7 +56,8 @@ pub struct Metadata {
     /// The longest time for which a leader's lease may rely on this member not voting, in
     /// milliseconds. After a start, the member neither votes nor campaigns for that long.
     pub promise_millis: u64,
-    /// The encoded record of past leaderships. Its loss may hide a divergence.
+    /// The encoded record of past leaderships. Its loss may hide a divergence. It is discarded if
+    /// it contradicts the log.
     pub history: Bytes,
     /// Whether this member [has diverged](crate::Raft::has_diverged).
     pub has_diverged: bool,

@@ -265,6 +265,8 @@ mutations! {
     RedundantTooEarly,
     /// A restarted member has forgotten the past leaderships.
     StoredHistoryIgnored,
+    /// A start keeps a history that contradicts the log.
+    StaleHistoryTrusted,
     /// A restart ends the alarm of a rollback or a divergence.
     StoredAlarmIgnored,
     /// A member does not remember its peers' votes.

@@ -164,6 +164,13 @@ impl Member {
     pub(crate) fn crash(&mut self, surviving: usize) {
         self.node.crash(surviving);
         self.node.restart();
+
+        // A start may correct the stored history. That write is not the effect of a later step.
+        let metadata = peers::poll(&mut self.node.raft.clone()).metadata;
+        if metadata.is_some() {
+            let sent = self.settle(Syncs::AtOnce);
+            assert!(sent.is_empty(), "a start sends nothing");
+        }
     }
 
     pub(crate) fn back_up(&mut self) {

@@ -118,6 +118,7 @@ impl Simulation {
             | Action::SlowStart { .. }
             | Action::FailSync { .. }
             | Action::FailRead { .. }
+            | Action::StaleHistory { .. }
             | Action::FillDisk { .. } => {
                 is_up && !Excuse::CorruptTail.applies_if(self.members[member].may_be_corrupt)
             }
@@ -204,6 +205,10 @@ impl Simulation {
                 self.members[index_of_member(member)].disk_latency = micros.min(DISK_LATENCY_MAX);
             }
             Action::CorruptLog { member } => self.corrupt_log(index_of_member(member)),
+            Action::StaleHistory { member } => {
+                self.members[index_of_member(member)].leave_stale_history();
+                self.restart(index_of_member(member));
+            }
             Action::FlipBit { member, .. } => self.flip_bit(index_of_member(member)),
             Action::MisdirectWrite { member, .. } => {
                 self.members[index_of_member(member)]

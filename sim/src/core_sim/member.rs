@@ -9,6 +9,7 @@ mod power;
 mod recovery;
 mod released;
 mod running;
+mod stale_history;
 
 use super::connections::Connections;
 use super::guest::{GuestApplied, GuestFactory};

@@ -5,7 +5,7 @@
 //! the overwritten entries then have a different history, and may hold the only copy of
 //! acknowledged writes. Such a member keeps its log unchanged, and serves no linearizable read.
 
-use super::history::Leadership;
+use super::history::{History, Leadership};
 use super::report::{Kind, Report};
 use super::{Exchange, RECENT_LEADERSHIPS};
 use crate::mutation::bug;
@@ -86,6 +86,46 @@ impl Exchange {
 }
 
 impl Core {
+    /// Discards the stored records that may describe another log. They are left over if an older
+    /// copy was unpacked over the storage, and a version without a history has continued from it.
+    pub(crate) fn discard_stale_history(&mut self) {
+        bug!(StaleHistoryTrusted => return);
+        let stored_count = self.exchange.history.0.len();
+        if self.is_history_stale() {
+            self.exchange.history = History::default();
+        }
+
+        // The log can't confirm a later leadership. A leader sends the true record again, but one
+        // of an older version would leave a stale record in place.
+        let last_term = self.log.last().term;
+        self.exchange.history.0.retain(|term, _| *term <= last_term);
+
+        self.exchange.has_unsaved_history |= self.exchange.history.0.len() < stored_count;
+    }
+
+    /// Whether the history contradicts this member's own log.
+    fn is_history_stale(&self) -> bool {
+        let history = &self.exchange.history;
+
+        // All logs with entries of a term have the same entry before them (§5.3).
+        let has_other_boundary = self.log.term_changes().any(|(prev, term)| {
+            history.0.get(&term).is_some_and(|leadership| leadership.prev != prev)
+        });
+
+        // Of the compacted entries, only the last one is left to compare.
+        let start = self.log.start();
+        let excludes_start = history.excludes(start, start);
+
+        // The last leader that this member has accepted held all its committed entries.
+        let committed = self.last_committed();
+        let excludes_committed = history.0.last_key_value().is_some_and(|(term, newest)| {
+            let first_entry = EntryId::new(*term, newest.prev.index.next());
+            *term > committed.term && history.excludes(first_entry, committed)
+        });
+
+        has_other_boundary || excludes_start || excludes_committed
+    }
+
     /// Adds the leaderships that the log shows, but whose records a crash has lost. A gap would
     /// hide all earlier records, also from the followers of this member.
     pub(crate) fn infer_leaderships(&mut self) {

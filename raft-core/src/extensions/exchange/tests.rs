@@ -463,3 +463,22 @@ fn read_index_of_unverified_leader_keeps_the_election_timer() {
     raft.step(Input::Message(Message { from: id(1), to: id(2), term: raft.core.term, body }));
     assert_eq!(raft.core.elapsed_ticks, 7);
 }
+
+#[test]
+fn stored_history_keeps_only_what_fits_the_log() {
+    // The log has entry 1 of term 1, and the committed entries 2 and 3 of term 2.
+    let mut cluster = Cluster::new();
+    cluster.write(1);
+    let last = cluster.raft(1).status_summary().last;
+
+    let known_terms = |records: &[u64]| {
+        let mut stored = Stored { committed: vec![last], ..cluster.copy(1).disk.stored() };
+        stored.metadata.history = encode(records);
+        let raft = Raft::start(Config::new(id(1), Boot(9), 1), stored).unwrap();
+        (1..=3).filter(|term| probe::View(&raft).knows_leadership(Term(*term))).collect::<Vec<_>>()
+    };
+
+    assert_eq!(known_terms(&[2, 2, 7, 1, 1, 3, 8, 2, 3]), [2], "the log lacks term 3");
+    assert!(known_terms(&[2, 2, 7, 1, 1, 3, 8, 2, 2]).is_empty(), "term 3 replaces a commit");
+    assert!(known_terms(&[2, 1, 7, 0, 0, 2, 8, 1, 2]).is_empty(), "term 2 begins elsewhere");
+}

@@ -36,6 +36,7 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::WitnessIgnoresStalls,
     // No script reverts a disk.
     Mutation::StoredHistoryIgnored,
+    Mutation::StaleHistoryTrusted,
     Mutation::StoredAlarmIgnored,
     Mutation::VotesNotRemembered,
     Mutation::AcknowledgementsNotRemembered,

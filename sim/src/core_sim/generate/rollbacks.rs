@@ -1,4 +1,4 @@
-//! Adds reverted disks to some plans.
+//! Adds reverted disks and stale histories to some plans.
 
 use super::ROLLBACK_STREAM;
 use crate::common::random::Random;
@@ -9,6 +9,8 @@ const ROLLBACKS_ONE_IN: u64 = 4;
 const ROLLBACKS_MAX: u64 = 3;
 /// The share of the plans that end with a second history.
 const SECOND_HISTORY_ONE_IN: u64 = 8;
+/// The share of the other plans in which members find a stale history.
+const STALE_HISTORY_ONE_IN: u64 = 5;
 
 /// Adds the steps, which the caller must sort.
 pub(super) fn add(plan: &mut Plan) {
@@ -24,6 +26,16 @@ pub(super) fn add(plan: &mut Plan) {
     }
     if random.one_in(SECOND_HISTORY_ONE_IN) {
         add_second_history(plan, random);
+    } else if random.one_in(STALE_HISTORY_ONE_IN) {
+        add_stale_histories(plan, random);
+    }
+}
+
+/// Restarts some or all voters at once, each with a stale history.
+fn add_stale_histories(plan: &mut Plan, random: &mut Random) {
+    let time = random.between(plan.settings.faults_end / 4, plan.settings.faults_end - 1);
+    for member in 1..=random.between(1, plan.settings.voters) {
+        plan.add(time, Action::StaleHistory { member });
     }
 }
 

@@ -12,6 +12,8 @@ pub(super) struct MetadataFile {
     next: Option<Metadata>,
     /// Whether a crash has ever lost the record of a leadership.
     pub(super) has_lost_history: bool,
+    /// Whether the next start finds the history of another log.
+    pub(super) has_stale_history: bool,
 }
 
 impl MetadataFile {

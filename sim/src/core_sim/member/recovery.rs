@@ -7,7 +7,7 @@
 
 use super::observed::ObservedRaft;
 use super::running::{Running, RunningParts};
-use super::{Member, StopReason, options, released};
+use super::{Member, StopReason, options, released, stale_history};
 use crate::checkers::durable::{Crash, Opened, Tail};
 use crate::checkers::log_model::LogModel;
 use crate::checkers::protocol::Protocol;
@@ -144,7 +144,15 @@ impl Member {
                 if let Some(commit_hint) = commit_hint {
                     commit_hint.restore(&mut stored);
                 }
-                Raft::start(config, stored).expect("the settings are valid")
+
+                let start =
+                    |stored| Raft::start(config.clone(), stored).expect("the settings are valid");
+                if std::mem::take(&mut self.metadata.borrow_mut().has_stale_history)
+                    && let Some(history) = stale_history::forge(&start(stored.clone()), seed)
+                {
+                    stored.metadata.history = history;
+                }
+                start(stored)
             }
             Interface::Released => {
                 let own = &mut self.own_settings;

@@ -82,6 +82,8 @@ actions! {
     /// Copies all disks. At the end of the run, all other members begin a second history from
     /// their copies, which this member must notice.
     Disk "revert-others" RevertOthers { member } [Scripted]
+    /// Restarts the member with a record of past leaderships that contradicts its log.
+    Disk "stale-history" StaleHistory { member } [Scripted]
 
     /// Runs a member's clock at this rate, in thousandths of real time.
     Clock "clock-rate" ClockRate { member, permille, lasting }
