@@ -5,7 +5,8 @@
 //! that loss, so the checkers are reverted too, and check the second history on its own.
 //!
 //! When the survivor returns, it must report the divergence, keep its committed entries, and still
-//! report it after a restart.
+//! report it after a restart. Should it win an election first, a member of the second history must
+//! report the divergence instead.
 
 use super::liveness::PROBE_CLIENT;
 use super::member::{Image, Member};
@@ -41,8 +42,8 @@ pub(super) struct Fork {
 enum Stage {
     FirstHistory,
     SecondHistory,
-    /// The survivor has returned.
-    Meeting,
+    /// The survivor has returned, with a log that ends in this term.
+    Meeting(Term),
     Over,
 }
 
@@ -99,7 +100,7 @@ impl Simulation {
         fork.stage = match fork.stage {
             Stage::FirstHistory => self.begin_second_history(&mut fork),
             Stage::SecondHistory => self.await_second_history(&mut fork),
-            Stage::Meeting => self.await_alarm(&mut fork),
+            Stage::Meeting(last_term) => self.await_alarm(&mut fork, last_term),
             Stage::Over => Stage::Over,
         };
 
@@ -172,21 +173,40 @@ impl Simulation {
             return self.end_second_history(fork);
         }
 
+        // The survivor learns of the second history from its leader.
+        let has_leader = self.summaries.iter().enumerate().any(|(member_idx, status)| {
+            member_idx != fork.survivor && status.is_some_and(|status| status.role == "leader")
+        });
+        if !has_leader && self.now < fork.deadline {
+            return Stage::SecondHistory;
+        }
+
+        let last_term = self.summaries[fork.survivor].map_or(Term(0), |status| status.last.term);
         self.protocol.borrow_mut().end_with_second_history();
         self.resume(fork.survivor);
         fork.deadline = self.now + self.plan.settings.recovery_timeout;
-        Stage::Meeting
+        Stage::Meeting(last_term)
     }
 
     /// Requires the survivor to store its alarm in time, and then restarts it in the first history,
     /// whose checkers compare its entries.
-    fn await_alarm(&mut self, fork: &mut Fork) -> Stage {
+    fn await_alarm(&mut self, fork: &mut Fork, last_term: Term) -> Stage {
+        let reports_divergence = |member: &Member| {
+            member.running.as_ref().is_some_and(|running| running.raft.has_diverged())
+                && member.has_stored_alarm()
+        };
+
         let survivor = &self.members[fork.survivor];
-        let has_diverged =
-            survivor.running.as_ref().is_some_and(|running| running.raft.has_diverged());
-        if !has_diverged || !survivor.has_stored_alarm() {
+        if !reports_divergence(survivor) {
+            // The leader may have stepped down just now. Members can't tell which history came
+            // first, so those diverge that contradict the next leader.
+            let has_led =
+                self.summaries[fork.survivor].is_some_and(|status| status.last.term > last_term);
+            if has_led && self.members.iter().any(reports_divergence) {
+                return self.end_second_history(fork);
+            }
             if self.now < fork.deadline {
-                return Stage::Meeting;
+                return Stage::Meeting(last_term);
             }
 
             let says = format!("member {} does not notice the second history", survivor.me.node);
