@@ -28,9 +28,6 @@ excuses! {
          after its start";
     LostLeadershipRecord: "docs/reference/limits.md",
         "A member can't tell two leaderships of one term apart if a crash right after the election";
-    ReplacedIncarnation: "docs/guide/guarantees.md",
-        "A member that has not yet learned of a replacement attributes the new member's \
-         acknowledgements to the replaced one";
 
     // Limits on the results of operations.
     ClockDrift: "docs/reference/limits.md", "no monotonic clock runs more than 10 % fast or slow";

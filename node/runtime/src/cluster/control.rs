@@ -6,8 +6,7 @@
 //!  1  ready                │ nothing, or a byte if the member keeps its log in memory
 //!  2  formed               │ configuration
 //!  3  formed without you   │
-//!  4  overview             │ term │ last │ for each member: node │ matched
-//!                          │ only with a witness: flags u8 (1: active, 2: redundant)
+//!  4  overview             │ see the module `overview`
 //!  5  repair request       │ first │ last
 //!  6  repair offer         │ committed u8 │ before: term │ index │ entries
 //!  7  members              │ index │ configuration
@@ -36,6 +35,10 @@
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
 //! ```
 
+mod overview;
+
+pub(crate) use overview::Overview;
+
 use crate::cluster::endorsement::{Chain, Introduction};
 use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
 use crate::cluster::message_batch::MessageBatch;
@@ -48,7 +51,7 @@ use holm_raft_core::{
 use holm_transport::Epoch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 /// The first byte of an encoded message.
@@ -139,17 +142,6 @@ pub(crate) enum ControlMessage {
     /// The caller no longer waits for the response to this call. An older version ignores this
     /// message.
     CallCancelled(CallNumber),
-}
-
-/// Each member's replication progress, from the leader of a term.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Overview {
-    pub(crate) term: u64,
-    /// The leader's last index.
-    pub(crate) last: u64,
-    /// The highest index known to be durable on each member.
-    pub(crate) matched: BTreeMap<NodeId, u64>,
-    pub(crate) witness: Option<WitnessFlags>,
 }
 
 /// The leader's view of the witness.
@@ -478,37 +470,6 @@ impl Call {
     }
 }
 
-impl Overview {
-    /// Appends the leader's overview of each member's replication progress to `buffer`.
-    fn encode_into(&self, buffer: &mut BytesMut) {
-        buffer.put_u64_le(self.term);
-        buffer.put_u64_le(self.last);
-        for (node, matched) in &self.matched {
-            buffer.put_u64_le(node.0);
-            buffer.put_u64_le(*matched);
-        }
-        if let Some(flags) = self.witness {
-            buffer.put_u8(flags.encode());
-        }
-    }
-
-    /// Decodes an overview: the term, the leader's last index, and a match index for each member.
-    fn decode(mut buffer: Bytes) -> Option<Self> {
-        let term = buffer.try_get_u64_le().ok()?;
-        let last = buffer.try_get_u64_le().ok()?;
-
-        // A single last byte holds the flags of the witness.
-        let mut matched = BTreeMap::new();
-        while buffer.remaining() > 1 {
-            let node = NodeId(buffer.try_get_u64_le().ok()?);
-            matched.insert(node, buffer.try_get_u64_le().ok()?);
-        }
-
-        let witness = buffer.try_get_u8().ok().map(WitnessFlags::decode);
-        Some(Self { term, last, matched, witness })
-    }
-}
-
 impl RepairOffer {
     /// The length of an encoded offer without entries.
     pub(crate) const HEADER_BYTES: usize = 18;
@@ -688,6 +649,7 @@ mod tests {
     use super::*;
     use crate::cluster::members::{Attempt, Change, Risk};
     use holm_raft_core::{Incarnation, Member, MemberId};
+    use std::collections::BTreeMap;
 
     fn configuration() -> Configuration {
         let id = MemberId::new(NodeId(3), Incarnation(7));
@@ -730,7 +692,12 @@ mod tests {
             (ControlMessage::Formed(configuration()), bytes(2, &[], &members)),
             (ControlMessage::FormedWithoutYou, vec![3]),
             (
-                ControlMessage::Overview(Overview { term: 3, last: 9, matched, witness: None }),
+                ControlMessage::Overview(Overview {
+                    term: 3,
+                    last: 9,
+                    matched,
+                    ..Overview::default()
+                }),
                 bytes(4, &[3, 9, 1, 7, 2, 5], b""),
             ),
             (ControlMessage::RepairRequest(Index(3)..=Index(9)), bytes(5, &[3, 9], b"")),

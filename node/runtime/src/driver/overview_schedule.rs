@@ -99,7 +99,7 @@ mod tests {
         let is_sent = |slot: &u64| {
             let matched = (1..=members).map(|node| (NodeId(node), 0)).collect();
             let last = slot * entries_per_slot;
-            schedule.update(&Overview { term: 1, last, matched, witness: None }, *slot);
+            schedule.update(&Overview { term: 1, last, matched, ..Overview::default() }, *slot);
             schedule.take_turn(NodeId(2), role, *slot)
         };
         (0..1_000).filter(is_sent).count()

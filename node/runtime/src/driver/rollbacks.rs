@@ -227,24 +227,66 @@ pub(super) fn on_substitute(cx: &mut Context, from: MemberId, call: CallNumber, 
     cx.raft.step(Input::Substitute { from, report: report.into() });
 }
 
+/// Adds to this leader's `overview` what `recipient` needs to detect a rollback.
+pub(super) fn overview_for(cx: &Context, recipient: MemberId, mut overview: Overview) -> Overview {
+    let (index, configuration) = cx.newest_configuration();
+    overview.configuration = Some(index);
+
+    // The incarnations double the size, so they are omitted if the recipient's log has them.
+    if overview.matched.get(&recipient.node).is_none_or(|matched| *matched < index.0) {
+        for (member, _) in configuration.members() {
+            overview.incarnations.insert(member.id.node, member.id.incarnation);
+        }
+    }
+
+    // A member of an older version notices that its disk was rolled back only if its match index
+    // exceeds its log, so report the index that it once had.
+    if let Some((_, rollback)) = cx.raft.rollbacks().find(|(id, _)| *id == recipient)
+        && let Some(matched) = overview.matched.get_mut(&recipient.node)
+    {
+        *matched = rollback.committed().0.max(*matched);
+    }
+    overview
+}
+
 /// Passes the match indexes that the current leader has broadcast (`overview`) to the core, so that
 /// this member can detect a peer's disk rollback even after that leader has failed.
 pub(super) fn on_overview(cx: &mut Context, leader: MemberId, overview: &Overview) {
     let summary = cx.raft.status_summary();
-    let (configuration_index, newest) = cx.newest_configuration();
-    let is_from_leader = summary.leader == Some(leader) && summary.term.0 == overview.term;
-
-    // An overview has only node ids, so an older one may describe a member's replaced storage.
-    if !is_from_leader || overview.last < configuration_index.0 {
+    if summary.leader != Some(leader) || summary.term.0 != overview.term {
         return;
     }
 
-    let (_, committed) = cx.raft.configuration_at(summary.committed);
-    let members = committed.members().map(|(member, _)| member.id);
-    for member in members.filter(|id| newest.contains(*id)).collect::<Vec<_>>() {
+    for member in described_members(cx, leader, overview) {
         let matched = overview.matched.get(&member.node).copied().unwrap_or(0);
         cx.raft.step(Input::MatchIndex { member, matched: Index(matched) });
     }
+}
+
+/// Returns the members to which the match indexes in the `overview` of `leader` certainly belong.
+/// The acknowledgements of a replacement would make the replaced member look rolled back.
+fn described_members(cx: &Context, leader: MemberId, overview: &Overview) -> Vec<MemberId> {
+    let (index, configuration) = cx.newest_configuration();
+    let configured = configuration.members().map(|(member, _)| member.id);
+    bug!(OverviewIgnoresIncarnations => return configured.collect());
+
+    if !overview.incarnations.is_empty() {
+        let named = overview.incarnations.iter();
+        return named.map(|(node, incarnation)| MemberId::new(*node, *incarnation)).collect();
+    }
+
+    // A delayed overview may describe even this member's predecessor.
+    if overview.last < index.0 {
+        return Vec::new();
+    }
+
+    // If the leader names no configuration, any entry that this log lacks may be one.
+    let needed = overview.configuration.unwrap_or(Index(overview.last));
+    let last = cx.raft.status_summary().last;
+    let has_configuration = last.term.0 == overview.term && last.index >= needed;
+
+    // The leader replicates to this member, so its configuration has at least these two.
+    configured.filter(|id| has_configuration || *id == leader || *id == cx.me).collect()
 }
 
 #[cfg(test)]

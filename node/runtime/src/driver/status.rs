@@ -397,14 +397,7 @@ impl StatusPublisher {
             let node = member.id.node;
             let rollback = cx.raft.rollbacks().find(|(id, _)| *id == member.id);
             if node != cx.me.node && (schedule.take_turn(node, *role, slot) || rollback.is_some()) {
-                let mut overview = overview.clone();
-                // A member of an older version notices that its disk was rolled back only if its
-                // match index exceeds its log, so report the index that it once had.
-                if let Some((_, rollback)) = rollback
-                    && let Some(matched) = overview.matched.get_mut(&node)
-                {
-                    *matched = rollback.committed().0.max(*matched);
-                }
+                let overview = super::rollbacks::overview_for(cx, member.id, overview.clone());
                 cx.send_control(node, &ControlMessage::Overview(overview));
             }
         }
@@ -539,5 +532,11 @@ fn leader_overview(cx: &Context, raft_status: &raft::Status) -> Overview {
         is_active: witness.is_active,
         is_redundant: witness.is_redundant,
     });
-    Overview { term: raft_status.term.0, last: raft_status.last.index.0, matched, witness }
+    Overview {
+        term: raft_status.term.0,
+        last: raft_status.last.index.0,
+        matched,
+        witness,
+        ..Overview::default()
+    }
 }

@@ -80,21 +80,7 @@ impl Validator {
         }
 
         let acknowledged = (self.spec.members[me].state.term, matched.0);
-        self.remember(me, peer, Bound { acknowledged, ..Bound::default() })
-    }
-
-    /// Lets `me` remember a bound of `peer`, which must be true.
-    fn remember(&mut self, me: Id, peer: Id, bound: Bound) -> Check {
-        let result = self.take(me, Action::Remember(peer, bound));
-
-        // Ids are assigned in order of appearance, so a later incarnation has a higher id.
-        let node = self.members[peer].node;
-        let is_replaced = self.members[peer + 1..].iter().any(|later| later.node == node);
-        if Excuse::ReplacedIncarnation.applies_if(result.is_err() && is_replaced) {
-            Ok(())
-        } else {
-            result
-        }
+        self.take(me, Action::Remember(peer, Bound { acknowledged, ..Bound::default() }))
     }
 
     /// Validates each changed bound: the votes and acknowledgements that `me` remembers of a peer.
@@ -102,7 +88,7 @@ impl Validator {
         for (member, bound) in view.bounds() {
             let peer = self.id(member);
             if self.processes[me].bounds.insert(peer, bound) != Some(bound) {
-                self.remember(me, peer, self.bound(peer, bound))?;
+                self.take(me, Action::Remember(peer, self.bound(peer, bound)))?;
             }
         }
         Ok(())
