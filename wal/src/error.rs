@@ -34,8 +34,7 @@ pub enum Error {
     /// Durable data is corrupt. The log is left unchanged.
     #[error(
         "{segment} is corrupt at byte {offset}, after entry {after}, in data that was \
-         durable: {reason}. Do not delete the file; replace this member, restore a backup, or \
-         run a recovery and accept the loss of the later entries"
+         durable: {reason}. Do not delete the file; replace this member, or restore a backup"
     )]
     Damaged {
         /// The segment's file name.

@@ -26,6 +26,8 @@ holm_raft_core::mutations! {
     ReportsNotExchanged,
     /// A restarted member knows no earlier leadership.
     HistoryForgottenOnRestart,
+    /// A recovery refuses a log whose corruption may hide a vote.
+    RecoveryRefusesHiddenVote,
     /// Match indexes are attributed to the incarnations in the follower's own configuration.
     OverviewIgnoresIncarnations,
     /// A restart ends the alarm of a rollback or a divergence.

@@ -36,13 +36,8 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
     let files = disk.attach();
     files.open("committed")?;
 
-    let segments = files.list()?.into_iter().filter(|name| name.starts_with("segment-"));
-    let name = segments.max().ok_or(io::ErrorKind::NotFound)?;
-    let file = files.open(&name)?;
-    let bytes = file.copy(0, usize::try_from(file.len()).expect("the file is small"))?;
+    let NewestSegment { name, bytes, end } = NewestSegment::read(&*files)?;
 
-    // The last non-zero byte marks the end of the written data.
-    let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
     // In half of the cases, hit the last bytes written.
     let earliest = if random.one_in(2) { end.saturating_sub(TAIL_BYTES) } else { 0 };
     let offset = random.between(earliest, end);
@@ -69,6 +64,44 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
     }
 
     files.sync_directory()
+}
+
+/// Zeroes a range within the newest segment, and deletes the file `committed`. Nothing may then
+/// show whether the range held a vote.
+#[cfg(madsim)]
+pub(crate) fn hide_records(disk: &SimDisk, random: &mut Random) -> io::Result<()> {
+    const RANGE_BYTES_MAX: u64 = 100;
+
+    let files = disk.attach();
+    let NewestSegment { name, bytes, end } = NewestSegment::read(&*files)?;
+    let start = random.between(end / 3, end);
+    for position in start..end.min(start + random.between(1, RANGE_BYTES_MAX)) {
+        let position = usize::try_from(position).expect("the file is small");
+        disk.flip(&name, position, bytes[position]);
+    }
+
+    files.remove("committed")?;
+    files.sync_directory()
+}
+
+struct NewestSegment {
+    name: String,
+    bytes: bytes::Bytes,
+    /// The offset of the last written byte.
+    end: u64,
+}
+
+impl NewestSegment {
+    fn read(files: &dyn Disk) -> io::Result<Self> {
+        let segments = files.list()?.into_iter().filter(|name| name.starts_with("segment-"));
+        let name = segments.max().ok_or(io::ErrorKind::NotFound)?;
+        let file = files.open(&name)?;
+        let bytes = file.copy(0, usize::try_from(file.len()).expect("the file is small"))?;
+
+        // The last non-zero byte marks the end of the written data.
+        let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
+        Ok(Self { name, bytes, end })
+    }
 }
 
 /// Returns the names of the snapshots, and of all log segments except the newest.

@@ -51,6 +51,8 @@ pub struct Salvage {
     durable_end: u64,
     /// The base position of the new segment, which lies beyond the end of the old log.
     base: u64,
+    /// A gap that may hide a vote or the end of the log.
+    unresolved_gap: Option<Gap>,
 }
 
 impl Salvage {
@@ -67,13 +69,32 @@ impl Salvage {
         options: Options,
         snapshot: Option<LogStart>,
     ) -> Result<Self, Error> {
+        let salvage = Self::plan_unchecked(disk, options, snapshot)?;
+        let Some(gap) = &salvage.unresolved_gap else { return Ok(salvage) };
+
+        Err(Error::Irreparable {
+            segment: segment_name(gap.end_sequence),
+            offset: gap.end_offset as u64,
+            reason: "the preceding bytes may have held a vote or the last entries",
+        })
+    }
+
+    /// Like [`plan`](Self::plan), but also accepts a log that is
+    /// [irreparable](Self::is_irreparable).
+    #[doc(hidden)]
+    pub fn plan_unchecked(
+        disk: &Arc<dyn Disk>,
+        options: Options,
+        snapshot: Option<LogStart>,
+    ) -> Result<Self, Error> {
         options.check()?;
         let slots = Slots::read(&**disk)?;
         let (survey, records) = Survey::read(&**disk, slots.identity())?;
 
         let hint = slots.newest(&survey.identity);
         let start = snapshot.unwrap_or_default();
-        let analysis = SalvageAnalysis::analyze(&records, start.id, hint)?;
+        let analysis = SalvageAnalysis::analyze(&records, start.id, hint);
+        let unresolved_gap = analysis.hard_state_gap.or(analysis.last_entry_gap).cloned();
 
         let end = records.iter().map(|record| record.end).max().unwrap_or(0);
         let sync_point = hint.sync_point.unwrap_or_default();
@@ -99,7 +120,16 @@ impl Salvage {
             hinted_configuration: sync_point.configuration,
             durable_end,
             base,
+            unresolved_gap,
         })
+    }
+
+    /// Whether the corruption may hide a vote or the end of the log. The new log can then start a
+    /// new cluster, but must never take part in the old one.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_irreparable(&self) -> bool {
+        self.unresolved_gap.is_some()
     }
 
     /// The cluster and member that the log belongs to.
@@ -288,6 +318,7 @@ struct StoredEntry {
 }
 
 /// A range of corrupt or missing bytes between two intact records.
+#[derive(Clone)]
 struct Gap {
     /// The log positions of the gap. If `bytes` is `u64::MAX`, only the start is reliable.
     positions: Range<u64>,
@@ -483,10 +514,8 @@ struct SalvageAnalysis<'a> {
 impl<'a> SalvageAnalysis<'a> {
     /// Replays the intact records of a corrupt log, to determine the entries to keep, the hard
     /// state and the last entry. `snapshot` is the last entry of the snapshot, or zero. `hint`
-    /// holds the committed entry and the log's state at its last recorded sync. Returns
-    /// [`Error::Irreparable`] if a gap of corrupt bytes may hide the newest vote or the last
-    /// entries.
-    fn analyze(records: &'a [IntactRecord], snapshot: EntryId, hint: Hint) -> Result<Self, Error> {
+    /// holds the committed entry and the log's state at its last recorded sync.
+    fn analyze(records: &'a [IntactRecord], snapshot: EntryId, hint: Hint) -> Self {
         let point = hint.sync_point.unwrap_or_default();
         let durable_end =
             records.iter().map(|record| record.durable_end).fold(point.position, u64::max);
@@ -514,13 +543,6 @@ impl<'a> SalvageAnalysis<'a> {
             analysis.apply(record.effect);
         }
 
-        if let Some(gap) = analysis.hard_state_gap.or(analysis.last_entry_gap) {
-            let segment = segment_name(gap.end_sequence);
-            let offset = gap.end_offset as u64;
-            let reason = "the preceding bytes may have held a vote or the last entries";
-            return Err(Error::Irreparable { segment, offset, reason });
-        }
-
         // The log's last records may be gone. The hint file and the snapshot show how far the log
         // has reached, even before an earlier salvage (`lost`).
         let hinted_last = [point.last, point.lost, hint.committed, snapshot];
@@ -530,7 +552,7 @@ impl<'a> SalvageAnalysis<'a> {
         // done: any other candidate of the term lacks that entry, and so cannot get this member's
         // vote.
         analysis.merge_hard_state(HardState { term: analysis.last.term, vote: None });
-        Ok(analysis)
+        analysis
     }
 
     /// Accounts for a gap of corrupt bytes. The commit hint file records the hard state and the

@@ -205,10 +205,13 @@ impl Recovery {
         }
         check_members_to_keep(&configuration, members, node)?;
 
-        // Check whether a quorum is still available. This member does not count towards it if it
-        // has lost entries to corruption, because it may then be unable to help elect a leader.
+        // Check whether a quorum is still available. This member does not count towards it if
+        // corruption or an alarm may keep it from helping to elect a leader.
+        let alarm =
+            Alarm::load(&*env.disk).map_err(|error| OpenError::Storage(error.to_string()))?;
+        let can_vote = lost.is_none() && !log.is_irreparable() && alarm.is_none();
         let last = end.id;
-        let own_last = lost.is_none().then_some(last);
+        let own_last = can_vote.then_some(last);
         let available =
             find_available_members(&mut config, &env, me, own_last, &configuration, timeout)
                 .await?;
@@ -237,7 +240,13 @@ impl Recovery {
     /// this loss.
     #[must_use]
     pub fn corruption(&self) -> Option<String> {
-        let loss = describe_loss(self.end.id, self.lost?);
+        let loss = match self.lost {
+            Some(lost) => describe_loss(self.end.id, lost),
+            None if self.log.is_irreparable() => {
+                format!("Any entries after {} are lost", self.end.id.index)
+            }
+            None => return None,
+        };
         Some(format!(
             "The log is corrupt. {loss}. If another member has them, even one that they added to \
              the cluster, start or replace this member instead of recovering from it.\n"
@@ -486,10 +495,11 @@ impl Survivor {
     }
 
     /// Collects the configuration, term and final state from the salvageable part of corrupt
-    /// storage. Fails if the corruption may hide a vote.
+    /// storage. A vote that the corruption hides is harmless, because it belongs to the old epoch.
     fn from_corrupt(config: &Config, diagnosis: Diagnosis) -> Result<Self, OpenError> {
         let Diagnosis { error, salvage, snapshot, configuration } = diagnosis;
-        let salvage = salvage.ok_or(error)?;
+        let Some(salvage) = salvage else { return Err(error.into()) };
+        bug!(RecoveryRefusesHiddenVote => if salvage.is_irreparable() { return Err(error.into()) });
 
         let (end, state) = final_state(snapshot, salvage.entries()?);
         let me = salvage.identity().member;
@@ -503,6 +513,11 @@ impl Survivor {
 }
 
 impl Log {
+    /// Whether corruption may hide a vote or the last entries, so that the member can't start.
+    fn is_irreparable(&self) -> bool {
+        matches!(self, Self::Corrupt(salvage, _) if salvage.is_irreparable())
+    }
+
     /// Opens the log for writing. A corrupt log is salvaged first.
     fn open(self, disk: &Arc<dyn Disk>) -> Result<Wal, Error> {
         match self {

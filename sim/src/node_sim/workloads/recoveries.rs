@@ -7,7 +7,7 @@
 //! - A recovery is durable when it returns, and can be repeated if a power cut interrupts it.
 
 use super::backups::{Failure, WallClock, open_epoch, restore_env};
-use crate::common::corruption::corrupt_newest_segment;
+use crate::common::corruption::{corrupt_newest_segment, hide_records};
 use crate::common::disk_image::{copy_files, restore_files};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
@@ -21,7 +21,7 @@ use crate::node_sim::world::member::Member;
 use bytes::Bytes;
 use holm_raft_core::EntryId;
 use holm_runtime::{Config, Environment, RecoverError, Recovery, RecoverySummary, StateProblem};
-use holm_wal::{Options, SimDisk, Snapshots, Wal};
+use holm_wal::{Error, Options, Salvage, SimDisk, Snapshots, Wal};
 use std::time::Duration;
 
 const NAME: &str = "a recovery keeps the survivor's log";
@@ -114,6 +114,11 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
         survivor.is_corrupt = true;
         // Until a process has synced, its record of the commit index may be too old.
         may_be_irreparable |= !survivor.has_synced;
+    } else if random.one_in(3) {
+        // A copy from the first moments of a storage may lack the files.
+        let _ = hide_records(&disk, random);
+        survivor.is_corrupt = true;
+        may_be_irreparable = true;
     }
 
     let config = &survivor.config;
@@ -123,6 +128,9 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
     let mut kept = vec![config().node];
     let RecoverySummary { member, last, term, drops, .. } = match plan(&kept).await {
         Ok(recovery) => recovery.summary().clone(),
+        Err(error @ (RecoverError::Open(_) | RecoverError::Quorum { .. })) if hides_vote(&disk) => {
+            return Err(error.into());
+        }
         // The member has not joined yet, has been removed, or is a quorum by itself.
         Err(RecoverError::Empty { .. } | RecoverError::NoSuchMember { .. }) => return Ok(()),
         Err(RecoverError::Quorum { voters, .. }) if voters.0 == kept => return Ok(()),
@@ -170,6 +178,17 @@ async fn recover(mut survivor: Survivor, random: &mut Random) -> Result<(), Fail
     check_members(&node, member, kept).await?;
     with_node!(node, node => node.shutdown().await);
     Ok(())
+}
+
+/// Whether the member can't start because corruption may hide a vote. A recovery must accept that.
+fn hides_vote(disk: &SimDisk) -> bool {
+    let copy = disk.duplicate();
+    let options = Options { segment_bytes: Options::SEGMENT_BYTES_MIN };
+    let Ok((_, snapshot, _)) = Snapshots::open_checked(copy.attach()) else { return false };
+    let start = snapshot.map(|snapshot| snapshot.meta.log_start());
+
+    matches!(Wal::open(copy.attach(), options.clone()), Err(Error::Damaged { .. }))
+        && matches!(Salvage::plan(&copy.attach(), options, start), Err(Error::Irreparable { .. }))
 }
 
 /// Checks that the cluster that was recovered from `member` lists exactly the members in `kept`,

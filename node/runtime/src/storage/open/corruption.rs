@@ -68,8 +68,10 @@ pub(crate) async fn open_or_repair(
             }
         }
 
-        // Without a salvage plan, the corruption may hide a vote, so the member must not start.
-        let Some(salvage) = diagnosis.salvage else { return Err(diagnosis.error.into()) };
+        // A member that may have forgotten a vote could vote twice, so it must not start.
+        let Some(salvage) = diagnosis.salvage.filter(|salvage| !salvage.is_irreparable()) else {
+            return Err(diagnosis.error.into());
+        };
         salvage.apply()?;
         break open_or_create(config, env)?;
     };
@@ -83,7 +85,7 @@ pub(crate) async fn open_or_repair(
 
 /// Whether a log error indicates corruption, which a repair may be able to fix.
 pub(crate) const fn is_corruption(error: &Error) -> bool {
-    // `Absent` occurs only if all segments are missing but the commit hint still exists.
+    // `Absent` occurs if only discarded segments are left, and no sync point.
     matches!(
         error,
         Error::Damaged { .. }
@@ -101,8 +103,8 @@ pub(super) fn is_own_log(config: &Config, identity: Identity) -> bool {
 /// An analysis of corrupt storage: the error, and the data that can be salvaged.
 pub(crate) struct Diagnosis {
     pub(crate) error: Error,
-    /// The plan for rebuilding the log from its intact entries. `None` if the corruption may hide
-    /// this member's latest term and vote, because the member could then vote twice.
+    /// The plan for rebuilding the log from its intact entries. `None` if no file identifies the
+    /// log.
     pub(crate) salvage: Option<Salvage>,
     /// The newest intact snapshot.
     pub(crate) snapshot: Option<Snapshot>,
@@ -121,11 +123,9 @@ impl Diagnosis {
 
         let options = Options { segment_bytes: config.segment_bytes };
         let start = snapshot.as_ref().map(|snapshot| snapshot.meta.log_start());
-        let salvage = match Salvage::plan(&env.disk, options, start) {
+        let salvage = match Salvage::plan_unchecked(&env.disk, options, start) {
             Ok(salvage) if is_own_log(config, salvage.identity()) => Some(salvage),
-            // The corruption may hide a vote, or no file identifies the log: nothing can be
-            // salvaged.
-            Err(Error::Irreparable { .. } | Error::Absent) => None,
+            Err(Error::Absent) => None,
             // The log belongs to another member or cluster, so report the original error.
             Ok(_) => return Err(error.into()),
             Err(error) => return Err(error.into()),
@@ -157,14 +157,19 @@ impl Diagnosis {
         self.configuration.members().all(|(member, _)| member.id.node.0 == config.node)
     }
 
+    /// The plan for rebuilding the log, if the member may run on the result.
+    fn safe_salvage(&self) -> Option<&Salvage> {
+        self.salvage.as_ref().filter(|salvage| !salvage.is_irreparable())
+    }
+
     /// The log's last entry before the corruption, if that entry is known and cannot be salvaged.
     fn last_lost_entry(&self) -> Option<EntryId> {
-        self.salvage.as_ref().and_then(Salvage::lost)
+        self.safe_salvage().and_then(Salvage::lost)
     }
 
     /// Whether the log can be rebuilt without losing an entry.
     fn is_lossless(&self) -> bool {
-        self.salvage.is_some() && self.last_lost_entry().is_none()
+        self.safe_salvage().is_some() && self.last_lost_entry().is_none()
     }
 
     /// Deletes the log segments up to and including the last corrupt one, if the newest intact
@@ -196,7 +201,11 @@ impl Diagnosis {
             other => other.to_string(),
         };
 
-        let Some(salvage) = &self.salvage else {
+        let Some(salvage) = self.safe_salvage() else {
+            if self.is_only_member(config) {
+                let remedy = self.remedy_without_peers(config);
+                return format!("{cause}. The corruption may hide a vote or entries. {remedy}");
+            }
             return format!(
                 "{cause}. The corruption may hide a vote. Unless a snapshot or another member has \
                  the corrupt entries, replace this member or restore a backup"
@@ -211,15 +220,18 @@ impl Diagnosis {
             return format!("{cause}. {loss}; a start fetches them from the other members");
         }
 
-        let acceptance = if self.configuration.is_empty() {
+        let remedy = self.remedy_without_peers(config);
+        format!("{cause}. {loss}, and no other member has them. {remedy}")
+    }
+
+    /// Advises a recovery only if it has what it needs: the log's identity and a configuration.
+    fn remedy_without_peers(&self, config: &Config) -> String {
+        let acceptance = if self.salvage.is_none() || self.configuration.is_empty() {
             "by moving the data directory aside".to_owned()
         } else {
             format!("with `holm recover --members {}` (`Recovery` in the library)", config.node)
         };
-        format!(
-            "{cause}. {loss}, and no other member has them. Restore a backup, or accept the loss \
-             {acceptance}"
-        )
+        format!("Restore a backup, or accept the loss {acceptance}")
     }
 
     /// Builds the status that the member reports while its corrupt storage prevents it from

@@ -27,7 +27,7 @@ pub(super) fn is_quorum(configuration: &Configuration, available: &BTreeSet<Memb
 
 /// Connects to the other members without sending Raft messages, and returns the members that could
 /// help to elect a leader. `own_last` is the last entry of this member, or `None` if this member
-/// has lost entries. Returns as soon as the members form a quorum, or after `timeout`.
+/// can't help. Returns as soon as the members form a quorum, or after `timeout`.
 pub(super) async fn find_available_members(
     config: &mut Config,
     env: &Environment,
