@@ -60,6 +60,7 @@ pub trait Disk: Send + Sync {
     /// Creates a zero-filled file of size `bytes` and preallocates its space. On a file system that
     /// overwrites in place, later writes to the file therefore cannot fail for lack of space. The
     /// contents are durable on return, and the name after [`sync_directory`](Self::sync_directory).
+    /// `bytes` is 0 only after the disk has refused a larger file for lack of space.
     ///
     /// # Errors
     /// `AlreadyExists` if the name is taken. `StorageFull` if there is no space or no free file
@@ -222,6 +223,16 @@ pub trait File: Send + Sync {
     /// succeed. After any other error the durable state is unknown, and another sync may succeed
     /// although data was lost, so the sync must never be retried.
     fn sync(&self) -> io::Result<()>;
+
+    /// Syncs what the operating system holds of a newly opened file, and evicts it from the page
+    /// cache. Later reads then return only durable bytes, even after a failed sync. Needs no space.
+    ///
+    /// # Errors
+    /// `Unsupported`, which is the default, or any I/O error.
+    #[doc(hidden)]
+    fn sync_and_evict(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// A borrowed or reference-counted byte slice, for [`File::write_shared`].

@@ -110,6 +110,8 @@ pub(crate) enum Health {
 pub(crate) enum DiskSpace {
     Available,
     Exhausted,
+    /// Recovery had no space to zero a torn tail. A sync must do that before any new write.
+    ExhaustedWithTornTail,
 }
 
 impl Default for Options {

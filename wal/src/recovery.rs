@@ -23,9 +23,9 @@ use crate::error::Error;
 use crate::log::footer::{self, footer_sequence};
 use crate::log::format::Identity;
 use crate::log::hint_file::Slots;
-use crate::log::segment::{Segment, is_disk_full};
+use crate::log::segment::{Segment, is_disk_full, segment_sequence};
 use crate::log::spares::spare_number;
-use crate::log::{Options, Wal};
+use crate::log::{DiskSpace, Options, Wal};
 use crate::recovery::replay::{Replay, ReplayMode};
 use crate::recovery::scan::zero_tail;
 use holm_raft_core::{
@@ -117,6 +117,15 @@ impl Recovered {
     }
 }
 
+/// How recovery makes sure that the records which it has read are durable.
+#[derive(Clone, Copy)]
+enum DurableBy {
+    /// It writes them again, and zeroes a torn tail.
+    Rewrite,
+    /// They were evicted from the page cache, and so were read from the disk itself.
+    Eviction,
+}
+
 impl Wal {
     /// Opens the log in `directory`, or creates the directory and an empty log. Use
     /// [`open`](Self::open) and [`create`](Self::create) for another [`Disk`], for an [`Identity`],
@@ -158,6 +167,28 @@ impl Wal {
         Ok((wal, recovered))
     }
 
+    /// Opens a log for which [`open`](Self::open) finds no space, because the file system copies on
+    /// write. The whole log is durable on return. If it has a torn tail, it rejects every batch
+    /// with [`Error::Full`] until a sync has succeeded.
+    ///
+    /// # Errors
+    /// As for [`open`](Self::open). The I/O error is `Unsupported` if the disk can't do this.
+    #[doc(hidden)]
+    pub fn open_without_space(
+        disk: Arc<dyn Disk>,
+        options: Options,
+    ) -> Result<(Self, Recovered), Error> {
+        options.check()?;
+
+        let names = disk.list().map_err(Error::io("listing", "the log's directory"))?;
+        for name in names.iter().filter(|name| segment_sequence(name).is_some()) {
+            let file = disk.open(name).map_err(Error::io("opening", name))?;
+            file.sync_and_evict().map_err(Error::io("syncing", name))?;
+        }
+
+        Self::recover(disk, options, ReplayMode::All, DurableBy::Eviction)
+    }
+
     /// Runs recovery. If recovery fails because the disk is full, removes the spare files and
     /// retries once.
     fn open_with_mode(
@@ -166,13 +197,13 @@ impl Wal {
         mode: ReplayMode,
     ) -> Result<(Self, Recovered), Error> {
         options.check()?;
-        let result = Self::recover(Arc::clone(&disk), options.clone(), mode);
+        let result = Self::recover(Arc::clone(&disk), options.clone(), mode, DurableBy::Rewrite);
         let Err(Error::Io { source, .. }) = &result else { return result };
 
         // Recovery rewrites the end of the log, which needs new space on Btrfs. On a full disk,
         // removing the spare files frees that space.
         if is_disk_full(source) && remove_spares(&*disk)? {
-            return Self::recover(disk, options, mode);
+            return Self::recover(disk, options, mode, DurableBy::Rewrite);
         }
         result
     }
@@ -183,6 +214,7 @@ impl Wal {
         disk: Arc<dyn Disk>,
         options: Options,
         mode: ReplayMode,
+        durable_by: DurableBy,
     ) -> Result<(Self, Recovered), Error> {
         let names = disk.list().map_err(Error::io("listing", "the log's directory"))?;
         let slots = Slots::read(&*disk)?;
@@ -197,14 +229,25 @@ impl Wal {
         let sync_point = slots.newest(&identity).sync_point.unwrap_or_default();
         replay.durable_end = replay.durable_end.max(sync_point.position);
 
-        // This step modifies the disk: it zeroes any torn tail, and syncs the segments.
-        let torn = finish_recovery(&mut replay, &*disk, &names)?;
+        // Only these steps modify the disk.
+        remove_obsolete_files(&replay, &*disk, &names)?;
+        let mut space = DiskSpace::Available;
+        match durable_by {
+            DurableBy::Rewrite => sync_segments(&replay)?,
+            DurableBy::Eviction if replay.tail.has_data => space = DiskSpace::ExhaustedWithTornTail,
+            DurableBy::Eviction => {}
+        }
+
+        let torn_stop = replay.stop.filter(|stop| stop.is_torn);
+        let torn =
+            torn_stop.map(|stop| TornTail { segment: stop.segment, offset: stop.offset as u64 });
 
         let spares: Vec<String> =
             names.into_iter().filter(|name| spare_number(name).is_some()).collect();
         let segments = replay.segments;
         let table = replay.table.ok_or(Error::Absent)?;
         let mut wal = Self::without_maintenance(disk, options, identity, segments, table, &spares);
+        wal.space = space;
         wal.continue_sync_points(&slots);
         wal.start_maintenance();
 
@@ -280,20 +323,6 @@ pub(crate) fn remove_spares(disk: &dyn Disk) -> Result<bool, Error> {
 
 /// The entry ID that an error reports when no intact entry precedes the corruption.
 pub(crate) const UNKNOWN_ENTRY: EntryId = EntryId { term: Term(0), index: Index(0) };
-
-/// Completes recovery on disk: removes obsolete files, zeroes a torn tail, and makes all replayed
-/// records durable. `names` lists the directory. Returns the torn tail, if there was one.
-pub(crate) fn finish_recovery(
-    replay: &mut Replay,
-    disk: &dyn Disk,
-    names: &[String],
-) -> Result<Option<TornTail>, Error> {
-    remove_obsolete_files(replay, disk, names)?;
-
-    let torn = replay.stop.take().filter(|stop| stop.is_torn);
-    sync_segments(replay)?;
-    Ok(torn.map(|stop| TornTail { segment: stop.segment, offset: stop.offset as u64 }))
-}
 
 /// Durably removes the segments that are not part of the replayed log, and their footers. Then
 /// removes the marker files that name discarded segments. `names` lists the directory.

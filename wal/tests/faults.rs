@@ -1,7 +1,7 @@
 //! The log's behaviour for each fault of the simulated disk.
 
 use crate::command;
-use holm_raft_core::{Entry, Index, LogTime};
+use holm_raft_core::{Entry, HardState, Index, LogTime, Term};
 use holm_wal::{Batch, Error, Faults, Identity, LogStart, Options, SimDisk, Wal};
 use std::sync::{Arc, Mutex};
 
@@ -333,4 +333,48 @@ fn adversarial_kill_loses_only_buffered_writes() {
     };
     let found: std::collections::BTreeSet<_> = (0..50).map(contents_after_kill).collect();
     assert_eq!(Vec::from_iter(found), [b"a\0\0", b"ab\0", b"abc"]);
+}
+
+fn new_term(term: u64) -> Batch<'static> {
+    Batch { hard_state: Some(HardState { term: Term(term), vote: None }), ..Batch::default() }
+}
+
+#[test]
+fn log_reopened_on_full_disk_has_space_for_votes() {
+    for count in 1..30 {
+        let disk = SimDisk::new(count, SimDisk::inline_runner());
+        drop(log_with_entries(&disk, count));
+        disk.set_capacity(0);
+
+        let (mut wal, _) = Wal::open(disk.attach(), OPTIONS).expect("intact");
+        for term in 10..22 {
+            wal.append(&new_term(term)).expect("the reserve holds twelve votes");
+            sync(&mut wal);
+        }
+    }
+}
+
+#[test]
+fn torn_log_opens_without_space_and_is_zeroed_before_a_write() {
+    let disk = SimDisk::new(1, SimDisk::inline_runner());
+    drop(log_with_entries(&disk, 2));
+    disk.flip("segment-00000001.wal", 3_000, 1);
+    disk.make_adversarial();
+    disk.set_faults(Faults { full_syncs: 1_000_000, ..Faults::default() });
+    assert!(Wal::open(disk.attach(), OPTIONS).is_err());
+
+    let (mut wal, recovered) = Wal::open_without_space(disk.attach(), OPTIONS).expect("intact");
+    assert_eq!(recovered.last, entry(2).id);
+    assert!(matches!(wal.sync(), Err(Error::Full { .. })));
+    assert!(matches!(wal.append(&new_term(9)), Err(Error::Full { .. })));
+
+    disk.set_faults(Faults::default());
+    sync(&mut wal);
+    append(&mut wal, 3);
+    sync(&mut wal);
+
+    disk.power_cut();
+    let (_, recovered) = Wal::open(disk.attach(), OPTIONS).expect("intact");
+    assert_eq!(recovered.last, entry(3).id);
+    assert_eq!(recovered.torn, None);
 }

@@ -9,6 +9,7 @@ pub mod import;
 pub mod index_jump;
 pub(crate) mod island;
 pub(crate) mod links;
+mod marker;
 pub mod open;
 pub(crate) mod promise;
 pub(crate) mod record_file;

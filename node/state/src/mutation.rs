@@ -26,6 +26,8 @@ holm_raft_core::mutations! {
     ReportsNotExchanged,
     /// A restarted member knows no earlier leadership.
     HistoryForgottenOnRestart,
+    /// A member does not start unless it has space to rewrite the end of its log.
+    FullDiskPreventsStart,
     /// A recovery refuses a log whose corruption may hide a vote.
     RecoveryRefusesHiddenVote,
     /// Match indexes are attributed to the incarnations in the follower's own configuration.

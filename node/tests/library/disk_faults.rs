@@ -82,6 +82,24 @@ async fn full_follower_reports_and_recovers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn full_follower_restarts_and_votes() {
+    let mut cluster = with_small_segments(3).started().await;
+    let [leader, full, other] = cluster.leader_and_followers().await;
+    cluster.disk(full).set_capacity(0);
+    propose(&cluster[other], 0..60).await;
+    wait_for_disk(&cluster[full], DiskState::Full).await;
+
+    cluster.restart(full).await;
+    wait_for_disk(&cluster[full], DiskState::Full).await;
+    assert!(cluster[full].read_local(|numbers| numbers.0.contains(&0)).await.unwrap().value);
+
+    // Only the full member's vote can elect the other one again.
+    cluster[leader].shutdown().await;
+    cluster.restart(other).await;
+    wait_for_status(&cluster[other], |status| status.leader == Some(other)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn full_leader_transfers_without_data_loss() {
     let cluster = with_small_segments(3).started().await;
     let [leader, other, _] = cluster.leader_and_followers().await;

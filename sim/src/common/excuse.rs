@@ -100,8 +100,6 @@ excuses! {
         "Log time advances only while there is a leader, so an outage delays expiry";
     UnknownOutcome: "docs/reference/limits.md",
         "A command whose call times out may still take effect";
-    StartNeedsSpace: "docs/guide/troubleshooting.md",
-        "A member may need free space before it can *start* on a full disk";
     TransferNeedsSpace: "docs/guide/databases.md",
         "Keep space free for one compressed copy on each member";
     LoadNeedsSpace: "docs/guide/databases.md",

@@ -130,6 +130,12 @@ impl RealDisk {
             RealFile::register(directory, &mut directory.open_files(), name, file, write_mode)
         };
 
+        // `fallocate` rejects an empty range.
+        if bytes == 0 {
+            sync_data(&file)?;
+            return register(file);
+        }
+
         let allocation = directory.platform.allocate(&file, bytes)?;
         if allocation == Allocation::Unknown {
             directory.handle.check_free_space(bytes)?;

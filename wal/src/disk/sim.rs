@@ -284,7 +284,7 @@ impl Disk for Handle {
         }
 
         let used_bytes: u64 = device.inodes.values().map(|inode| inode.bytes.len() as u64).sum();
-        if used_bytes.saturating_add(bytes) > device.capacity {
+        if bytes > 0 && used_bytes.saturating_add(bytes) > device.capacity {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let len = usize::try_from(bytes).map_err(|_| io::ErrorKind::StorageFull)?;
@@ -466,5 +466,18 @@ impl File for SimFile {
     fn sync(&self) -> io::Result<()> {
         probe::emit(|| Probe::DiskCall("sync"));
         self.handle.device()?.sync(self.inode)
+    }
+
+    /// Keeps only the writes that the simulated kernel has accepted, and so has space for.
+    fn sync_and_evict(&self) -> io::Result<()> {
+        let mut device = self.handle.device()?;
+        device.count_operation()?;
+
+        if let Some(inode) = device.inodes.get_mut(&self.inode) {
+            inode.lose_buffered_writes(0);
+            inode.lose_failed_sectors();
+            inode.dirty_sectors.clear();
+        }
+        Ok(())
     }
 }

@@ -128,6 +128,16 @@ impl Platform {
         directory.unlink(name)
     }
 
+    /// Evicts a synced file from the page cache, which only Linux supports.
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+    pub(super) fn evict(self, file: &fs::File) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        if self == Self::Linux {
+            return linux::evict(file);
+        }
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Hints that `len` bytes at `offset` will be read soon. Does nothing on the portable path.
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
     pub(super) fn read_ahead(self, file: &fs::File, offset: u64, len: u64) {
@@ -164,6 +174,10 @@ mod linux {
         let magic = syscall("fstatfs", || fstatfs(file))?.f_type.to_le_bytes();
         let is_btrfs = magic.starts_with(&BTRFS.to_le_bytes());
         Ok(if is_btrfs { Allocation::CopiedOnWrite } else { Allocation::Allocated })
+    }
+
+    pub(super) fn evict(file: &fs::File) -> io::Result<()> {
+        syscall("fadvise", || fadvise(file, 0, None, Advice::DontNeed))
     }
 
     /// Writes all slices at `offset` with `pwritev`, and retries partial or interrupted writes.

@@ -67,7 +67,12 @@ impl Wal {
 
         // After a sync has found the disk full, only entries are refused. A member must still be
         // able to vote, and to compact its log.
-        if self.space == DiskSpace::Exhausted && !batch.entries.is_empty() {
+        let is_refused = match self.space {
+            DiskSpace::Available => false,
+            DiskSpace::Exhausted => !batch.entries.is_empty(),
+            DiskSpace::ExhaustedWithTornTail => true,
+        };
+        if is_refused {
             return Err(self.disk_full_error(ErrorKind::StorageFull.into()));
         }
 

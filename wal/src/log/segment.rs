@@ -163,6 +163,19 @@ pub(crate) fn create_segment_file(
     disk.create(name, bytes).map_err(|source| creation_error(name, bytes, source))
 }
 
+/// Overwrites a file with zeroes from the offset `start` on, without syncing it.
+pub(super) fn write_zeroes(file: &dyn File, start: usize) -> io::Result<()> {
+    const ZEROES: &[u8] = &[0; 64 << 10];
+
+    let len = usize::try_from(file.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
+    for offset in (start..len).step_by(ZEROES.len()) {
+        // Flushing first bounds the write buffer, also across retries on a full disk.
+        file.hand_over()?;
+        file.write(offset as u64, &[&ZEROES[..ZEROES.len().min(len - offset)]])?;
+    }
+    Ok(())
+}
+
 /// Converts the I/O error of a failed file creation, distinguishing a full disk from other
 /// failures.
 pub(crate) fn creation_error(name: &str, bytes: u64, source: io::Error) -> Error {

@@ -172,7 +172,8 @@ impl Wal {
         });
 
         let spare_bytes = self.due_spare_bytes();
-        let tasks = MaintenanceTasks { obsolete_files, quota, footers, spare_bytes };
+        let lacks_reserve = !self.has_reserve();
+        let tasks = MaintenanceTasks { obsolete_files, quota, footers, spare_bytes, lacks_reserve };
         self.spares.start_maintenance(&self.disk, tasks);
     }
 

@@ -5,9 +5,9 @@
 //! whose checksums are invalid in any later segment.
 
 use crate::disk::{Disk, File, Job, JobCallback, SECTOR_BYTES};
-use crate::log::footer;
 use crate::log::format::{PREAMBLE_BYTES, RECORD_HEADER_BYTES, Trailer};
-use crate::log::segment::{is_disk_full, segment_sequence};
+use crate::log::segment::{is_disk_full, segment_sequence, write_zeroes};
+use crate::log::{Options, footer};
 use holm_raft_core::bug;
 use std::collections::VecDeque;
 use std::io;
@@ -84,6 +84,8 @@ pub(super) struct MaintenanceTasks {
     pub(super) footers: Vec<(u32, Vec<u8>)>,
     /// The size of a file to create, unless the pool has one of a size that the quota allows.
     pub(super) spare_bytes: Option<u64>,
+    /// Whether the log depends on a spare file for votes and compactions on a full disk.
+    pub(super) lacks_reserve: bool,
 }
 
 impl Pool {
@@ -279,7 +281,11 @@ impl SparesInner {
 
         let leftover_names = std::mem::take(&mut self.pool().leftover_names);
         for name in leftover_names {
-            self.run_step(disk, |disk| self.remove_leftover(disk, name))?;
+            if tasks.lacks_reserve && self.pool().files.is_empty() {
+                self.run_step(disk, |disk| self.keep_leftover(disk, name))?;
+            } else {
+                self.run_step(disk, |disk| self.remove_leftover(disk, name))?;
+            }
         }
 
         for (sequence, bytes) in tasks.footers {
@@ -382,9 +388,7 @@ impl SparesInner {
     /// Removes a spare file of an earlier run instead of reusing it.
     ///
     /// The file may already have been used as a segment, if a crash undid its rename. The next
-    /// segment may get the same number, and the old records would then pass its checksums. Zeroing
-    /// the file is not enough: after a failed sync, the page cache may already hold zeroes that the
-    /// disk does not.
+    /// segment may get the same number, and the old records would then pass its checksums.
     fn remove_leftover(&self, disk: &dyn Disk, name: String) -> io::Result<()> {
         bug!(LeftoverSpareReused => {
             let file = disk.open(&name)?;
@@ -394,8 +398,24 @@ impl SparesInner {
         disk.remove(&name)
     }
 
-    /// Adds a recycled file to the pool if zeroing its header succeeded. If zeroing failed for lack
-    /// of space, which can happen on a copy-on-write file system, removes the file instead.
+    /// Reuses a spare file of an earlier run, because a full disk may not give its space back.
+    fn keep_leftover(&self, disk: &dyn Disk, name: String) -> io::Result<()> {
+        // A crash may have interrupted the file's creation.
+        let is_complete =
+            |file: &Arc<dyn File>| Options { segment_bytes: file.len() }.check().is_ok();
+        let Some(file) = disk.open(&name).ok().filter(is_complete) else {
+            return disk.remove(&name);
+        };
+
+        // Every byte is written: after a failed sync, the page cache may hold zeroes where the disk
+        // has old records.
+        file.reclaim();
+        let result = write_zeroes(&*file, 0).and_then(|()| file.sync());
+        self.add_recycled(disk, Spare { name, file, trailer: Trailer::Zeroes }, result)
+    }
+
+    /// Adds a recycled file to the pool if zeroing it succeeded. If zeroing failed for lack of
+    /// space, which can happen on a copy-on-write file system, removes the file instead.
     fn add_recycled(
         &self,
         disk: &dyn Disk,
@@ -462,6 +482,7 @@ mod tests {
                 quota: Quota { sizes: 1024..=1024, total_bytes: 1024 },
                 footers: Vec::new(),
                 spare_bytes: Some(1024),
+                lacks_reserve: false,
             };
             Spares::new(&leftover_names).start_maintenance(&disk, tasks);
             device.kill();

@@ -4,7 +4,7 @@
 use crate::disk::{Disk, File, Job};
 use crate::error::Error;
 use crate::log::hint_file::{SlotWriter, Slots, SyncPoint};
-use crate::log::segment::{Segment, is_disk_full};
+use crate::log::segment::{Segment, is_disk_full, write_zeroes};
 use crate::log::spares::{SyncAccess, lock};
 use crate::log::{DiskSpace, Health, Wal};
 use holm_raft_core::limit::{self, Limit};
@@ -20,6 +20,8 @@ pub struct SyncJob {
     disk: Arc<dyn Disk>,
     /// The files to sync, oldest first, because a segment is useless without its predecessors.
     files: Vec<Arc<dyn File>>,
+    /// The active segment and the offset of its torn tail, if that is not zeroed yet.
+    torn_tail: Option<(Arc<dyn File>, usize)>,
     access: SyncAccess,
     directory: DirectoryState,
     point: SyncPoint,
@@ -60,6 +62,7 @@ impl SyncJob {
     pub fn into_job(self) -> Job {
         Box::new(move || {
             self.access.rename_segments(&*self.disk)?;
+            self.zero_torn_tail()?;
             self.sync_files()?;
             self.sync_directory()?;
             self.record_sync_point();
@@ -77,6 +80,15 @@ impl SyncJob {
 
         // A failed write is harmless, because the previous sync point remains true.
         let _ = self.access.while_open(|| writer.write_sync_point(&*self.disk, &self.point));
+    }
+
+    fn zero_torn_tail(&self) -> io::Result<()> {
+        let Some((file, offset)) = &self.torn_tail else { return Ok(()) };
+
+        self.access.while_open(|| {
+            write_zeroes(&**file, *offset)?;
+            file.sync()
+        })
     }
 
     fn sync_files(&self) -> io::Result<()> {
@@ -162,7 +174,9 @@ impl Wal {
         }
 
         self.leave_oversized_segment();
-        let is_clean = self.durable == self.written && self.directory == DirectoryState::Durable;
+        let is_torn = self.space == DiskSpace::ExhaustedWithTornTail;
+        let is_clean =
+            self.durable == self.written && self.directory == DirectoryState::Durable && !is_torn;
         if is_clean || self.health == Health::Poisoned {
             return None;
         }
@@ -177,6 +191,7 @@ impl Wal {
         Some(SyncJob {
             disk: Arc::clone(&self.disk),
             files,
+            torn_tail: is_torn.then(|| (Arc::clone(&self.active().file), self.active().used)),
             access: self.spares.sync_access(),
             point: self.sync_point(),
             sync_points: Arc::clone(&self.sync_points),
@@ -208,7 +223,7 @@ impl Wal {
     /// retries the sync.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
-        self.space == DiskSpace::Exhausted
+        self.space != DiskSpace::Available
     }
 
     /// Completes the sync from [`begin_sync`](Self::begin_sync) with the job's result, and returns
@@ -256,8 +271,11 @@ impl Wal {
             return Err(Error::Sync { source });
         }
 
+        if self.space == DiskSpace::Available {
+            self.space = DiskSpace::Exhausted;
+        }
+
         // The retry must include the directory sync that the failed job had taken over.
-        self.space = DiskSpace::Exhausted;
         if target.directory == DirectoryState::Unsynced {
             self.directory = DirectoryState::Unsynced;
         }

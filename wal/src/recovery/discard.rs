@@ -12,9 +12,9 @@ use crate::log::format::Identity;
 use crate::log::hint_file::Slots;
 use crate::log::segment::{creation_error, segment_sequence};
 use crate::log::{Options, Wal};
-use crate::recovery::finish_recovery;
 use crate::recovery::repair::read_preamble;
 use crate::recovery::replay::{Replay, ReplayMode};
+use crate::recovery::{remove_obsolete_files, sync_segments};
 use holm_raft_core::{Index, LogStart, bug};
 use std::io;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Wal {
     ) -> Result<bool, Error> {
         options.check()?;
         let mut names = disk.list().map_err(Error::io("listing", "the log's directory"))?;
-        let (mut replay, last_corrupt) = replay_intact_suffix(&**disk, &mut names)?;
+        let (replay, last_corrupt) = replay_intact_suffix(&**disk, &mut names)?;
         let Some(last_corrupt) = last_corrupt else { return Ok(false) };
 
         let next_sequence = last_corrupt.saturating_add(1);
@@ -64,7 +64,8 @@ impl Wal {
         }
 
         // Sync the intact segments, which may exist only in the page cache so far.
-        finish_recovery(&mut replay, &**disk, &names)?;
+        remove_obsolete_files(&replay, &**disk, &names)?;
+        sync_segments(&replay)?;
         if has_gap {
             compact_to_snapshot(disk, options, replay, snapshot)?;
         }

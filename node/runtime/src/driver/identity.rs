@@ -14,7 +14,7 @@ use crate::config::stop::Stop;
 use crate::state::applier::AnyReplica;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::uncompressed_bytes;
-use crate::storage::identity::{FILE, save};
+use crate::storage::identity::{FILE, claim, save};
 use bytes::Bytes;
 use holm_raft_core::{Index, MemberId, NodeId, Raft};
 use holm_wal::{Disk, Error, Snapshot};
@@ -174,7 +174,7 @@ impl IdentityCheck {
 
         let identity = Identity { machine: self.own.machine.clone(), ..Identity::default() };
         let failure = |source| Error::Io { doing: "writing", name: FILE.into(), source };
-        save(disk, me, &identity).map_err(failure)
+        claim(disk, me, &identity).map_err(failure)
     }
 
     /// Decides from its comparison with the cluster's initial state whether a new database is used

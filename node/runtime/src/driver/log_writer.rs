@@ -319,6 +319,8 @@ impl LogWriter {
     fn on_disk_full(&mut self, cx: &Context, error: &str) {
         let health = &mut self.disk_health;
         if !health.is_full() {
+            // After a start on a full disk, no tick may have read the clock yet.
+            health.now = health.now.max(cx.env.clock.now());
             health.full_since = Some(health.now);
             tracing::warn!(
                 node = cx.config.node,

@@ -1,6 +1,7 @@
 //! Marker files that keep the alarm of a rollback or a divergence until an operator has decided
 //! which data to keep. The peer that revealed the fault may be gone after a restart.
 
+use super::marker;
 use super::record_file::remove_if_present;
 use crate::cluster::error::LOST_DATA;
 use holm_wal::Disk;
@@ -30,10 +31,10 @@ impl Alarm {
         Ok(Self::ALL.into_iter().find(|alarm| names.iter().any(|name| name == alarm.file_name())))
     }
 
-    /// Durably creates the marker file. Only its name matters.
+    /// Durably creates the marker file.
     pub(crate) fn save(self, disk: &dyn Disk) -> io::Result<()> {
         if Self::load(disk)? != Some(self) {
-            disk.create(self.file_name(), 1)?;
+            marker::create(disk, self.file_name())?;
         }
         disk.sync_directory()
     }

@@ -2,7 +2,7 @@
 //! postcard.
 
 use crate::cluster::identity::Identity;
-use crate::storage::record_file;
+use crate::storage::{is_disk_full, record_file};
 use holm_raft_core::MemberId;
 use holm_wal::{Disk, Error};
 use std::io;
@@ -20,4 +20,16 @@ pub(crate) fn load(disk: &dyn Disk, me: MemberId) -> Result<Option<Identity>, Er
 pub(crate) fn save(disk: &dyn Disk, me: MemberId, identity: &Identity) -> io::Result<()> {
     let body = postcard::to_stdvec(&(VERSION, identity)).map_err(io::Error::other)?;
     record_file::save(disk, FILE, me, &body)
+}
+
+/// Records the identity of a storage that has no commands yet. A full disk only loses the record of
+/// any other program, and gets the new one once the member has applied the cluster's log.
+pub(crate) fn claim(disk: &dyn Disk, me: MemberId, identity: &Identity) -> io::Result<()> {
+    match save(disk, me, identity) {
+        Err(error) if is_disk_full(&error) => {
+            record_file::remove_if_present(disk, FILE)?;
+            disk.sync_directory()
+        }
+        result => result,
+    }
 }

@@ -5,6 +5,7 @@ pub(crate) mod corruption;
 mod repair;
 
 use super::alarm::Alarm;
+use super::is_disk_full;
 use crate::StateMachine;
 use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::epoch_of;
@@ -32,6 +33,7 @@ use holm_wal::{
     CommitHint, Disk, Durability, Error, Identity, Options, Recovered, Salvage, Snapshot,
     Snapshots, Wal,
 };
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 /// The error of opening a node. Unless the message states otherwise, the storage is unchanged.
@@ -245,11 +247,7 @@ pub(crate) fn open_or_create(
         return create_storage(config, env, options);
     }
 
-    let disk = Arc::clone(&env.disk);
-    let (wal, recovered) = match config.verify_log {
-        VerifyLog::All => Wal::open(disk, options)?,
-        VerifyLog::Tail => Wal::open_fast(disk, options)?,
-    };
+    let (wal, recovered) = open_log(config, &env.disk, options)?;
     let (mut snapshots, mut snapshot, mut receiving) =
         Snapshots::open_checked(Arc::clone(&env.disk))?;
 
@@ -292,6 +290,33 @@ pub(crate) fn open_or_create(
         return Err(OpenError::Storage(message));
     }
     Ok(storage)
+}
+
+/// Opens an existing log, even if the disk has no space to rewrite its end.
+fn open_log(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    options: Options,
+) -> Result<(Wal, Recovered), Error> {
+    let first_attempt = match config.verify_log {
+        VerifyLog::All => Wal::open(Arc::clone(disk), options.clone()),
+        VerifyLog::Tail => Wal::open_fast(Arc::clone(disk), options.clone()),
+    };
+    if !matches!(&first_attempt, Err(Error::Io { source, .. }) if is_disk_full(source)) {
+        return first_attempt;
+    }
+
+    bug!(FullDiskPreventsStart => return first_attempt);
+    let (mut wal, recovered) = match Wal::open_without_space(Arc::clone(disk), options) {
+        Err(Error::Io { source, .. }) if source.kind() == ErrorKind::Unsupported => {
+            return first_attempt;
+        }
+        result => result?,
+    };
+    if config.verify_log == VerifyLog::Tail {
+        wal.keep_footers();
+    }
+    Ok((wal, recovered))
 }
 
 /// Fails unless a log with this identity belongs to the configured cluster and member.

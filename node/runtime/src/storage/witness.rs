@@ -4,6 +4,7 @@
 //! would pass all of Raft's checks and yield a wrong state. The configurations in the log don't
 //! reveal that, because the log may end before the witness was added.
 
+use super::marker;
 use crate::config::Config;
 use crate::storage::open::OpenError;
 use holm_raft_core::{Configuration, MemberId};
@@ -27,7 +28,7 @@ pub(crate) fn check_marker(config: &Config, disk: &dyn Disk) -> Result<(), OpenE
             )));
         }
         (true, false) => {
-            disk.create(MARKER, 1).map_err(failure)?;
+            marker::create(disk, MARKER).map_err(failure)?;
         }
         // The file's creator may have crashed before the sync.
         (true, true) => {}

@@ -16,6 +16,7 @@ pub(crate) const WIDE_AREA: u64 = 41;
 pub(crate) const HAS_PRIORITIES: u64 = 43;
 pub(crate) const SITES: u64 = 43;
 pub(crate) const SITE_FAILURES: u64 = 44;
+pub(crate) const FULL_DISK_STARTS: u64 = 47;
 pub(crate) const CRASH_TIMES: u64 = 52;
 pub(crate) const OUTAGES: u64 = 54;
 pub(crate) const HAS_FEW_FAULTS: u64 = 55;

@@ -261,12 +261,9 @@ impl MemberState {
     /// Reports a violation unless an injected disk fault explains why the node failed to open.
     pub(crate) fn check_open_error(&self, error: &OpenError) {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
-        let is_disk_full = matches!(error, OpenError::Log(holm_wal::Error::Full { .. }))
-            || error.to_string().contains("no storage space");
         let is_expected = self.discard_refused_database(&error.to_string())
             || is_set(&self.has_disk_errors)
-            || is_set(&self.is_suspect)
-            || Excuse::StartNeedsSpace.applies_if(is_disk_full && action_count("fill-disk") > 0);
+            || is_set(&self.is_suspect);
 
         if !is_expected && !error.to_string().contains(database::CRASH) {
             report!(NAME, "member {} can't be started: {error}", self.node);

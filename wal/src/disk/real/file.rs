@@ -256,6 +256,11 @@ impl File for RealFile {
             || self.with_current_file(sync_data).map_err(into_fatal),
         )
     }
+
+    fn sync_and_evict(&self) -> io::Result<()> {
+        self.sync()?;
+        self.with_current_file(|file| self.directory.platform.evict(file))
+    }
 }
 
 impl Drop for RealFile {

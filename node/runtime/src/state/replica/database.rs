@@ -316,7 +316,7 @@ impl<S: StateMachine> Replica<S> {
         // The marker tells a restart after a crash that the database's contents mean nothing.
         if !state.is_loading {
             state.is_loading = true;
-            state.disk.create(LOADING_MARKER, 1).map_err(storage_error)?;
+            state.disk.create(LOADING_MARKER, 0).map_err(storage_error)?;
         }
         // After a process crash, an existing marker may not be durable yet.
         state.disk.sync_directory().map_err(storage_error)?;
