@@ -33,6 +33,8 @@ pub(crate) struct Item {
     pub(crate) payload: Payload,
     /// The final destination, if the peer at the other end of the link is only the next hop.
     pub(crate) destination: Option<Arc<PeerHandle>>,
+    /// The size of the payload and its framing.
+    pub(crate) bytes: usize,
 }
 
 /// The content of an item.
@@ -77,11 +79,11 @@ struct QueueState {
     lanes: [LaneItems; Lane::COUNT],
 }
 
-/// The contents of one lane: the items with their sizes, and the total size in bytes.
+/// The contents of one lane: the items, their number, and their total size in bytes.
 #[derive(Debug, Default)]
 struct LaneItems {
     /// The items by their destination behind the next hop. Urgent items all have the key `None`.
-    items: BTreeMap<Option<NodeId>, VecDeque<(Item, usize)>>,
+    items: BTreeMap<Option<NodeId>, VecDeque<Item>>,
     count: usize,
     bytes: usize,
 }
@@ -138,7 +140,7 @@ impl Queue {
         let member = state.member.ok_or(DropReason::NoLink)?;
         match &payload {
             Payload::Message(message) if message.to != member => Err(DropReason::OtherIncarnation),
-            _ => self.push(&mut state, lane, Item { payload, destination: None }, bytes),
+            _ => self.push(&mut state, lane, Item { payload, destination: None, bytes }),
         }
     }
 
@@ -150,8 +152,8 @@ impl Queue {
         destination: &Arc<PeerHandle>,
     ) -> Result<(), DropReason> {
         let (lane, bytes) = payload.classify(&self.limits)?;
-        let item = Item { payload, destination: Some(Arc::clone(destination)) };
-        self.push_if_linked(lane, item, bytes)
+        let item = Item { payload, destination: Some(Arc::clone(destination)), bytes };
+        self.push_if_linked(lane, item)
     }
 
     /// Queues a frame that this member relays for other members.
@@ -164,39 +166,32 @@ impl Queue {
         let bytes = body.len() + OVERHEAD_BYTES_MAX;
         self.push_if_linked(
             lane,
-            Item { payload: Payload::Frame(header, body), destination: None },
-            bytes,
+            Item { payload: Payload::Frame(header, body), destination: None, bytes },
         )
     }
 
-    fn push_if_linked(&self, lane: Lane, item: Item, bytes: usize) -> Result<(), DropReason> {
+    fn push_if_linked(&self, lane: Lane, item: Item) -> Result<(), DropReason> {
         let mut state = self.lock();
         state.member.ok_or(DropReason::NoLink)?;
-        self.push(&mut state, lane, item, bytes)
+        self.push(&mut state, lane, item)
     }
 
     /// Appends `item` to `lane` and wakes the writer. Fails if the lane would exceed its item or
     /// byte limit.
-    fn push(
-        &self,
-        state: &mut QueueState,
-        lane: Lane,
-        item: Item,
-        bytes: usize,
-    ) -> Result<(), DropReason> {
+    fn push(&self, state: &mut QueueState, lane: Lane, item: Item) -> Result<(), DropReason> {
         let items = state.lane(lane);
-        let fits = items.bytes.saturating_add(bytes) <= self.limits.queue_bytes_max;
+        let fits = items.bytes.saturating_add(item.bytes) <= self.limits.queue_bytes_max;
         if items.count >= self.limits.queue_frames_max || !fits {
             return Err(DropReason::QueueFull);
         }
 
         items.count += 1;
-        items.bytes += bytes;
+        items.bytes += item.bytes;
 
         // Data is queued per destination, so that a slow one does not hold up the others. Urgent
         // items never wait for a send window, and so share one queue.
         let destination = item.destination.as_ref().filter(|_| lane != Lane::Urgent);
-        items.items.entry(destination.map(|peer| peer.node)).or_default().push_back((item, bytes));
+        items.items.entry(destination.map(|peer| peer.node)).or_default().push_back(item);
 
         self.wake.notify_one();
         Ok(())
@@ -223,7 +218,7 @@ impl Queue {
     pub(crate) fn close(&self) -> Vec<Item> {
         let state = std::mem::take(&mut *self.lock());
         let lanes = state.lanes.into_iter();
-        lanes.flat_map(|lane| lane.items.into_values()).flatten().map(|(item, _)| item).collect()
+        lanes.flat_map(|lane| lane.items.into_values()).flatten().collect()
     }
 
     /// Waits until an item or a pong was queued, or `wake` was called, since the previous wait.
@@ -263,7 +258,7 @@ impl Queue {
         let mut state = self.lock();
         for lane in Lane::DATA {
             let oldest = state.lane(lane).items.values().filter_map(VecDeque::front);
-            for (item, _) in oldest {
+            for item in oldest {
                 visit(item.destination.as_ref());
             }
         }
@@ -304,9 +299,9 @@ impl QueueState {
 
 impl LaneItems {
     fn pop(&mut self, destination: Option<NodeId>) -> Option<Item> {
-        let (item, bytes) = self.items.get_mut(&destination)?.pop_front()?;
+        let item = self.items.get_mut(&destination)?.pop_front()?;
         self.count -= 1;
-        self.bytes -= bytes;
+        self.bytes -= item.bytes;
         Some(item)
     }
 }

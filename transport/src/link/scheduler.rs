@@ -26,6 +26,8 @@ use std::time::Duration;
 
 /// The maximum number of bytes that framing and the relay envelope add to a message.
 pub(super) const FRAMING_BYTES_MAX: usize = OVERHEAD_BYTES_MAX + ENVELOPE_BYTES_MAX;
+/// The bytes of bulk messages that may precede the first snapshot chunk for a destination.
+const FIRST_BULK_TURN_BYTES: usize = 4 << 10;
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// Selects and encodes the frames that one connection writes. Times are measured from the start of
@@ -61,6 +63,8 @@ struct Flow {
     destination: Option<Arc<PeerHandle>>,
     /// The large message whose fragments are being sent.
     partial: Option<PartlySent>,
+    /// The bytes of bulk messages that may still precede the next snapshot chunk.
+    bulk_turn_bytes: usize,
 }
 
 /// The unsent part of a fragmented message.
@@ -74,6 +78,14 @@ struct PartlySent {
 }
 
 impl Flow {
+    fn new(destination: Destination<'_>) -> Self {
+        Self {
+            destination: destination.cloned(),
+            partial: None,
+            bulk_turn_bytes: FIRST_BULK_TURN_BYTES,
+        }
+    }
+
     fn node(&self) -> Option<NodeId> {
         self.destination.as_ref().map(|peer| peer.node)
     }
@@ -188,7 +200,7 @@ impl<'a> Scheduler<'a> {
         self.peer.queue.visit_destinations(|destination| {
             let node = destination.map(|peer| peer.node);
             if self.flows.iter().all(|flow| flow.node() != node) {
-                self.flows.push_back(Flow { destination: destination.cloned(), partial: None });
+                self.flows.push_back(Flow::new(destination));
             }
         });
     }
@@ -267,10 +279,7 @@ impl<'a> Scheduler<'a> {
         // Fragments of two messages must not interleave, so a partly sent message goes first.
         let bytes_before = out.pending_bytes();
         if flow.partial.is_none() {
-            let item = self.peer.queue.pop(Lane::Bulk, flow.node());
-            let Some(item) = item.or_else(|| self.pop_snapshot_chunk(flow.node())) else {
-                return false;
-            };
+            let Some(item) = self.pop_data(flow) else { return false };
             flow.partial = self.encode_item(out, item, Flags::NONE, bytes_max);
         }
         self.encode_fragment(out, flow, bytes_max);
@@ -337,14 +346,32 @@ impl<'a> Scheduler<'a> {
         self.encode_frame(out, destination, FrameKind::Ping, Flags::NONE, Flags::NONE, write_body);
     }
 
+    /// Dequeues the next message of `flow`. Bulk messages and snapshot chunks get equal shares of
+    /// the bytes, because steady control messages could otherwise hold back a snapshot forever.
+    fn pop_data(&mut self, flow: &mut Flow) -> Option<Item> {
+        if flow.bulk_turn_bytes > 0 {
+            self.pop_bulk(flow).or_else(|| self.pop_snapshot_chunk(flow))
+        } else {
+            self.pop_snapshot_chunk(flow).or_else(|| self.pop_bulk(flow))
+        }
+    }
+
+    fn pop_bulk(&self, flow: &mut Flow) -> Option<Item> {
+        let item = self.peer.queue.pop(Lane::Bulk, flow.node())?;
+        flow.bulk_turn_bytes = flow.bulk_turn_bytes.saturating_sub(item.bytes);
+        Some(item)
+    }
+
     /// Dequeues the next snapshot chunk, unless the snapshot rate limit forbids sending one now.
-    fn pop_snapshot_chunk(&mut self, destination: Option<NodeId>) -> Option<Item> {
+    fn pop_snapshot_chunk(&mut self, flow: &mut Flow) -> Option<Item> {
         if self.now < self.next_snapshot_at {
             self.wake_by(self.next_snapshot_at);
             return None;
         }
 
-        let item = self.peer.queue.pop(Lane::Snapshots, destination)?;
+        let item = self.peer.queue.pop(Lane::Snapshots, flow.node())?;
+        flow.bulk_turn_bytes = item.bytes;
+
         if let Some(rate) = self.shared.limits.snapshot_bytes_per_second
             && let Payload::Message(message) = &item.payload
         {

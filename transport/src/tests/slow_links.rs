@@ -287,3 +287,26 @@ async fn idle_spoke_receives_few_bytes() {
     assert!(bytes_per_second < 250, "{bytes_per_second}");
     assert!(star.ends.values().all(|end| end.inbound.is_empty()), "no peer went down");
 }
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_and_control_messages_share_thin_route() {
+    let mut star = Star::connected(&[THIN, LAN]).await;
+    let meta = holm_raft_core::SnapshotMeta::default();
+    let data = vec![7; 10_000].into();
+    let chunk = holm_raft_core::Chunk { meta, length: 10_000, checksum: 7, offset: 0, data };
+    let chunk = Message { body: Body::Snapshot(chunk.into()), ..star.end(2).message(member(3), 0) };
+
+    let sender = &star.end(2).transport;
+    for _ in 0..100 {
+        sender.send_control(NodeId(3), vec![7; 1_000].into()).expect("a route");
+        sender.send(chunk.clone()).expect("a route");
+    }
+
+    let mut chunks = 0;
+    for _ in 0..55 {
+        if let Inbound::Message(_) = star.end(3).next().await {
+            chunks += 1;
+        }
+    }
+    assert_eq!(chunks, 5, "a chunk is as large as ten control messages");
+}
