@@ -37,6 +37,9 @@ pub struct PathEstimate {
     pub is_sending: bool,
     /// Whether a frame or a fragmented message from the peer has partly arrived.
     pub is_receiving: bool,
+    /// Whether data for the peer was queued for 200 ms without a break, within the last 5 s. A
+    /// sender should then batch its messages, and omit those that are not essential.
+    pub is_congested: bool,
 }
 
 /// Whether a transport adapts to the measured links. See

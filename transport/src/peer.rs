@@ -246,26 +246,39 @@ impl PeerHandle {
     /// Returns the measurements of the direct link if that is up, and otherwise of the route
     /// through relays. Returns `None` without a path, or before its first round-trip time.
     pub(crate) fn path_estimate(&self, limits: &Limits) -> Option<PathEstimate> {
-        let (kind, is_queued, bytes_max) = if self.queue.member().is_some() {
-            (PathKind::Direct, self.queue.has_data_for(None), WINDOW_BYTES_MAX)
-        } else {
-            let is_queued = self.relay_route()?.next_hop.queue.has_data_for(Some(self.node));
-            (PathKind::Relayed, is_queued, limits.relay_queue_bytes_max.min(WINDOW_BYTES_MAX))
+        let route = if self.queue.member().is_some() { None } else { Some(self.relay_route()?) };
+        let kind = if route.is_some() { PathKind::Relayed } else { PathKind::Direct };
+        let bytes_max = match &route {
+            Some(_) => limits.relay_queue_bytes_max.min(WINDOW_BYTES_MAX),
+            None => WINDOW_BYTES_MAX,
         };
-        // Each partly sent message holds a clone of `partly_sent`.
-        let is_queued = is_queued || Arc::strong_count(&self.partly_sent) > 1;
+
+        // Data waits in the queue of the next hop. Each partly sent message holds a clone of
+        // `partly_sent`.
+        let next_hop = route.as_ref().map_or(self, |route| &*route.next_hop);
+        let destination = route.is_some().then_some(self.node);
+        let is_queued =
+            next_hop.queue.has_data_for(destination) || Arc::strong_count(&self.partly_sent) > 1;
+        let is_congested = next_hop.queue.is_congested(destination);
+
+        // A route overestimates its rate while the window of its first link holds the data back.
+        let mut bytes_per_second = self.path(kind).window.rate();
+        if is_congested && let Some(link_rate) = next_hop.path(PathKind::Direct).window.rate() {
+            bytes_per_second = Some(bytes_per_second.map_or(link_rate, |rate| rate.min(link_rate)));
+        }
 
         let path = self.path(kind);
         let now = self.started_at.elapsed();
         Some(PathEstimate {
             round_trip: path.keepalive.round_trip()?,
-            bytes_per_second: path.window.rate(),
+            bytes_per_second,
             // Twice the send window, so that the send window can grow.
             window_bytes: (2 * path.window.bytes()).max(ESTIMATED_WINDOW_BYTES_MIN).min(bytes_max),
             is_relayed: kind == PathKind::Relayed,
             silence: path.keepalive.silence(now),
             is_sending: is_queued || path.window.is_awaiting_pong(now),
             is_receiving: path.is_receiving,
+            is_congested,
         })
     }
 

@@ -3,6 +3,7 @@
 //! measurements, the configured values apply.
 
 use crate::extensions::peers::{ASSUMED_BYTES_PER_SECOND, PeerLink};
+use crate::mutation::bug;
 use crate::protocol::install_snapshot::ChunkLimits;
 use crate::protocol::progress::{InflightLimits, Progress};
 use crate::protocol::quorum;
@@ -14,6 +15,10 @@ use crate::vocabulary::{Index, MILLIS_PER_SECOND, NodeId};
 /// The configured number of appends in flight applies once for each such part of a round trip.
 const APPEND_WINDOW_MILLIS: u64 = 16;
 const APPEND_WINDOW_FACTOR_MAX: u64 = 32;
+/// A thin link that is congested has this many appends in flight, and one more for each
+/// `CONGESTED_APPEND_MILLIS` of its round trip.
+const CONGESTED_APPENDS: u64 = 4;
+const CONGESTED_APPEND_MILLIS: u64 = 100;
 /// The largest window of entries or snapshot chunks that a measurement can cause, in bytes.
 const WINDOW_BYTES_MAX: u64 = 64 << 20;
 /// The maximum size of the entries in a probe. A probe may be rejected or repeated, so larger
@@ -21,7 +26,7 @@ const WINDOW_BYTES_MAX: u64 = 64 << 20;
 const PROBE_BYTES_MAX: u64 = 1 << 10;
 /// While data is in transit, an append counts as lost only after this many heartbeat rounds.
 const OVERTAKING_ROUNDS: u64 = 32;
-/// Below this rate, 1 Mbit/s, a link that is carrying data gets half as many heartbeats.
+/// Below this rate, 1 Mbit/s, a link is thin: heartbeats and headers take a noticeable share.
 const THIN_BYTES_PER_SECOND: u64 = 125_000;
 
 /// A leader's timers for one follower. They run only if the leader adapts to its links.
@@ -144,9 +149,6 @@ impl Core {
 
         // On a thin link, heartbeats take a noticeable share from the data, which itself shows the
         // follower that the leader is alive.
-        let is_thin = |link: &PeerLink| {
-            link.bytes_per_second.is_some_and(|rate| rate < THIN_BYTES_PER_SECOND)
-        };
         let is_busy = self.adaptive_link(node).is_some_and(|link| link.is_sending && is_thin(link));
         if !is_busy {
             return interval;
@@ -203,14 +205,10 @@ impl Core {
         let limits = self.config.inflight_limits();
         let Some(link) = self.adaptive_link(follower) else { return limits };
 
-        // A longer round trip needs more appends in flight for the same throughput.
-        let factor = link.round_trip_millis.div_ceil(APPEND_WINDOW_MILLIS);
-        let factor = usize::try_from(factor.clamp(1, APPEND_WINDOW_FACTOR_MAX)).unwrap_or(1);
-
         // The log's size estimates are too coarse for a window below `GAP_BYTES_MAX`.
         let bytes_min = limits.bytes_max.min(GAP_BYTES_MAX);
         InflightLimits {
-            appends_max: limits.appends_max.saturating_mul(factor),
+            appends_max: window_appends(link, limits.appends_max),
             bytes_max: window_bytes(link, limits.bytes_max).max(bytes_min),
             probe_bytes_max: Some(PROBE_BYTES_MAX),
             ..limits
@@ -269,6 +267,28 @@ impl Core {
     fn ticks_at_half_rate(&self, bytes: u64, bytes_per_second: u64) -> u32 {
         self.config.ticks(bytes.saturating_mul(2 * MILLIS_PER_SECOND) / bytes_per_second)
     }
+}
+
+fn is_thin(link: &PeerLink) -> bool {
+    link.bytes_per_second.is_some_and(|rate| rate < THIN_BYTES_PER_SECOND)
+}
+
+/// Returns the number of appends to keep in flight on `link`.
+fn window_appends(link: &PeerLink, configured: usize) -> usize {
+    // A longer round trip needs more appends in flight for the same throughput.
+    let factor = link.round_trip_millis.div_ceil(APPEND_WINDOW_MILLIS);
+    let factor = usize::try_from(factor.clamp(1, APPEND_WINDOW_FACTOR_MAX)).unwrap_or(1);
+    let appends = configured.saturating_mul(factor);
+
+    bug!(CongestionIgnored => return appends);
+    if !link.is_congested || !is_thin(link) {
+        return appends;
+    }
+
+    // Further appends would only wait in a queue, and one loss would make all of them useless.
+    // Entries that wait in the log instead share the headers of one append.
+    let congested = CONGESTED_APPENDS + link.round_trip_millis / CONGESTED_APPEND_MILLIS;
+    appends.min(usize::try_from(congested).unwrap_or(usize::MAX))
 }
 
 /// Returns the number of bytes to keep in flight on `link`. The window of a direct link is at least

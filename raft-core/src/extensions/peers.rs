@@ -29,6 +29,8 @@ pub struct PeerLink {
     pub is_sending: bool,
     /// Whether a message from the peer has partly arrived.
     pub is_receiving: bool,
+    /// Whether more data was recently queued for the peer than the path carries.
+    pub is_congested: bool,
 }
 
 /// The timeouts, priority and health that a member tells its peers. The driver delivers
@@ -68,10 +70,6 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn set_links(&mut self, links: BTreeMap<NodeId, PeerLink>) {
-        self.links = links;
-    }
-
     pub(crate) const fn links(&self) -> &BTreeMap<NodeId, PeerLink> {
         &self.links
     }
@@ -99,6 +97,15 @@ impl Peers {
 }
 
 impl Raft {
+    /// Replaces the measurements of all links.
+    pub(crate) fn on_links(&mut self, links: BTreeMap<NodeId, PeerLink>) {
+        // The end of a congestion enlarges the follower's window.
+        if self.core.peers.links.values().any(|link| link.is_congested) {
+            self.mark_dirty();
+        }
+        self.core.peers.links = links;
+    }
+
     /// Records or forgets a peer's announcement.
     pub(crate) fn on_announcement(&mut self, peer: NodeId, announcement: Option<Announcement>) {
         match announcement {

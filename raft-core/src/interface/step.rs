@@ -49,7 +49,7 @@ impl Raft {
             Input::Substitute { from, report } => self.receive_report(from, &report),
             Input::Connected(peer) => self.on_connected(peer),
             Input::Disconnected(peer) => self.on_disconnected(peer),
-            Input::Links(links) => self.core.peers.set_links(links),
+            Input::Links(links) => self.on_links(links),
             Input::Announcement { from, announcement } => self.on_announcement(from, announcement),
             Input::MatchIndex { member, matched } => self.on_match_index(member, matched),
             Input::SnapshotHeldBack { to } => self.on_snapshot_held_back(to),

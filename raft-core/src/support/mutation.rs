@@ -255,6 +255,8 @@ mutations! {
     WitnessCommitsUnpaced,
     /// A transfer activates the witness after a fixed time, although it advances.
     TransferActivatesWitness,
+    /// A leader keeps its whole window of appends in flight on a thin link that is congested.
+    CongestionIgnored,
     /// The witness campaigns, and the other members vote for it.
     WitnessMayCampaign,
     /// The witness receives uncommitted entries on standby.

@@ -26,8 +26,11 @@ const SEED_SPACING: u64 = 1_000_000;
 const THREADS: usize = 2;
 
 /// The core's mutations that need the real transport's measurements, and so the node simulator.
-const NEED_TRANSPORT: [raft::Mutation; 2] =
-    [raft::Mutation::WitnessCommitsUnpaced, raft::Mutation::TransferActivatesWitness];
+const NEED_TRANSPORT: [raft::Mutation; 3] = [
+    raft::Mutation::CongestionIgnored,
+    raft::Mutation::WitnessCommitsUnpaced,
+    raft::Mutation::TransferActivatesWitness,
+];
 
 /// The combined result of all searches for one mutation.
 #[derive(Default)]

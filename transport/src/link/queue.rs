@@ -14,10 +14,17 @@ use bytes::Bytes;
 use holm_raft_core::{MemberId, Message, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// The maximum size of an urgent control message, which must also fit into one frame.
 const URGENT_CONTROL_BYTES_MAX: usize = 4 << 10;
+/// The path to a destination is congested if data has been queued for this long without a break.
+const CONGESTION_DELAY: Duration = Duration::from_millis(200);
+/// The path stays congested for this long after the queue has emptied, which may be only because
+/// the sender has slowed down.
+const CONGESTION_HOLD: Duration = Duration::from_secs(5);
 
 /// The frames that wait to be written to one link. The queue is empty while the link is down.
 #[derive(Debug)]
@@ -83,9 +90,19 @@ struct QueueState {
 #[derive(Debug, Default)]
 struct LaneItems {
     /// The items by their destination behind the next hop. Urgent items all have the key `None`.
-    items: BTreeMap<Option<NodeId>, VecDeque<Item>>,
+    backlogs: BTreeMap<Option<NodeId>, Backlog>,
     count: usize,
     bytes: usize,
+}
+
+/// The items of one lane for one destination, oldest first.
+#[derive(Debug, Default)]
+struct Backlog {
+    items: VecDeque<Item>,
+    /// The time since which the backlog has never been empty. Measured only in the data lanes.
+    busy_since: Option<Instant>,
+    /// The time at which the backlog last emptied after at least `CONGESTION_DELAY`.
+    congested_at: Option<Instant>,
 }
 
 impl Payload {
@@ -191,7 +208,11 @@ impl Queue {
         // Data is queued per destination, so that a slow one does not hold up the others. Urgent
         // items never wait for a send window, and so share one queue.
         let destination = item.destination.as_ref().filter(|_| lane != Lane::Urgent);
-        items.items.entry(destination.map(|peer| peer.node)).or_default().push_back(item);
+        let backlog = items.backlogs.entry(destination.map(|peer| peer.node)).or_default();
+        backlog.items.push_back(item);
+        if Lane::DATA.contains(&lane) {
+            backlog.busy_since.get_or_insert_with(Instant::now);
+        }
 
         self.wake.notify_one();
         Ok(())
@@ -217,8 +238,8 @@ impl Queue {
     /// Closes the queue, because the link is down. Returns the items that were still queued.
     pub(crate) fn close(&self) -> Vec<Item> {
         let state = std::mem::take(&mut *self.lock());
-        let lanes = state.lanes.into_iter();
-        lanes.flat_map(|lane| lane.items.into_values()).flatten().collect()
+        let backlogs = state.lanes.into_iter().flat_map(|lane| lane.backlogs.into_values());
+        backlogs.flat_map(|backlog| backlog.items).collect()
     }
 
     /// Waits until an item or a pong was queued, or `wake` was called, since the previous wait.
@@ -246,10 +267,20 @@ impl Queue {
     /// Returns whether this member's own non-urgent data is queued for `destination`: a member
     /// behind a relay, or `None` for the peer at the other end of the link.
     pub(crate) fn has_data_for(&self, destination: Option<NodeId>) -> bool {
+        self.any_data_backlog(destination, |backlog| !backlog.items.is_empty())
+    }
+
+    /// Returns whether this member has recently queued more data for `destination` than the path
+    /// carries.
+    pub(crate) fn is_congested(&self, destination: Option<NodeId>) -> bool {
+        self.any_data_backlog(destination, Backlog::is_congested)
+    }
+
+    fn any_data_backlog(&self, destination: Option<NodeId>, test: fn(&Backlog) -> bool) -> bool {
         let mut state = self.lock();
-        Lane::DATA.into_iter().any(|lane| {
-            state.lane(lane).items.get(&destination).is_some_and(|items| !items.is_empty())
-        })
+        Lane::DATA
+            .into_iter()
+            .any(|lane| state.lane(lane).backlogs.get(&destination).is_some_and(test))
     }
 
     /// Calls `visit`, possibly twice, with each destination for which this member's own non-urgent
@@ -257,8 +288,8 @@ impl Queue {
     pub(crate) fn visit_destinations(&self, mut visit: impl FnMut(Option<&Arc<PeerHandle>>)) {
         let mut state = self.lock();
         for lane in Lane::DATA {
-            let oldest = state.lane(lane).items.values().filter_map(VecDeque::front);
-            for item in oldest {
+            let backlogs = state.lane(lane).backlogs.values();
+            for item in backlogs.filter_map(|backlog| backlog.items.front()) {
                 visit(item.destination.as_ref());
             }
         }
@@ -299,10 +330,31 @@ impl QueueState {
 
 impl LaneItems {
     fn pop(&mut self, destination: Option<NodeId>) -> Option<Item> {
-        let item = self.items.get_mut(&destination)?.pop_front()?;
+        let item = self.backlogs.get_mut(&destination)?.pop()?;
         self.count -= 1;
         self.bytes -= item.bytes;
         Some(item)
+    }
+}
+
+impl Backlog {
+    fn pop(&mut self) -> Option<Item> {
+        let item = self.items.pop_front()?;
+        if self.items.is_empty() {
+            if self.is_delayed() {
+                self.congested_at = Some(Instant::now());
+            }
+            self.busy_since = None;
+        }
+        Some(item)
+    }
+
+    fn is_delayed(&self) -> bool {
+        self.busy_since.is_some_and(|since| since.elapsed() >= CONGESTION_DELAY)
+    }
+
+    fn is_congested(&self) -> bool {
+        self.is_delayed() || self.congested_at.is_some_and(|at| at.elapsed() < CONGESTION_HOLD)
     }
 }
 

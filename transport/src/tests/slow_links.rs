@@ -310,3 +310,27 @@ async fn snapshot_and_control_messages_share_thin_route() {
     }
     assert_eq!(chunks, 5, "a chunk is as large as ten control messages");
 }
+
+#[tokio::test(start_paused = true)]
+async fn backlog_marks_only_its_route_as_congested() {
+    let mut star = Star::connected(&[LAN, THIN, LAN]).await;
+    let congestion = |star: &Star| {
+        let estimate = |peer| star.ends[&2].transport.path_estimate(NodeId(peer));
+        [3, 4].map(|peer| estimate(peer).expect("reachable").is_congested)
+    };
+
+    for _ in 0..100 {
+        star.send_data(2, 3, 1_000);
+        star.send_data(2, 4, 1_000);
+    }
+    sleep(SECOND).await;
+    assert_eq!(congestion(&star), [true, false]);
+
+    for _ in 0..100 {
+        star.end(3).next().await;
+    }
+    assert_eq!(congestion(&star), [true, false], "the queue has only just emptied");
+
+    sleep(SECOND * 5).await;
+    assert_eq!(congestion(&star), [false, false]);
+}

@@ -100,6 +100,7 @@ impl LinkMonitor {
             link.is_relayed = estimate.is_relayed;
             link.is_sending = estimate.is_sending;
             link.is_receiving = estimate.is_receiving;
+            link.is_congested = estimate.is_congested;
             (node, link)
         };
         self.links = cx.transport.path_estimates().into_iter().map(link).collect();

@@ -18,6 +18,8 @@ const DOUBLINGS_MAX: u32 = 4;
 /// The number of slots in which a member gets every overview after it has connected. Older versions
 /// need ten overviews to detect that their disk was rolled back.
 const BURST_SLOTS: u64 = 20;
+/// The shortest pause between two overviews on a congested path, in slots.
+const CONGESTED_PAUSE_SLOTS: u64 = 10;
 
 /// The latest overview, and what each member was sent.
 #[derive(Default)]
@@ -38,6 +40,8 @@ struct Recipient {
     doublings: u32,
     /// The slot until which the member gets every overview.
     burst_until: u64,
+    /// The latest slot in which the path to the member was congested.
+    congested_at: Option<u64>,
 }
 
 impl OverviewSchedule {
@@ -60,6 +64,11 @@ impl OverviewSchedule {
         self.recipients.entry(node).or_default().burst_until = slot + BURST_SLOTS;
     }
 
+    /// Records that the path to `node` is congested in this slot.
+    pub(super) fn record_congestion(&mut self, node: NodeId, slot: u64) {
+        self.recipients.entry(node).or_default().congested_at = Some(slot);
+    }
+
     /// Returns whether `node` is due for the leader's list of match indexes (the overview), and if
     /// so records it as sent. `slot` is the current time, in units of `SLOT_TICKS`.
     pub(super) fn take_turn(&mut self, node: NodeId, role: MemberRole, slot: u64) -> bool {
@@ -75,7 +84,12 @@ impl OverviewSchedule {
         let has_changed = recipient.sent_at.is_none_or(|sent_at| sent_at < self.changed_at);
         let doublings_max = DOUBLINGS_MAX + self.extra_doublings;
         let doublings = if has_changed { 0 } else { (recipient.doublings + 1).min(doublings_max) };
-        let pause = bytes.div_ceil(budget) << doublings;
+        let mut pause = bytes.div_ceil(budget) << doublings;
+
+        // Overviews share a queue with the entries, and under a light load they outweigh them.
+        if recipient.congested_at == Some(slot) {
+            pause = pause.max(CONGESTED_PAUSE_SLOTS);
+        }
 
         // A member that has just connected gets every overview, until `burst_until`.
         let is_due = slot < recipient.burst_until
@@ -109,6 +123,19 @@ mod tests {
     fn idle_or_large_cluster_sends_few_overviews() {
         assert_eq!([1, 0].map(|entries| sent(3, MemberRole::Voter, entries)), [1_000, 65]);
         assert_eq!([1, 0].map(|entries| sent(63, MemberRole::Learner, entries)), [25, 4]);
+    }
+
+    #[test]
+    fn congested_member_gets_few_overviews() {
+        let mut schedule = OverviewSchedule::default();
+        let is_sent = |slot: &u64| {
+            schedule.changed_at = *slot;
+            if *slot < 25 {
+                schedule.record_congestion(NodeId(2), *slot);
+            }
+            schedule.take_turn(NodeId(2), MemberRole::Voter, *slot)
+        };
+        assert_eq!((0..28).filter(is_sent).collect::<Vec<_>>(), [0, 10, 20, 25, 26, 27]);
     }
 
     #[test]

@@ -395,6 +395,10 @@ impl StatusPublisher {
 
         for (member, role) in cx.raft.configuration().members() {
             let node = member.id.node;
+            if cx.transport.path_estimate(node).is_some_and(|path| path.is_congested) {
+                schedule.record_congestion(node, slot);
+            }
+
             let rollback = cx.raft.rollbacks().find(|(id, _)| *id == member.id);
             if node != cx.me.node && (schedule.take_turn(node, *role, slot) || rollback.is_some()) {
                 let overview = super::rollbacks::overview_for(cx, member.id, overview.clone());

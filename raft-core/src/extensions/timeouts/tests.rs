@@ -232,6 +232,34 @@ fn busy_thin_link_gets_fewer_heartbeats() {
 }
 
 #[test]
+fn congested_thin_link_batches_entries() {
+    let mut cluster = Cluster::led(3, &[], 0);
+    let appends = |leader: &mut Raft| {
+        let is_append =
+            |sent: &&Outbound| matches!(sent, Outbound::Entries { to, .. } if *to == id(2));
+        poll(leader).send.iter().filter(is_append).count()
+    };
+
+    // The appends for 20 proposals, and those that follow when the congestion ends.
+    for (rate, is_congested, expected) in
+        [(20_000, true, [4, 1]), (20_000, false, [20, 0]), (125_000, true, [20, 0])]
+    {
+        let link = PeerLink { bytes_per_second: Some(rate), is_congested, ..PeerLink::default() };
+        let mut leader = cluster.raft(1).clone();
+        tick_alone(&mut leader, link, 0);
+
+        let mut sent = 0;
+        for number in (100..120).map(RequestNumber) {
+            leader.step(Input::Propose { number, data: Bytes::new() });
+            sent += appends(&mut leader);
+        }
+
+        tick_alone(&mut leader, PeerLink { is_congested: false, ..link }, 0);
+        assert_eq!([sent, appends(&mut leader)], expected);
+    }
+}
+
+#[test]
 fn windows_follow_link_and_relay() {
     let mut cluster = Cluster::led(3, &[], 0);
     let leader = cluster.raft(1);

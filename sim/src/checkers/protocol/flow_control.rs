@@ -12,6 +12,11 @@ const WINDOW: &str = "a leader respects the window";
 /// The core's size estimates may be off by one entry in this many, at each end of a range.
 const ENTRIES_PER_ESTIMATE_ERROR: u64 = 19;
 
+// The documented window on a thin link that is congested.
+const THIN_BYTES_PER_SECOND: u64 = 125_000;
+const CONGESTED_APPENDS: u64 = 4;
+const CONGESTED_APPEND_MILLIS: u64 = 100;
+
 /// What a leader has sent in its term.
 #[derive(Clone, Default)]
 pub(super) struct FlowControl {
@@ -111,6 +116,7 @@ impl FlowControl {
 
         // A single entry may exceed the window.
         let (appends_max, bytes_max) = view.window(to);
+        let appends_max = limit_by_congestion(view, follower, appends_max);
         let fits = appends <= appends_max && (bytes <= bytes_max || first == last);
         ensure(fits.into(), WINDOW, || {
             format!("member {me} has {appends} appends with {bytes} bytes in flight to member {to}")
@@ -132,7 +138,7 @@ impl FlowControl {
         };
 
         next <= last
-            && appends < Some(config.inflight_appends_max)
+            && appends < Some(limit_by_congestion(view, follower, config.inflight_appends_max))
             && (appends == Some(0) || estimate().is_some_and(|bytes| bytes <= bytes_max()))
     }
 
@@ -142,6 +148,18 @@ impl FlowControl {
             self.weights.contains_key(indexes.start()) && self.weights.contains_key(indexes.end());
         are_known.then(|| self.weights.range(indexes).map(|(_, weight)| weight).sum())
     }
+}
+
+/// Returns `appends`, or the smaller window of a follower whose link is thin and congested.
+fn limit_by_congestion(view: View<'_>, follower: Follower, appends: usize) -> usize {
+    let Some(link) = view.links().get(&follower.member.node) else { return appends };
+    let is_thin = link.bytes_per_second.is_some_and(|rate| rate < THIN_BYTES_PER_SECOND);
+    if !is_thin || !link.is_congested {
+        return appends;
+    }
+
+    let congested = CONGESTED_APPENDS + link.round_trip_millis / CONGESTED_APPEND_MILLIS;
+    appends.min(usize::try_from(congested).unwrap_or(usize::MAX))
 }
 
 /// Returns the followers that need neither a first probe nor a snapshot.
