@@ -163,8 +163,15 @@ impl Core {
 
     /// Whether a follower can't wait for the heartbeat round after this one.
     pub(crate) fn is_heartbeat_due(&self, progress: &Progress, round_interval: u32) -> bool {
+        // Reads start rounds between the periodic ones. A follower that can wait for the next
+        // periodic round is spared those if its link has no room for a heartbeat per tick.
+        let mut wait_ticks = round_interval;
+        if self.adaptive_link(progress.member.node).is_some_and(is_thin) {
+            wait_ticks -= self.elapsed_ticks % round_interval;
+        }
+
         let age = progress.pacing.heartbeat_age_ticks;
-        age.is_none_or(|age| age.saturating_add(round_interval) > self.heartbeat_interval(progress))
+        age.is_none_or(|age| age.saturating_add(wait_ticks) > self.heartbeat_interval(progress))
     }
 
     /// Selects the voters that confirm the pending reads. On a local network, the quorum that
@@ -178,13 +185,19 @@ impl Core {
 
         let is_local = |link: &PeerLink| link.round_trip_millis < self.config.tick_millis;
         let is_simple = !configuration.is_joint() && configuration.is_voter(self.config.me);
-        if !is_simple || !self.peers.links().values().all(is_local) {
-            return ReadVoters::ALL;
+        let round_min = self.confirmed_round(leader);
+        if is_simple && self.peers.links().values().all(is_local) {
+            // The leader itself is one member of the quorum.
+            let remaining = quorum::majority(configuration.voters().count()) - 1;
+            return ReadVoters { round_min, remaining };
         }
 
-        // The leader itself is one member of the quorum.
-        let remaining = quorum::majority(configuration.voters().count()) - 1;
-        ReadVoters { round_min: self.confirmed_round(leader), remaining }
+        // Rounds follow each other at the pace of the fastest quorum. Their heartbeats overtake
+        // data, so they could fill the link of a slower voter and leave no room for entries.
+        if self.peers.links().values().any(|link| is_thin(link) || link.is_congested) {
+            return ReadVoters { round_min, ..ReadVoters::ALL };
+        }
+        ReadVoters::ALL
     }
 
     /// Restarts a follower's heartbeat timer.

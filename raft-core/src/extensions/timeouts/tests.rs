@@ -135,6 +135,20 @@ fn frequent_local_reads_use_the_first_quorum() {
 }
 
 #[test]
+fn reads_do_not_flood_voter_on_thin_link() {
+    let mut cluster = Cluster::led(3, &[], 0);
+    cluster.round_trips.insert(3, 100);
+    cluster.reported_bytes_per_second = Some(20_000);
+
+    for number in (0..600).map(RequestNumber) {
+        cluster.raft(1).step(Input::Read { number });
+        cluster.run(10);
+    }
+    assert!(cluster.heartbeats_to(2) >= 600);
+    assert!(cluster.heartbeats_to(3) < 200, "{}", cluster.heartbeats_to(3));
+}
+
+#[test]
 fn reads_send_no_heartbeats_to_learners() {
     let mut cluster = Cluster::led(3, &[MemberRole::Learner], 0);
     for number in (0..600).map(RequestNumber) {
