@@ -13,8 +13,8 @@ use std::time::Duration;
 /// The configuration of a [`Transport`](crate::Transport).
 ///
 /// Start from [`Config::new`], then set the listener and the peers. All members of a cluster need
-/// the same cluster name, the same kind of [`Security`], and the same frame and message size
-/// limits. [`Transport::start`](crate::Transport::start) validates the configuration.
+/// the same cluster name, the same kind of [`Security`], and the same message size limits.
+/// [`Transport::start`](crate::Transport::start) validates the configuration.
 #[derive(Debug)]
 pub struct Config {
     /// The cluster's name, the same on all members: 1 to [`Config::CLUSTER_BYTES_MAX`] bytes.
@@ -100,9 +100,9 @@ pub enum Security {
 /// Limits on queues, frames and rates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum size of a frame, sent or received, in bytes: 1 KiB to 16 MiB, and equal on all
-    /// members. Larger messages are split into fragments, so that urgent frames can be sent in
-    /// between. Default: 128 KiB.
+    /// The maximum size of a frame in bytes: 1 KiB to 16 MiB. A sender uses the smallest value of
+    /// the members on the path. Larger messages are split into fragments, so that urgent frames can
+    /// be sent in between. Default: 128 KiB.
     pub frame_bytes_max: usize,
     /// The maximum size of a Raft message, sent or received, in bytes. Must be equal on all
     /// members. Default: 64 MiB.
@@ -314,6 +314,8 @@ impl Limits {
     pub const FRAME_BYTES_LEAST: usize = 1 << 10;
     /// The largest allowed value of `frame_bytes_max`.
     pub const FRAME_BYTES_MOST: usize = 16 << 20;
+    /// The default of `frame_bytes_max` in all versions.
+    pub(crate) const FRAME_BYTES_DEFAULT: usize = 128 << 10;
     /// The largest allowed value of `message_bytes_max`.
     pub const MESSAGE_BYTES_MOST: usize = 1 << 30;
 
@@ -409,7 +411,7 @@ impl Timing {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            frame_bytes_max: 128 << 10,
+            frame_bytes_max: Self::FRAME_BYTES_DEFAULT,
             message_bytes_max: 64 << 20,
             note_bytes_max: 64 << 10,
             queue_frames_max: 4096,

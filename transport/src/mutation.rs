@@ -18,4 +18,6 @@ holm_raft_core::mutations! {
     SessionKeptOverARestart,
     /// A change of a peer's address closes the open connection, with the messages in flight.
     NewAddressClosesLink,
+    /// Each member applies only its own `frame_bytes_max`, to both sent and received frames.
+    FrameLimitsMustMatch,
 }

@@ -2,11 +2,13 @@
 //!
 //! Pings are the only instrument, so the measurements work with peers of every version. A [`Path`]
 //! creates the pings and passes the pongs to its two parts: `keepalive` estimates the round-trip
-//! time and detects a silent peer, and `window` limits the data in flight.
+//! time and detects a silent peer, and `window` limits the data in flight. Pings also announce
+//! each member's `limits`.
 //!
 //! The module does no I/O. All times are measured from the start of the transport.
 
 pub(crate) mod keepalive;
+pub(crate) mod limits;
 pub(crate) mod window;
 
 use crate::path::keepalive::Keepalive;

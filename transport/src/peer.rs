@@ -4,6 +4,7 @@
 use crate::config::{Limits, Peer};
 use crate::link::connection::Connection;
 use crate::link::queue::{Item, Payload, Queue};
+use crate::path::limits::{PeerLimits, SizeLimits};
 use crate::path::window::WINDOW_BYTES_MAX;
 use crate::path::{Path, PathEstimate, PathKind};
 use crate::relay::session::{PeerSessions, RelayChannel};
@@ -55,6 +56,7 @@ pub(crate) struct PeerHandle {
     /// The measurements of the direct link and of the route through relays.
     direct_path: Mutex<Path>,
     relayed_path: Mutex<Path>,
+    limits: Mutex<PeerLimits>,
     /// Cloned for each message to the peer that is partly sent.
     pub(crate) partly_sent: Arc<()>,
     pub(crate) announced: AnnouncedProcess,
@@ -89,6 +91,8 @@ pub(crate) struct RelayRoute {
     pub(crate) process: ProcessId,
     /// The next hop: the first relay, to which this member has a direct link.
     pub(crate) next_hop: Arc<PeerHandle>,
+    /// The smallest limits of this member and the relays.
+    pub(crate) limits: SizeLimits,
 }
 
 #[derive(Debug)]
@@ -152,6 +156,7 @@ impl PeerHandle {
             routes: Mutex::default(),
             direct_path: Mutex::new(Path::new(PathKind::Direct, None, Duration::ZERO)),
             relayed_path: Mutex::new(Path::new(PathKind::Relayed, None, Duration::ZERO)),
+            limits: Mutex::default(),
             partly_sent: Arc::default(),
             announced: AnnouncedProcess::default(),
             started_at,
@@ -204,7 +209,7 @@ impl PeerHandle {
 
     /// Queues `payload` on the link to the next hop of the peer's relay route.
     fn send_relayed(self: &Arc<Self>, payload: Payload) -> Result<(), DropReason> {
-        let RelayRoute { process, next_hop } = self.relay_route().ok_or(DropReason::NoLink)?;
+        let RelayRoute { process, next_hop, .. } = self.relay_route().ok_or(DropReason::NoLink)?;
         match &payload {
             Payload::Message(message) if message.to != process.member => {
                 Err(DropReason::OtherIncarnation)
@@ -229,6 +234,16 @@ impl PeerHandle {
         lock(&self.routes).relay_route.is_some()
     }
 
+    /// Returns the limits of the route through relays, if one exists.
+    pub(crate) fn route_limits(&self) -> Option<SizeLimits> {
+        lock(&self.routes).relay_route.as_ref().map(|route| route.limits)
+    }
+
+    /// Locks this member's knowledge of the peer's own limits.
+    pub(crate) fn limits(&self) -> MutexGuard<'_, PeerLimits> {
+        lock(&self.limits)
+    }
+
     /// Locks the measurements of one of the two paths to the peer.
     pub(crate) fn path(&self, kind: PathKind) -> MutexGuard<'_, Path> {
         match kind {
@@ -245,11 +260,11 @@ impl PeerHandle {
 
     /// Returns the measurements of the direct link if that is up, and otherwise of the route
     /// through relays. Returns `None` without a path, or before its first round-trip time.
-    pub(crate) fn path_estimate(&self, limits: &Limits) -> Option<PathEstimate> {
+    pub(crate) fn path_estimate(&self) -> Option<PathEstimate> {
         let route = if self.queue.member().is_some() { None } else { Some(self.relay_route()?) };
         let kind = if route.is_some() { PathKind::Relayed } else { PathKind::Direct };
         let bytes_max = match &route {
-            Some(_) => limits.relay_queue_bytes_max.min(WINDOW_BYTES_MAX),
+            Some(route) => route.limits.relay_queue_bytes.min(WINDOW_BYTES_MAX),
             None => WINDOW_BYTES_MAX,
         };
 
@@ -287,6 +302,7 @@ impl PeerHandle {
     /// delayed are no longer accepted.
     pub(crate) fn set_link(&self, process: ProcessId, reached: Reachability) {
         self.relay_channel.with_sessions(|sessions| sessions.drop_stale(process));
+        self.limits().on_link_up(process);
 
         let mut routes = lock(&self.routes);
         routes.link = Some((process, reached));
@@ -301,6 +317,7 @@ impl PeerHandle {
             routes.link = None;
             routes.link_error = Some(reason);
         }
+        self.limits().on_link_down();
 
         let dropped = self.queue.close();
         for item in &dropped {
@@ -449,7 +466,10 @@ impl PeerHandle {
         }
 
         match kind {
-            PathKind::Direct => self.queue.wake(),
+            PathKind::Direct => {
+                self.limits().on_pong(timestamp);
+                self.queue.wake();
+            }
             PathKind::Relayed => {
                 if let Some(route) = self.relay_route() {
                     route.next_hop.queue.wake();

@@ -21,6 +21,7 @@ use crate::link::queue::{Lane, Payload, Queue};
 use crate::network;
 use crate::path::PathKind;
 use crate::path::keepalive::KeepalivePolicy;
+use crate::path::limits::SizeLimits;
 use crate::peer::{PeerHandle, ProcessId, RelayRoute};
 use crate::relay::handshake::{LocalSide, Reply};
 use crate::relay::table::Update;
@@ -103,7 +104,15 @@ impl Shared {
         if next_hop == peer.node {
             return None;
         }
-        Some(RelayRoute { process: process?, next_hop: self.peer(next_hop)? })
+
+        // A relay can't split a frame, and drops what exceeds its queue.
+        let relays = self.routing().table.relays_to(peer.node);
+        let mut limits = SizeLimits::of(&self.limits);
+        for relay in relays.into_iter().filter_map(|node| self.peer(node)) {
+            limits = limits.through(&relay.limits());
+        }
+
+        Some(RelayRoute { process: process?, next_hop: self.peer(next_hop)?, limits })
     }
 
     /// Returns the current process of member `node`, according to that member's link-state record.

@@ -248,7 +248,7 @@ impl Transport {
     /// `None` while the peer is unreachable, or before the first measurement.
     #[must_use]
     pub fn path_estimate(&self, peer: NodeId) -> Option<PathEstimate> {
-        self.shared.peer(peer)?.path_estimate(&self.shared.limits)
+        self.shared.peer(peer)?.path_estimate()
     }
 
     /// Returns the [`path_estimate`](Self::path_estimate) of each peer that has one, ordered by
@@ -256,8 +256,7 @@ impl Transport {
     #[must_use]
     pub fn path_estimates(&self) -> Vec<(NodeId, PathEstimate)> {
         let peers = self.shared.peers();
-        let limits = &self.shared.limits;
-        peers.iter().filter_map(|peer| Some((peer.node, peer.path_estimate(limits)?))).collect()
+        peers.iter().filter_map(|peer| Some((peer.node, peer.path_estimate()?))).collect()
     }
 
     /// Returns the [`round_trip`](PathEstimate::round_trip) of the current path to `peer`.

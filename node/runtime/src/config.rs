@@ -125,9 +125,9 @@ pub struct Config {
     pub snapshot_log_bytes: u64,
     /// The maximum size of a snapshot chunk that is sent to a follower, in bytes. Default: 256 KiB.
     pub snapshot_chunk_bytes: u64,
-    /// The maximum size of a frame between members, in bytes. It must be the same on all members,
-    /// and at most [`relay_queue_bytes_max`](Self::relay_queue_bytes_max). Longer messages are
-    /// fragmented, so that urgent messages can be interleaved. Default: 128 KiB.
+    /// The maximum size of a frame between members, in bytes. A sender uses the smallest value on
+    /// the path. It must be at most [`relay_queue_bytes_max`](Self::relay_queue_bytes_max). Longer
+    /// messages are fragmented, so that urgent messages can be interleaved. Default: 128 KiB.
     pub frame_bytes_max: usize,
     /// The rate limit for sending a snapshot to each follower, in bytes per second. Default: `None`
     /// (unlimited).

@@ -2,6 +2,7 @@
 //! ends: it delivers received frames, writes queued frames, sends keepalive pings and detects a
 //! silent peer.
 
+use crate::config::Limits;
 use crate::link::receive::handle_frame;
 use crate::link::scheduler::Scheduler;
 use crate::path::{Path, PathKind};
@@ -14,7 +15,7 @@ use crate::wire::fragment::Reassembler;
 use crate::wire::frame::{Flags, FrameKind, Header, LENGTH_BYTES};
 use crate::wire::hello::Hello;
 use bytes::BufMut;
-use holm_raft_core::MemberId;
+use holm_raft_core::{MemberId, bug};
 use std::fmt;
 use std::ops::ControlFlow;
 use std::pin::pin;
@@ -105,7 +106,10 @@ pub(crate) async fn run(
 ) -> CloseReason {
     let Connection { mut reader, mut writer, mut decoder, mut encoder, process, dialler, .. } =
         connection;
-    decoder.set_frame_limit(shared.limits.frame_bytes_max);
+
+    // The source of a frame may not know this member's limit yet, or run a version that ignores it.
+    decoder.set_frame_limit(Limits::FRAME_BYTES_MOST);
+    bug!(FrameLimitsMustMatch => decoder.set_frame_limit(shared.limits.frame_bytes_max));
 
     let io = ConnectionIo { shared: &shared, peer: &peer, member: process.member };
     tokio::select! { biased;
@@ -176,7 +180,12 @@ impl<'a> ConnectionIo<'a> {
                 path.is_receiving = length > 0 || reassembler.is_incomplete();
                 (path.keepalive.timeout(&policy), path.keepalive.deadline(&policy))
             };
-            let incomplete_at = frame_deadline.get(length, idle_timeout, now);
+
+            // The length may be corrupt, so only received bytes extend the deadline, and only up to
+            // the size of an ordinary frame.
+            let ordinary_bytes = limits.frame_bytes_max.max(Limits::FRAME_BYTES_DEFAULT);
+            let received = decoder.buffer().len().min(ordinary_bytes);
+            let incomplete_at = frame_deadline.get(received, idle_timeout, now);
 
             // While the reader waits, a send can bring `silent_at` forward, but to no less than
             // `idle_timeout` after that send. Waking that often therefore misses no deadline.
@@ -318,15 +327,14 @@ struct FrameDeadline {
 }
 
 impl FrameDeadline {
-    /// Returns the time by which a frame of `length` bytes must be complete: after `idle_timeout`
-    /// plus its transfer time at `FRAME_BYTES_PER_SECOND_MIN`. A `length` of 0 means that no frame
-    /// is partly received.
-    fn get(&mut self, length: usize, idle_timeout: Duration, now: Duration) -> Duration {
-        if length == 0 {
+    /// Returns the time by which more than the `received` bytes of a frame must have arrived: after
+    /// `idle_timeout` plus their transfer time at `FRAME_BYTES_PER_SECOND_MIN`.
+    fn get(&mut self, received: usize, idle_timeout: Duration, now: Duration) -> Duration {
+        if received == 0 {
             return Duration::MAX;
         }
 
-        let bytes = u32::try_from(length).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(received).unwrap_or(u32::MAX);
         let transfer_time = Duration::from_secs(bytes.into()) / FRAME_BYTES_PER_SECOND_MIN;
         (*self.started_at.get_or_insert(now) + transfer_time).saturating_add(idle_timeout)
     }
@@ -406,10 +414,10 @@ mod tests {
         let mut deadline = FrameDeadline::default();
         let length = 2 * usize::try_from(FRAME_BYTES_PER_SECOND_MIN).unwrap();
         assert_eq!(deadline.get(0, idle_timeout, Duration::ZERO), Duration::MAX);
-        // First only part of the length field has arrived, then the whole length field.
+        // First only part of the length field has arrived, then two seconds' worth of bytes.
         assert!(deadline.get(4, idle_timeout, second) < 4 * second);
         for now in [2 * second, 4 * second] {
-            assert_eq!(deadline.get(length, idle_timeout, now), 5 * second, "bytes keep arriving");
+            assert_eq!(deadline.get(length, idle_timeout, now), 5 * second);
         }
     }
 

@@ -4,6 +4,7 @@
 
 use crate::link::connection::{CLOSE_DUPLICATE, CloseReason};
 use crate::path::PathKind;
+use crate::path::limits::TIMESTAMP_MASK;
 use crate::peer::PeerHandle;
 use crate::relay::session::{InnerFrame, RelayChannel};
 use crate::shared::Shared;
@@ -157,14 +158,13 @@ fn deliver(
         FrameKind::Control => peer.try_deliver(Inbound::Note { from: member, note: body.freeze() }),
 
         FrameKind::Ping | FrameKind::Pong => {
-            let Ok(timestamp) = body[..].try_into().map(u64::from_le_bytes) else {
+            let Ok(number) = body[..].try_into().map(u64::from_le_bytes) else {
                 return peer.record_dropped(DropReason::Malformed, 1);
             };
-            match (kind, path) {
-                (FrameKind::Pong, _) => peer.record_pong(path, timestamp),
-                (_, PathKind::Direct) => peer.queue.queue_pong(timestamp),
-                // A dropped pong is harmless, because another ping follows.
-                (_, PathKind::Relayed) => _ = peer.send_relayed_pong(timestamp),
+            if kind == FrameKind::Ping {
+                handle_ping(shared, peer, path, number);
+            } else {
+                peer.record_pong(path, number & TIMESTAMP_MASK);
             }
         }
 
@@ -172,5 +172,19 @@ fn deliver(
         // that session, so nothing remains to be done.
         FrameKind::Welcome => (),
         _ => peer.record_dropped(DropReason::Malformed, 1),
+    }
+}
+
+/// Records the limits that a ping announces, and echoes its `number` on the same path.
+fn handle_ping(shared: &Shared, peer: &Arc<PeerHandle>, path: PathKind, number: u64) {
+    // The peer's limits also apply to the routes on which it is a relay.
+    if peer.limits().on_ping(number) {
+        shared.routes_changed.notify_one();
+    }
+
+    match path {
+        PathKind::Direct => peer.queue.queue_pong(number),
+        // A dropped pong is harmless, because another ping follows.
+        PathKind::Relayed => _ = peer.send_relayed_pong(number),
     }
 }

@@ -7,6 +7,7 @@
 
 use crate::link::queue::{Item, Lane, Payload};
 use crate::link::sleep_until_optional;
+use crate::path::limits::SizeLimits;
 use crate::path::window::{Permit, WINDOW_BYTES_MAX};
 use crate::path::{Adaptation, PathKind};
 use crate::peer::PeerHandle;
@@ -170,7 +171,10 @@ impl<'a> Scheduler<'a> {
         kind: FrameKind,
         number: u64,
     ) {
+        let number =
+            if kind == FrameKind::Ping { self.own_limits().encode_ping(number) } else { number };
         let write_body = |sink: &mut dyn Sink| sink.fields().put_u64_le(number);
+
         // The frame has no flags of its own. `URGENT` goes into the outer header if it is relayed.
         self.encode_frame(out, destination, kind, Flags::NONE, Flags::URGENT, write_body);
     }
@@ -274,7 +278,7 @@ impl<'a> Scheduler<'a> {
             None => Some(link_bytes_max),
         };
         let Some(route_bytes_max) = route_bytes_max else { return false };
-        let bytes_max = route_bytes_max.min(link_bytes_max);
+        let bytes_max = route_bytes_max.min(link_bytes_max).min(self.body_bytes_max(flow));
 
         // Fragments of two messages must not interleave, so a partly sent message goes first.
         let bytes_before = out.pending_bytes();
@@ -283,6 +287,7 @@ impl<'a> Scheduler<'a> {
             flow.partial = self.encode_item(out, item, Flags::NONE, bytes_max);
         }
         self.encode_fragment(out, flow, bytes_max);
+        self.peer.limits().on_sent(out.pending_bytes() - bytes_before, self.now);
 
         if routed.is_some() {
             self.record_data(out, routed.as_ref(), bytes_before);
@@ -298,6 +303,18 @@ impl<'a> Scheduler<'a> {
         destination.map_or((self.peer, PathKind::Direct), |peer| (peer, PathKind::Relayed))
     }
 
+    const fn own_limits(&self) -> SizeLimits {
+        SizeLimits::of(&self.shared.limits)
+    }
+
+    /// Returns the size of the largest frame body that suits all members on the path of `flow`.
+    fn body_bytes_max(&self, flow: &Flow) -> usize {
+        let destination = flow.destination.as_ref();
+        let route = destination.and_then(|peer| peer.route_limits()).unwrap_or(self.own_limits());
+        let (receiver, _) = self.path_to(destination);
+        route.frame_bytes.min(receiver.limits().frame_bytes()) - FRAMING_BYTES_MAX
+    }
+
     /// Returns the size of the next frame's data if the send window of the path to `destination` is
     /// open. Otherwise arranges for the writer to be woken when the window may have opened.
     /// Encodes into `out` any probe (a ping that measures queueing delay) that the window needs.
@@ -307,11 +324,13 @@ impl<'a> Scheduler<'a> {
         }
 
         let (peer, kind) = self.path_to(destination);
-        let limits = &self.shared.limits;
         let window_bytes_max = match kind {
             PathKind::Direct => WINDOW_BYTES_MAX,
             // The last frame may exceed the window, and must still fit into a relay's queue.
-            PathKind::Relayed => (limits.relay_queue_bytes_max - limits.frame_bytes_max).max(1),
+            PathKind::Relayed => {
+                let route = peer.route_limits().unwrap_or(self.own_limits());
+                (route.relay_queue_bytes - route.frame_bytes).max(1)
+            }
         };
 
         loop {
@@ -342,7 +361,8 @@ impl<'a> Scheduler<'a> {
     fn encode_probe(&mut self, out: &mut FrameEncoder, destination: Destination<'_>) {
         let (peer, kind) = self.path_to(destination);
         let timestamp = peer.path(kind).probe(self.now);
-        let write_body = |sink: &mut dyn Sink| sink.fields().put_u64_le(timestamp);
+        let number = self.own_limits().encode_ping(timestamp);
+        let write_body = |sink: &mut dyn Sink| sink.fields().put_u64_le(number);
         self.encode_frame(out, destination, FrameKind::Ping, Flags::NONE, Flags::NONE, write_body);
     }
 
@@ -384,8 +404,8 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Encodes `item` as one frame. `flags` apply to the outer header if the item travels through
-    /// relays. A message that exceeds `bytes_max` or the frame size is not encoded, but returned
-    /// for fragmentation. Urgent messages always fit into one frame.
+    /// relays. A message that exceeds `bytes_max` is not encoded, but returned for fragmentation.
+    /// Urgent messages always fit into one frame.
     fn encode_item(
         &mut self,
         out: &mut FrameEncoder,
@@ -421,7 +441,7 @@ impl<'a> Scheduler<'a> {
             peer.path(PathKind::Relayed).keepalive.on_sent(self.now);
         }
 
-        if bytes <= bytes_max.min(self.shared.limits.frame_bytes_max - FRAMING_BYTES_MAX) {
+        if bytes <= bytes_max {
             self.encode_frame(out, destination, kind, Flags::NONE, flags, write_body);
             return None;
         }
@@ -441,10 +461,9 @@ impl<'a> Scheduler<'a> {
     /// Encodes the next fragment of the partly sent message of `flow`, if there is one, with at
     /// most `bytes_max` bytes of data.
     fn encode_fragment(&mut self, out: &mut FrameEncoder, flow: &mut Flow, bytes_max: usize) {
+        let capacity = self.body_bytes_max(flow) - FRAGMENT_HEADER_BYTES;
         let Some(PartlySent { kind, rope, header, .. }) = &mut flow.partial else { return };
 
-        let capacity =
-            self.shared.limits.frame_bytes_max - FRAMING_BYTES_MAX - FRAGMENT_HEADER_BYTES;
         let bytes = capacity.min(bytes_max).min(rope.remaining());
         limit::is_hit(Limit::FrameBytes, bytes == capacity);
 

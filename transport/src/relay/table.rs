@@ -433,14 +433,24 @@ impl RoutingTable {
         node: NodeId,
         avoided: Option<NodeId>,
     ) -> Option<(NodeId, Option<ProcessId>)> {
+        let next_hop = self.routes(avoided).get(&node)?.next_hop;
+        Some((next_hop, self.process_of(node)))
+    }
+
+    /// Returns the relays on the shortest route to `node`, from the last to the first.
+    pub(crate) fn relays_to(&mut self, node: NodeId) -> Vec<NodeId> {
+        let routes = self.routes(None);
+        let last_relay = |node: &NodeId| routes.get(node)?.last_relay;
+        std::iter::successors(last_relay(&node), last_relay).collect()
+    }
+
+    /// Returns the shortest routes that do not pass through `avoided`.
+    fn routes(&mut self, avoided: Option<NodeId>) -> &BTreeMap<NodeId, Route> {
         let Self { me, links, records, routes, .. } = self;
-        let routes = routes.entry(avoided).or_insert_with(|| {
+        routes.entry(avoided).or_insert_with(|| {
             let record = |node| records.get(&node).map(|stored| &stored.record);
             shortest_routes(me.node, links.iter().copied(), record, avoided)
-        });
-
-        let next_hop = routes.get(&node)?.next_hop;
-        Some((next_hop, self.process_of(node)))
+        })
     }
 
     /// Returns the current process of `node`, according to its record.
@@ -546,6 +556,8 @@ pub(crate) struct Route {
     pub(crate) next_hop: NodeId,
     /// The number of links on the way: 1 for a neighbour.
     pub(crate) hops: usize,
+    /// The member before the destination, or `None` for a neighbour.
+    last_relay: Option<NodeId>,
 }
 
 /// Returns the shortest route from `me` to every reachable member, never passing through `avoided`.
@@ -569,7 +581,7 @@ pub(crate) fn shortest_routes<'a>(
         |node, other| record(node).is_some_and(|link_state| link_state.neighbours.contains(&other));
 
     let direct = links.filter(|link| Some(*link) != avoided);
-    let direct = direct.map(|next_hop| (next_hop, Route { next_hop, hops: 1 }));
+    let direct = direct.map(|next_hop| (next_hop, Route { next_hop, hops: 1, last_relay: None }));
     let bidirectional = direct.clone().filter(|(link, _)| lists_link(*link, me));
 
     // At each distance, the queue is ordered by next hop, so the first route to reach a member has
@@ -577,7 +589,7 @@ pub(crate) fn shortest_routes<'a>(
     let mut queue: VecDeque<(NodeId, Route)> = bidirectional.collect();
     let mut routes: BTreeMap<NodeId, Route> = queue.iter().copied().collect();
 
-    while let Some((node, Route { next_hop, hops })) = queue.pop_front() {
+    while let Some((node, Route { next_hop, hops, .. })) = queue.pop_front() {
         let Some(link_state) =
             record(node).filter(|link_state| link_state.relaying == Relaying::On)
         else {
@@ -588,7 +600,7 @@ pub(crate) fn shortest_routes<'a>(
             let should_skip =
                 neighbour == me || Some(neighbour) == avoided || routes.contains_key(&neighbour);
             if !should_skip && lists_link(neighbour, node) {
-                let route = Route { next_hop, hops: hops + 1 };
+                let route = Route { next_hop, hops: hops + 1, last_relay: Some(node) };
                 routes.insert(neighbour, route);
                 queue.push_back((neighbour, route));
             }

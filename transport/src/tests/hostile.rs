@@ -208,7 +208,7 @@ async fn bad_encrypted_frame_closes_only_its_link() {
         ("u32::MAX as a length", DropReason::Malformed, |_| u32::MAX.to_le_bytes().to_vec()),
         ("a length of nothing", DropReason::Malformed, |_| vec![0; 4]),
         ("a length just too long", DropReason::Malformed, |_| {
-            (64_u32 << 10).to_le_bytes().to_vec()
+            (16_u32 << 20).to_le_bytes().to_vec()
         }),
         ("garbage", DropReason::Tampered, |_| [&60_u32.to_le_bytes()[..], &[0xa5; 60]].concat()),
         ("a checked frame", DropReason::Tampered, |_| {

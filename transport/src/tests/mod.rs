@@ -11,6 +11,7 @@ mod hostile_relay;
 mod islands;
 mod links;
 mod non_members;
+mod size_limits;
 mod slow_links;
 
 use crate::epoch::Epoch;

@@ -144,7 +144,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 }
 
 /// Multiplies a decimal number by `factor`, and saturates. Fractions use floating point as in
-/// version 0.1.2, because all members must compute the same `frame_bytes_max`.
+/// version 0.1.2, whose `frame_bytes_max` must match that of its peers.
 #[allow(
     clippy::cast_possible_truncation,
     clippy::cast_precision_loss,

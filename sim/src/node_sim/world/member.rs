@@ -552,6 +552,8 @@ impl MemberState {
 /// network.
 pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl FnOnce() -> u64) {
     const EXTRA_SEGMENT_BYTES: [u64; 3] = [512, 1_024, 4_096];
+    const FRAME_BYTES: [usize; 4] = [1_024, 1_024, 5_000, 1 << 20];
+    const SMALL_RELAY_QUEUE_BYTES: usize = 64 << 10;
 
     if settings.mode != Mode::Within
         || settings.scenario != Scenario::Mixed
@@ -576,6 +578,11 @@ pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl
     config.segment_bytes += random.pick(&EXTRA_SEGMENT_BYTES);
     config.snapshot_entries *= random.pick(&[1, 3]);
     config.snapshot_chunk_bytes *= random.pick(&[1, 3]);
+
+    config.frame_bytes_max = random.pick(&FRAME_BYTES);
+    if random.one_in(2) {
+        config.relay_queue_bytes_max = config.frame_bytes_max.max(SMALL_RELAY_QUEUE_BYTES);
+    }
 }
 
 /// Returns those of `members` that are in the latest committed configuration.
