@@ -513,6 +513,12 @@ impl<S: StateMachine> Node<S> {
             self.require_data()?;
         }
 
+        bug!(BusyWithoutCause => if self.random().is_multiple_of(200) {
+            return Err(Error::Busy { limit: Limit::InboxRequests.name() });
+        });
+        bug!(StoppedWithoutCause => if self.random().is_multiple_of(200) {
+            return Err(self.stopped_error());
+        });
         self.requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => {
                 limit::record_hit(Limit::InboxRequests);

@@ -16,6 +16,12 @@ holm_raft_core::mutations! {
     SentProposalsRefused,
     /// A forwarded proposal that is lost without a disconnection is never retried.
     LostProposalNotRetried,
+    /// One proposal in 50 never reaches the core.
+    ProposalSometimesLost,
+    /// One request in 200 fails with `Busy`, although the inbox has space.
+    BusyWithoutCause,
+    /// One request in 200 fails with `Stopped`, although the member keeps running.
+    StoppedWithoutCause,
     /// A proposal that times out is reported as having had no effect.
     TimeoutMeansNoEffect,
     /// A retry that finds a full queue is reported as `Busy`, despite an earlier unknown outcome.

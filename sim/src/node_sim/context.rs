@@ -6,6 +6,7 @@
 pub(crate) mod cluster;
 pub(crate) mod conditions;
 pub(crate) mod configurations;
+pub(crate) mod disturbances;
 pub(crate) mod findings;
 pub(crate) mod limits;
 pub(crate) mod state_faults;

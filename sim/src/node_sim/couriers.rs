@@ -96,7 +96,15 @@ pub(crate) fn replay_wrapped(
         Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(async {
             trace_header(&plan);
             let sides = Side::create_pair(&plan.settings);
-            record_check(run_actions(&plan, &sides).await);
+            tokio::select! {
+                biased;
+                _ = sides[0].monitor() => {}
+                _ = sides[1].monitor() => {}
+                check = run_actions(&plan, &sides) => record_check(check),
+            }
+            for side in &sides {
+                side.machines.net().disturbances().check_stops();
+            }
 
             let commits = sides.iter().map(Side::commit_index).sum();
             Findings::with(|findings| {

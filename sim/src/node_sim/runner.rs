@@ -11,13 +11,12 @@ use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::node_sim::checkers::{outcomes, protocol, witness};
 use crate::node_sim::context::conditions::{is_witness, uses_store};
+use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{
     Findings, OperationCounts, count_event, has_violation, record_check, report, report_violation,
     trace_event,
 };
-use crate::node_sim::context::{
-    RunState, cluster, conditions, configurations, findings, wait_until,
-};
+use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
     address_change, divergence, first_use, idle_expiry, old_cluster, site_failures, slow_disks,
@@ -26,6 +25,7 @@ use crate::node_sim::scenarios::{
 use crate::node_sim::schedule::{Plan, Scenario, streams};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
 use crate::node_sim::workloads::{claims, watches};
+use crate::node_sim::world::health;
 use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::{LinkSecurity, Net, RelayFaults};
@@ -147,6 +147,7 @@ async fn simulate(plan: &Plan) {
     conditions::choose(plan);
     let members = Rc::new(Member::create_all(&shared, &net));
     let observations = Rc::new(Observations::default());
+    spawn_local(health::monitor(Arc::clone(&shared), net.clone(), Rc::clone(&members)));
 
     if plan.is_mixed() {
         findings::until_violation(run_phases(shared, net, &members, &observations)).await;
@@ -416,9 +417,7 @@ fn check_responses(observations: &Observations) {
     if operations > 0 && answered == 0 {
         report_violation("progress", "no client ever got a response".to_owned());
     }
-    if let Some(member) = cluster::find_false_stop() {
-        report!("expected errors", "member {member} responded that it had stopped, but never did");
-    }
+    Disturbances::of_run().check_stops();
 }
 
 /// Checks that a member's final state includes each acknowledged command exactly once.

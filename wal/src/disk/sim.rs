@@ -194,6 +194,17 @@ impl SimDisk {
         self.device().capacity = bytes;
     }
 
+    /// Returns whether the disk is stalled, has a limited capacity, or fails operations.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_faulty(&self) -> bool {
+        let device = self.device();
+        device.stalled.is_some()
+            || device.capacity < u64::MAX
+            || device.faults != Faults::default()
+            || device.operations >= device.operations_max
+    }
+
     /// The number of operations since the start or the last power cut or kill. Operations are
     /// creations, writes, renames, removals, and file and directory syncs.
     #[must_use]

@@ -379,6 +379,7 @@ impl PendingRequests {
             let pending =
                 PendingProposal { deadline_ms, sent_ms: now, term, index: None, retry, reply };
             self.proposals.insert(number, pending);
+            bug!(ProposalSometimesLost => if cx.env.entropy.draw().is_multiple_of(50) { continue });
 
             // The boot id and the number let this member find the caller when the entry is applied.
             let (body, _reservation) = &*command;

@@ -16,7 +16,7 @@ use crate::handle::{Deadline, Node, NodeInternals, WeakNode};
 use crate::state::capacity::{Capacity, Charge};
 use crate::state::envelope::{Body, Dedup};
 use holm_raft_core::bug;
-use holm_raft_core::limit::Limit;
+use holm_raft_core::limit::{self, Limit};
 use holm_state::usage::LimitCause;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -91,6 +91,7 @@ impl<S: StateMachine> Node<S> {
                 return Ok(charge);
             }
             if !self.pause_before_retry(deadline).await {
+                limit::record_hit(Limit::StoreBytes);
                 return Err(Error::Busy { limit: Limit::StoreBytes.name() });
             }
         }

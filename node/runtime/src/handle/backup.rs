@@ -14,7 +14,7 @@ use crate::state::replica::frozen::Encoded;
 use crate::state::views::CancelOnDrop;
 use crate::storage::backup::{Backup, BackupWriter};
 use bytes::Bytes;
-use holm_raft_core::limit::Limit;
+use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Index, MemberId, bug};
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
@@ -162,6 +162,7 @@ impl<S: StateMachine> Node<S> {
         mut options: ReadOptions,
     ) -> Result<(StateCopy, Reservation), Error> {
         let reservation = self.backups.budget.reserve(1);
+        limit::is_hit(Limit::Backups, reservation.is_none());
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::Backups.name() })?;
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
 

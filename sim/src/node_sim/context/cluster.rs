@@ -5,7 +5,7 @@ use super::findings::{Findings, record_check, trace_event};
 use super::{RunState, findings};
 use crate::trace::{State, TraceEvent};
 use holm_raft_core::{Index, MemberId, Message, Raft, StatusSummary};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use tokio::sync::Notify;
 
@@ -26,8 +26,6 @@ struct ClusterState {
     term_waiters: TermWaiters,
     /// For each member whose process has ever ended, its number of syncs at the latest end.
     ended: BTreeMap<u64, u64>,
-    /// The members that have responded with `Stopped`.
-    reported_as_stopped: BTreeSet<u64>,
     /// Whether each member's core has no witness, or reports redundancy.
     redundant: BTreeMap<u64, bool>,
     /// The highest index that was ever durable on each member.
@@ -211,18 +209,6 @@ pub(crate) fn record_down(node: u64, reason: &str) {
         cluster.ended.insert(node, cluster.syncs.get(&node).copied().unwrap_or(0));
     });
     trace_event(|| TraceEvent::Down { node, why: reason.to_owned() });
-}
-
-/// Records the error `Stopped`, which may precede the end of the member's process.
-pub(crate) fn record_stop_error(node: u64) {
-    ClusterState::with(|cluster| cluster.reported_as_stopped.insert(node));
-}
-
-/// Returns a member that has responded with `Stopped`, but has never stopped.
-pub(crate) fn find_false_stop() -> Option<u64> {
-    ClusterState::with(|cluster| {
-        cluster.reported_as_stopped.iter().find(|id| !cluster.ended.contains_key(id)).copied()
-    })
 }
 
 /// Waits until a member enters a new term. At that moment the term is still being written to its

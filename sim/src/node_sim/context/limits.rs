@@ -1,6 +1,6 @@
-//! The lowered limits of the current run.
+//! The lowered limits of the current run, and their hits.
 
-use super::findings::{count_event, event_count, trace_note};
+use super::findings::{count_event, event_count, now, trace_note};
 use super::{RunState, state_faults};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
@@ -14,6 +14,12 @@ use std::time::Duration;
 const RETENTION: Limit = Limit::IdempotencyRetention;
 const REAL_RETENTION_MS: u64 = 600_000;
 
+/// The limits that the workloads reach without being lowered.
+const ALWAYS_REACHABLE: [Limit; 2] = [Limit::InboxRequests, Limit::Backups];
+/// The limits beyond which messages between members are dropped or refused.
+const MESSAGE_QUEUES: [Limit; 4] =
+    [Limit::QueueFrames, Limit::InboundFrames, Limit::ForwardedRequests, Limit::UncommittedBytes];
+
 /// The possible shares of the limits that a run lowers.
 const LOWERED_PERCENTS: [u64; 3] = [15, 30, 60];
 /// The share of the runs with a short retention.
@@ -23,6 +29,15 @@ const LOWERED_RETENTION_PERCENT: u64 = 50;
 struct Lowered(BTreeMap<&'static str, u64>);
 
 impl RunState for Lowered {}
+
+#[derive(Default)]
+struct Hits {
+    /// The time of each limit's latest hit, in microseconds.
+    latest: BTreeMap<&'static str, u64>,
+    request_timeout_micros: u64,
+}
+
+impl RunState for Hits {}
 
 /// Lowers a random subset of Holm's limits, so that a short run hits them. Runs beyond the fault
 /// model keep the real ones.
@@ -58,7 +73,34 @@ pub(crate) fn choose(plan: &Plan) {
         Lowered::with(|Lowered(lowered)| lowered.get(name).copied())
             .or_else(|| (name.starts_with("hang-") && state_faults::is_active(name)).then_some(1))
     };
-    HOOKS.set(Some(Hooks { lowered, on_hit: count_event }));
+    HOOKS.set(Some(Hooks { lowered, on_hit: record_hit }));
+    Hits::with(|hits| hits.request_timeout_micros = plan.settings.request_timeout);
+}
+
+fn record_hit(name: &'static str) {
+    count_event(name);
+    Hits::with(|hits| hits.latest.insert(name, now()));
+}
+
+/// Returns whether a member has hit a limit during a request that ends now.
+pub(crate) fn was_hit(limit: impl Into<&'static str>) -> bool {
+    Hits::with(|hits| {
+        // A refused request may spend the rest of its timeout on an attempt to make room.
+        let window_micros = 2 * hits.request_timeout_micros;
+        hits.latest.get(limit.into()).is_some_and(|hit_at| now() <= hit_at + window_micros)
+    })
+}
+
+/// Like [`was_hit`], but also requires that the workloads can reach the limit's value in this run.
+pub(crate) fn was_reached(limit: impl Into<&'static str>) -> bool {
+    let name = limit.into();
+    let is_reachable = is_lowered(name) || ALWAYS_REACHABLE.map(Limit::name).contains(&name);
+    is_reachable && was_hit(name)
+}
+
+/// Returns whether a queue between members was full during a request that ends now.
+pub(crate) fn was_message_queue_full() -> bool {
+    MESSAGE_QUEUES.into_iter().any(was_reached)
 }
 
 /// Returns whether this run lowers a [`Limit`], or the limit that an error names.

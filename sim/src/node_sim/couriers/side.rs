@@ -9,11 +9,13 @@ use crate::checkers::{Check, Violation, describe};
 use crate::common::disk_image::copy_files;
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
+use crate::node_sim::context::disturbances::SAMPLE_INTERVAL;
 use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::courier_schedule::{Cluster, Settings};
 use crate::node_sim::schedule::{address, streams};
 use crate::node_sim::workloads::backups::RISING_TERMS;
-use crate::node_sim::workloads::clients::check_error;
+use crate::node_sim::workloads::clients::check_error_in;
+use crate::node_sim::world::health;
 use crate::node_sim::world::host::{CLUSTER_NAME, ProcessFault};
 use crate::node_sim::world::machines::{Machine, Machines};
 use bytes::Bytes;
@@ -25,6 +27,7 @@ use holm_runtime::{
     Backup, Error, KeyPair, Node, ProposeOptions, PublicKey, ReadOptions, Recovery,
 };
 use std::cell::{Cell, RefCell, RefMut};
+use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -35,6 +38,8 @@ const EDGE_KEYS: [&str; 8] =
     ["\0", "out", "out/", "out/\0", "out/z", "out/\u{10FFFF}", "out0", "\u{10FFFF}"];
 
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
+/// The time for each step of the recovery from a fault.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of ordinary keys that clients write under each prefix.
 pub(super) const KEYS_PER_PREFIX: u64 = 6;
 
@@ -119,6 +124,19 @@ impl Side {
         self.model.borrow_mut()
     }
 
+    /// Samples the cluster's health, until the future is dropped.
+    pub(super) async fn monitor(&self) -> Infallible {
+        let net = self.machines.net();
+        net.disturbances().set_recovery_timeout(RECOVERY_TIMEOUT);
+
+        loop {
+            let hosts: Vec<_> =
+                self.members.borrow().iter().map(|id| self.machines.host(*id)).collect();
+            health::sample(net, &hosts, Node::status);
+            sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+
     /// Returns the highest commit index among the running members.
     pub(super) fn commit_index(&self) -> u64 {
         let nodes = (1..=self.machines.count()).filter_map(|id| self.machines.handle(id));
@@ -167,7 +185,9 @@ impl Side {
             match request(node, options.clone()).await {
                 Ok(response) => return response,
                 Err(Error::OldMember { .. }) => Excuse::Unconfirmed.count(),
-                Err(error) => check_error(0, member, &error),
+                Err(error) => {
+                    check_error_in(&self.machines.net().disturbances(), 0, member, &error)
+                }
             }
             sleep(PAUSE).await;
         }

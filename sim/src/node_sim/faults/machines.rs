@@ -169,7 +169,7 @@ impl Nemesis {
         let Some(member) = self.target(planned) else { return };
         planned.record_begin();
         match planned.step.action {
-            Action::ClockJump { millis, .. } => member.host.state.clock.jump(millis * 1_000),
+            Action::ClockJump { millis, .. } => member.host.jump_clock(millis),
             Action::ClockRate { permille, .. } => {
                 member.host.state.clock.set_rate(permille);
                 planned.sleep_for_duration().await;

@@ -5,10 +5,12 @@ use crate::node_sim::checkers::{
     blocking, committed_log, log_time, protocol, relay_sessions, system_model, witness,
 };
 use crate::node_sim::context::conditions::uses_store;
+use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::workloads::store;
 use crate::node_sim::world::slow_disk;
+use holm_raft_core::Input;
 use holm_raft_core::probe::Probe;
 
 /// Passes an event from a member's code to the checkers and counters that need it.
@@ -16,6 +18,13 @@ pub(super) fn observe(probe: Probe<'_>) {
     // The separate clusters of restores and recoveries run outside the members' machines.
     if current_member() == 0 {
         return;
+    }
+
+    // Proposals wait during a transfer of the leadership.
+    if let Probe::Handling(raft, input) = probe
+        && (matches!(input, Input::Transfer { .. }) || raft.priority_transfer().is_some())
+    {
+        Disturbances::of_run().record_fault();
     }
 
     match probe {

@@ -317,7 +317,7 @@ impl Holder {
     fn check_error(&self, error: ClaimError) {
         match error {
             ClaimError::Node(error) => check_error(self.client, self.member, &error),
-            ClaimError::Full { .. } if limits::is_lowered(Limit::Claims) => {
+            ClaimError::Full { .. } if limits::was_reached(Limit::Claims) => {
                 Excuse::LimitReached.count()
             }
             other => {

@@ -14,6 +14,7 @@ use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::witness::PADDING_BYTE;
 use crate::node_sim::context::conditions::is_witness;
+use crate::node_sim::context::disturbances::{Disturbances, EXPECTED_ERRORS};
 use crate::node_sim::context::findings::{
     action_count, count_event, ensure, event_count, has_violation, now, report, trace_event,
 };
@@ -319,7 +320,13 @@ impl NodeClient {
                 Some((member, client))
             }
             Err(error) => {
-                self.check_error(member, &error);
+                // A session keeps its handle, however long ago that process has ended.
+                let has_stopped = matches!(error, Error::Stopped { .. })
+                    && !self.member(member).is_running(client.node());
+                if !Excuse::MemberStopped.applies_if(has_stopped) {
+                    self.check_error(member, &error);
+                }
+
                 // After these errors, the command may or may not have been applied.
                 if matches!(error, Error::Unknown { .. } | Error::Stopped { .. }) {
                     self.observations.uncertain.set(self.observations.uncertain.get() + 1);
@@ -496,21 +503,34 @@ pub(crate) fn tolerate<T>(member: u64, result: Result<T, Error>) -> Option<T> {
     result.inspect_err(|error| check_error(0, member, error)).ok()
 }
 
-/// Reports a violation unless the error's documented cause can exist in this run.
+/// Returns whether a request to `member` had a cause to get no response in the past `waited`.
+pub(crate) fn may_time_out(disturbances: &Disturbances, member: u64, waited: Duration) -> bool {
+    Excuse::Timeout
+        .applies_if(disturbances.explains_wait(member, waited) || limits::was_message_queue_full())
+}
+
+/// Reports a violation unless the error's documented cause is present. Call it as soon as the
+/// request has failed.
 pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
+    check_error_in(&Disturbances::of_run(), client, member, error);
+}
+
+/// Like [`check_error`], for the cluster that has these `disturbances`.
+pub(crate) fn check_error_in(disturbances: &Disturbances, client: u64, member: u64, error: &Error) {
     let is_expected = match error {
-        Error::Unavailable { .. } | Error::Unknown { .. } => Excuse::Timeout.applies_if(true),
-        Error::Stopped { .. } => {
-            cluster::record_stop_error(member);
-            Excuse::MemberStopped.applies_if(true)
+        Error::Unavailable { waited } | Error::Unknown { waited } => {
+            may_time_out(disturbances, member, *waited)
         }
+        Error::Stopped { .. }
+            if Excuse::MemberStopped.applies_if(disturbances.has_stopped(member)) =>
+        {
+            true
+        }
+        // The error may precede the end of the process.
+        Error::Stopped { .. } => return disturbances.expect_stop(member),
         Error::DiskFull => Excuse::DiskFull.applies_if(action_count("fill-disk") > 0),
-        // The workloads reach these two limits at their real values.
-        Error::Busy { limit: "inbox_requests_max" | "backups_max" } => {
-            Excuse::LimitReached.applies_if(true)
-        }
         Error::Busy { limit } | Error::KeysFull { limit } | Error::SessionsFull { limit } => {
-            Excuse::LimitReached.applies_if(limits::is_lowered(*limit))
+            Excuse::LimitReached.applies_if(limits::was_reached(*limit))
         }
         Error::StateUnavailable { problem, .. } => {
             state_faults::check_problem(member, problem);
@@ -526,7 +546,7 @@ pub(crate) fn check_error(client: u64, member: u64, error: &Error) {
     };
 
     tracing::debug!(target: CLIENTS, client, member, %error, "not answered");
-    ensure(is_expected, "expected errors", || {
-        format!("member {member} responded to client {client} with: {error}")
+    ensure(is_expected, EXPECTED_ERRORS, || {
+        format!("member {member} responded to client {client}, without a cause: {error}")
     });
 }

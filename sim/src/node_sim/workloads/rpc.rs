@@ -5,9 +5,10 @@
 //! - A refused call is never delivered.
 //! - The caller gets the response to its own call.
 
-use super::clients::NodeClient;
+use super::clients::{NodeClient, may_time_out};
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::RunState;
+use crate::node_sim::context::disturbances::{Disturbances, EXPECTED_ERRORS};
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::schedule::call::Call;
 use crate::node_sim::world::register::Register;
@@ -87,8 +88,17 @@ async fn send(node: Node<Register>, to: u64, request: String) {
             count_event("calls refused");
             settle(&request, "refused");
         }
-        Err(_) => Excuse::Timeout.count(),
+        Err(_) => check_unanswered(node.id(), to, TIMEOUT),
     }
+}
+
+/// Checks that a call had a cause to get no response within `timeout`.
+pub(super) fn check_unanswered(from: u64, to: u64, timeout: Duration) {
+    let disturbances = Disturbances::of_run();
+    let has_cause = [from, to].into_iter().any(|end| may_time_out(&disturbances, end, timeout));
+    ensure(has_cause, EXPECTED_ERRORS, || {
+        format!("member {to} did not respond to a call of member {from}, without a cause")
+    });
 }
 
 /// Responds to calls until another server replaces this one, or the member stops.

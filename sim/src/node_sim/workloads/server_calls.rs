@@ -4,11 +4,13 @@
 //! - A remote status comes from the member that was asked.
 //! - A record keeps its first value, which only the key that encrypted it can decrypt.
 
+use super::rpc::check_unanswered;
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::log_time::{last_index, time_at};
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::limits;
 use crate::node_sim::world::register::Register;
+use holm_raft_core::limit::Limit;
 use holm_runtime::cluster::error_cause::MemberCause;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Error, Node};
@@ -19,11 +21,16 @@ const RECORDS: &str = "records are written once";
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Requests the status and a snapshot of the member `other`. Any fault may make the request fail.
+/// Requests the status and a snapshot of the member `other`.
 pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     let id = node.id();
     let Ok((response, _)) = node.remote_status(other, STATUS_TIMEOUT).await else {
-        return Excuse::Timeout.count();
+        let is_busy =
+            [Limit::InboxRequests, Limit::OutgoingCalls].into_iter().any(limits::was_reached);
+        if !Excuse::LimitReached.applies_if(is_busy) {
+            check_unanswered(id, other, STATUS_TIMEOUT);
+        }
+        return;
     };
     let status = &response.status;
     ensure(status.node == other, REMOTE, || {

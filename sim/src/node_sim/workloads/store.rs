@@ -329,9 +329,9 @@ impl NodeClient {
                 });
             }
             // Other writes in flight have reserved the remaining space.
-            Error::Busy { limit: "store_bytes_max" }
-                if Excuse::LimitReached
-                    .applies_if(store_bytes_max(self.plan().settings.seed, member).is_some()) =>
+            Error::Busy { limit: limit @ "store_bytes_max" }
+                if store_bytes_max(self.plan().settings.seed, member).is_some()
+                    && Excuse::LimitReached.applies_if(limits::was_hit(limit)) =>
             {
                 return self.should_continue();
             }
@@ -435,7 +435,9 @@ async fn check_idle_expiry(writer: &Node<Store>, node: &Node<Store>) {
     Checker::with(|checker| checker.update(&write, |counts| counts.allowed += 1));
     let applied = match propose(writer, &write, Method::default()).await {
         Ok(applied) => applied,
-        Err(Error::StoreFull { .. }) => return Excuse::LimitReached.count(),
+        Err(Error::StoreFull { bytes, growth, limit, .. }) if bytes + growth > limit => {
+            return Excuse::LimitReached.count();
+        }
         Err(error) => return check_error(0, writer.id(), &error),
     };
 

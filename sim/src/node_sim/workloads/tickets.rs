@@ -9,6 +9,7 @@ use super::clients::NodeClient;
 use crate::checkers::describe;
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::system_model::SystemModel;
+use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{count_event, ensure, has_violation, report};
 use crate::node_sim::context::state_faults::has_cause;
 use crate::node_sim::context::{RunState, limits};
@@ -74,7 +75,7 @@ impl NodeClient {
                         return;
                     }
                     Err(TicketError::Node(error)) => self.check_error(member.node, &error),
-                    Err(TicketError::Full { .. }) if limits::is_lowered(Limit::Tickets) => {
+                    Err(TicketError::Full { .. }) if limits::was_reached(Limit::Tickets) => {
                         return Excuse::LimitReached.count();
                     }
                     Err(other) => report!(
@@ -158,7 +159,7 @@ impl NodeClient {
 
         match result {
             Ok(None) => {}
-            Err(TicketError::Full { .. }) if limits::is_lowered(Limit::Tickets) => {
+            Err(TicketError::Full { .. }) if limits::was_reached(Limit::Tickets) => {
                 Excuse::LimitReached.count()
             }
             Ok(Some(problem)) => {
@@ -172,6 +173,9 @@ impl NodeClient {
                 // The error does not say which of the two members has returned it.
                 let is_other = match &error {
                     Error::StateUnavailable { problem, .. } => has_cause(other.id(), problem),
+                    Error::Unavailable { .. } | Error::Unknown { .. } => {
+                        !Disturbances::of_run().is_member(other.id())
+                    }
                     _ => {
                         other.status_now().stopped.is_some()
                             || matches!(other.read_local(|_| ()).await, Err(Error::Stopped { .. }))

@@ -7,9 +7,10 @@
 //! - A member that has rejected a revoked token never opens it again.
 //! - After a linearizable read, no member opens a token that was revoked earlier.
 
-use super::clients::{NodeClient, check_error, tolerate};
+use super::clients::{NodeClient, check_error, may_time_out, tolerate};
 use crate::common::excuse::Excuse;
 use crate::node_sim::context::cluster::leader;
+use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{
     count_event, ensure, has_violation, report, report_violation,
 };
@@ -326,7 +327,8 @@ impl MemberSessions<'_> {
             // A member that gets no response from a leader rejects the token after the request
             // timeout.
             Err(_)
-                if Excuse::Timeout.applies_if(start.elapsed() >= self.member.request_timeout()) =>
+                if start.elapsed() >= self.member.request_timeout()
+                    && may_time_out(&Disturbances::of_run(), self.member.node, start.elapsed()) =>
             {
                 OpenResult::Inconclusive
             }

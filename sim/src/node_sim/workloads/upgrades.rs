@@ -14,7 +14,7 @@ use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
 use holm_runtime::{Error, Node, StateMachine, Verdict};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// The register to which only this workload writes.
 const REGISTER: u64 = 998;
@@ -41,6 +41,7 @@ impl NodeClient {
         let Some(node) = member.any_node() else { return };
 
         let verify = async move {
+            let started_at = Instant::now();
             match with_node!(node, node => timeout(VERIFY_TIMEOUT, node.verify()).await) {
                 Ok(Ok(verification)) if verification.all_match() => count_event("states verified"),
                 Ok(Ok(verification)) => {
@@ -56,7 +57,9 @@ impl NodeClient {
                     }
                 }
                 Ok(Err(error)) => check_error(client, member_id, &error),
-                Err(_) => Excuse::Timeout.count(),
+                Err(_) => {
+                    check_error(client, member_id, &Error::Unknown { waited: started_at.elapsed() })
+                }
             }
         };
         let _ = member.host.spawn(verify).await;

@@ -5,6 +5,7 @@
 
 use super::network::{Net, Power};
 use crate::common::random::Random;
+use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::now;
 use crate::node_sim::schedule::{Place, streams};
 use holm_runtime::topology::Topology;
@@ -27,6 +28,7 @@ pub(crate) struct Host<H> {
     machine: NodeHandle,
     /// Whether a fault currently affects the process.
     is_reserved: Cell<bool>,
+    is_paused: Cell<bool>,
 }
 
 /// The parts of a machine that outlive its processes, and that each process can access.
@@ -75,7 +77,7 @@ impl<H: Clone> Host<H> {
         let main = move || supervise(process.clone());
         let machine = Handle::current().create_node().name(&name).init(main).build();
         crate::common::active_member::name_machine(machine.id(), name);
-        Self { state, machine, is_reserved: Cell::default() }
+        Self { state, machine, is_reserved: Cell::default(), is_paused: Cell::default() }
     }
 
     /// Reserves the process for a fault. Returns false if another fault has already reserved it.
@@ -91,7 +93,21 @@ impl<H: Clone> Host<H> {
         self.is_reserved.set(false);
     }
 
+    /// Returns whether the process is down or paused, or the disk has a lasting fault.
+    pub(crate) fn is_faulty(&self) -> bool {
+        self.is_paused.get() || self.state.handle().is_none() || self.state.disk().is_faulty()
+    }
+
+    /// Moves the machine's clock ahead, which makes its deadlines expire early.
+    pub(crate) fn jump_clock(&self, millis: u64) {
+        self.state.net.disturbances().record_fault();
+        self.state.clock.jump(millis * 1_000);
+    }
+
     pub(crate) fn inject(&self, fault: ProcessFault) {
+        self.state.net.disturbances().record_fault();
+        self.is_paused.set(fault == ProcessFault::Pause);
+
         let (power, crash_disk): (_, fn(&SimDisk)) = match fault {
             ProcessFault::Pause => return Handle::current().pause(self.machine.id()),
             ProcessFault::PowerCut => (Power::Off, SimDisk::power_cut),
@@ -106,6 +122,7 @@ impl<H: Clone> Host<H> {
 
     /// Resumes or restarts the process after a fault.
     pub(crate) fn recover(&self, fault: ProcessFault) {
+        self.is_paused.set(false);
         match fault {
             ProcessFault::Pause => Handle::current().resume(self.machine.id()),
             ProcessFault::PowerCut | ProcessFault::Kill => self.restart(),
@@ -137,7 +154,7 @@ impl<H: Clone> HostState<H> {
     ) -> Arc<Self> {
         let stream = |stream_id: u64| Random::new(seed, streams::PER_MACHINE * id + stream_id);
         let disk_seed = stream(streams::DISK).next();
-        let runner = disk_job_runner(disk_latency, stream(streams::DISK_JOBS));
+        let runner = disk_job_runner(disk_latency, stream(streams::DISK_JOBS), net.disturbances());
         let disk = SimDisk::new(disk_seed, runner);
 
         Arc::new(Self {
@@ -174,7 +191,8 @@ impl<H: Clone> HostState<H> {
     pub(crate) fn replace_disk(&self) {
         let disk_seed = self.random().next();
         let jobs_random = Random::new(self.random().next(), streams::DISK_JOBS);
-        let disk = SimDisk::new(disk_seed, disk_job_runner(self.disk_latency, jobs_random));
+        let runner = disk_job_runner(self.disk_latency, jobs_random, self.net.disturbances());
+        let disk = SimDisk::new(disk_seed, runner);
         *self.disk.lock().expect("lock is not poisoned") = disk;
     }
 
@@ -197,6 +215,9 @@ impl<H: Clone> HostState<H> {
     }
 
     fn set_handle(&self, handle: Option<H>) {
+        if handle.is_none() {
+            self.net.disturbances().record_stop(self.id);
+        }
         *self.handle.lock().expect("lock is not poisoned") = handle;
     }
 }
@@ -232,7 +253,7 @@ pub(super) fn base_config(id: u64, topology: &Topology, secret: &Secret, start: 
 
 /// Returns a runner that executes each disk job after a random delay in microseconds. Jobs run on
 /// the machine that submitted them, so a machine that is switched off completes none.
-fn disk_job_runner(latency: DiskLatency, random: Random) -> Runner {
+fn disk_job_runner(latency: DiskLatency, random: Random, disturbances: Disturbances) -> Runner {
     let random = Mutex::new(random);
     Arc::new(move |job| {
         let mut random = random.lock().expect("lock is not poisoned");
@@ -242,6 +263,7 @@ fn disk_job_runner(latency: DiskLatency, random: Random) -> Runner {
         if random.one_in(100) {
             micros *= SLOW_JOB_FACTOR;
         }
+        disturbances.record_delay(Duration::from_micros(micros));
 
         tokio::task::spawn(async move {
             sleep(Duration::from_micros(micros)).await;

@@ -189,6 +189,10 @@ impl<H: Clone + Send + 'static> Machines<H> {
         &self.0.hosts[usize::try_from(id - 1).expect("small value")]
     }
 
+    pub(crate) fn net(&self) -> &Net {
+        &self.0.net
+    }
+
     pub(crate) fn hosts(&self) -> &[Host<H>] {
         &self.0.hosts
     }
@@ -287,7 +291,7 @@ impl<H: Clone + Send + 'static> Machines<H> {
 
     pub(crate) fn jump_clock(&self, machine: u64, millis: u64) {
         trace_note(|| format!("the clock of {} jumps by {millis} ms", self.name(machine)));
-        self.host(machine).state.clock.jump(millis * 1_000);
+        self.host(machine).jump_clock(millis);
     }
 
     /// Cuts the links between a machine and `others`, and heals them after `duration`.

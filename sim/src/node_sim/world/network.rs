@@ -11,6 +11,7 @@ pub(crate) mod proxy;
 mod relays;
 
 use crate::common::random::Random;
+use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::schedule::{Quality, streams};
 use holm_runtime::topology::Topology;
@@ -58,6 +59,7 @@ struct NetworkState {
     lookup_time: Duration,
     /// Whether streams may buffer until a flush, and dials and accepts may fail.
     is_adversarial: bool,
+    disturbances: Disturbances,
 }
 
 /// One member's view of the network.
@@ -94,9 +96,11 @@ impl Net {
             next_connection_id: 0,
             lookup_time: Duration::ZERO,
             is_adversarial: false,
+            disturbances: Disturbances::default(),
         };
 
-        let relays = Relays::new(security, faults, Random::new(seed, streams::RELAY_FAULTS));
+        let random = Random::new(seed, streams::RELAY_FAULTS);
+        let relays = Relays::new(security, faults, random, state.disturbances.clone());
         let topology = topology.clone();
         let state = Mutex::new(state);
         Self(Arc::new(Inner { topology, state, relays }))
@@ -115,6 +119,11 @@ impl Net {
     /// Lets streams buffer until a flush, and lets dials and accepts fail at random.
     pub(crate) fn make_adversarial(&self) {
         self.state().is_adversarial = true;
+    }
+
+    /// Returns the record of the cluster that uses this network.
+    pub(crate) fn disturbances(&self) -> Disturbances {
+        self.state().disturbances.clone()
     }
 
     pub(crate) fn relays(&self) -> &Relays {
@@ -443,6 +452,11 @@ impl Link {
         Duration::from_micros(micros) + delay
     }
 
+    /// Returns the highest latency of a transmission that is neither lost nor held up.
+    const fn usual_latency_max(&self) -> Duration {
+        Duration::from_micros(self.quality.latency + self.quality.jitter)
+    }
+
     fn window(&self) -> usize {
         usize::try_from(self.quality.window).unwrap_or(usize::MAX)
     }
@@ -466,6 +480,7 @@ impl Net {
         let link = state.links.get_mut(&(from, to)).expect("both hosts are members");
         link.cuts += 1;
         link.cut_since.get_or_insert_with(Instant::now);
+        state.disturbances.record_fault();
     }
 
     /// Ends one cut of a direction. After the last cut, pending data is delivered with a random
@@ -498,6 +513,10 @@ impl Net {
         self.heal(other, one);
     }
 
+    pub(crate) fn has_cut(&self) -> bool {
+        self.state().links.values().any(Link::is_cut)
+    }
+
     /// Returns whether both directions between two members are open.
     pub(crate) fn is_open(&self, one: u64, other: u64) -> bool {
         let state = self.state();
@@ -514,6 +533,8 @@ impl Net {
     /// Sets the quality of one direction, and returns the previous quality.
     pub(crate) fn set_quality(&self, from: u64, to: u64, quality: Quality) -> Quality {
         let state = &mut *self.state();
+        state.disturbances.record_fault();
+
         let link = state.links.get_mut(&(from, to)).expect("both hosts are members");
         std::mem::replace(&mut link.quality, quality)
     }

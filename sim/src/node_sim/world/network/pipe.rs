@@ -3,7 +3,7 @@
 
 use super::{Net, NetworkState};
 use crate::common::random::Random;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -168,6 +168,7 @@ impl NetworkState {
             }
 
             failed += 1;
+            self.disturbances.record_fault();
             match failure {
                 ConnectionFailure::Reset => {
                     connection.reset(0);
@@ -287,7 +288,7 @@ impl NetworkState {
         context: &Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Self { connections, links, random, hosts, .. } = self;
+        let Self { connections, links, random, hosts, disturbances, .. } = self;
         let Some(connection) = connections.get_mut(&connection_id) else {
             return connection_reset();
         };
@@ -318,12 +319,20 @@ impl NetworkState {
         // The bytes are sent after all earlier writes, and never arrive before those writes.
         let count = partial_len(bytes.len().min(free_space), random);
         let now = Instant::now();
+        let latency = link.latency(random);
         pipe.idle_at = pipe.idle_at.max(now) + link.transmission_time(count);
-        pipe.last_arrival = pipe.last_arrival.max(pipe.idle_at + link.latency(random));
+        pipe.last_arrival = pipe.last_arrival.max(pipe.idle_at + latency);
+
+        // A lost packet may cause an election, which takes longer than the retransmission.
+        disturbances.record_delay(pipe.last_arrival - now);
+        if latency > link.usual_latency_max() {
+            disturbances.record_fault();
+        }
 
         let mut written = bytes[..count].to_vec();
         if count > 0 && link.flips_bit(random) {
             super::count_event("bits that flipped on a link");
+            disturbances.record_fault();
             let offset = random.below(u64::try_from(count).expect("usize fits in u64"));
             written[usize::try_from(offset).expect("the index is below a length")] ^=
                 1 << random.below(8);
@@ -339,6 +348,22 @@ impl NetworkState {
 }
 
 impl Net {
+    /// Returns whether `members` have all connections that the topology allows, and no broken one.
+    pub(crate) fn is_fully_connected(&self, members: &BTreeSet<u64>) -> bool {
+        let state = self.state();
+        let is_connected = |from: u64, to: u64| {
+            let connections = state.connections.values();
+            let mut between =
+                connections.filter(|connection| connection.connects(from, to)).peekable();
+            between.peek().is_some() && between.all(Connection::is_working)
+        };
+
+        let pairs = members.iter().flat_map(|from| members.iter().map(move |to| (*from, *to)));
+        let mut links =
+            pairs.filter(|&(from, to)| from != to && self.0.topology.may_dial(from, to));
+        links.all(|(from, to)| is_connected(from, to))
+    }
+
     /// Returns whether the first member has dialled a connection to the second that still works.
     pub(crate) fn has_dialled(&self, one: u64, other: u64) -> bool {
         let state = self.state();

@@ -4,6 +4,7 @@
 //! sequence.
 
 use crate::common::random::Random;
+use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{count_event, report};
 use holm_runtime::RelayedFrame;
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ struct RelayState {
     /// For each relay, source and destination, a frame that waits for their next handshake.
     stale: BTreeMap<(u64, u64, u64), RelayedFrame>,
     paths: BTreeMap<FrameId, FramePath>,
+    disturbances: Disturbances,
 }
 
 /// Whether links are encrypted.
@@ -78,7 +80,12 @@ enum RelayOutcome {
 const NAME: &str = "relay paths";
 
 impl Relays {
-    pub(super) fn new(security: LinkSecurity, faults: RelayFaults, random: Random) -> Self {
+    pub(super) fn new(
+        security: LinkSecurity,
+        faults: RelayFaults,
+        random: Random,
+        disturbances: Disturbances,
+    ) -> Self {
         Self(Mutex::new(RelayState {
             security,
             faults,
@@ -87,6 +94,7 @@ impl Relays {
             held: BTreeMap::new(),
             stale: BTreeMap::new(),
             paths: BTreeMap::new(),
+            disturbances,
         }))
     }
 
@@ -137,6 +145,10 @@ impl Relays {
             }
             (state.choose_outcome(host, &frame), state.release(host))
         };
+
+        if !matches!(outcome, RelayOutcome::Forwarded) || !released.is_empty() {
+            self.state().disturbances.record_fault();
+        }
 
         match outcome {
             RelayOutcome::Forwarded => forward(frame),
