@@ -310,6 +310,9 @@ impl World {
 /// keywords. The names appear in the JSON output of sweeps.
 const NODE_EVENTS: &[&str] = &[
     "TTLs that spanned leaders",
+    "idle periods without a fault",
+    "isolations with timely warnings",
+    "light loads without a fault",
     "batches while a member is down",
     "answers in a claim's name",
     "backups taken",

@@ -12,6 +12,12 @@ holm_raft_core::mutations! {
     DialBackoffUnbounded,
     /// The pause between two handshakes through a relay doubles without a limit.
     RelayBackoffUnbounded,
+    /// The delay between dials is eight times too long.
+    RedialsTooRare,
+    /// Pings are sent at twice their rate.
+    PingsTooFrequent,
+    /// An unchanged link-state record is refreshed every second.
+    RefreshesWithoutBackoff,
     /// A relay session from before the peer's restart still decrypts frames.
     OldSessionAccepted,
     /// A relay session is still used for encryption after the peer has restarted.

@@ -22,6 +22,20 @@ holm_raft_core::mutations! {
     BusyWithoutCause,
     /// One request in 200 fails with `Stopped`, although the member keeps running.
     StoppedWithoutCause,
+    /// One read in 50 never reaches the core, and succeeds only when it is retried.
+    ReadSometimesLost,
+    /// A changed overview waits as long as an unchanged one.
+    ChangedOverviewDelayed,
+    /// An unchanged announcement is repeated on every tick.
+    AnnouncedOnEveryTick,
+    /// An idle leader appends an entry every ten ticks.
+    ClockEntriesTooFrequent,
+    /// A snapshot is taken after every two entries.
+    SnapshotsTooFrequent,
+    /// A missing peer or leader causes a warning without a grace period.
+    OutageWarnsAtOnce,
+    /// A lost peer or leader gets the grace period of a startup.
+    OutageWarnsLate,
     /// A proposal that times out is reported as having had no effect.
     TimeoutMeansNoEffect,
     /// A retry that finds a full queue is reported as `Busy`, despite an earlier unknown outcome.

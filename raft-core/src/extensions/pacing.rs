@@ -135,6 +135,7 @@ impl Core {
             return config.heartbeat_ticks;
         };
 
+        bug!(HeartbeatOnEveryTick => return 1);
         let requested = u32::try_from(announcement.heartbeat_millis / config.tick_millis);
         let needed = if self.configuration().is_voter(progress.member) {
             // Check-quorum needs the voter's responses.

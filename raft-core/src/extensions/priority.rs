@@ -10,6 +10,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::mutation::bug;
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft, Role};
@@ -241,7 +242,8 @@ impl Raft {
         let may_transfer =
             self.check_can_change().is_ok() && self.core.preference.suspended_ticks == 0;
         let Role::Leader(leader) = &mut self.role else { return None };
-        let hold_ticks = self.core.config.ticks(self.core.preference.hold_millis);
+        let mut hold_ticks = self.core.config.ticks(self.core.preference.hold_millis);
+        bug!(HoldTimeTooShort => hold_ticks /= 10);
 
         let mut best = None;
         for (node, progress) in &mut leader.followers {

@@ -235,6 +235,10 @@ mutations! {
     WithdrawalIgnored,
     /// The election timeout stays as configured, however long the round trips are.
     TimeoutIgnoresRoundTrips,
+    /// A leader sends a heartbeat on every tick to each follower that has announced its timeouts.
+    HeartbeatOnEveryTick,
+    /// A leader transfers to a preferred voter after a tenth of the hold time.
+    HoldTimeTooShort,
     /// A lease lasts for the effective election timeout, which depends on measurements.
     LeaseFromMeasuredTimeout,
     /// A voter refuses candidates whose priority is lower than its own.

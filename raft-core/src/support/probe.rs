@@ -113,6 +113,11 @@ pub enum Probe<'a> {
         boot: u64,
     },
     RouteChanged,
+    Periodic(Periodic),
+    /// The member warns that a peer is unreachable.
+    MissingPeerLogged(NodeId),
+    /// The member warns that it has no leader.
+    MissingLeaderLogged,
     RelaySessionEstablished {
         is_renewal: bool,
     },
@@ -128,6 +133,17 @@ pub enum Probe<'a> {
         exchange: u64,
         number: u64,
     },
+}
+
+/// Something that a member sends or attempts at a documented rate, with the peer concerned.
+#[derive(Clone, Copy)]
+pub enum Periodic {
+    Overview(NodeId),
+    Announcement(NodeId),
+    /// A keepalive ping on a direct link.
+    Ping(NodeId),
+    Dial(NodeId),
+    LinkStateRecord,
 }
 
 impl Probe<'_> {

@@ -3,6 +3,7 @@
 //! State machines, networks and probes are called by the code under test, so they can't be passed a
 //! reference. Each run therefore has its own thread, and the context is that thread's.
 
+pub(crate) mod activity;
 pub(crate) mod cluster;
 pub(crate) mod conditions;
 pub(crate) mod configurations;

@@ -20,9 +20,9 @@ use crate::node_sim::context::{RunState, conditions, configurations, findings, w
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
     address_change, divergence, first_use, idle_expiry, old_cluster, site_failures, slow_disks,
-    stability,
+    stability, steady_state,
 };
-use crate::node_sim::schedule::{Plan, Scenario, streams};
+use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
 use crate::node_sim::workloads::{claims, watches};
 use crate::node_sim::world::health;
@@ -306,6 +306,10 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         return nemesis.run_sleeper_scenario().await;
     }
 
+    // A member rightly warns about a slow disk.
+    if is_selected(11, 4) && plan.settings.disk_high <= Settings::default().disk_high {
+        steady_state::check(nemesis).await;
+    }
     if is_selected(4, 2) {
         address_change::check(plan, members).await;
     }

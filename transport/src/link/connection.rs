@@ -15,6 +15,7 @@ use crate::wire::fragment::Reassembler;
 use crate::wire::frame::{Flags, FrameKind, Header, LENGTH_BYTES};
 use crate::wire::hello::Hello;
 use bytes::BufMut;
+use holm_raft_core::probe::{self, Periodic, Probe};
 use holm_raft_core::{MemberId, bug};
 use std::fmt;
 use std::ops::ControlFlow;
@@ -245,6 +246,7 @@ impl<'a> ConnectionIo<'a> {
 
             let now = self.shared.now();
             if now >= ping_at {
+                probe::emit(|| Probe::Periodic(Periodic::Ping(self.peer.node)));
                 let timestamp = self.path().ping(now);
                 // `None` addresses the ping to the direct peer, not to a member behind a relay.
                 scheduler.encode_signal(out, None, FrameKind::Ping, timestamp);

@@ -10,6 +10,7 @@ use crate::peer::PeerHandle;
 use crate::shared::Shared;
 use crate::status::{HandshakeError, RefusalReason};
 use holm_raft_core::bug;
+use holm_raft_core::probe::{self, Periodic, Probe};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -77,6 +78,7 @@ impl Dials {
 
     /// Starts an attempt, which resolves the peer's address again.
     pub(crate) fn start(&mut self) {
+        probe::emit(|| Probe::Periodic(Periodic::Dial(self.peer.node)));
         let address = self.shared.next_dial_address(&self.peer);
         let limit = self.shared.timeout_max(self.shared.timing.connect_timeout);
 
@@ -258,6 +260,7 @@ impl Backoff {
         let mut ceiling = doubled.min(timing.backoff_max);
         bug!(DialBackoffUnbounded => ceiling = doubled);
         self.failures = self.failures.saturating_add(1);
+        bug!(RedialsTooRare => ceiling *= 8);
 
         // The jitter keeps members that were disconnected together from redialling in lockstep.
         ceiling / 2 + (ceiling / 2).mul_f64(self.random_fraction())

@@ -6,6 +6,7 @@
 
 use crate::config::{TIMEOUT_FACTOR_MAX, Timing};
 use crate::path::{Adaptation, PathKind};
+use holm_raft_core::bug;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -184,6 +185,7 @@ impl Keepalive {
         } else {
             policy.idle_interval(self.kind)
         };
+        bug!(PingsTooFrequent => return pinged_at + interval / 2);
         pinged_at.saturating_add(interval)
     }
 

@@ -24,7 +24,8 @@ use crate::peer::ProcessId;
 use crate::relay::record::{Age, Lifetime, LinkStateRecord, NEIGHBOURS_MAX, RecordError};
 use crate::status::Neighbours;
 use bytes::{Bytes, BytesMut};
-use holm_raft_core::{MemberId, NodeId};
+use holm_raft_core::probe::{self, Periodic, Probe};
+use holm_raft_core::{MemberId, NodeId, bug};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -372,6 +373,7 @@ impl RoutingTable {
     /// backs off only if all start ids announce support for long-lived records, because earlier
     /// releases expire every record after `AGE_MAX`.
     fn refresh_interval(&self) -> Duration {
+        bug!(RefreshesWithoutBackoff => return REFRESH_INTERVAL);
         let start_ids = self.records.values().map(|stored| stored.record.start_id);
         let lifetime = Lifetime::supported_by(start_ids.chain([self.start_id]));
 
@@ -501,6 +503,7 @@ impl RoutingTable {
             return;
         }
 
+        probe::emit(|| Probe::Periodic(Periodic::LinkStateRecord));
         self.is_unpublished = false;
         self.published_at = Some(now);
         // Only a forged record can raise the sequence number to its maximum. Numbering then

@@ -53,6 +53,7 @@ impl ClockEntries {
         let requested = std::mem::take(&mut self.is_requested).then_some(Command::AdvanceClock);
         let Some(command) = needed.or(requested) else { return };
         self.next_tick = cx.ticks + PAUSE_TICKS;
+        bug!(ClockEntriesTooFrequent => self.next_tick -= PAUSE_TICKS / 2; self.request());
         bug!(ClockEntriesTooRare => self.next_tick += PAUSE_TICKS);
 
         let number = cx.next_request_number();

@@ -5,6 +5,8 @@
 //! by a line when the problem ends.
 
 use crate::cluster::status::{MemberStatus, Role, Status};
+use holm_raft_core::probe::{self, Probe};
+use holm_raft_core::{NodeId, bug};
 use std::collections::BTreeMap;
 
 /// The time after which a lost peer or leader is a problem, in milliseconds.
@@ -56,7 +58,10 @@ impl Outage {
     /// Records the absence. Returns its duration in seconds once, when the grace period ends.
     fn record(&mut self, now: u64) -> Option<u64> {
         let duration = now - *self.since.get_or_insert(now);
-        let grace = if self.was_ever_present { GRACE_MS } else { STARTUP_GRACE_MS };
+        let mut grace = if self.was_ever_present { GRACE_MS } else { STARTUP_GRACE_MS };
+        bug!(OutageWarnsAtOnce => grace = 0);
+        bug!(OutageWarnsLate => grace = STARTUP_GRACE_MS);
+
         let is_due = duration >= grace && !self.has_warned;
         self.has_warned |= is_due;
         is_due.then_some(duration / MILLIS_PER_SECOND)
@@ -119,6 +124,7 @@ impl HealthLog {
         }
 
         let Some(seconds) = self.leader_outage.record(now) else { return };
+        probe::emit(|| Probe::MissingLeaderLogged);
         match status.role() {
             Role::Forming => tracing::warn!(
                 node,
@@ -181,6 +187,7 @@ impl PeerLog {
                     tracing::info!(node, "disconnected from member {id}: {error}");
                 }
                 if let Some(seconds) = self.outage.record(now) {
+                    probe::emit(|| Probe::MissingPeerLogged(NodeId(id)));
                     tracing::warn!(
                         node,
                         "member {id} has been unreachable for {seconds} s: {error}; start it, or \

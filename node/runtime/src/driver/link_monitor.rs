@@ -8,7 +8,8 @@ use crate::cluster::control::ControlMessage;
 use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
 use crate::config::Config;
 use crate::config::time::millis;
-use holm_raft_core::{Announcement, Input, NodeId, PeerLink, Switch};
+use holm_raft_core::probe::{self, Periodic, Probe};
+use holm_raft_core::{Announcement, Input, NodeId, PeerLink, Switch, bug};
 use holm_transport::{Adaptation, PathEstimate};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -150,6 +151,7 @@ impl LinkMonitor {
     /// the voters, one of which may be the next leader. To keep idle links quiet, a learner that
     /// has a leader tells only the leader.
     fn announce(&mut self, cx: &Context) {
+        bug!(AnnouncedOnEveryTick => self.sent.clear());
         let announcement = cx.announcement();
         let configuration = cx.raft.configuration();
         let leader = cx.raft.leader();
@@ -174,6 +176,7 @@ impl LinkMonitor {
 
             let message = ControlMessage::Announcement(announcement).encode();
             if cx.transport.send_urgent_control(node, message).is_ok() {
+                probe::emit(|| Probe::Periodic(Periodic::Announcement(node)));
                 let sent = SentAnnouncement { announcement, sent_at: cx.ticks, pause_ticks };
                 self.sent.insert(node, sent);
             }

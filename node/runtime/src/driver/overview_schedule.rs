@@ -3,7 +3,8 @@
 //! rarely. Time is counted in *slots*, the shortest interval between two overviews.
 
 use crate::cluster::control::Overview;
-use holm_raft_core::{MemberRole, NodeId};
+use holm_raft_core::probe::{self, Periodic, Probe};
+use holm_raft_core::{MemberRole, NodeId, bug};
 use std::collections::BTreeMap;
 
 /// The number of ticks in a slot.
@@ -81,7 +82,8 @@ impl OverviewSchedule {
         let bytes = ROW_BYTES * rows_with_header;
 
         // An unchanged overview is repeated with exponential backoff.
-        let has_changed = recipient.sent_at.is_none_or(|sent_at| sent_at < self.changed_at);
+        let mut has_changed = recipient.sent_at.is_none_or(|sent_at| sent_at < self.changed_at);
+        bug!(ChangedOverviewDelayed => has_changed = false);
         let doublings_max = DOUBLINGS_MAX + self.extra_doublings;
         let doublings = if has_changed { 0 } else { (recipient.doublings + 1).min(doublings_max) };
         let mut pause = bytes.div_ceil(budget) << doublings;
@@ -95,6 +97,7 @@ impl OverviewSchedule {
         let is_due = slot < recipient.burst_until
             || recipient.sent_at.is_none_or(|sent_at| slot >= sent_at + pause);
         if is_due {
+            probe::emit(|| Probe::Periodic(Periodic::Overview(node)));
             recipient.sent_at = Some(slot);
             recipient.doublings = doublings;
         }

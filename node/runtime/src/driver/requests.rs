@@ -309,6 +309,7 @@ impl PendingRequests {
     ) {
         let number = cx.next_request_number();
         self.reads.insert(number, PendingRead { deadline_ms, serve });
+        bug!(ReadSometimesLost => if cx.env.entropy.draw().is_multiple_of(50) { return });
         cx.raft.step(match mode {
             ReadMode::ReadIndex => Input::Read { number },
             ReadMode::Lease => Input::ReadByLease { number, now: cx.env.clock.now() },

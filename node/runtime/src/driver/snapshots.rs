@@ -21,7 +21,7 @@ use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
     Body, Chunk, EntryId, Index, Input, MemberId, Message, NodeId, Outbound, SnapshotId,
-    SnapshotMeta, Term,
+    SnapshotMeta, Term, bug,
 };
 use holm_wal::{Snapshot, Snapshots};
 use std::collections::BTreeMap;
@@ -327,6 +327,9 @@ impl SnapshotManager {
     /// snapshot with a whole database) must be replaced.
     fn is_due(&self, cx: &Context, last: Index, bytes: u64) -> bool {
         let new_entries = last.0.saturating_sub(self.index());
+        bug!(SnapshotsTooFrequent => if new_entries > 1 && cx.ticks >= self.retry_at {
+            return true;
+        });
         let exceeds_threshold = new_entries >= cx.config.snapshot_entries
             || limit::is_hit(Limit::SnapshotLogBytes, bytes >= cx.config.snapshot_log_bytes);
         let has_grown_enough = exceeds_threshold

@@ -19,7 +19,7 @@ const CLOCK_ENTRIES: &str = "an idle leader advances log time";
 
 /// An idle leader appends an entry after this time, or after [`CLOCK_ENTRY_TICKS`] if longer.
 const CLOCK_ENTRY_INTERVAL: Duration = Duration::from_millis(200);
-const CLOCK_ENTRY_TICKS: u32 = 20;
+pub(crate) const CLOCK_ENTRY_TICKS: u32 = 20;
 
 #[derive(Default)]
 struct Times {

@@ -74,7 +74,8 @@ pub(crate) enum Health {
     Healthy,
 }
 
-fn run_time() -> Duration {
+/// Returns the simulated time since the start of the run.
+pub(super) fn run_time() -> Duration {
     Duration::from_micros(now())
 }
 

@@ -79,7 +79,7 @@ impl Nemesis {
 
     /// Returns both directions of every link between a member that matches `is_inside` and a member
     /// that does not.
-    pub(super) fn links_of(&self, is_inside: impl Fn(u64) -> bool) -> Vec<(u64, u64)> {
+    pub(crate) fn links_of(&self, is_inside: impl Fn(u64) -> bool) -> Vec<(u64, u64)> {
         let links = self.plan.linked_pairs().into_iter();
         let crossing = links.filter(|(one, other)| is_inside(*one) != is_inside(*other));
         crossing.flat_map(|(one, other)| [(one, other), (other, one)]).collect()

@@ -1,6 +1,7 @@
-//! Copies the members' log lines into the trace. No checker reads them.
+//! Copies the members' log lines into the trace, and counts warnings. No checker reads a text.
 
 use crate::node_sim::context::RunState;
+use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::findings::trace_event;
 use crate::trace::TraceEvent;
 use std::fmt::Debug;
@@ -50,6 +51,10 @@ impl Subscriber for Capture {
     }
 
     fn event(&self, event: &Event<'_>) {
+        if matches!(*event.metadata().level(), Level::WARN | Level::ERROR) {
+            activity::record(current_member(), Activity::Warning);
+        }
+
         trace_event(|| {
             let mut message = String::new();
             let mut fields = String::new();

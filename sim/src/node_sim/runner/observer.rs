@@ -2,16 +2,17 @@
 
 use super::log_line::current_member;
 use crate::node_sim::checkers::{
-    blocking, committed_log, log_time, protocol, relay_sessions, system_model, witness,
+    blocking, committed_log, hold_time, log_time, protocol, relay_sessions, system_model, witness,
 };
+use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::workloads::store;
 use crate::node_sim::world::slow_disk;
-use holm_raft_core::Input;
-use holm_raft_core::probe::Probe;
+use holm_raft_core::probe::{Periodic, Probe};
+use holm_raft_core::{Body, Input};
 
 /// Passes an event from a member's code to the checkers and counters that need it.
 pub(super) fn observe(probe: Probe<'_>) {
@@ -20,12 +21,8 @@ pub(super) fn observe(probe: Probe<'_>) {
         return;
     }
 
-    // Proposals wait during a transfer of the leadership.
-    if let Probe::Handling(raft, input) = probe
-        && (matches!(input, Input::Transfer { .. }) || raft.priority_transfer().is_some())
-    {
-        Disturbances::of_run().record_fault();
-    }
+    record_transfer(probe);
+    record_activity(probe);
 
     match probe {
         Probe::Applying { .. } | Probe::EpochStarted { .. } if !uses_store() => {}
@@ -43,6 +40,7 @@ pub(super) fn observe(probe: Probe<'_>) {
         }
         Probe::Output(raft, _) => {
             cluster::record_redundancy(current_member(), raft);
+            hold_time::check(current_member(), raft);
             protocol::observe(probe);
         }
         Probe::Started { .. }
@@ -77,6 +75,7 @@ pub(super) fn observe(probe: Probe<'_>) {
         Probe::PeerReached { peer, boot } => {
             relay_sessions::record_reachable(current_member(), peer.0, boot);
         }
+        Probe::Periodic(_) | Probe::MissingPeerLogged(_) | Probe::MissingLeaderLogged => {}
         Probe::RouteChanged => count_event("ways changed"),
         Probe::RelaySessionEstablished { is_renewal } => {
             count_event("sessions through others");
@@ -91,4 +90,32 @@ pub(super) fn observe(probe: Probe<'_>) {
             relay_sessions::check_accepted(current_member(), source.0, boot, exchange, number);
         }
     }
+}
+
+/// Records a transfer of the leadership as a disturbance, because proposals wait meanwhile.
+fn record_transfer(probe: Probe<'_>) {
+    if let Probe::Handling(raft, input) = probe
+        && (matches!(input, Input::Transfer { .. }) || raft.priority_transfer().is_some())
+    {
+        Disturbances::of_run().record_fault();
+    }
+}
+
+/// Counts the events that have a documented rate.
+fn record_activity(probe: Probe<'_>) {
+    let activity = match probe {
+        Probe::Sent(message) if matches!(message.body, Body::Heartbeat { .. }) => {
+            Activity::Heartbeat(message.to.node.0)
+        }
+        Probe::Periodic(Periodic::Overview(peer)) => Activity::Overview(peer.0),
+        Probe::Periodic(Periodic::Announcement(peer)) => Activity::Announcement(peer.0),
+        Probe::Periodic(Periodic::Ping(peer)) => Activity::Ping(peer.0),
+        Probe::Periodic(Periodic::Dial(peer)) => Activity::Dial(peer.0),
+        Probe::Periodic(Periodic::LinkStateRecord) => Activity::LinkStateRecord,
+        Probe::SnapshotTaken => Activity::Snapshot,
+        Probe::MissingPeerLogged(peer) => Activity::MissingPeerWarning(peer.0),
+        Probe::MissingLeaderLogged => Activity::MissingLeaderWarning,
+        _ => return,
+    };
+    activity::record(current_member(), activity);
 }

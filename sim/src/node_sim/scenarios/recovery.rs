@@ -155,7 +155,7 @@ impl Nemesis {
     }
 
     /// Waits until every member's status shows the correct route to every other member.
-    async fn check_routes(&self) {
+    pub(super) async fn check_routes(&self) {
         let timeout = self.recovery_timeout();
         let mismatch = || {
             let reachability = self.known_reachability();

@@ -72,6 +72,8 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
     disturbances.set_recovery_timeout(Duration::from_micros(plan.settings.recovery_timeout));
     Disturbances::with(|of_run| *of_run = disturbances.clone());
 
+    // Runs with faults of hours have long ticks, to stay cheap.
+    let interval = SAMPLE_INTERVAL.max(Duration::from_micros(plan.settings.tick));
     let mut previous_configurations = Vec::new();
     loop {
         // A membership change may remove the leader or a relay.
@@ -91,7 +93,7 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
 
         let hosts: Vec<_> = configured(&members).map(|member| &member.host).collect();
         sample(&net, &hosts, AnyNode::status);
-        sleep(SAMPLE_INTERVAL).await;
+        sleep(interval).await;
     }
 }
 

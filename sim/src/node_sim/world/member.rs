@@ -14,7 +14,7 @@ use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, store_bytes_max, uses_store};
 use crate::node_sim::context::findings::count_event;
-use crate::node_sim::context::{configurations, limits};
+use crate::node_sim::context::{activity, configurations, limits};
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use holm_runtime::members::{NewMember, StorageKind};
 use holm_runtime::store::Store;
@@ -502,6 +502,7 @@ impl MemberState {
             }
             vary_settings(&mut config, &shared.plan.settings, || env.entropy.draw());
 
+            activity::record_start(&config);
             log_time::record_start(*node, Arc::clone(&env.clock), config.tick);
             // An in-memory member starts with an empty log, so its database must be empty too.
             if self.storage == StorageKind::Memory {

@@ -4,6 +4,7 @@
 //! completion accordingly, so a job that syncs two files and a directory takes three times as long.
 
 use crate::node_sim::context::RunState;
+use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::trace_note;
 use holm_wal::{Disk, File, Job, JobCallback};
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ impl RunState for Syncs {}
 
 pub(crate) fn set_sync_time(member: u64, time: Duration) {
     trace_note(|| format!("each sync of member {member} takes {time:?}"));
+    Disturbances::of_run().record_fault();
     Syncs::with(|syncs| syncs.time_by_member.insert(member, time));
 }
 
@@ -57,6 +59,8 @@ impl Disk for SlowDisk {
             if delay.is_zero() {
                 return done(result);
             }
+
+            Disturbances::of_run().record_delay(delay);
             tokio::task::spawn(async move {
                 sleep(delay).await;
                 done(result);
