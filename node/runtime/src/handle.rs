@@ -651,6 +651,8 @@ impl<S: StateMachine> WeakNode<S> {
 
 #[cfg(test)]
 mod tests {
+    mod warnings;
+
     use super::NodeInternals;
     use crate::Node;
     use crate::cluster::error::Error;

@@ -57,6 +57,18 @@ async fn throttled_snapshot_is_sent_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn throttled_snapshot_has_configured_rate() {
+    let cluster = start_transfer().await;
+    let received = || cluster.network.received_bytes(3);
+    wait_until(async || received() >= VALUE_BYTES).await;
+
+    let before = received();
+    tokio::time::sleep(std::time::Duration::from_secs(8)).await;
+    let kib_per_second = (received() - before) / 8 / 1024;
+    assert!((56..=72).contains(&kib_per_second), "{kib_per_second} KiB/s instead of 64");
+}
+
+#[tokio::test(start_paused = true)]
 async fn interrupted_snapshot_transfer_resumes() {
     let cluster = start_transfer().await;
     for (tenths, fail) in [4, 7].into_iter().zip([MemoryNetwork::cut, MemoryNetwork::reset]) {

@@ -70,6 +70,19 @@ async fn idle_members_expire_at_same_entry() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn idle_cluster_without_expiry_appends_nothing() {
+    let node = Cluster::<Logins>::start(1).await.take(1);
+    node.propose(("ada".into(), Duration::from_millis(300))).await.unwrap();
+    until_empty(&node).await;
+    let applied = async || node.read_local(|_| ()).await.unwrap().index;
+
+    // Clock entries are at most a minute apart.
+    let before = applied().await;
+    tokio::time::sleep(Duration::from_secs(70)).await;
+    assert_eq!(applied().await, before);
+}
+
+#[tokio::test(start_paused = true)]
 async fn replay_repeats_indexes_and_log_times() {
     let mut cluster = Cluster::<Logins>::on(Medium::Files, 1);
     // The restarts first replay the log, then restore a snapshot.

@@ -1,0 +1,65 @@
+//! Tests that a warning is logged once for each occurrence of its cause, in virtual time.
+
+use crate::handle::NodeInternals;
+use crate::testing::{Cluster, Counter};
+use holm_state::usage::LimitCause;
+use holm_store::store::{Command, Store};
+use std::time::Duration;
+use tempfile::NamedTempFile;
+use tokio::time::sleep;
+
+/// The time for which each situation lasts. A warning could be repeated several times in it.
+const PERIOD: Duration = Duration::from_secs(5);
+
+/// Captures this thread's log. The returned function counts the occurrences of a text.
+fn capture() -> impl Fn(&str) -> usize {
+    let file = NamedTempFile::new().unwrap();
+    let writer = std::sync::Arc::new(file.reopen().unwrap());
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
+    let guard = crate::capture_log(subscriber);
+
+    move |text| {
+        let _capturing = &guard;
+        std::fs::read_to_string(file.path()).unwrap().matches(text).count()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_at_80_percent_warns_once_until_it_shrinks() {
+    let count = capture();
+    let cluster = Cluster::<Store>::new(1).with_options(|_, node| node.store_bytes_max(1 << 20));
+    let node = cluster.started().await.take(1);
+    let put = Command::Put { key: "key".into(), value: vec![0; 10_000].into(), expect: None };
+    node.propose(put).await.unwrap();
+    sleep(PERIOD).await;
+
+    let steps = [(79, 0, 0), (80, 1, 0), (75, 1, 0), (90, 1, 0), (74, 1, 1), (80, 2, 1)];
+    for (percent, warnings, all_clears) in steps {
+        let limit = node.store_usage().bytes * 100 / percent;
+        node.set_store_bytes_max(limit, LimitCause::StoreBytesMax);
+        sleep(PERIOD).await;
+
+        assert_eq!(count("the store is "), warnings, "at {percent} %");
+        assert_eq!(count("the store has shrunk"), all_clears, "at {percent} %");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn active_witness_warns_once_until_voter_returns() {
+    let count = capture();
+    let lines = || ["the witness stands in", "holds all writes again"].map(&count);
+    let sites = Cluster::<Counter>::new(3).with_island("north", &[1]).with_island("south", &[2]);
+    let cluster = sites.with_witness(3).started().await;
+    let [leader, follower, _] = cluster.leader_and_followers().await;
+    sleep(PERIOD).await;
+    assert_eq!(lines(), [0, 0]);
+
+    cluster.isolate(follower);
+    cluster[leader].propose(1).await.unwrap();
+    sleep(PERIOD).await;
+    assert_eq!(lines(), [1, 0]);
+
+    cluster.heal();
+    sleep(2 * PERIOD).await;
+    assert_eq!(lines(), [1, 1]);
+}
