@@ -49,6 +49,7 @@ mod snapshots;
 mod state_monitor;
 mod status;
 mod trace;
+mod voter_health;
 mod witness;
 
 pub use crate::cluster::control::CallError;

@@ -222,6 +222,14 @@ holm_raft_core::mutations! {
     LostWitnessStillRelays,
     /// The fault tolerance assumes that every connected voter has every write.
     LaggingVoterCountsAsCopy,
+    /// A witness with a stalled or full disk counts towards a quorum.
+    StalledWitnessCounts,
+    /// The cluster is reported as redundant, although the witness can't store entries.
+    RedundantWithFailedWitness,
+    /// A membership change counts every connected voter, whatever the state of its disk.
+    ChangeCountsFailedDisk,
+    /// A voter does not tell the learners that its disk has failed.
+    LearnerMissesFailedDisk,
     /// A membership change is reported as committed without being made.
     ChangeReturnsEarly,
     /// A membership change ignores the expected configuration.

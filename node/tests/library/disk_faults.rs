@@ -2,6 +2,7 @@
 //! the affected member reports the problem and recovers afterwards.
 
 use holm::config::VerifyLog;
+use holm::members::{Change, MembershipError, Refusal};
 use holm::status::{DiskState, Status};
 use holm::{Config, Error, Node, OpenError, ProposeOptions, StateMachine};
 use holm_runtime::testing::{Cluster, TIMEOUT, wait_for_status, wait_until};
@@ -154,6 +155,32 @@ async fn stalled_follower_acknowledges_nothing() {
     propose(&cluster[stalled], 10..20).await;
     let applied = numbers(&cluster[stalled]).await;
     assert!(Vec::from_iter(0..20).iter().all(|number| applied.contains(number)), "{applied:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_voter_is_the_only_one_that_may_leave() {
+    let cluster = with_small_segments(3).started().await;
+    let [leader, stalled, healthy] = cluster.leader_and_followers().await;
+    let node = &cluster[leader];
+    propose(&cluster[stalled], 0..3).await;
+
+    cluster.disk(stalled).stall();
+    propose(node, 3..4).await;
+    wait_for_disk(&cluster[stalled], DiskState::Stalled).await;
+    wait_until(async || {
+        node.fault_tolerance().unwrap().losses.iter().any(|loss| !loss.keeps_quorum)
+    })
+    .await;
+
+    let no_quorum = Refusal::NoQuorum { reached: 1, voters: 2, missing: vec![stalled] };
+    for change in [Change::Remove { node: healthy }, Change::Demote { node: leader }] {
+        let result = node.change_members(change, None).await;
+        assert_eq!(result, Err(MembershipError::Refused(no_quorum.clone())));
+    }
+
+    node.change_members(Change::Remove { node: stalled }, None).await.unwrap();
+    propose(node, 4..6).await;
+    cluster.disk(stalled).resume();
 }
 
 #[tokio::test(start_paused = true)]

@@ -232,11 +232,11 @@ impl Raft {
         }
     }
 
-    /// Whether `member` is a follower of this leader, and has caught up.
+    /// Whether `member` is a follower of this leader, has caught up, and can store more entries.
     fn has_caught_up(&self, member: MemberId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let Some(progress) = leader.followers.get(&member.node) else { return false };
-        if progress.member != member {
+        if progress.member != member || !self.can_store(member.node) {
             return false;
         }
 

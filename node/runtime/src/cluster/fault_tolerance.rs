@@ -301,10 +301,18 @@ impl Situation {
             .filter(|voter| self.health[*voter].has_writes && !lost.contains(voter))
     }
 
-    /// Whether the witness votes, and no write depends on one site. Needs no links.
+    /// Whether no write depends on one site, and both the witness and a voter with all writes could
+    /// store entries after the loss of either site. Needs no links.
     pub(crate) fn is_redundant(&self) -> bool {
-        self.layout.witness.is_some_and(|witness| self.layout.is_voter(witness))
+        let layout = &self.layout;
+        let is_up = |member: usize| {
+            bug!(RedundantWithFailedWitness => return true);
+            self.health[member].is_up
+        };
+
+        layout.witness.is_some_and(|witness| layout.is_voter(witness) && is_up(witness))
             && self.has_two_copies()
+            && layout.expected_losses().iter().all(|(_, lost)| self.copies(lost).any(is_up))
     }
 
     /// Whether every data voter is electable, and all acknowledged writes survive each loss that
@@ -349,7 +357,7 @@ impl Situation {
 
         let hint = match layout.witness {
             _ if healthy.check_quorum(lost).is_ok() => {
-                "start the voters that are down, check their links, and let them catch up"
+                "start the voters that are down, check their links and disks, and let them catch up"
             }
             _ if !too_few_remain => {
                 "let the other sites dial each other, or give them another relay"

@@ -251,8 +251,8 @@ pub struct ChangeOptions {
 /// A risk for which a change is refused, unless [`ChangeOptions::allow`] contains it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Risk {
-    /// The leader could not reach a quorum of the new voters. The cluster could then commit
-    /// nothing, not even a change back.
+    /// No quorum of the new voters is reachable and can store entries. The cluster could then
+    /// commit nothing, not even a change back.
     NoQuorum,
     /// A majority of the voters would store their log only in memory. If a majority restarts at the
     /// same time, acknowledged entries are lost, and the cluster needs a disaster recovery.
@@ -299,13 +299,13 @@ pub enum Refusal {
         /// The member's id.
         node: u64,
     },
-    /// The leader could not reach a quorum of the new voters.
+    /// No quorum of the new voters is reachable and can store entries.
     NoQuorum {
-        /// The number of new voters that the leader can reach, including itself.
+        /// The number of new voters that are reachable and can store entries.
         reached: usize,
         /// The number of voters after the change.
         voters: usize,
-        /// The ids of the voters that the leader cannot reach.
+        /// The ids of the other voters.
         missing: Vec<u64>,
     },
     /// A majority of the voters would store their log only in memory.
@@ -343,7 +343,8 @@ pub enum Refusal {
         /// The id of the leader.
         node: u64,
     },
-    /// The target of a leadership transfer did not become the leader in time.
+    /// The target of a leadership transfer can't store entries, or did not become the leader in
+    /// time.
     NotTakenOver {
         /// The id of the target.
         to: u64,
@@ -416,7 +417,7 @@ impl Refusal {
             ),
             Self::Behind { node } => ErrorMessage::new(
                 format!("member {node} has not caught up, and cannot vote yet"),
-                "wait until it is close to the leader's log",
+                "check its disk, and wait until it is close to the leader's log",
             ),
             Self::NotThere { node } => ErrorMessage::new(
                 format!("no new incarnation of member {node} is connected"),
@@ -434,7 +435,7 @@ impl Refusal {
             ),
             Self::NotTakenOver { to } => ErrorMessage::new(
                 format!("member {to} did not take over"),
-                "is it up, and has it caught up? List the members and try again",
+                "check that it is up, has caught up and has a working disk, and try again",
             ),
             Self::Witness { node } => ErrorMessage::new(
                 format!("member {node} is the witness and cannot lead"),
@@ -536,10 +537,12 @@ impl NewMember {
 
 fn no_quorum(reached: usize, voters: usize, missing: &[u64]) -> ErrorMessage {
     ErrorMessage::new(
-        format!("that would leave {reached} of {voters} voters reachable, which is not a majority"),
         format!(
-            "start the members that are down ({missing:?}) or remove them first, or force the \
-             change"
+            "that would leave {reached} of {voters} voters reachable and able to store entries, \
+             which is not a majority"
+        ),
+        format!(
+            "start, repair or remove the other voters ({missing:?}) first, or force the change"
         ),
     )
 }

@@ -12,7 +12,8 @@ pub struct WitnessStatus {
     pub node: u64,
     /// Whether commits depend on the witness.
     pub state: WitnessState,
-    /// Whether the witness is a voter on standby, and two sites hold every acknowledged write.
+    /// Whether the witness is a voter on standby, two sites hold every acknowledged write, and all
+    /// three can store entries.
     /// [`Node::fault_tolerance`](crate::Node::fault_tolerance) has the details. `None` while the
     /// state is unknown.
     pub redundant: Option<bool>,

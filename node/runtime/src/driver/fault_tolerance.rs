@@ -2,12 +2,12 @@
 //! request. Also logs the warnings of each new configuration.
 
 use super::context::Context;
-use super::rollbacks::RollbackDetector;
+use super::voter_health::{can_store, is_present};
 use crate::cluster::control::Overview;
 use crate::cluster::fault_tolerance::{Health, Layout, Situation};
 use holm_raft_core::probe::View;
-use holm_raft_core::{Announcement, Index, MemberId, bug, quorum};
-use holm_transport::{PeerStatus, Reachability};
+use holm_raft_core::{Index, MemberId, bug, quorum};
+use holm_transport::PeerStatus;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -39,33 +39,16 @@ impl SituationMonitor {
 
     /// Publishes each member's health. `overview` has the leader's match indexes, without which the
     /// health is unknown.
-    pub(super) fn publish(
-        &self,
-        cx: &Context,
-        rollbacks: &RollbackDetector,
-        peers: &[PeerStatus],
-        overview: Option<&Overview>,
-    ) {
+    pub(super) fn publish(&self, cx: &Context, peers: &[PeerStatus], overview: Option<&Overview>) {
         let configuration = cx.raft.configuration();
         let situation = overview.filter(|_| !configuration.is_empty()).map(|overview| {
             let acknowledged = acknowledged_index(cx, overview);
-            let health = |id: MemberId| {
-                let is_present = is_connected(cx, peers, id)
-                    && rollbacks.rollback_of(id).is_none()
-                    && cx.capabilities.other_state_machine(id.node).is_none();
-
-                // A witness has no state machine that could be unhealthy.
-                let own = (id == cx.me).then(|| cx.announcement());
-                let announcement = own.or(cx.raft.announcement_of(id.node));
-                let can_follow =
-                    |announced: Announcement| announced.can_follow || configuration.is_witness(id);
-
-                Health {
-                    is_up: is_present && announcement.is_none_or(can_follow),
-                    has_writes: is_present && overview.matched.get(&id.node) >= Some(&acknowledged),
-                    is_electable: cx.raft.leader() == Some(id)
-                        || overview.witness.is_none_or(|flags| flags.is_redundant),
-                }
+            let health = |id: MemberId| Health {
+                is_up: can_store(cx, peers, id),
+                has_writes: is_present(cx, peers, id)
+                    && overview.matched.get(&id.node) >= Some(&acknowledged),
+                is_electable: cx.raft.leader() == Some(id)
+                    || overview.witness.is_none_or(|flags| flags.is_redundant),
             };
 
             let health = configuration.members().map(|(member, _)| health(member.id)).collect();
@@ -73,12 +56,6 @@ impl SituationMonitor {
         });
         self.situation.send_replace(situation);
     }
-}
-
-/// Whether `id` is this member, or is connected in that incarnation.
-pub(super) fn is_connected(cx: &Context, peers: &[PeerStatus], id: MemberId) -> bool {
-    id == cx.me
-        || peers.iter().any(|peer| peer.member == Some(id) && peer.reached != Reachability::Not)
 }
 
 /// Returns an upper bound for the commit index at the time of `overview`, the leader's list of all

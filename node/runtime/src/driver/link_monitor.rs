@@ -4,6 +4,7 @@
 
 use super::context::Context;
 use super::options::DriverOptions;
+use super::voter_health::learners_to_inform;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
 use crate::config::Config;
@@ -157,7 +158,8 @@ impl LinkMonitor {
         let leader = cx.raft.leader();
         let tells_voters = leader.is_none() || configuration.is_voter(cx.me);
         let voters = configuration.voters().map(|member| member.id).filter(|_| tells_voters);
-        let recipients = voters.chain(leader).map(|member| member.node);
+        let learners = learners_to_inform(cx, |node| self.sent.contains_key(node));
+        let recipients = voters.chain(leader).map(|member| member.node).chain(learners);
 
         for node in recipients.filter(|node| self.links.contains_key(node)) {
             // An unchanged announcement is repeated with exponential backoff, in case it was lost.

@@ -4,8 +4,8 @@
 //! append the new configuration, and responds once that configuration is committed.
 
 use super::context::Context;
-use super::fault_tolerance::is_connected;
 use super::rpc::{CallId, Rpc, RpcCaller, respond_to_call};
+use super::voter_health::can_store;
 use crate::cluster::control::{Call, CallNumber, RpcResponse};
 use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::{MemberInfo, epoch_of};
@@ -263,6 +263,11 @@ fn begin_transfer(cx: &mut Context, to: Option<u64>) -> Result<LeaderResponse, R
         return Err(Refusal::NoVoter { node: to, standing: role.into() });
     }
 
+    // The attempt would only delay proposals, or elect a leader that hands over again.
+    if to != from && !cx.raft.can_store(NodeId(to)) {
+        return Err(Refusal::NotTakenOver { to });
+    }
+
     // Otherwise the chosen leader would pass leadership on to a member with a higher priority.
     cx.raft.step(Input::SuspendPriorities { leader: NodeId(to) });
     if to != from {
@@ -416,8 +421,8 @@ fn change_steps(
     Ok(vec![step])
 }
 
-/// Returns a step that also demotes the witness, if `steps` take away the vote of a disconnected
-/// member that is one of only two data voters. Neither change is possible alone. As a learner, the
+/// Returns a step that also demotes the witness, if `steps` take away the vote of one of only two
+/// data voters, which can't store entries. Neither change is possible alone. As a learner, the
 /// witness still relays for a rebuilt site.
 fn witness_demotion(
     cx: &Context,
@@ -427,7 +432,7 @@ fn witness_demotion(
 ) -> Option<Step> {
     let (Change::Remove { node } | Change::Demote { node }) = *change else { return None };
     let witness = current.member(current.witness()?.node)?;
-    let is_lost = !is_connected(cx, &cx.transport.peers(), current.member(NodeId(node))?.id);
+    let is_lost = !can_store(cx, &cx.transport.peers(), current.member(NodeId(node))?.id);
     let is_needed = current.change(steps, Leave::Automatic) == Err(ChangeError::TooFewDataVoters);
     (is_lost && is_needed).then(|| Step::Learner(witness.clone()))
 }
@@ -508,7 +513,7 @@ fn check_topology(
     }
 }
 
-/// Refuses a change after which the running members would have no connected quorum.
+/// Refuses a change after which the voters that can store entries would be no connected quorum.
 fn check_quorum_reachable(
     cx: &Context,
     current: &Configuration,
@@ -521,8 +526,11 @@ fn check_quorum_reachable(
         let mut situation = Layout::new(&cx.config.topology, configuration).planned();
         let mut down = Vec::new();
         for (position, (member, _)) in configuration.members().enumerate() {
-            situation.health[position].is_up = is_connected(cx, &peers, member.id);
-            // A member that has lost its disk still relays.
+            situation.health[position].is_up = can_store(cx, &peers, member.id);
+            bug!(ChangeCountsFailedDisk =>
+                situation.health[position].is_up |= running.contains(&member.id.node));
+
+            // A member whose disk is lost, stalled or full still relays.
             if member.id.node != cx.me.node && !running.contains(&member.id.node) {
                 down.push(position);
             }

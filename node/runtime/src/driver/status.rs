@@ -182,7 +182,7 @@ impl StatusPublisher {
         let view = self.peer_view(cx, &raft_status);
         self.decode_members(cx);
         let overview = view.overview.as_ref().filter(|_| stop.is_none());
-        self.monitor.publish(cx, rollbacks, &view.peers, overview);
+        self.monitor.publish(cx, &view.peers, overview);
         cx.metrics.record_dropped(raft_status.dropped);
 
         let mut members = self.member_statuses(cx, &view);

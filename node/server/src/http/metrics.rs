@@ -318,7 +318,8 @@ fn write_witness(text: &mut PrometheusWriter, status: &Status, witness: Option<&
         text.sample(&[], u8::from(state == WitnessState::Active));
     }
 
-    let help = "1 if the witness is a voter on standby, and two sites have all writes.";
+    let help =
+        "1 if the witness is a working voter on standby, and two working sites have all writes.";
     text.family("holm_witness_redundant", "gauge", help);
     if let Some(is_redundant) = witness.and_then(|witness| witness.redundant) {
         text.sample(&[], u8::from(is_redundant));

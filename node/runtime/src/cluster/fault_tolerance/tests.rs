@@ -75,3 +75,14 @@ fn cluster_without_witness_warns_only_about_voters_across_sites() {
     let hub = hub.planned();
     assert!(hub.warnings().is_empty() && fatal(&hub) == ["site `here`"; 2]);
 }
+
+#[test]
+fn failed_disk_at_any_site_ends_redundancy() {
+    for member in 0..3 {
+        let mut situation = on_disks(&sites(1, 1)).planned();
+        situation.health[member].is_up = false;
+
+        assert!(!situation.is_redundant(), "position {member}");
+        assert!(situation.warnings()[0].contains("would leave no quorum"));
+    }
+}
