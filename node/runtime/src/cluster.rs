@@ -20,3 +20,4 @@ pub mod status;
 pub mod timeouts;
 pub mod topology;
 pub mod witness;
+pub mod write_health;

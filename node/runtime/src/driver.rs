@@ -51,6 +51,7 @@ mod status;
 mod trace;
 mod voter_health;
 mod witness;
+mod write_monitor;
 
 pub use crate::cluster::control::CallError;
 pub(crate) use identity::UnknownDatabase;
@@ -501,7 +502,7 @@ impl Driver {
             self.formation.advance(&mut self.cx)?;
         }
 
-        self.log.check_disk_stall(&self.cx, now);
+        self.log.update_disk_status(&self.cx, now);
 
         // On the leader, send all members' match indexes to the followers.
         self.status.broadcast_overview(&self.cx);

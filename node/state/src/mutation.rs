@@ -230,6 +230,16 @@ holm_raft_core::mutations! {
     ChangeCountsFailedDisk,
     /// A voter does not tell the learners that its disk has failed.
     LearnerMissesFailedDisk,
+    /// The status never shows a stalled disk.
+    DiskStallUnreported,
+    /// The status never shows a slow disk.
+    SlowDiskUnreported,
+    /// A steadily slow disk is reported as stalled during each sync.
+    SlowDiskCountsAsStalled,
+    /// A leader that commits nothing does not report it.
+    CommitStallUnreported,
+    /// A commit that waits for slow disks or links is reported as stalled.
+    SlowCommitCountsAsStalled,
     /// A membership change is reported as committed without being made.
     ChangeReturnsEarly,
     /// A membership change ignores the expected configuration.

@@ -21,7 +21,7 @@ INFO forming the cluster node=N members=N
 INFO member N leads node=N term=N";
 
 /// The lines that a slow machine may add.
-const SLOW_MACHINE: [&str; 3] = ["waiting for the election", "stalled", " via "];
+const SLOW_MACHINE: [&str; 4] = ["waiting for the election", "stalled", "slow", " via "];
 
 /// Returns the distinct lines, with `N` for each number or IP address, and without padding.
 fn shapes<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
@@ -51,7 +51,9 @@ fn healthy_start_matches_golden_shape() {
     assert_eq!(shapes(without_time), shapes(HEALTHY_LOG.lines()), "{logs}");
     let mut status = cluster.holm(1, "status");
     let is_healthy = |text: &String| shapes(text.lines()) == shapes(HEALTHY_STATUS.lines());
-    let healthy = poll(|| status.ok(), is_healthy);
+    // A busy machine may add warnings about slow disks.
+    let report = || status.ok().split("\nwarning: member ").next().unwrap().to_owned();
+    let healthy = poll(report, is_healthy);
     assert_eq!(healthy.lines().count(), 6, "{healthy}");
 
     cluster.kill(3);

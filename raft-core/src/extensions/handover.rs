@@ -361,6 +361,14 @@ fn position_of(progress: &Progress) -> u64 {
 }
 
 impl View<'_> {
+    /// The time for which a leader's next commit has not advanced, or 0 below the stall limit.
+    pub fn stuck_millis(self) -> u64 {
+        let Role::Leader(leader) = &self.0.role else { return 0 };
+        let core = &self.0.core;
+        let stuck_ticks = leader.watchdog.stuck_ticks;
+        if stuck_ticks >= core.stall_limit_ticks() { core.config.millis(stuck_ticks) } else { 0 }
+    }
+
     /// The voter that has caused a handover in progress, and the leader's delay in milliseconds.
     pub fn handover(self) -> Option<(NodeId, u64)> {
         let Role::Leader(leader) = &self.0.role else { return None };

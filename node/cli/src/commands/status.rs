@@ -108,6 +108,9 @@ fn report_to_json(survey: &Survey, reporter: &Reporter, status: &Result<Status, 
             for (name, value) in other.into_iter().flatten() {
                 view["status"][name] = value.clone();
             }
+            if let Some(writes) = survey.writes.get(&status.node) {
+                view["status"]["writes"] = json!(writes);
+            }
             if let Some(timeouts) = survey.timeouts_of(status.node) {
                 view["status"]["timeouts"] = json!(timeouts);
             }

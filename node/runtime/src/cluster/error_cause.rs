@@ -1,6 +1,7 @@
 //! [`ErrorCause`], which lets a program act on a member's last error without reading its text.
 
 use crate::cluster::status::Status;
+use crate::cluster::write_health::WriteHealth;
 use serde::{Deserialize, Serialize};
 
 /// Describes [`ErrorCause::Outdated`] to operators.
@@ -36,7 +37,8 @@ pub struct MemberCause {
     pub cause: ErrorCause,
 }
 
-/// A [`Status`] with the causes of its errors, for which that released type has no field.
+/// A [`Status`] with the causes of its errors and delays, for which that released type has no
+/// fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct StatusWithCauses {
@@ -45,6 +47,9 @@ pub struct StatusWithCauses {
     pub status: Status,
     /// One element for each member in `status` whose last error has a cause.
     pub error_causes: Vec<MemberCause>,
+    /// The member's sync time and the state of its commits. Versions up to 0.1.3 report none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub writes: Option<WriteHealth>,
 }
 
 impl StatusWithCauses {

@@ -147,11 +147,11 @@ pub struct DiskStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DiskState {
-    /// The disk is healthy.
+    /// The disk stores entries, although it may be slow.
     #[default]
     Ok,
-    /// A write has been waiting to become durable for longer than an election timeout. After four
-    /// election timeouts, a leader transfers its leadership.
+    /// A sync has been in progress for four election timeouts, and far longer than is usual for
+    /// this disk. A disk that is steadily slow is not stalled.
     Stalled,
     /// The disk is full. The member accepts no proposals and acknowledges no new entries.
     Full,

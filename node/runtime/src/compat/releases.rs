@@ -13,13 +13,15 @@
 //! 0.1.4    3         4          the same
 //! ```
 //!
-//! Since 0.1.4, the response to a status call may end with `255 │ causes of errors │ ignored`. An
-//! older version still decodes such a status, but not its URL.
+//! Since 0.1.4, the response to a status call may end with a trailer:
+//! `255 │ causes of errors │ health of writes │ ignored`. An older version still decodes such a
+//! status, but not its URL.
 
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::error_cause::{MemberCause, StatusWithCauses};
 use crate::cluster::identity::Identity;
 use crate::cluster::status::Status;
+use crate::cluster::write_health::WriteHealth;
 use bytes::Bytes;
 use holm_state::extension::Extension;
 use serde::Serialize;
@@ -130,20 +132,27 @@ pub(crate) struct StatusResponse<'a> {
     pub(crate) page_url: &'a str,
 }
 
+/// The fields that follow the URL in the response to a status call.
+#[derive(Clone, Copy, Serialize)]
+pub(crate) struct StatusTrailer<'a> {
+    pub(crate) error_causes: &'a [MemberCause],
+    pub(crate) writes: WriteHealth,
+}
+
 /// Encodes the response to a status call, from which 0.1.1 and 0.1.2 also learn the extension (the
-/// level of store commands). If `causes` is set, versions before 0.1.4 can't read `page_url`.
+/// level of store commands). With a `trailer`, versions before 0.1.4 can't read `page_url`.
 pub(crate) fn encode_status(
     status: &Status,
     page_url: &str,
-    causes: Option<&[MemberCause]>,
+    trailer: Option<StatusTrailer<'_>>,
 ) -> Bytes {
     let bytes = postcard::to_stdvec(&(status, Extension::NEWEST as u8));
     let mut bytes = bytes.expect("a status is always serializable");
     bytes.extend_from_slice(page_url.as_bytes());
 
-    if let Some(causes) = causes {
+    if let Some(trailer) = trailer {
         bytes.push(URL_END);
-        bytes = postcard::to_extend(causes, bytes).expect("causes are always serializable");
+        bytes = postcard::to_extend(&trailer, bytes).expect("a trailer is always serializable");
     }
     bytes.into()
 }
@@ -157,12 +166,18 @@ pub(crate) fn decode_status(response: &[u8]) -> Option<StatusResponse<'_>> {
     // Releases before 0.1.4 send no causes after the URL, only the texts of the errors.
     let mut parts = trailer.splitn(2, |byte| *byte == URL_END);
     let page_url = std::str::from_utf8(parts.next()?).unwrap_or_default();
-    let error_causes = match parts.next() {
-        Some(causes) => postcard::from_bytes(causes).ok()?,
-        None => MemberCause::infer_all(&status),
+    let status = match parts.next() {
+        Some(trailer) => {
+            let (error_causes, rest) = postcard::take_from_bytes(trailer).ok()?;
+            StatusWithCauses { status, error_causes, writes: postcard::from_bytes(rest).ok() }
+        }
+        None => {
+            let error_causes = MemberCause::infer_all(&status);
+            StatusWithCauses { status, error_causes, writes: None }
+        }
     };
 
-    Some(StatusResponse { status: StatusWithCauses { status, error_causes }, extension, page_url })
+    Some(StatusResponse { status, extension, page_url })
 }
 
 #[cfg(test)]
@@ -194,8 +209,12 @@ mod tests {
         }
 
         let causes = [MemberCause { node: 7, cause: ErrorCause::Outdated }];
-        let current = encode_status(&status, "http://a", Some(&causes));
-        assert_eq!(current, [&released[..], &[255, 1, 7, 1]].concat());
+        let writes =
+            WriteHealth { sync_ms: 120, disk_slow: true, commit_wait_ms: 9, ..Default::default() };
+        let trailer = StatusTrailer { error_causes: &causes, writes };
+        let current = encode_status(&status, "http://a", Some(trailer));
+        assert_eq!(current, [&released[..], &[255, 1, 7, 1, 120, 1, 9, 0]].concat());
+        assert_eq!(decode_status(&current).unwrap().status.writes, Some(writes));
     }
 
     #[test]

@@ -27,9 +27,6 @@ use std::time::Duration;
 /// hint). Each hint costs a system call and may wake a thread, so a hint after every log write
 /// would slow down a loaded member.
 const HINTS_PER_TICK_MAX: u8 = 2;
-/// The number of election timeouts after which a stall is logged and makes a leader step down.
-/// Shorter stalls are common on a busy disk.
-const LONG_STALL_TIMEOUTS: u32 = 4;
 /// The maximum number of entry bytes in one append message. A single entry may exceed this limit.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
 
@@ -284,34 +281,17 @@ impl LogWriter {
         cx.raft.step(Input::Persisted(durable));
     }
 
-    /// Checks whether a log write has been waiting for fsync longer than an election timeout, and
-    /// logs the start and the end of a long stall. Called on each tick.
-    pub(super) fn check_disk_stall(&mut self, cx: &Context, now: u64) {
+    /// Records whether the Raft core considers the disk stalled, and for how long the oldest write
+    /// has waited. Called on each tick.
+    pub(super) fn update_disk_status(&mut self, cx: &Context, now: u64) {
         let health = &mut self.disk_health;
         health.now = health.now.max(now);
+        let waited_ms = self.wal.stalled_for(health.now).max(self.space.waiting_ms(health.now));
 
-        let election_timeout = cx.config.tick * cx.config.election_ticks;
-        let stalled_ms = self.wal.stalled_for(health.now).max(self.space.waiting_ms(health.now));
-        let is_stalled = u128::from(stalled_ms) >= election_timeout.as_millis();
-
-        let long_stall = election_timeout * LONG_STALL_TIMEOUTS;
-        let was_long = health.has_stalled_for(long_stall);
-        let previous_ms = health.stalled_ms;
-        // A `stalled_ms` of 0 means that the disk is not stalled.
-        health.stalled_ms = if is_stalled { stalled_ms } else { 0 };
-
-        let node = cx.config.node;
-        match (was_long, health.has_stalled_for(long_stall)) {
-            (false, true) => tracing::warn!(
-                node,
-                "the disk is stalled: a write is not durable after {stalled_ms} ms; check the \
-                 device and its load"
-            ),
-            (true, false) => {
-                tracing::info!(node, "the disk is no longer stalled, after {previous_ms} ms");
-            }
-            _ => {}
-        }
+        let mut is_stalled = cx.raft.is_disk_stalled();
+        bug!(SlowDiskCountsAsStalled => is_stalled = waited_ms >= cx.election_timeout_ms());
+        bug!(DiskStallUnreported => is_stalled = false);
+        health.stalled_ms = is_stalled.then_some(waited_ms);
     }
 
     /// Records that the log has refused a write because the disk is full, and logs the first
@@ -504,7 +484,7 @@ impl CommitHintWriter {
 struct DiskHealth {
     now: u64,
     full_since: Option<u64>,
-    stalled_ms: u64,
+    stalled_ms: Option<u64>,
 }
 
 impl DiskHealth {
@@ -512,17 +492,12 @@ impl DiskHealth {
         self.full_since.is_some()
     }
 
-    /// Whether a write has been waiting to become durable for at least `duration`.
-    fn has_stalled_for(&self, duration: Duration) -> bool {
-        u128::from(self.stalled_ms) >= duration.as_millis()
-    }
-
     /// The disk's state for the member's status. A full disk takes precedence over a stall.
     const fn status(&self) -> DiskStatus {
         match (self.full_since, self.stalled_ms) {
             (Some(since), _) => DiskStatus { state: DiskState::Full, for_ms: self.now - since },
-            (None, 0) => DiskStatus { state: DiskState::Ok, for_ms: 0 },
-            (None, for_ms) => DiskStatus { state: DiskState::Stalled, for_ms },
+            (None, None) => DiskStatus { state: DiskState::Ok, for_ms: 0 },
+            (None, Some(for_ms)) => DiskStatus { state: DiskState::Stalled, for_ms },
         }
     }
 }

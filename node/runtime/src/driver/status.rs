@@ -9,6 +9,7 @@ use super::fault_tolerance::SituationMonitor;
 use super::health_log::HealthLog;
 use super::overview_schedule::{OverviewSchedule, SLOT_TICKS};
 use super::rollbacks::RollbackDetector;
+use super::write_monitor::{WriteProblemLog, write_health};
 use crate::cluster::capabilities::Capability;
 use crate::cluster::control::{ControlMessage, Overview, WitnessFlags};
 use crate::cluster::error_cause::{ErrorCause, MemberCause, describe_outdated};
@@ -18,7 +19,7 @@ use crate::cluster::placement::Placement;
 use crate::cluster::route::Route;
 use crate::cluster::status::{DiskStatus, LinksStatus, MemberStatus, Role, Status};
 use crate::cluster::topology;
-use crate::compat::releases::encode_status;
+use crate::compat::releases::{StatusTrailer, encode_status};
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
@@ -80,6 +81,7 @@ pub(super) struct StatusPublisher {
     /// Wakes the callers that wait for a leader.
     leader_changed: Arc<Notify>,
     health_log: HealthLog,
+    write_problem_log: WriteProblemLog,
     pub(super) monitor: SituationMonitor,
     /// The last reported configuration.
     configuration: raft::Configuration,
@@ -114,6 +116,7 @@ impl StatusPublisher {
             status,
             leader_changed,
             health_log: HealthLog::default(),
+            write_problem_log: WriteProblemLog::default(),
             monitor: SituationMonitor::default(),
             configuration: raft::Configuration::default(),
             member_infos: Vec::new(),
@@ -141,14 +144,15 @@ impl StatusPublisher {
     /// Encodes the last published status as the response to a peer's status call.
     pub(super) fn encode_for_peer(&self, cx: &Context, peer: NodeId) -> Bytes {
         // An older version could not decode the URL of this member's web page if the response also
-        // had the causes of errors. The witness does not know the versions of its peers, but they
+        // had the trailer. The witness does not know the versions of its peers, but they
         // ignore its URL.
-        let sends_causes =
+        let sends_trailer =
             cx.is_witness || cx.capabilities.supports(peer, Capability::ErrorCauses) == Some(true);
 
         let status = self.status.borrow();
         let causes = cx.system.error_causes();
-        encode_status(&status, cx.system.page_url(), sends_causes.then_some(&causes))
+        let trailer = StatusTrailer { error_causes: &causes, writes: write_health(cx) };
+        encode_status(&status, cx.system.page_url(), sends_trailer.then_some(trailer))
     }
 
     /// Publishes the member's current `Status` to the node's handles, and logs changes of leader
@@ -214,10 +218,14 @@ impl StatusPublisher {
             stopped: stop.map(ToString::to_string),
         };
 
+        let writes = write_health(cx);
+        *cx.system.write_health() = writes;
+
         // A stopping member loses its leadership and its peers on purpose.
         if stop.is_none() && !cx.is_stopping() {
             let now = millis(cx.config.tick).saturating_mul(cx.ticks);
             self.health_log.observe(&status, &view.wiped_members(cx), now);
+            self.write_problem_log.observe(status.node, status.disk, writes, now);
         }
 
         self.send_status(cx, status, causes);

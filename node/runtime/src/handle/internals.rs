@@ -182,7 +182,8 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
     fn status_with_causes(&self) -> StatusWithCauses {
         let status = self.status.borrow();
         let error_causes = self.system.error_causes().clone();
-        StatusWithCauses { status: status.clone(), error_causes }
+        let writes = Some(*self.system.write_health());
+        StatusWithCauses { status: status.clone(), error_causes, writes }
     }
 
     async fn remote_status(

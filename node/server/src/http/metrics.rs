@@ -8,6 +8,7 @@ use crate::log;
 use axum::http::{Method, StatusCode};
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
+use holm_runtime::cluster::write_health::WriteHealth;
 use holm_runtime::config::metrics::{Distribution, Metrics};
 use holm_runtime::courier::Summary;
 use holm_runtime::handle::{Node, NodeInternals};
@@ -61,6 +62,7 @@ struct RouteMetrics {
 /// All values that `/metrics` reports, apart from those that [`HttpMetrics`] records.
 pub(super) struct MemberMetrics<'a> {
     pub(super) status: &'a Status,
+    pub(super) writes: WriteHealth,
     pub(super) timeouts: &'a Timeouts,
     pub(super) witness: Option<&'a WitnessStatus>,
     /// The consequences of losing each site and member.
@@ -144,6 +146,7 @@ impl HttpMetrics {
     pub(super) fn render(&self, member: &MemberMetrics<'_>) -> String {
         let mut text = PrometheusWriter::default();
         write_gauges(&mut text, member.status);
+        write_delays(&mut text, member.writes);
         write_timeouts(&mut text, member.timeouts);
         write_witness(&mut text, member.status, member.witness);
         write_losses(&mut text, member.losses);
@@ -279,6 +282,23 @@ fn write_gauges(text: &mut PrometheusWriter, status: &Status) {
             text.sample(&[("node", &member.node.to_string())], lag);
         }
     }
+}
+
+/// Appends the disk's sync time, and the time for which the leader has waited for a commit.
+fn write_delays(text: &mut PrometheusWriter, writes: WriteHealth) {
+    let help = "Median duration of the log's last five syncs.";
+    let sync_seconds = Decimal::seconds_from_millis(writes.sync_ms);
+    text.single("holm_disk_sync_seconds", "gauge", help, sync_seconds);
+
+    let help = "1 if the member's disk is slow.";
+    text.single("holm_disk_slow", "gauge", help, u8::from(writes.disk_slow));
+
+    let help = "On the leader, the time for which entries have waited since the last commit.";
+    let wait_seconds = Decimal::seconds_from_millis(writes.commit_wait_ms);
+    text.single("holm_commit_wait_seconds", "gauge", help, wait_seconds);
+
+    let help = "1 if the member leads, and its entries make no progress towards a commit.";
+    text.single("holm_commit_stalled", "gauge", help, u8::from(writes.commit_stalled));
 }
 
 /// Appends the timeouts in effect, the round-trip time that they follow, and the priority.

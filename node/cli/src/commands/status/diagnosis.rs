@@ -3,13 +3,15 @@
 //! A cluster is healthy only if every member has responded and follows the same leader. A status
 //! also holds counters and errors since startup, which count only if they describe the present.
 
+mod writes;
+
 use super::survey::{Reporter, Survey, authority};
 use bytesize::ByteSize;
 use holm_runtime::cluster::error_cause::{ErrorCause, MemberCause};
 use holm_runtime::cluster::fault_tolerance::ONE_SITE_ONLY;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::route::Route;
-use holm_runtime::cluster::status::{DiskState, MemberStatus, Role, Status};
+use holm_runtime::cluster::status::{MemberStatus, Role, Status};
 use holm_runtime::store::StoreUsage;
 use holm_runtime::{FaultTolerance, WitnessState, WitnessStatus};
 use holm_server::http::VALUE_BYTES_MAX;
@@ -71,6 +73,7 @@ pub(super) fn is_unsettled(survey: &Survey) -> bool {
 
     problems.iter().any(|problem| problem.severity == Severity::Transient)
         || awaits_witness
+        || cluster.awaits_commit()
         || (cluster.statuses.values().any(has_seen_clone) && cluster.find_clone().is_none())
 }
 
@@ -127,7 +130,7 @@ impl<'a> Cluster<'a> {
 
         for status in self.statuses.values() {
             problems.extend(self.find_role_problem(status).or_else(|| self.find_lag(status)));
-            problems.extend(find_disk_problem(status));
+            problems.extend(self.find_disk_problem(status));
             // The error in a member's own row is the problem of its state machine.
             if let Some(error) = last_error(status, status.node) {
                 let report = format!("member {}: {error}", status.node);
@@ -141,6 +144,7 @@ impl<'a> Cluster<'a> {
         let holdbacks = self.survey.member_versions().filter_map(|it| it.holds_back.as_ref());
         problems.extend(holdbacks.map(|text| Severity::Warning.reported(text)));
 
+        problems.extend(self.find_distant_leader());
         problems.extend(self.find_missing_routes());
         problems.extend(self.find_broken_links());
         problems.extend(self.find_clone());
@@ -238,15 +242,7 @@ impl<'a> Cluster<'a> {
             });
         }
 
-        let can_acknowledge = |id| match self.statuses.get(&id) {
-            Some(status) => self.follows_leader(status) && status.disk.state != DiskState::Full,
-            None => self.is_up(id),
-        };
-        let (count, voters) = self.check_quorum(can_acknowledge).err()?;
-        Some(Severity::Transient.problem(
-            format!("only {count} of {voters} voters accept new entries, which is no quorum"),
-            "fix the members' problems below",
-        ))
+        self.find_failed_quorum().or_else(|| self.find_stalled_commit())
     }
 
     /// Reports a witness that refuses its vote, because its log is ahead of all data members that
@@ -556,15 +552,6 @@ pub(super) fn describe_store(store: &StoreUsage) -> String {
         }
         _ => format!("the store holds {size}, and has no limit"),
     }
-}
-
-fn find_disk_problem(status: &Status) -> Option<Problem> {
-    let (severity, hint) = match status.disk.state {
-        DiskState::Ok => return None,
-        DiskState::Stalled => (Severity::Transient, "check the device and its load"),
-        DiskState::Full => (Severity::Persistent, "free disk space; the member resumes by itself"),
-    };
-    Some(severity.problem(format!("member {}: disk {}", status.node, status.disk), hint))
 }
 
 fn peer(status: &Status, id: u64) -> Option<&MemberStatus> {

@@ -11,6 +11,7 @@ use holm_runtime::cluster::error_cause::MemberCause;
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
+use holm_runtime::cluster::write_health::WriteHealth;
 use holm_runtime::handle::{MemberVersion, Versions};
 use holm_runtime::store::StoreUsage;
 use holm_runtime::{FaultTolerance, WitnessStatus};
@@ -52,6 +53,8 @@ pub(super) struct Survey {
     /// Each status that came with the causes of its errors, which versions up to 0.1.3 lack. A
     /// survey may have several statuses of one member, so an id would not identify them.
     pub(super) error_causes: Vec<(Status, Vec<MemberCause>)>,
+    /// Each member's sync time and commit state, by id. Older versions do not report them.
+    pub(super) writes: BTreeMap<u64, WriteHealth>,
     /// The further fields of each endpoint's status, by member id.
     pub(super) other_fields: BTreeMap<u64, Value>,
     /// The statuses at the start of the survey, against which progress is measured.
@@ -89,12 +92,13 @@ struct ClusterStatus {
     witness: Option<WitnessStatus>,
 }
 
-/// The response to `GET /v1/status`. `GET /v1/cluster` has the first two fields for each member.
+/// The response to `GET /v1/status`. `GET /v1/cluster` has the first three fields for each member.
 #[derive(Deserialize)]
 struct StatusJson {
     #[serde(flatten)]
     status: Status,
     error_causes: Option<Vec<MemberCause>>,
+    writes: Option<WriteHealth>,
     witness: Option<WitnessStatus>,
     timeouts: Option<Timeouts>,
     #[serde(flatten)]
@@ -118,21 +122,25 @@ impl Survey {
         let requests = endpoints.iter().map(|endpoint| get(client_args, endpoint, "/v1/status"));
         let mut survey = Self::default();
         for (endpoint, response) in endpoints.iter().zip(join_all(requests).await) {
-            let status =
-                response.map(|StatusJson { status, error_causes, witness, timeouts, other }| {
-                    survey.record_error_causes(&status, error_causes);
-                    survey.other_fields.insert(status.node, other);
-                    if let Some(witness) = witness {
-                        survey.witness_reports.insert(status.node, witness);
-                    }
-                    if let Some(timeouts) = timeouts {
-                        survey.endpoint_timeouts.insert(status.node, timeouts);
-                    }
-                    status
-                });
+            let status = response.map(|response| survey.record_endpoint(response));
             survey.endpoints.push((Reporter::Endpoint(endpoint.clone()), status));
         }
         Ok(survey)
+    }
+
+    /// Records the fields of an endpoint's response that `Status` lacks, and returns the status.
+    fn record_endpoint(&mut self, response: StatusJson) -> Status {
+        self.record_causes(&response);
+
+        let id = response.status.node;
+        self.other_fields.insert(id, response.other);
+        if let Some(witness) = response.witness {
+            self.witness_reports.insert(id, witness);
+        }
+        if let Some(timeouts) = response.timeouts {
+            self.endpoint_timeouts.insert(id, timeouts);
+        }
+        response.status
     }
 
     /// Requests the status of all members from the first endpoint that responds.
@@ -196,9 +204,9 @@ impl Survey {
         self.members.clear();
         for MemberView { node, status, error } in cluster.members {
             let status = match status {
-                Some(StatusJson { status, error_causes, .. }) => {
-                    self.record_error_causes(&status, error_causes);
-                    Ok(status)
+                Some(response) => {
+                    self.record_causes(&response);
+                    Ok(response.status)
                 }
                 None => Err(error.unwrap_or_default()),
             };
@@ -215,9 +223,13 @@ impl Survey {
         }
     }
 
-    fn record_error_causes(&mut self, status: &Status, causes: Option<Vec<MemberCause>>) {
-        if let Some(causes) = causes {
-            self.error_causes.push((status.clone(), causes));
+    /// Records the causes of a member's errors and delays.
+    fn record_causes(&mut self, response: &StatusJson) {
+        if let Some(causes) = &response.error_causes {
+            self.error_causes.push((response.status.clone(), causes.clone()));
+        }
+        if let Some(writes) = response.writes {
+            self.writes.insert(response.status.node, writes);
         }
     }
 

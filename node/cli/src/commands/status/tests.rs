@@ -184,6 +184,58 @@ fn lost_quorum_or_leader_is_unavailable() {
 }
 
 #[test]
+fn stalled_majority_is_unavailable_unless_the_stall_is_short() {
+    let stalled_for = |for_ms| {
+        let stall = |own: &mut Status| own.disk = DiskStatus { state: DiskState::Stalled, for_ms };
+        Survey::healthy().with(1, stall).with(3, stall)
+    };
+
+    let problems = ["only 1 of 3 voters accept", "member 1: disk stalled", "member 3: disk"];
+    stalled_for(4_000).assert("unavailable", &problems);
+    stalled_for(900).assert("degraded", &problems[1..]);
+}
+
+#[test]
+fn waiting_leader_is_unavailable_only_without_progress() {
+    let mut survey = Survey::healthy();
+    survey.writes.entry(2).or_default().commit_wait_ms = 9_000;
+    survey.assert("healthy", &[]);
+    assert!(is_unsettled(&survey));
+
+    survey.writes.entry(2).or_default().commit_stalled = true;
+    survey.assert("unavailable", &["no entry has committed for 9000 ms"]);
+}
+
+#[test]
+fn slow_disk_is_a_warning_with_its_sync_time() {
+    let mut survey = Survey::healthy();
+    let writes = survey.writes.entry(3).or_default();
+    writes.sync_ms = 800;
+    writes.disk_slow = true;
+
+    survey.assert("healthy", &[]);
+    assert!(survey.summary().contains("warning: member 3: disk slow, 800 ms per sync"));
+}
+
+#[test]
+fn distant_member_causes_a_warning_only_as_leader() {
+    let summary_with_distant = |distant: u64| {
+        let measure = |own: &mut Status| {
+            for peer in &mut own.members {
+                let is_far = own.node == distant || peer.node == distant;
+                peer.round_trip_us = Some(if is_far { 2_000_000 } else { 1_000 });
+            }
+        };
+        (1..=3).fold(Survey::healthy(), |survey, id| survey.with(id, measure)).summary()
+    };
+
+    let text = summary_with_distant(2);
+    assert!(text.contains("warning: the leader's round trip to a quorum is 2000 ms"), "{text}");
+    assert!(text.contains("`holm transfer --to 1`"), "{text}");
+    assert!(!summary_with_distant(3).contains("warning"));
+}
+
+#[test]
 fn quorum_counts_voters_in_both_halves() {
     let with_roles = |roles: [MemberRole; 3]| Survey {
         roles: (1..).zip(roles).collect(),

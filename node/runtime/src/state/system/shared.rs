@@ -7,6 +7,7 @@ use crate::cluster::error_cause::MemberCause;
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
 use crate::cluster::problem::StateProblem;
+use crate::cluster::write_health::WriteHealth;
 use crate::config::environment::{Clock, Entropy};
 use crate::state::capacity::Capacity;
 use crate::state::retries::RetryCache;
@@ -67,6 +68,7 @@ pub struct SharedState {
     pub(crate) views: Views,
     problem: Mutex<Option<StateProblem>>,
     error_causes: Mutex<Vec<MemberCause>>,
+    write_health: Mutex<WriteHealth>,
     /// The time since the applier was last seen idle, in milliseconds.
     pub(crate) applier_busy_ms: AtomicU64,
     /// The URL of this member's web page, if the member serves one.
@@ -116,6 +118,7 @@ impl SharedState {
             views: Views::default(),
             problem: Mutex::default(),
             error_causes: Mutex::default(),
+            write_health: Mutex::default(),
             applier_busy_ms: AtomicU64::new(0),
             page_url: OnceLock::new(),
             build_name: OnceLock::new(),
@@ -152,6 +155,11 @@ impl SharedState {
     /// that status, so borrow it first to get a matching pair.
     pub(crate) fn error_causes(&self) -> MutexGuard<'_, Vec<MemberCause>> {
         self.error_causes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the sync time and the state of the commits, which are published with the status.
+    pub(crate) fn write_health(&self) -> MutexGuard<'_, WriteHealth> {
+        self.write_health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Describes this member's build to operators.

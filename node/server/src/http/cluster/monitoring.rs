@@ -322,8 +322,10 @@ impl<S: StateMachine> Context<S> {
     pub(in crate::http) fn render_metrics(&self, couriers: &[Summary]) -> String {
         let node = &self.node;
         let losses = node.fault_tolerance().unwrap_or_default().losses;
+        let own = node.status_with_causes();
         self.metrics.render(&MemberMetrics {
-            status: &node.status_now(),
+            status: &own.status,
+            writes: own.writes.unwrap_or_default(),
             timeouts: &node.timeouts(),
             witness: node.witness().as_ref(),
             losses: &losses,

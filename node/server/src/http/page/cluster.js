@@ -17,6 +17,14 @@ import { drawIslands } from "./picture.js";
  * @property {string | null} last_error In a member's own row, the problem of its state machine.
  */
 /**
+ * A member's sync time, and on the leader the state of the commits.
+ * @typedef {object} Writes
+ * @property {number} sync_ms
+ * @property {boolean} disk_slow
+ * @property {number} commit_wait_ms
+ * @property {boolean} commit_stalled
+ */
+/**
  * The response of `/v1/status`.
  * @typedef {object} Status
  * @property {string} cluster
@@ -29,6 +37,7 @@ import { drawIslands } from "./picture.js";
  * @property {string[]} secrets
  * @property {number} log_bytes
  * @property {{ state: string, for_ms: number }} disk
+ * @property {Writes} [writes] Absent on an older version.
  * @property {string | null} stopped
  */
 /**
@@ -128,6 +137,19 @@ export function collectLinks(members) {
 }
 
 /**
+ * Returns the reason why the cluster commits nothing, or null if it does commit.
+ * @param {Status | undefined} own
+ * @param {Member[]} members
+ */
+export function findOutage(own, members) {
+  if (own?.leader === null) return "There is no leader, so writes are blocked.";
+
+  const writes = members.find((member) => member.isLeader)?.status?.writes;
+  if (!writes?.commit_stalled) return null;
+  return `No entry has committed for ${formatDuration(writes.commit_wait_ms)}, so writes fail.`;
+}
+
+/**
  * Returns one sentence for each problem in the cluster.
  * @param {Id | null} ownId
  * @param {Member[]} members
@@ -135,7 +157,8 @@ export function collectLinks(members) {
  */
 export function findProblems(ownId, members, links) {
   const own = members.find((member) => member.node === ownId)?.status;
-  const problems = own?.leader === null ? ["There is no leader, so writes are blocked."] : [];
+  const outage = findOutage(own, members);
+  const problems = outage ? [outage] : [];
   for (const { node, isDown, error, status, lag } of members) {
     if (isDown)
       problems.push(`Member ${node} is unreachable: ${error || "no member can reach it"}.`);

@@ -228,7 +228,10 @@ fn render_sample() -> String {
     let witness = json!({ "node": 3, "state": "active", "redundant": false });
     let witness = serde_json::from_value(witness).expect("a status");
     let loss = json!({ "site": "a", "members": [1], "keeps_quorum": false, "keeps_writes": true });
+    let writes = json!({ "sync_ms": 800, "disk_slow": true, "commit_wait_ms": 1_500,
+        "commit_stalled": false });
     metrics.render(&crate::http::metrics::MemberMetrics {
+        writes: serde_json::from_value(writes).expect("a report"),
         status: &status(),
         timeouts: &timeouts,
         witness: Some(&witness),
@@ -254,6 +257,19 @@ fn metrics_are_valid_prometheus_text() {
     assert_eq!(name, &("cluster".into(), "c\"1\\\n".into()), "what was escaped comes back");
     for (name, family) in &found {
         assert_eq!(family.kind == "counter", name.ends_with("_total"), "{name}");
+    }
+}
+
+#[test]
+fn slow_disk_is_named_with_its_sync_time() {
+    let families = parse_families(&render_sample()).expect("valid text");
+    for (name, expected) in [
+        ("holm_disk_slow", 1.0),
+        ("holm_disk_sync_seconds", 0.8),
+        ("holm_commit_wait_seconds", 1.5),
+        ("holm_commit_stalled", 0.0),
+    ] {
+        assert_eq!(families[name].samples.values().next(), Some(&expected), "{name}");
     }
 }
 

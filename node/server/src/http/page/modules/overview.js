@@ -1,6 +1,6 @@
 // Shows the state of the cluster: the verdict, the diagram, and the tables of members and couriers.
 
-import { collectLinks, collectMembers, drawCluster, findProblems } from "../cluster.js";
+import { collectLinks, collectMembers, drawCluster, findOutage, findProblems } from "../cluster.js";
 import { ApiError, NoResponse } from "./api.js";
 import { byId, element, find, updateChildren } from "./dom.js";
 import { count, escape, formatBytes, formatDuration, formatMicros } from "./format.js";
@@ -51,8 +51,9 @@ export function showCluster() {
   ];
   problemsSince = problems.length ? (problemsSince ?? new Date()) : null;
   const up = members.filter((member) => !member.isDown).length;
+  const severity = findOutage(own, members) ? "Unavailable, with problems" : "Degraded";
   const verdict = problemsSince
-    ? `Degraded since ${problemsSince.toLocaleTimeString()}`
+    ? `${severity} since ${problemsSince.toLocaleTimeString()}`
     : `Healthy: member ${own.leader} is the leader, and ${up} of ${members.length} members respond`;
   show(verdict, problems.map(escape), members, links);
 }
@@ -238,7 +239,7 @@ function memberRow({
       : (witnessRole ?? status?.role ?? "unreachable");
   const learner = standing && standing !== "voter" ? ` (${standing})` : "";
   const version = state.versions?.members.find((member) => member.node === node);
-  const disk = status?.disk.state ?? "?";
+  const disk = describeDisk(status);
   const roundTrip = roundTripUs && !isDown ? formatMicros(roundTripUs) : "";
   return element(
     "tr",
@@ -247,13 +248,21 @@ function memberRow({
     cell(escape(island)),
     cell(role + learner, isDown && !isUnknown ? "bad" : ""),
     cell(lag ?? "?", Number(lag) > 1000 ? "warn" : ""),
-    cell(disk, disk === "ok" || isDown ? "" : "bad"),
+    cell(disk.text, disk.level),
     cell(status ? formatBytes(status.log_bytes) : ""),
     cell(node === state.memberId ? "(this member)" : roundTrip),
     cell(escape(version?.build ?? "")),
     cell(version?.supported_state_version ?? "", version?.holds_back ? "warn" : ""),
     element("td", {}, element("span", { className: "buttons" }, ...actions)),
   );
+}
+
+/** @param {Member["status"]} status */
+function describeDisk(status) {
+  if (!status) return { text: "?", level: "" };
+  if (status.disk.state !== "ok") return { text: status.disk.state, level: "bad" };
+  if (!status.writes?.disk_slow) return { text: "ok", level: "" };
+  return { text: `slow: ${status.writes.sync_ms} ms per sync`, level: "warn" };
 }
 
 /** @param {Courier[]} couriers */
