@@ -292,7 +292,10 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
 
     if plan.is_wide_area() {
         claims::clear();
+        let monitor = spawn_local(nemesis.clone().monitor_working_disks());
         stability::check(plan, members).await;
+        monitor.abort();
+
         if is_selected(2, 1) {
             divergence::check(nemesis).await;
         } else if is_selected(2, 0) && plan.witness().is_some() {
@@ -322,6 +325,9 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     }
 
     claims::clear();
+    if is_selected(5, 1) {
+        nemesis.check_disk_health().await;
+    }
     if is_selected(3, 0) {
         nemesis.fail_while_tolerated().await;
     }

@@ -1,6 +1,7 @@
 //! The scripted phases before and after the planned faults, and the scenarios that fill a run.
 
 pub(crate) mod address_change;
+mod disk_health;
 pub(crate) mod divergence;
 mod fault_tolerance;
 pub(crate) mod first_use;

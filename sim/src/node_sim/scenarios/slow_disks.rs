@@ -17,6 +17,7 @@ use crate::node_sim::world::process::SHUTDOWNS;
 use crate::node_sim::world::register::Register;
 use crate::node_sim::world::slow_disk::{set_sync_time, sync_time};
 use holm_runtime::Node;
+use madsim::task::spawn_local;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -105,7 +106,9 @@ impl Nemesis {
         sleep(ADAPTATION_TIME).await;
 
         let term = cluster::highest_term();
+        let monitor = spawn_local(self.clone().monitor_working_disks());
         load.measure(OBSERVATION_TIME).await;
+        monitor.abort();
         load.stop().await?;
 
         let last_term = cluster::highest_term();
