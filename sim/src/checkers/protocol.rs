@@ -5,6 +5,7 @@ mod activation;
 mod exchange;
 mod flow_control;
 mod messages;
+mod postponement;
 mod reactions;
 mod storage;
 mod validator;
@@ -45,6 +46,7 @@ struct Process {
     ticks: u64,
     election_ticks: u64,
     contact: Contact,
+    postponement: postponement::Postponement,
     /// The recent effective election timeouts, in descending order.
     recent_timeouts: Vec<RecentTimeout>,
     activation: Activation,
@@ -363,8 +365,9 @@ impl Protocol {
         let known = &self.validator.spec.members[me];
         let abstains =
             known.is_witness || known.is_reverted || raft.is_repairing() || raft.is_full();
+        let may_postpone = process.postponement.tick(raft, now);
         if raft.leader() != Some(member)
-            && (abstains || raft.keeps_earlier_promise() || view.defers_to_peers())
+            && (abstains || may_postpone || raft.keeps_earlier_promise() || view.defers_to_peers())
         {
             contact.record_campaign(now);
         }
