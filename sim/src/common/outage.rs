@@ -111,6 +111,7 @@ pub(crate) fn generate<A: AnyAction>(
 pub(crate) struct Survivor {
     pub(crate) node: u64,
     pub(crate) is_witness: bool,
+    /// Whether the member votes in every configuration that may be in force.
     pub(crate) is_voter: bool,
     pub(crate) last: (u64, u64),
     /// The last entry that the member has lost to corruption.

@@ -336,6 +336,7 @@ impl Simulation {
                 .any(|fault| matches!(*fault, Action::FillDisk { member, .. } if member == node))
         };
         let numbers = |id: EntryId| (id.term.0, id.index.0);
+        let in_force = self.configurations_in_force();
 
         self.members
             .iter()
@@ -346,7 +347,7 @@ impl Simulation {
             .map(|member| Survivor {
                 node: member.me.node.0,
                 is_witness: member.is_witness,
-                is_voter: self.configuration.is_voter(member.me),
+                is_voter: in_force.iter().all(|configuration| configuration.is_voter(member.me)),
                 last: numbers(member.log_model.last()),
                 lost: numbers(member.log_model.lost),
             })

@@ -129,6 +129,12 @@ pub(crate) fn in_force() -> Vec<Configuration> {
     })
 }
 
+/// Returns whether a member votes in every configuration that may be in force. A checker may expect
+/// only such a member to become the leader.
+pub(crate) fn is_voter_in_force(node: u64) -> bool {
+    in_force().iter().all(|configuration| configuration.voters().contains(&node))
+}
+
 /// Lists the voters of each configuration that may be in force. Returns `None` if no configuration
 /// is known.
 pub(crate) fn describe_voters() -> Option<String> {

@@ -277,7 +277,7 @@ impl Nemesis {
                 status.formed && status.role() != Role::Diverged && !member.disk_busy.get();
             let last = cluster::last_entry(node).filter(|_| is_healthy)?;
             let lost = protocol::last_lost(node);
-            let is_voter = committed.voters().contains(&node);
+            let is_voter = configurations::is_voter_in_force(node);
             Some(Survivor { node, is_witness: is_witness(node), is_voter, last, lost })
         };
         let survivors: Vec<_> = self.members.iter().filter_map(survivor).collect();

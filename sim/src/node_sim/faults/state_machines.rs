@@ -99,12 +99,10 @@ impl Nemesis {
 
     /// Returns whether the leader is connected to a voter that could lead instead.
     pub(super) fn has_healthy_successor(&self) -> bool {
-        let in_force = configurations::in_force();
         self.survey().unwrap_or_default().into_iter().any(|node| {
             let is_healthy =
                 self.member(node).is_some_and(|member| member.state_problem().is_none());
-            let is_voter =
-                in_force.iter().all(|configuration| configuration.voters().contains(&node));
+            let is_voter = configurations::is_voter_in_force(node);
             let is_follower = is_voter && cluster::leader() != Some(node);
             is_follower && is_healthy && !cluster::needs_snapshot(node)
         })

@@ -87,7 +87,11 @@ impl Nemesis {
         let remains = |node| configuration.member(node).is_some() && !lost.contains(&node);
         let links = self.plan.linked_pairs().into_iter();
         let remaining = Reachability::new(&self.plan.layout(), links, remains);
-        remaining.quorum(&configuration.voters()).is_some()
+        let Some(connected) = remaining.quorum(&configuration.voters()) else { return false };
+
+        configurations::in_force().iter().all(|configuration| {
+            configuration.has_quorum(|member| connected.contains(&member.node))
+        })
     }
 
     /// Cuts the power of an island until further writes have completed, and checks that the new

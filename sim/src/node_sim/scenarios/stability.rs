@@ -14,7 +14,6 @@ use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::schedule::Plan;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::register::{Change, Command};
-use holm_raft_core::MemberRole;
 use holm_runtime::Role;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -77,9 +76,9 @@ pub(super) async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
     const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
     let voters = || members.iter().filter(|member| is_data_voter(member.node));
-    let highest = voters().map(|voter| plan.priority(voter.node)).max();
+    let highest = || voters().map(|voter| plan.priority(voter.node)).max();
     let is_preferred_leader = |voter: &Member| {
-        Some(plan.priority(voter.node)) == highest
+        Some(plan.priority(voter.node)) == highest()
             && voter.status().is_some_and(|status| status.role() == Role::Leader)
     };
 
@@ -91,9 +90,7 @@ pub(super) async fn wait_for_preferred_leader(plan: &Plan, members: &[Member]) {
 }
 
 fn is_data_voter(node: u64) -> bool {
-    let configuration = configurations::latest_committed();
-    !is_witness(node)
-        && configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter)
+    !is_witness(node) && configurations::is_voter_in_force(node)
 }
 
 /// Returns the time in which the large command must commit, if its copies for all followers share
