@@ -162,6 +162,8 @@ holm_raft_core::mutations! {
     NoConfirmation,
     /// A prefix deletion leaves no tombstones.
     StoreHidesPrefixDeletion,
+    /// A prefix deletion that exceeds both a batch and the tombstones resets no reader.
+    StoreHidesLargeDeletion,
     /// A renewal writes the key under a new revision.
     StoreRenewalRewritesKey,
     /// A write with `keep_ttl` makes the key permanent.

@@ -167,6 +167,7 @@ async fn simulate(plan: &Plan) {
     Findings::with(|findings| findings.micros = findings::now());
     Findings::with(|findings| findings.coverage.count_pairs());
     protocol::count_steps();
+    context::limits::count_groups(plan);
 
     switch_off(members.iter().map(|member| &member.host)).await;
 }

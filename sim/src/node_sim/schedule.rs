@@ -245,6 +245,7 @@ pub(crate) fn address(id: u64) -> String {
 impl Schedule for Plan {
     type Happening = Step;
     const CALM: &'static [&'static str] = &[
+        "related_limits",
         "relays_lose",
         "relays_duplicate",
         "relays_reorder",

@@ -4,7 +4,7 @@ use super::findings::{count_event, event_count, now, trace_note};
 use super::{RunState, state_faults};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::node_sim::schedule::limits::{LIMITS, When};
+use crate::node_sim::schedule::limits::{GROUPS, Group, LIMITS, When};
 use crate::node_sim::schedule::{Plan, streams};
 use holm_raft_core::limit::{self, HOOKS, Hooks, Limit};
 use holm_runtime::Config;
@@ -24,6 +24,10 @@ const MESSAGE_QUEUES: [Limit; 4] =
 const LOWERED_PERCENTS: [u64; 3] = [15, 30, 60];
 /// The share of the runs with a short retention.
 const LOWERED_RETENTION_PERCENT: u64 = 50;
+/// The share of the groups that a run with related limits lowers.
+const LOWERED_GROUPS_PERCENT: u64 = 35;
+/// The highest number of steps around which the limits of a group lie.
+const GROUP_STEPS_MAX: u64 = 3;
 
 #[derive(Default)]
 struct Lowered(BTreeMap<&'static str, u64>);
@@ -43,16 +47,25 @@ impl RunState for Hits {}
 /// model keep the real ones.
 pub(crate) fn choose(plan: &Plan) {
     let seed = plan.settings.seed;
+    let related = draw_related(plan);
 
     // Some runs lower few limits and some many, as with the kinds of faults.
     let percent = Random::new(seed, streams::LOWERED_LIMITS).pick(&LOWERED_PERCENTS);
     let draw = |&(limit, when, values): &(Limit, When, &[u64])| {
+        if when != When::Always && plan.is_wide_area() {
+            return None;
+        }
+
+        let lowest = *values.iter().min()?;
+        let highest = *values.iter().max()?;
+        if let Some(&value) = related.get(limit.name()) {
+            return Some((limit, when, value.clamp(lowest, highest)));
+        }
+
         // Each limit has its own stream, so that a new limit leaves the others as they are.
         let mut random = Random::new(seed, crc32fast::hash(limit.name().as_bytes()).into());
         let percent = if limit == RETENTION { LOWERED_RETENTION_PERCENT } else { percent };
-        let is_allowed = when == When::Always || !plan.is_wide_area();
-        (is_allowed && !values.is_empty() && random.below(100) < percent)
-            .then(|| (limit, when, random.pick(values)))
+        (random.below(100) < percent).then(|| (limit, when, random.pick(values)))
     };
     let mut drawn: Vec<_> = LIMITS.iter().filter_map(draw).collect();
 
@@ -101,6 +114,38 @@ pub(crate) fn was_reached(limit: impl Into<&'static str>) -> bool {
 /// Returns whether a queue between members was full during a request that ends now.
 pub(crate) fn was_message_queue_full() -> bool {
     MESSAGE_QUEUES.into_iter().any(was_reached)
+}
+
+/// Returns the groups of related limits that a run lowers.
+fn lowered_groups(plan: &Plan) -> impl Iterator<Item = &'static Group> {
+    let mut random = Random::new(plan.settings.seed, streams::RELATED_LIMITS);
+    let groups = if plan.settings.related_limits { GROUPS } else { &[] };
+    groups.iter().filter(move |_| random.below(100) < LOWERED_GROUPS_PERCENT)
+}
+
+/// Draws the limits of each lowered group at a common number of steps, or one step beside it.
+fn draw_related(plan: &Plan) -> BTreeMap<&'static str, u64> {
+    let mut values = BTreeMap::new();
+    for group in lowered_groups(plan) {
+        let stream = crc32fast::hash(group.event.as_bytes()).into();
+        let mut random = Random::new(plan.settings.seed, stream);
+
+        let common = random.between(1, GROUP_STEPS_MAX);
+        for (limit, step) in group.steps {
+            values.insert(limit.name(), step * random.between(common - 1, common + 1));
+        }
+    }
+    values
+}
+
+/// Counts each lowered group of which the run has hit several limits.
+pub(crate) fn count_groups(plan: &Plan) {
+    for group in lowered_groups(plan) {
+        let hits = group.steps.iter().filter(|(limit, _)| event_count(limit.name()) > 0);
+        if hits.count() > 1 {
+            count_event(group.event);
+        }
+    }
 }
 
 /// Returns whether this run lowers a [`Limit`], or the limit that an error names.

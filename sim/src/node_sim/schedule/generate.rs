@@ -76,6 +76,7 @@ impl Plan {
             plan.vary_distance();
             plan.add_starts_on_full_disks();
             plan.add_outages();
+            plan.vary_conditions();
             plan.add_calls();
             plan.extend(state_faults(&plan));
         }
@@ -130,6 +131,12 @@ impl Plan {
             }
         }
         self.extend(crashes);
+    }
+
+    /// Enables the conditions that are off in a schedule that does not name them.
+    fn vary_conditions(&mut self) {
+        let random = &mut Random::new(self.settings.seed, streams::CONDITIONS);
+        self.settings.related_limits = random.one_in(2);
     }
 
     /// Gives most plans longer ticks, because most events of a run with the default timers are idle

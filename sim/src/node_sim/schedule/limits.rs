@@ -85,10 +85,122 @@ pub(crate) const LIMITS: &[(Limit, When, &[u64])] = &[
     (Limit::PageKeys, When::Always, &[1, 3]),
 ];
 
+/// Limits that bound the same data. A run lowers them to about the same number of steps, so that
+/// one operation reaches several of them, in any order.
+pub(crate) struct Group {
+    /// The coverage event of a run that has hit several of these limits.
+    pub(crate) event: &'static str,
+    /// Each limit with the size of its step. Values stay within the range in [`LIMITS`].
+    #[cfg_attr(not(madsim), allow(dead_code, reason = "only a run draws limits"))]
+    pub(crate) steps: &'static [(Limit, u64)],
+}
+
+/// The typical size of a simulated log entry.
+const ENTRY_BYTES: u64 = 120;
+
+pub(crate) const GROUPS: &[Group] = &[
+    Group {
+        event: "related limits of replication",
+        steps: &[
+            (Limit::AppendBytes, ENTRY_BYTES),
+            (Limit::AppendEntries, 1),
+            (Limit::BatchProposals, 1),
+            (Limit::InflightAppends, 1),
+            (Limit::InflightBytes, ENTRY_BYTES),
+            (Limit::UncommittedBytes, ENTRY_BYTES),
+        ],
+    },
+    Group {
+        event: "related limits of forwarding",
+        steps: &[
+            (Limit::BatchProposals, 1),
+            (Limit::ForwardedBytes, ENTRY_BYTES),
+            (Limit::ForwardedRequests, 1),
+            (Limit::InboxRequests, 3),
+            (Limit::IterationInputs, 1),
+            (Limit::WaitingRequests, 3),
+        ],
+    },
+    Group {
+        event: "related limits of log reads",
+        steps: &[
+            (Limit::AppendBytes, ENTRY_BYTES),
+            (Limit::ApplyBatchBytes, ENTRY_BYTES),
+            (Limit::CacheBytes, ENTRY_BYTES),
+            (Limit::CacheEntries, 1),
+            (Limit::CoalescedBytes, ENTRY_BYTES),
+            (Limit::LogReadBytes, ENTRY_BYTES),
+            (Limit::ScanWindowBytes, ENTRY_BYTES),
+        ],
+    },
+    Group {
+        event: "related limits of the applier",
+        steps: &[
+            (Limit::ApplierBytes, ENTRY_BYTES),
+            (Limit::ApplierDelayMs, 2),
+            (Limit::ApplyBatchBytes, ENTRY_BYTES),
+            (Limit::PrefetchCommands, 1),
+            (Limit::SnapshotLogBytes, ENTRY_BYTES),
+        ],
+    },
+    Group {
+        event: "related limits of snapshots",
+        steps: &[
+            (Limit::SnapshotBufferBytes, 250),
+            (Limit::SnapshotReadBytes, 250),
+            (Limit::UnsyncedSnapshotBytes, 250),
+        ],
+    },
+    Group {
+        event: "related limits of the transport",
+        steps: &[
+            (Limit::FrameBytes, 1_024),
+            (Limit::InboundFrames, 8),
+            (Limit::IncomingCalls, 1),
+            (Limit::OutgoingCalls, 1),
+            (Limit::QueueFrames, 8),
+            (Limit::WriteBatchBytes, ENTRY_BYTES),
+        ],
+    },
+    Group {
+        event: "related limits of the retry cache",
+        steps: &[
+            (Limit::IdempotencyBytes, 3_000),
+            (Limit::IdempotencyKeys, 25),
+            (Limit::IdempotencyRetention, 1_000),
+            (Limit::RetainedReplyBytes, 8),
+            (Limit::SessionBytes, 25),
+            (Limit::SessionReplies, 1),
+            (Limit::Sessions, 1),
+        ],
+    },
+    Group {
+        event: "related limits of removals",
+        steps: &[
+            (Limit::BranchChildren, 4),
+            (Limit::Changes, 1),
+            (Limit::DeletionBatchKeys, 1),
+            (Limit::LeafRows, 2),
+            (Limit::Tombstones, 1),
+        ],
+    },
+    Group {
+        event: "related limits of pages",
+        steps: &[
+            (Limit::Changes, 1),
+            (Limit::JournalRunBytes, 25),
+            (Limit::PageBytes, 25),
+            (Limit::PageKeys, 1),
+            (Limit::Tombstones, 1),
+        ],
+    },
+];
+
 /// A limit that applies only while the disk is full, and that about one seed in 500 hits.
 const RARE: Limit = Limit::WaitingMessages;
 
-/// Returns the names of the limits that a sweep of 300 seeds must hit.
+/// Returns the names of the limits and groups that a sweep of 300 seeds must hit.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    LIMITS.iter().map(|(limit, ..)| *limit).filter(|limit| *limit != RARE).map(Limit::name)
+    let limits = LIMITS.iter().map(|(limit, ..)| *limit).filter(|limit| *limit != RARE);
+    limits.map(Limit::name).chain(GROUPS.iter().map(|group| group.event))
 }

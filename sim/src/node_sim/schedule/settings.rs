@@ -23,6 +23,8 @@ settings! {
     /// Whether name lookups may be slow, members may have priorities, and the checkers allow for
     /// long round trips.
     wide_area: bool = false;
+    /// Whether some groups of related limits are lowered together.
+    related_limits: bool = false;
     /// The fraction of frames that relays lose, in millionths.
     relays_lose: u64 = 0, Millionths in 0..=1_000_000;
     /// The fraction of frames that relays duplicate, in millionths.

@@ -18,6 +18,7 @@ pub(crate) const SITES: u64 = 43;
 pub(crate) const SITE_FAILURES: u64 = 44;
 pub(crate) const FULL_DISK_STARTS: u64 = 47;
 pub(crate) const CRASH_TIMES: u64 = 52;
+pub(crate) const CONDITIONS: u64 = 770;
 pub(crate) const OUTAGES: u64 = 54;
 pub(crate) const HAS_FEW_FAULTS: u64 = 55;
 pub(crate) const HAS_SPARE_MACHINE: u64 = 57;
@@ -38,6 +39,7 @@ mod during_run {
     pub(crate) const AUTOMATIC_UPGRADES: u64 = 42;
     pub(crate) const LOOKUP_TIME: u64 = 42;
     pub(crate) const LOWERED_LIMITS: u64 = 50;
+    pub(crate) const RELATED_LIMITS: u64 = 771;
     pub(crate) const CRASH_POINTS: u64 = 51;
     pub(crate) const OLD_CLUSTER: u64 = 53;
     pub(crate) const DIVERGENCE: u64 = 56;

@@ -40,6 +40,7 @@ impl Keyspace {
         }
 
         if !keeps_tombstones {
+            bug!(StoreHidesLargeDeletion => if count > batch_keys { return count as u64 });
             self.tombstones = Tombstones::empty_at(revision);
         }
         count as u64
