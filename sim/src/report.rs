@@ -346,6 +346,7 @@ const NODE_EVENTS: &[&str] = &[
     "records written",
     "complete listings",
     "connection attempts that nobody answered",
+    "crashes before a loaded database was synced",
     "crashes during a recovery",
     "crashes while loading a database",
     "databases loaded",

@@ -146,6 +146,10 @@ holm_raft_core::mutations! {
     ReceiptsReleasedEarly,
     /// A database is trusted although a crash has interrupted the loading of a snapshot.
     InterruptedLoadIgnored,
+    /// A load counts as complete before the database is synced.
+    LoadNotSynced,
+    /// A batch without commands is committed although no transaction is open.
+    CommitWithoutBegin,
     /// Snapshots omit the version of the state, so an upgrade can run twice.
     SnapshotWithoutVersion,
     /// A command is proposed although the cluster's version is too low for it.

@@ -246,6 +246,7 @@ impl Schedule for Plan {
     type Happening = Step;
     const CALM: &'static [&'static str] = &[
         "related_limits",
+        "adversarial_databases",
         "relays_lose",
         "relays_duplicate",
         "relays_reorder",

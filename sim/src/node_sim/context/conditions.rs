@@ -14,6 +14,7 @@ struct Conditions {
     witness: Option<u64>,
     uses_store: bool,
     uses_databases: bool,
+    has_adversarial_databases: bool,
 }
 
 impl RunState for Conditions {}
@@ -24,6 +25,7 @@ pub(crate) fn choose(plan: &Plan) {
         witness: plan.witness(),
         uses_store: plan.uses_store(),
         uses_databases: plan.uses_databases(),
+        has_adversarial_databases: plan.settings.adversarial_databases,
     };
     Conditions::with(|run| *run = conditions);
 
@@ -44,6 +46,10 @@ pub(crate) fn uses_store() -> bool {
 /// Returns whether the members keep their registers in databases.
 pub(crate) fn uses_databases() -> bool {
     Conditions::with(|run| run.uses_databases)
+}
+
+pub(crate) fn has_adversarial_databases() -> bool {
+    Conditions::with(|run| run.has_adversarial_databases)
 }
 
 /// Returns a member's limit on the store's size. A third of the runs have limits.

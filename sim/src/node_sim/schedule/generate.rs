@@ -137,6 +137,7 @@ impl Plan {
     fn vary_conditions(&mut self) {
         let random = &mut Random::new(self.settings.seed, streams::CONDITIONS);
         self.settings.related_limits = random.one_in(2);
+        self.settings.adversarial_databases = self.uses_databases();
     }
 
     /// Gives most plans longer ticks, because most events of a run with the default timers are idle

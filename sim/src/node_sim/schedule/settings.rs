@@ -25,6 +25,8 @@ settings! {
     wide_area: bool = false;
     /// Whether some groups of related limits are lowered together.
     related_limits: bool = false;
+    /// Whether databases also tear successful loads, fail in every method, and vary their images.
+    adversarial_databases: bool = false;
     /// The fraction of frames that relays lose, in millionths.
     relays_lose: u64 = 0, Millionths in 0..=1_000_000;
     /// The fraction of frames that relays duplicate, in millionths.

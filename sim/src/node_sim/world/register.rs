@@ -3,7 +3,7 @@
 //! replicas after the same number of commands, so a divergence is detected at the first differing
 //! command.
 
-use super::database::Connection;
+use super::database::{Connection, Phase};
 use crate::checkers::linearizable::OperationKind;
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::outcomes;
@@ -34,7 +34,7 @@ pub(crate) struct Register {
     now: Duration,
     /// The log index of the command that is being applied.
     #[serde(skip)]
-    index: Index,
+    pub(super) index: Index,
     /// The latest version that `on_upgrade` has reported.
     #[serde(with = "holm_runtime::Since::<1>")]
     version: u32,
@@ -124,10 +124,11 @@ impl Register {
 
     /// Returns whether the state has the data that a simulated operator put there by mistake.
     pub(crate) fn is_unexplained(&self) -> bool {
-        self.value(EXISTING_REGISTER) == UNEXPLAINED
+        self.values.get(&EXISTING_REGISTER) == Some(&UNEXPLAINED)
     }
 
     pub(crate) fn value(&self, register: u64) -> u64 {
+        self.check_phase("read", Phase::Idle);
         self.values.get(&register).copied().unwrap_or(0)
     }
 

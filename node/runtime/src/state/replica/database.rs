@@ -175,6 +175,7 @@ impl<S: StateMachine> Replica<S> {
     /// Commits a transaction with a receipt: Holm's record, inside the database, that the database
     /// contains the entries up to `last` and has this state version.
     fn commit_as(&mut self, last: EntryId, version: u32) -> Result<(), ReplicaError> {
+        bug!(CommitWithoutBegin => self.database_parts().1.is_in_transaction = true);
         // Begin a transaction if no command has done so.
         self.transaction()?;
 
@@ -356,10 +357,17 @@ impl<S: StateMachine> Replica<S> {
         state.ledger.reset(receipts).map_err(ReplicaError::Mismatch)?;
         self.commit_as(EntryId::new(Term(0), index), version)?;
 
-        let (database, state) = self.database_parts();
+        // Until it is synced, a crash may leave any part of the load.
+        bug!(LoadNotSynced => return self.remove_loading_marker());
+        let (database, _) = self.database_parts();
         database.0.sync().map_err(ReplicaError::database("sync"))?;
 
-        // The removal must be durable before a checkpoint replaces the image.
+        self.remove_loading_marker()
+    }
+
+    /// Removes the marker durably, which must happen before a checkpoint replaces the image.
+    fn remove_loading_marker(&mut self) -> Result<(), ReplicaError> {
+        let (_, state) = self.database_parts();
         state.disk.remove(LOADING_MARKER).map_err(storage_error)?;
         state.is_loading = false;
         state.disk.sync_directory().map_err(storage_error)
