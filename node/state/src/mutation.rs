@@ -156,6 +156,18 @@ holm_raft_core::mutations! {
     VersionNotRequired,
     /// A member knows only the capabilities of its connected peers.
     CapabilitiesForgotten,
+    /// An absent voter's confirmation counts although the others could not refuse a downgrade.
+    AbsentVoterAlwaysTrusted,
+    /// A member remembers a peer's first build instead of its latest one.
+    FirstConfirmationKept,
+    /// Replies are evicted although a member's build lacks that command.
+    EvictionNotNegotiated,
+    /// A peer gets entries and snapshots before it has confirmed the features in use.
+    UnconfirmedPeerGetsData,
+    /// A batch in the log does not rule out older builds.
+    BatchesNotInUse,
+    /// A peer gets the control messages of the current release, whatever its build.
+    PeersAssumedCurrent,
     /// A table does not report removed keys.
     RemovalForgotten,
     /// Watchers are not notified of a change.

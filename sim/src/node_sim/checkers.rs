@@ -2,6 +2,7 @@
 
 pub(crate) mod blocking;
 pub(crate) mod committed_log;
+pub(crate) mod features;
 pub(crate) mod hold_time;
 pub(crate) mod log_time;
 pub(crate) mod outcomes;

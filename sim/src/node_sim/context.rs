@@ -4,6 +4,7 @@
 //! reference. Each run therefore has its own thread, and the context is that thread's.
 
 pub(crate) mod activity;
+pub(crate) mod builds;
 pub(crate) mod cluster;
 pub(crate) mod conditions;
 pub(crate) mod configurations;

@@ -19,8 +19,8 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
-    address_change, divergence, first_use, idle_expiry, old_cluster, site_failures, slow_disks,
-    stability, steady_state,
+    address_change, divergence, first_use, idle_expiry, old_cluster, rolling_upgrade,
+    site_failures, slow_disks, stability, steady_state,
 };
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
@@ -29,6 +29,7 @@ use crate::node_sim::world::health;
 use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::{LinkSecurity, Net, RelayFaults};
+use crate::node_sim::world::older_builds;
 use crate::node_sim::world::register::Register;
 use crate::node_sim::{context, workloads};
 use crate::trace::{Place, TraceEvent, VERSION};
@@ -162,14 +163,20 @@ async fn simulate(plan: &Plan) {
         Findings::with(|findings| findings.operations = OperationCounts { started, completed });
     }
     check_disks(plan, &members);
+
+    // Even an excused violation has ended the run early, and has left its clients running.
+    let is_complete = !has_violation();
     site_failures::excuse_documented_limit(plan, &members);
 
-    Findings::with(|findings| findings.micros = findings::now());
     Findings::with(|findings| findings.coverage.count_pairs());
     protocol::count_steps();
     context::limits::count_groups(plan);
 
     switch_off(members.iter().map(|member| &member.host)).await;
+    if plan.settings.rolling_upgrade && is_complete {
+        rolling_upgrade::check(plan.settings.seed).await;
+    }
+    Findings::with(|findings| findings.micros = findings::now());
 }
 
 /// If the run has a witness, checks that no command has reached its disk.
@@ -213,6 +220,7 @@ async fn run_phases(
     spawn_local(nemesis.clone().monitor_state_machines());
     let copies = spawn_local(nemesis.clone().monitor_copies());
     nemesis.run().await;
+    older_builds::upgrade_all(members);
 
     trace_event(|| TraceEvent::Phase { phase: "liveness" });
     nemesis.check_recovery().await;

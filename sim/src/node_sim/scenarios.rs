@@ -9,6 +9,7 @@ pub(crate) mod idle_expiry;
 mod long_faults;
 pub(crate) mod old_cluster;
 pub(crate) mod recovery;
+pub(crate) mod rolling_upgrade;
 pub(crate) mod site_failures;
 pub(crate) mod sleepers;
 pub(crate) mod slow_disks;

@@ -247,6 +247,8 @@ impl Schedule for Plan {
     const CALM: &'static [&'static str] = &[
         "related_limits",
         "adversarial_databases",
+        "older_builds",
+        "rolling_upgrade",
         "relays_lose",
         "relays_duplicate",
         "relays_reorder",

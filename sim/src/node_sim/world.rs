@@ -8,6 +8,7 @@ pub(crate) mod host;
 pub(crate) mod machines;
 pub(crate) mod member;
 pub(crate) mod network;
+pub(crate) mod older_builds;
 pub(crate) mod process;
 pub(crate) mod register;
 pub(crate) mod slow_disk;

@@ -1,5 +1,6 @@
 //! What a member's build supports, and the rules that decide whether the cluster may use a feature.
 
+use holm_raft_core::bug;
 use holm_state::extension::Extension;
 use serde::{Deserialize, Serialize};
 
@@ -131,6 +132,7 @@ impl Survey {
             voters.all(|voter| voter.node == member.node || voter.capabilities.includes(capability))
         };
 
+        bug!(AbsentVoterAlwaysTrusted => if !member.is_learner { return member.capabilities });
         match (member.presence, needed) {
             (Presence::Confirmed, _) => member.capabilities,
             // Without a quorum, the others can't continue without the absent member.

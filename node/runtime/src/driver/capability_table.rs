@@ -57,6 +57,7 @@ impl CapabilityTable {
 
     /// Returns whether the connected peer `node` has `capability`, if that is known.
     pub(super) fn supports(&self, node: NodeId, capability: Capability) -> Option<bool> {
+        bug!(PeersAssumedCurrent => return self.of_peer(node).map(|_| true));
         self.of_peer(node).map(|capabilities| capabilities.includes(capability))
     }
 
@@ -143,6 +144,7 @@ impl CapabilityTable {
 
         connection.confirmed = Some((from, capabilities));
         connection.needs_refresh = false;
+        bug!(FirstConfirmationKept => if self.confirmations.contains_key(&from) { return });
         self.confirmations.insert(from, Confirmation { capabilities, at_ms: Some(sent_ms.into()) });
     }
 

@@ -15,7 +15,7 @@ use crate::cluster::error_cause::describe_outdated;
 use crate::compat::releases::{AgedConfirmation, decode_capabilities, decode_identity};
 use crate::config::stop::Stop;
 use crate::storage::record_file;
-use holm_raft_core::{NodeId, Outbound};
+use holm_raft_core::{NodeId, Outbound, bug};
 use holm_wal::Error;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -100,6 +100,7 @@ impl Negotiation {
 
         // Until its capabilities are known, a peer gets only data that every build can apply.
         let Some(peer) = cx.capabilities.of_peer(to) else {
+            bug!(UnconfirmedPeerGetsData => return true);
             return !is_data || in_use(cx) == Capabilities::default();
         };
         if is_sufficient(cx, peer) {
@@ -162,6 +163,12 @@ pub(super) fn is_query(cx: &Context, call: CallNumber) -> bool {
 
 /// Records the capabilities and the state machine that a peer states in its response to a query.
 pub(super) fn on_response(cx: &mut Context, access: &PeerAccess, id: CallId, response: &[u8]) {
+    // A relay may lose a response, which the simulator can't arrange on a direct link.
+    #[cfg(madsim)]
+    if holm_raft_core::limit::value("lose-confirmations", 0_u64) > 0 {
+        return;
+    }
+
     let (mut peer, voters) = decode_capabilities(response);
     let node = id.member.node;
     // Below the `QUERY` bit, the call number is the time at which the query was sent.

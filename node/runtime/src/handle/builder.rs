@@ -44,6 +44,7 @@ pub struct NodeBuilder<S: StateMachine> {
     pub(super) driver_options: DriverOptions,
     form_if_new: bool,
     upgrades_automatically: bool,
+    state_version: u32,
     env: Option<Environment>,
     proxy: Option<Proxy>,
     build_name: Option<String>,
@@ -60,6 +61,7 @@ impl<S: StateMachine> Node<S> {
             driver_options: DriverOptions::default(),
             form_if_new: false,
             upgrades_automatically: true,
+            state_version: S::STATE_VERSION,
             env: None,
             proxy: None,
             build_name: None,
@@ -98,6 +100,24 @@ impl<S: StateMachine> Node<S> {
 }
 
 impl<S: StateMachine> NodeBuilder<S> {
+    /// Makes a simulated member declare the capabilities of an earlier release.
+    #[cfg(madsim)]
+    #[doc(hidden)]
+    pub const fn declare_release(mut self, protocol: u8, extension: u8) -> Self {
+        let capabilities = &mut self.driver_options.capabilities;
+        capabilities.protocol = protocol;
+        capabilities.extension = extension;
+        self
+    }
+
+    /// Makes a simulated member declare a lower [`StateMachine::STATE_VERSION`].
+    #[cfg(madsim)]
+    #[doc(hidden)]
+    pub const fn declare_state_version(mut self, version: u32) -> Self {
+        self.state_version = version;
+        self
+    }
+
     /// If `true`, the member decides from its storage how to start, and ignores [`Config::start`].
     /// A member that belongs to no cluster yet forms one with the other members of the topology. A
     /// member that already belongs to a cluster resumes. A service can therefore use the same code
@@ -213,7 +233,7 @@ impl<S: StateMachine> NodeBuilder<S> {
 
         // A witness runs no state machine, so no version excludes it.
         let capabilities = &mut self.driver_options.capabilities;
-        capabilities.version = if config.is_witness() { u32::MAX } else { S::STATE_VERSION };
+        capabilities.version = if config.is_witness() { u32::MAX } else { self.state_version };
 
         // The cluster's version rises by itself only as far as every member's automatic version.
         let automatic_version = if self.upgrades_automatically { capabilities.version } else { 0 };

@@ -10,6 +10,7 @@ use crate::cluster::error::Error;
 use crate::driver::DriverRequest;
 use crate::handle::{Deadline, Node, WeakNode};
 use crate::state::envelope::{Body, Dedup};
+use holm_raft_core::bug;
 use holm_state::extension::Extension;
 use std::time::Duration;
 
@@ -31,6 +32,9 @@ impl<S: StateMachine> Node<S> {
         deadline: &Deadline,
     ) -> Result<Capabilities, Error> {
         let in_use = self.system.in_use();
+        bug!(EvictionNotNegotiated => if matches!(needed, Capability::ReplyEviction) {
+            return Ok(in_use);
+        });
         if in_use.includes(needed) {
             return Ok(in_use);
         }

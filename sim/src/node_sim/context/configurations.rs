@@ -88,6 +88,11 @@ pub(crate) fn record_commit(node: u64, commit: u64) {
     }
 }
 
+/// Forgets the cluster, so that the violations of a later one do not list its voters.
+pub(crate) fn clear() {
+    Memberships::take();
+}
+
 /// Forgets the latest configuration in the log of a member that has lost its disk.
 pub(crate) fn forget(node: u64) {
     Memberships::with(|memberships| memberships.by_member.remove(&node));

@@ -148,6 +148,21 @@ pub(crate) fn count_groups(plan: &Plan) {
     }
 }
 
+/// Lowers only these limits from now on. No member may be running.
+pub(crate) fn replace(limits: &[(Limit, u64)]) {
+    let values = limits.iter().map(|(limit, value)| (limit.name(), *value));
+    Lowered::with(|Lowered(lowered)| *lowered = values.collect());
+}
+
+/// Makes all members lose the responses to their queries for capabilities, for this long.
+pub(crate) async fn lose_confirmations(duration: Duration) {
+    const FAULT: &str = "lose-confirmations";
+
+    Lowered::with(|Lowered(lowered)| lowered.insert(FAULT, 1));
+    tokio::time::sleep(duration).await;
+    Lowered::with(|Lowered(lowered)| lowered.remove(FAULT));
+}
+
 /// Returns whether this run lowers a [`Limit`], or the limit that an error names.
 pub(crate) fn is_lowered(limit: impl Into<&'static str>) -> bool {
     Lowered::with(|Lowered(lowered)| lowered.contains_key(limit.into()))

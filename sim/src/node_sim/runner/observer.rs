@@ -2,7 +2,8 @@
 
 use super::log_line::current_member;
 use crate::node_sim::checkers::{
-    blocking, committed_log, hold_time, log_time, protocol, relay_sessions, system_model, witness,
+    blocking, committed_log, features, hold_time, log_time, protocol, relay_sessions, system_model,
+    witness,
 };
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::conditions::uses_store;
@@ -23,6 +24,7 @@ pub(super) fn observe(probe: Probe<'_>) {
 
     record_transfer(probe);
     record_activity(probe);
+    features::observe(probe);
 
     match probe {
         Probe::Applying { .. } | Probe::EpochStarted { .. } if !uses_store() => {}
@@ -76,6 +78,7 @@ pub(super) fn observe(probe: Probe<'_>) {
             relay_sessions::record_reachable(current_member(), peer.0, boot);
         }
         Probe::Periodic(_) | Probe::MissingPeerLogged(_) | Probe::MissingLeaderLogged => {}
+        Probe::ControlReceived { .. } => {}
         Probe::RouteChanged => count_event("ways changed"),
         Probe::RelaySessionEstablished { is_renewal } => {
             count_event("sessions through others");

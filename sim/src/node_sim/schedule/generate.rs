@@ -76,7 +76,6 @@ impl Plan {
             plan.vary_distance();
             plan.add_starts_on_full_disks();
             plan.add_outages();
-            plan.vary_conditions();
             plan.add_calls();
             plan.extend(state_faults(&plan));
         }
@@ -133,11 +132,18 @@ impl Plan {
         self.extend(crashes);
     }
 
-    /// Enables the conditions that are off in a schedule that does not name them.
-    fn vary_conditions(&mut self) {
+    /// Enables the conditions that a released plan can't express.
+    pub(crate) fn with_random_conditions(mut self) -> Self {
+        if self.settings.mode != Mode::Within {
+            return self;
+        }
+
         let random = &mut Random::new(self.settings.seed, streams::CONDITIONS);
         self.settings.related_limits = random.one_in(2);
         self.settings.adversarial_databases = self.uses_databases();
+        self.settings.older_builds = random.one_in(3);
+        self.settings.rolling_upgrade = random.one_in(3) && !self.is_wide_area();
+        self
     }
 
     /// Gives most plans longer ticks, because most events of a run with the default timers are idle

@@ -27,6 +27,10 @@ settings! {
     related_limits: bool = false;
     /// Whether databases also tear successful loads, fail in every method, and vary their images.
     adversarial_databases: bool = false;
+    /// Whether founders declare older builds, and are upgraded at restarts.
+    older_builds: bool = false;
+    /// Whether the run ends with the rolling upgrade of a separate cluster.
+    rolling_upgrade: bool = false;
     /// The fraction of frames that relays lose, in millionths.
     relays_lose: u64 = 0, Millionths in 0..=1_000_000;
     /// The fraction of frames that relays duplicate, in millionths.

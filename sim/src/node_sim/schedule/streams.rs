@@ -40,6 +40,7 @@ mod during_run {
     pub(crate) const LOOKUP_TIME: u64 = 42;
     pub(crate) const LOWERED_LIMITS: u64 = 50;
     pub(crate) const RELATED_LIMITS: u64 = 771;
+    pub(crate) const ROLLING_UPGRADE: u64 = 772;
     pub(crate) const CRASH_POINTS: u64 = 51;
     pub(crate) const OLD_CLUSTER: u64 = 53;
     pub(crate) const DIVERGENCE: u64 = 56;

@@ -6,13 +6,13 @@
 //! - A verification never reports a difference, whatever faults occur meanwhile.
 
 use super::clients::{NodeClient, check_error, tolerate};
-use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::outcomes::track;
+use crate::node_sim::context::builds::{Build, Release, began_before, count_refusal};
 use crate::node_sim::context::findings::{count_event, ensure, report, report_violation};
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
-use holm_runtime::{Error, Node, StateMachine, Verdict};
+use holm_runtime::{Error, MemberVerdict, Node, StateMachine, Verdict};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -45,10 +45,7 @@ impl NodeClient {
             match with_node!(node, node => timeout(VERIFY_TIMEOUT, node.verify()).await) {
                 Ok(Ok(verification)) if verification.all_match() => count_event("states verified"),
                 Ok(Ok(verification)) => {
-                    let is_alarm =
-                        |verdict| matches!(verdict, Verdict::Differs | Verdict::NotComparable);
-                    if let Some(other) =
-                        verification.members.iter().find(|member| is_alarm(member.verdict))
+                    if let Some(other) = verification.members.iter().find(|member| is_alarm(member))
                     {
                         let other = other.node;
                         let index = verification.index;
@@ -63,6 +60,15 @@ impl NodeClient {
             }
         };
         let _ = member.host.spawn(verify).await;
+    }
+}
+
+fn is_alarm(member: &MemberVerdict) -> bool {
+    match member.verdict {
+        Verdict::Differs => true,
+        // Earlier releases can't hash their state.
+        Verdict::NotComparable => !began_before(member.node, Release::V0_1_2),
+        _ => false,
     }
 }
 
@@ -95,7 +101,9 @@ async fn use_version(node: Node<Register>, client: u64, number: u64) {
                 },
             );
         }
-        Err(Error::NotUpgraded { .. }) => Excuse::Unconfirmed.count(),
+        Err(Error::NotUpgraded { node, .. }) => {
+            count_refusal(node, Build::with_state_version(version))
+        }
         Err(error) => check_error(client, node.id(), &error),
     }
 }

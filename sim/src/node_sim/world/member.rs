@@ -14,7 +14,7 @@ use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, store_bytes_max, uses_store};
 use crate::node_sim::context::findings::count_event;
-use crate::node_sim::context::{activity, configurations, limits};
+use crate::node_sim::context::{activity, builds, configurations, limits};
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use holm_runtime::members::{NewMember, StorageKind};
 use holm_runtime::store::Store;
@@ -513,6 +513,7 @@ impl MemberState {
                 Random::new(shared.plan.settings.seed, streams::AUTOMATIC_UPGRADES).one_in(3);
             let builder = Node::builder(config).upgrade_automatically(is_automatic);
             let builder = builder.priority(shared.plan.priority(*node));
+            let builder = builds::configure(builder, *node);
 
             // Like `--bootstrap-if-empty`: a wiped founder must not start a second history.
             let if_empty = *node <= shared.plan.founders()

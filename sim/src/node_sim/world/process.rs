@@ -8,6 +8,7 @@ use super::any_node::with_node;
 use super::database;
 use super::host::{CLUSTER_NAME, Exit};
 use super::member::MemberState;
+use super::older_builds;
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::restart_states::Found;
@@ -54,6 +55,7 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
         count_event("restart: corrupt log");
     }
 
+    older_builds::choose(&state);
     let env = state.env();
     if !try_join(&state, &env).await {
         return state.restart_later();

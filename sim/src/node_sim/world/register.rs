@@ -8,6 +8,7 @@ use crate::checkers::linearizable::OperationKind;
 use crate::common::excuse::Excuse;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::outcomes::CommandId;
+use crate::node_sim::context::builds::Build;
 use crate::node_sim::context::findings::report;
 use crate::node_sim::context::{RunState, limits};
 use holm_runtime::{Applied, Index, Position, StateMachine, Table};
@@ -223,7 +224,7 @@ impl StateMachine for Register {
     type Reply = u64;
     type Snapshot = Self;
 
-    const STATE_VERSION: u32 = 3;
+    const STATE_VERSION: u32 = Build::CURRENT.state_version;
 
     /// Applies a write and updates the hash that replicas compare. Returns the register's previous
     /// value, or the new sum for an addition. Reports a violation if the command was already

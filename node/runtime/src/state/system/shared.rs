@@ -228,6 +228,7 @@ impl SharedState {
             in_use = in_use.union(Capability::ReplyEviction);
         }
         if has_batches {
+            bug!(BatchesNotInUse => return in_use);
             in_use = in_use.union(Capability::Batches);
         }
         in_use

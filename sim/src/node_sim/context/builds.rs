@@ -1,0 +1,132 @@
+//! The builds that members declare. Every member runs the current code, but may state the
+//! capabilities of an earlier release to its peers.
+
+use super::RunState;
+use super::findings::{count_event, trace_note};
+use crate::common::excuse::Excuse;
+use crate::common::random::Random;
+use holm_runtime::{NodeBuilder, StateMachine};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// A program's release of Holm and its `STATE_VERSION`. Also describes what a feature needs.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Build {
+    pub(crate) release: Release,
+    pub(crate) state_version: u32,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Release {
+    #[default]
+    V0_1_0,
+    V0_1_1,
+    V0_1_2,
+    V0_1_3,
+    Current,
+}
+
+impl Release {
+    const ALL: [Self; 5] = [Self::V0_1_0, Self::V0_1_1, Self::V0_1_2, Self::V0_1_3, Self::Current];
+
+    /// Returns the oldest build with this release.
+    pub(crate) const fn build(self) -> Build {
+        Build { release: self, state_version: 0 }
+    }
+}
+
+impl Build {
+    pub(crate) const CURRENT: Self = Self { release: Release::Current, state_version: 3 };
+
+    /// Returns the oldest build with this version of the state. Earlier releases have no versions.
+    pub(crate) const fn with_state_version(state_version: u32) -> Self {
+        Self { release: Release::V0_1_2, state_version }
+    }
+
+    pub(crate) fn includes(self, other: Self) -> bool {
+        self.union(other) == self
+    }
+
+    pub(crate) fn union(self, other: Self) -> Self {
+        Self {
+            release: self.release.max(other.release),
+            state_version: self.state_version.max(other.state_version),
+        }
+    }
+
+    /// Returns a random build that includes this one.
+    pub(crate) fn or_newer(self, random: &mut Random) -> Self {
+        let release = random.pick(&Release::ALL[self.release as usize..]);
+        if release < Release::V0_1_2 {
+            return release.build();
+        }
+
+        let versions: Vec<u32> = (self.state_version..=Self::CURRENT.state_version).collect();
+        Self { release, state_version: random.pick(&versions) }
+    }
+}
+
+impl fmt::Display for Build {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.release {
+            Release::Current => write!(f, "the current release")?,
+            release => write!(f, "0.1.{}", release as u8)?,
+        }
+        write!(f, " with state version {}", self.state_version)
+    }
+}
+
+/// The build of each member's latest process. A member without an entry has the current one.
+#[derive(Default)]
+pub(crate) struct Declared(pub(crate) BTreeMap<u64, Build>);
+
+impl RunState for Declared {}
+
+/// The release with which each member has first started.
+#[derive(Default)]
+struct FirstReleases(BTreeMap<u64, Release>);
+
+impl RunState for FirstReleases {}
+
+/// Sets the build of a member's next process.
+pub(crate) fn declare(member: u64, build: Build) {
+    trace_note(|| format!("member {member} declares {build}"));
+    Declared::with(|Declared(builds)| builds.insert(member, build));
+    FirstReleases::with(|FirstReleases(releases)| {
+        releases.entry(member).or_insert(build.release);
+    });
+}
+
+/// Returns whether a member began the run with a release before this one. Its peers learn of an
+/// upgrade only when they reconnect.
+pub(crate) fn began_before(member: u64, release: Release) -> bool {
+    FirstReleases::with(|FirstReleases(releases)| {
+        releases.get(&member).is_some_and(|first| *first < release)
+    })
+}
+
+pub(crate) fn of(member: u64) -> Build {
+    Declared::with(|Declared(builds)| builds.get(&member).copied()).unwrap_or(Build::CURRENT)
+}
+
+/// Makes a node state the build of `member`.
+pub(crate) fn configure<S: StateMachine>(builder: NodeBuilder<S>, member: u64) -> NodeBuilder<S> {
+    let Build { release, state_version } = of(member);
+    let builder = builder.declare_state_version(state_version.min(S::STATE_VERSION));
+
+    // The protocol level and the store's extension, as each release states them.
+    match release {
+        Release::V0_1_0 => builder.declare_release(0, 0),
+        Release::V0_1_1 => builder.declare_release(0, 2),
+        Release::V0_1_2 => builder.declare_release(1, 3),
+        Release::V0_1_3 => builder.declare_release(2, 4),
+        Release::Current => builder,
+    }
+}
+
+/// Counts a refusal that names `member`, of a feature that needs the build `needed`.
+pub(crate) fn count_refusal(member: u64, needed: Build) {
+    if !Excuse::Unconfirmed.applies_if(of(member).includes(needed)) {
+        count_event("features refused amid faults");
+    }
+}
