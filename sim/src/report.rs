@@ -427,6 +427,7 @@ const NODE_EVENTS: &[&str] = &[
     "snapshots installed",
     "snapshots on request",
     "snapshots taken",
+    "stalls of a thin link",
     "starts on a disk that was damaged",
     "starts with own settings",
     "states verified",

@@ -305,10 +305,11 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         stability::check(plan, members).await;
         monitor.abort();
 
+        if is_selected(1, 0) && plan.witness().is_some() {
+            nemesis.stall_thin_link().await;
+        }
         if is_selected(2, 1) {
             divergence::check(nemesis).await;
-        } else if is_selected(2, 0) && plan.witness().is_some() {
-            nemesis.stall_thin_link().await;
         }
         return;
     }

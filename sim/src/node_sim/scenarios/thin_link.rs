@@ -6,9 +6,8 @@
 //! - A transfer that advances does not activate the witness.
 
 use super::stability::LARGE_COMMAND_BYTES;
-use crate::common::schedule::Site;
 use crate::node_sim::context::findings::{count_event, ensure};
-use crate::node_sim::context::wait_until;
+use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::schedule::Quality;
 use madsim::task::{JoinHandle, spawn_local};
@@ -65,21 +64,29 @@ impl Nemesis {
             count_event("stalls of a thin link");
             self.check_long_transfer().await;
         }
+
+        // Another scenario may follow.
+        for link in &self.plan.qualities {
+            self.net.set_quality(link.from, link.to, link.quality);
+        }
     }
 
-    /// Returns the members of a site that does not lead, and without which a quorum remains.
+    /// Returns followers without which the leader has a quorum, but only with the witness. They act
+    /// as one site, because few topologies have an island of exactly that size.
     fn remote_site(&self) -> Option<Vec<u64>> {
-        let members_at = |island| -> Vec<u64> {
-            let places = (1..).zip(&self.plan.places);
-            places.filter(|(_, place)| place.island == island).map(|(node, _)| node).collect()
-        };
-        let is_remote = |site: &Vec<u64>| {
-            self.leader().is_some_and(|leader| !site.contains(&leader.node))
-                && self.has_quorum_after(site)
-        };
+        let leader = self.leader()?.node;
+        let witness = self.plan.witness()?;
+        let voters = configurations::latest_committed().voters();
+        let minority = (voters.len() - 1) / 2;
 
-        let sites = [Site::Data(1), Site::Data(2)].map(members_at);
-        sites.into_iter().filter(|site| !site.is_empty()).find(is_remote)
+        let mut site = Vec::new();
+        for voter in voters.into_iter().filter(|voter| ![leader, witness].contains(voter)) {
+            site.push(voter);
+            if !self.has_quorum_after(&site) {
+                site.pop();
+            }
+        }
+        (site.len() == minority).then_some(site)
     }
 
     /// Gives the links to and from a site a low bandwidth, and all others a high one. Returns the
