@@ -27,6 +27,7 @@ mod member;
 pub(crate) mod network;
 mod operators;
 mod outages;
+mod pacing;
 mod packet;
 pub mod random;
 mod rollbacks;
@@ -319,6 +320,7 @@ impl Simulation {
         let result = catch_panic(|| {
             self.begin();
             self.run_events();
+            self.check_pacing();
         });
         if let Err(violation) = result {
             self.record_violation(violation);

@@ -10,6 +10,8 @@
 //!   would make the witness refuse its vote to data voters that hold every committed entry. The
 //!   [`throttle`] delays entries further while a data voter catches up.
 
+mod backlog;
+mod catch_up;
 #[cfg(test)]
 mod tests;
 mod throttle;

@@ -257,6 +257,12 @@ mutations! {
     WitnessIgnoresStalls,
     /// An active witness commits at full speed while a data voter catches up.
     WitnessCommitsUnpaced,
+    /// Commits are paced as soon as the witness is active.
+    PacedWithoutBacklog,
+    /// Pacing halves the rate that it has let through, again and again.
+    PacingMeasuresItself,
+    /// After a large entry, commits wait for its transmission time at a rate that is only assumed.
+    LargeEntryBlocksPacedWrites,
     /// A transfer activates the witness after a fixed time, although it advances.
     TransferActivatesWitness,
     /// A leader keeps its whole window of appends in flight on a thin link that is congested.

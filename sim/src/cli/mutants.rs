@@ -26,11 +26,10 @@ const SEED_SPACING: u64 = 1_000_000;
 const THREADS: usize = 2;
 
 /// The core's mutations that need the real transport's measurements, and so the node simulator.
-const NEED_TRANSPORT: [raft::Mutation; 5] = [
+const NEED_TRANSPORT: [raft::Mutation; 4] = [
     raft::Mutation::CongestionIgnored,
     raft::Mutation::HeartbeatOnEveryTick,
     raft::Mutation::HoldTimeTooShort,
-    raft::Mutation::WitnessCommitsUnpaced,
     raft::Mutation::TransferActivatesWitness,
 ];
 

@@ -4,7 +4,7 @@
 //! - While the leader reports redundancy, a leader is elected after the loss of any island.
 //! - Once the faults have ended, a quorum of data voters makes the cluster redundant again.
 
-use super::Simulation;
+use super::{Simulation, pacing};
 use crate::checkers::durable::Crash;
 use crate::checkers::log_model::LogModel;
 use crate::checkers::membership::is_response;
@@ -33,6 +33,16 @@ impl WitnessHistory {
 }
 
 impl Simulation {
+    /// Ends some runs with a witness with a scenario of [`pacing`].
+    pub(super) fn check_pacing(&mut self) {
+        if self.witness.is_some()
+            && self.violation.is_none()
+            && let Err(violation) = pacing::check(self.plan.settings.seed)
+        {
+            self.record_violation(violation);
+        }
+    }
+
     /// Checks that the witness sends only responses, and receives no command or snapshot data.
     /// `from` and `to` are the indexes of the message's sender and receiver.
     pub(super) fn check_witness_traffic(&self, from: usize, to: usize, message: &Message) -> Check {

@@ -166,7 +166,9 @@ fn stalled_site_catches_up_while_writes_continue() {
         (0..3).for_each(|_| _ = run_under_load(&mut cluster, clients));
         assert!(status(&cluster).is_active);
         cluster.stopped.clear();
-        let is_redundant = (0..30).any(|_| {
+
+        // The backlog of 2 MiB and the writes in flight take up to 27 s at half of the link.
+        let is_redundant = (0..35).any(|_| {
             let (was_active, commits) =
                 (status(&cluster).is_active, run_under_load(&mut cluster, clients));
             assert!(commits > 0 || !was_active || !status(&cluster).is_active, "writes stop");
@@ -182,6 +184,7 @@ fn lost_site_limits_commits_only_at_first() {
         let mut cluster = cluster(count, 20);
         cluster.stopped.extend(site);
         let commits: Vec<u64> = (0..11).map(|_| run_under_load(&mut cluster, 4)).collect();
+        assert!(commits[0] >= 50, "there is no backlog yet: {commits:?}");
         assert!((12..=13).contains(&commits[4]) && commits[10] >= 100, "{commits:?}");
     }
 }

@@ -36,6 +36,9 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::WithdrawalIgnored,
     Mutation::WitnessActiveEarly,
     Mutation::WitnessCommitsUnpaced,
+    Mutation::PacedWithoutBacklog,
+    Mutation::PacingMeasuresItself,
+    Mutation::LargeEntryBlocksPacedWrites,
     Mutation::WitnessIgnoresStalls,
     // No script reverts a disk.
     Mutation::StoredHistoryIgnored,

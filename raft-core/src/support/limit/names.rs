@@ -29,6 +29,7 @@ limits! {
     ForwardedRequests = "forwarded_requests_max",
     InflightAppends = "inflight_appends_max",
     InflightBytes = "inflight_bytes_max",
+    LagBytes = "lag_bytes_max",
     SizeSamples = "size_samples_max",
     UncommittedBytes = "uncommitted_bytes_max",
     WaitingMessages = "waiting_messages_max",

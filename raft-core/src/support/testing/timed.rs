@@ -244,9 +244,12 @@ impl Cluster {
         let from = message.from.node.0;
         let to = message.to.node.0;
 
-        // An append waits for the earlier appends on its link.
+        // An append waits for the earlier appends on its link. A transport queues nothing for a
+        // disconnected peer.
         let mut sent_at = self.now;
-        if let Body::Append { .. } = message.body {
+        if let Body::Append { .. } = message.body
+            && !self.stopped.contains(&to)
+        {
             let busy_until = self.busy_until.entry((from, to)).or_default();
             sent_at =
                 sent_at.max(*busy_until) + data_bytes(&message) * 1_000 / self.bytes_per_second;

@@ -26,6 +26,7 @@ pub(crate) const LIMITS: &[(Limit, When, &[u64])] = &[
     (Limit::ForwardedRequests, When::Near, &[1, 3]),
     (Limit::InflightAppends, When::Near, &[1, 2]),
     (Limit::InflightBytes, When::Near, &[1, 600]),
+    (Limit::LagBytes, When::Near, &[100, 2_000]),
     (Limit::SizeSamples, When::Always, &[4]),
     (Limit::UncommittedBytes, When::Near, &[1, 1_000]),
     (Limit::WaitingMessages, When::Always, &[1, 3]),
