@@ -3,6 +3,7 @@
 
 mod calls;
 mod faults;
+mod overlaps;
 mod requests;
 
 use super::topologies::Shape;
@@ -74,7 +75,8 @@ impl Plan {
                 plan.add_site_failures(witness);
             }
             plan.vary_distance();
-            plan.add_starts_on_full_disks();
+            plan.add_start_on_full_disk();
+            plan.add_unnoticed_replacement();
             plan.add_outages();
             plan.add_calls();
             plan.extend(state_faults(&plan));
@@ -108,28 +110,6 @@ impl Plan {
         }
 
         Self { settings, places, closed, qualities: Vec::new(), steps: Vec::new() }
-    }
-
-    /// Restarts most members whose disk is full, before it has space again.
-    fn add_starts_on_full_disks(&mut self) {
-        let random = &mut Random::new(self.settings.seed, streams::FULL_DISK_STARTS);
-        let mut crashes = Vec::new();
-
-        for (time, step) in &self.steps {
-            if let Action::FillDisk { member, lasting: full_for } = step.action
-                && !random.one_in(4)
-            {
-                let crashed_at = time + random.between(full_for / 4, full_for / 2);
-                let lasting = full_for.div_ceil(8);
-                let crash = if random.one_in(2) {
-                    Action::Kill { member, lasting }
-                } else {
-                    Action::PowerCut { member, lasting }
-                };
-                crashes.push((crashed_at.min(self.settings.faults_end - 1), crash));
-            }
-        }
-        self.extend(crashes);
     }
 
     /// Enables the conditions that a released plan can't express.

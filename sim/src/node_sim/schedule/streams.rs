@@ -17,6 +17,7 @@ pub(crate) const HAS_PRIORITIES: u64 = 43;
 pub(crate) const SITES: u64 = 43;
 pub(crate) const SITE_FAILURES: u64 = 44;
 pub(crate) const FULL_DISK_STARTS: u64 = 47;
+pub(crate) const UNNOTICED_REPLACEMENTS: u64 = 48;
 pub(crate) const CRASH_TIMES: u64 = 52;
 pub(crate) const CONDITIONS: u64 = 770;
 pub(crate) const OUTAGES: u64 = 54;

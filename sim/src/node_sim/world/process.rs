@@ -263,9 +263,15 @@ impl MemberState {
     /// Reports a violation unless an injected disk fault explains why the node failed to open.
     pub(crate) fn check_open_error(&self, error: &OpenError) {
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
+
+        // Before a new database loads the cluster's copy, its own contents are saved.
+        let is_load_refused = matches!(error, OpenError::State(_))
+            && error.to_string().contains("no storage space")
+            && self.database.contents().receipts.is_empty();
         let is_expected = self.discard_refused_database(&error.to_string())
             || is_set(&self.has_disk_errors)
-            || is_set(&self.is_suspect);
+            || is_set(&self.is_suspect)
+            || Excuse::LoadNeedsSpace.applies_if(is_load_refused);
 
         if !is_expected && !error.to_string().contains(database::CRASH) {
             report!(NAME, "member {} can't be started: {error}", self.node);
