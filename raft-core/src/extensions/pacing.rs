@@ -28,6 +28,8 @@ const PROBE_BYTES_MAX: u64 = 1 << 10;
 const OVERTAKING_ROUNDS: u64 = 32;
 /// Below this rate, 1 Mbit/s, a link is thin: heartbeats and headers take a noticeable share.
 const THIN_BYTES_PER_SECOND: u64 = 125_000;
+/// The bytes of entries that are retained for a congested follower, however small a snapshot is.
+const RETAINED_BYTES_MIN: u64 = 1 << 20;
 
 /// A leader's timers for one follower. They run only if the leader adapts to its links.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -40,6 +42,8 @@ pub(crate) struct Pacing {
     catch_up_ticks: u32,
     /// Whether the follower completes its catch-up rounds within an election timeout.
     keeps_up: bool,
+    /// The length of the latest snapshot that was sent to the follower, or 0.
+    snapshot_bytes: u64,
 }
 
 impl Pacing {
@@ -48,6 +52,7 @@ impl Pacing {
         catch_up_target: Index(0),
         catch_up_ticks: 0,
         keeps_up: false,
+        snapshot_bytes: 0,
     };
 
     pub(crate) const fn keeps_up(&self) -> bool {
@@ -96,6 +101,12 @@ impl Core {
 
     /// Advances a follower's timers, and judges whether it keeps up with the log (thesis §4.2.1).
     fn tick_pacing(&self, progress: &mut Progress) {
+        if let Some(sender) = progress.snapshot_sender()
+            && let Some((_, length)) = sender.stored_and_length()
+        {
+            progress.pacing.snapshot_bytes = length;
+        }
+
         let pacing = &mut progress.pacing;
         pacing.heartbeat_age_ticks = pacing.heartbeat_age_ticks.map(|age| age.saturating_add(1));
         pacing.catch_up_ticks = pacing.catch_up_ticks.saturating_add(1);
@@ -227,6 +238,19 @@ impl Core {
             probe_bytes_max: Some(PROBE_BYTES_MAX),
             ..limits
         }
+    }
+
+    /// Whether a follower on a congested link still needs entries up to `index`, and those are
+    /// smaller than a snapshot. Without them it would need a snapshot, fall behind during the
+    /// transfer, and need the next one.
+    pub(crate) fn retains_for_congestion(&self, progress: &Progress, index: Index) -> bool {
+        let start = self.log.start().index;
+        let link = self.adaptive_link(progress.member.node);
+        let bytes_max = progress.pacing.snapshot_bytes.max(RETAINED_BYTES_MIN);
+
+        link.is_some_and(|link| link.is_congested)
+            && (start..index).contains(&progress.matched)
+            && self.weights.between(start, index) < bytes_max.min(self.config.install_log_bytes_max)
     }
 
     /// Returns the limits on the snapshot chunks in flight to `follower`.

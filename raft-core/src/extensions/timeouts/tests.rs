@@ -274,6 +274,27 @@ fn congested_thin_link_batches_entries() {
 }
 
 #[test]
+fn congested_follower_defers_small_compaction() {
+    for (bytes, is_congested, is_deferred) in
+        [(100, true, true), (100, false, false), (2 << 20, true, false)]
+    {
+        let mut cluster = Cluster::led(3, &[], 0);
+        cluster.stopped.insert(3);
+        cluster.propose(bytes);
+        let last = cluster.raft(1).core.log.last();
+        cluster.run_until(|cluster| cluster.members[&1].raft.core.log.applying() == last.index);
+
+        let leader = cluster.raft(1);
+        tick_alone(leader, PeerLink { is_congested, ..PeerLink::default() }, 0);
+        leader.step(Input::Compact(SnapshotMeta { last, ..SnapshotMeta::default() }.log_start()));
+        assert_eq!(leader.core.log.start() != last, is_deferred, "{bytes} bytes");
+
+        tick_alone(leader, PeerLink::default(), 10);
+        assert_eq!(leader.core.log.start(), last);
+    }
+}
+
+#[test]
 fn windows_follow_link_and_relay() {
     let mut cluster = Cluster::led(3, &[], 0);
     let leader = cluster.raft(1);
