@@ -5,13 +5,12 @@
 //! leader is noticed equally soon on any disk. Only the steps that wait for syncs allow for them:
 //! an election, a leadership transfer, and the [`handover`](super::handover).
 
+use crate::extensions::peers::NEVER;
 use crate::mutation::bug;
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft};
 use crate::vocabulary::NodeId;
 
-/// The sync time of a disk that stores nothing, or of a quorum that does not exist.
-pub(super) const NEVER: u64 = u64::MAX;
 /// The number of recent syncs whose median is the usual sync time.
 const SAMPLES: usize = 5;
 /// The time for which a single slow sync counts, unless another sync completes. It bridges the

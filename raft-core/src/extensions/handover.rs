@@ -14,8 +14,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::extensions::disks::NEVER;
-use crate::extensions::witness::TRANSIT_MARGIN_MILLIS;
+use crate::extensions::peers::{NEVER, TRANSIT_MARGIN_MILLIS};
 use crate::mutation::bug;
 use crate::probe::View;
 use crate::protocol::install_snapshot::SnapshotSender;

@@ -10,6 +10,11 @@ use alloc::collections::BTreeMap;
 
 /// The rate that is assumed for a link until its rate is known: 128 kbit/s.
 pub(super) const ASSUMED_BYTES_PER_SECOND: u64 = 16_000;
+/// The sync time of a disk that stores nothing, or of a quorum that does not exist.
+pub(super) const NEVER: u64 = u64::MAX;
+/// Entries in transit postpone the witness's activation and a handover by their transmission time,
+/// and at most this margin. Without a bound, other traffic on the link could hide a stalled disk.
+pub(super) const TRANSIT_MARGIN_MILLIS: u64 = 10_000;
 
 /// The driver's measurements of the path to a connected peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

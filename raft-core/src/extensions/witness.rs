@@ -18,6 +18,7 @@ mod throttle;
 
 pub(crate) use throttle::Throttle;
 
+use crate::extensions::peers::TRANSIT_MARGIN_MILLIS;
 use crate::mutation::bug;
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum;
@@ -28,9 +29,6 @@ use alloc::collections::BTreeMap;
 
 /// The witness becomes active after this many effective timeouts without a quorum of data voters.
 const ACTIVATION_TIMEOUTS: u32 = 2;
-/// Entries in transit postpone the activation by their transmission time, and at most this margin.
-/// Without a bound, other traffic on the link could hide a stalled disk.
-pub(super) const TRANSIT_MARGIN_MILLIS: u64 = 10_000;
 
 /// A leader's view of the witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -29,6 +29,9 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::NewTermResetsTheTimer,
     Mutation::PriorityAffectsVote,
     Mutation::PromiseShortenedByRestart,
+    Mutation::StuckLeaderStays,
+    Mutation::SlowLeaderStays,
+    Mutation::ElectionIgnoresDisks,
     Mutation::SnapshotOfALaterConfiguration,
     Mutation::StaleAppendResetsTheTimer,
     Mutation::TimeoutIgnoresRoundTrips,
@@ -62,7 +65,7 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
 const DETECTED_BY_SCHEDULES: &[(Mutation, u64)] = &[
     (Mutation::PreVoteCountsAsVote, 134),
     (Mutation::IndexComparedBeforeTerm, 62),
-    (Mutation::TruncateWithoutConflict, 870),
+    (Mutation::TruncateWithoutConflict, 960),
     (Mutation::AckBeforeDurable, 69),
     (Mutation::ReadBeforeOwnTermCommit, 6),
     (Mutation::LeaseKeptOnStepDown, 2149),
