@@ -2,7 +2,7 @@
 //! prevent the election of a better one:
 //!
 //! > A leader that keeps entries waiting hands over its leadership if, and only if, a quorum
-//! without > it would be more than twice as fast.
+//! > without it would be more than twice as fast.
 //!
 //! Each voter announces the [sync time](super::disks) of such a quorum. Any two quorums intersect,
 //! so a leader that passes check-quorum hears of every alternative, even across a partial
