@@ -31,6 +31,8 @@ pub(crate) struct Disk {
     ticks_since_sync: u32,
     /// The time since this member entered its term, until the term has a leader.
     election_age_ticks: Option<u32>,
+    /// The earlier terms that have had no leader since the last one that had.
+    failed_elections: u32,
 }
 
 impl Disk {
@@ -56,6 +58,10 @@ impl Disk {
     }
 
     pub(crate) const fn on_new_term(&mut self) {
+        self.failed_elections = match self.election_age_ticks {
+            Some(_) => self.failed_elections.saturating_add(1),
+            None => 0,
+        };
         self.election_age_ticks = Some(0);
     }
 }
@@ -186,13 +192,26 @@ impl Core {
     pub(crate) fn awaits_votes_on_disks(&self) -> bool {
         bug!(ElectionIgnoresDisks => return false);
         let Some(age_ticks) = self.disk.election_age_ticks else { return false };
-        self.peers.has_links() && age_ticks < self.allowance_ticks(self.quorum_sync_millis(None))
+        let quorum_ticks = self.allowance_ticks(self.quorum_sync_millis(None));
+        self.peers.has_links() && age_ticks < quorum_ticks.max(self.slow_vote_ticks())
     }
 
-    /// Returns the ticks that a leadership transfer allows for the disk of its `target`. Proposals
-    /// wait during a transfer, so a failed disk gets no time.
-    pub(crate) fn transfer_allowance_ticks(&self, target: NodeId) -> u32 {
-        if self.can_store(target) { self.allowance_ticks(self.sync_millis_of(target)) } else { 0 }
+    /// Returns the ticks that an election allows for voters outside the fastest quorum, whose
+    /// members may refuse or ignore the request. That is rare, so the time begins at one election
+    /// timeout, and doubles with each failed election until the slowest working disk fits.
+    fn slow_vote_ticks(&self) -> u32 {
+        bug!(ElectionIgnoresSlowVoters => return 0);
+        let voters = self.configuration().voters().map(|voter| voter.id.node);
+        let slowest_ticks = voters.map(|voter| self.disk_allowance_ticks(voter)).max().unwrap_or(0);
+
+        let factor = 2_u32.saturating_pow(self.disk.failed_elections);
+        slowest_ticks.min(self.timeouts.effective_ticks().saturating_mul(factor))
+    }
+
+    /// Returns the ticks that a vote or a leadership transfer allows for the disk of `voter`.
+    /// Proposals wait meanwhile, so a failed disk gets no time.
+    pub(crate) fn disk_allowance_ticks(&self, voter: NodeId) -> u32 {
+        if self.can_store(voter) { self.allowance_ticks(self.sync_millis_of(voter)) } else { 0 }
     }
 
     /// Returns the ticks that a step of the protocol allows for a disk with this sync time.

@@ -31,6 +31,8 @@ const SPEEDUP_MIN: u64 = 2;
 const RESOLUTION_TICKS: u32 = 2;
 /// The time for which a leader may keep entries waiting while it is slow, but not stuck.
 const SLOW_MILLIS_MAX: u64 = 3_000;
+/// The election timeouts in which a peer can win: two for its timer, and one for the votes.
+const PAUSE_TIMEOUTS: u64 = 3;
 /// How often the limits double at most, and the time after which they halve again.
 const DOUBLINGS_MAX: u32 = 3;
 const HALVING_MILLIS: u64 = 60_000;
@@ -151,7 +153,7 @@ impl Raft {
         };
 
         let delay_millis = core.delay_millis(leader);
-        let allowance_ticks = core.transfer_allowance_ticks(voter);
+        let allowance_ticks = core.disk_allowance_ticks(voter);
         let ticks_left = core.timeout_with(voter).saturating_add(allowance_ticks);
         if let Role::Leader(leader) = &mut self.role {
             leader.watchdog.handover = Some(Handover { voter, delay_millis, ticks_left });
@@ -174,7 +176,7 @@ impl Raft {
         let is_still_stuck =
             core.has_disk_failed() || leader.watchdog.stuck_ticks >= core.stall_limit_ticks();
         if is_still_stuck && core.faster_voter(leader).is_some() {
-            core.backoff.pause_ticks = core.stall_limit_ticks();
+            core.backoff.pause_ticks = core.pause_ticks();
             self.become_follower(self.core.term, None);
         }
     }
@@ -259,6 +261,19 @@ impl Core {
         bug!(SlowLeaderStays => return false);
         let limit_ticks = self.config.ticks(SLOW_MILLIS_MAX).max(self.stall_limit_ticks());
         leader.watchdog.slow_ticks >= self.backoff.apply_to(limit_ticks)
+    }
+
+    /// Returns the time for which a leader that steps down lets the others campaign. Their
+    /// timeouts may be far longer than its own.
+    fn pause_ticks(&self) -> u32 {
+        bug!(PauseIgnoresPeerTimeouts => return self.stall_limit_ticks());
+        let voters = self.configuration().voters();
+        let announcements = voters.filter_map(|voter| self.peers.announcement(voter.id.node));
+        let longest_millis =
+            announcements.map(|peer| peer.effective_timeout_millis).max().unwrap_or(0);
+
+        let election_ticks = self.config.ticks(longest_millis.saturating_mul(PAUSE_TIMEOUTS));
+        election_ticks.max(self.stall_limit_ticks())
     }
 
     /// Makes this member more patient as a future leader, unless its own disk is the evident cause.
@@ -348,8 +363,13 @@ impl Core {
         let matched = |node| leader.followers.get(&node).map(|progress| progress.matched);
         let longest_log = configuration.data_voters().filter_map(matched).max();
 
+        // A voter may hold more than it has acknowledged. Once nothing advances, only an election
+        // can show that.
+        let mut may_hold_more = leader.watchdog.stuck_ticks >= self.stall_limit_ticks();
+        bug!(StuckLeaderTrustsMatchIndexes => may_hold_more = false);
+
         quorum::majority_value(configuration, is_other) == 1
-            && longest_log >= configuration.witness.and_then(matched)
+            && (may_hold_more || longest_log >= configuration.witness.and_then(matched))
     }
 }
 

@@ -75,7 +75,7 @@ impl Raft {
         transfer.ticks += 1;
 
         let timeout_ticks = self.core.timeout_with(transfer.to.node);
-        let disk_ticks = self.core.transfer_allowance_ticks(transfer.to.node);
+        let disk_ticks = self.core.disk_allowance_ticks(transfer.to.node);
         if transfer.ticks
             >= timeout_ticks.saturating_mul(TRANSFER_TIMEOUTS).saturating_add(disk_ticks)
         {

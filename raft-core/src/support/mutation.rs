@@ -227,6 +227,12 @@ mutations! {
     LeaderYieldsToAnyVoter,
     /// A new election begins while the votes of the previous one wait for disks.
     ElectionIgnoresDisks,
+    /// An election waits only for the fastest quorum, although it needs a slower voter.
+    ElectionIgnoresSlowVoters,
+    /// A leader that has stepped down campaigns again before its peers' longer timeouts expire.
+    PauseIgnoresPeerTimeouts,
+    /// A stuck leader stays because no data voter has acknowledged all entries of the witness.
+    StuckLeaderTrustsMatchIndexes,
     /// A configuration stays in effect after its entry is truncated.
     ConfigurationOutlivesItsEntry,
     /// A member that has lost entries votes and campaigns as if the entries had never existed.

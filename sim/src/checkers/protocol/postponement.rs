@@ -7,6 +7,8 @@ use holm_raft_core::{Raft, Term};
 /// The syncs for which a voter may wait, and the longest time that they may take.
 const SYNCS_MAX: u64 = 4;
 const SYNCS_MILLIS_MAX: u64 = 10_000;
+/// The election timeouts of its peers for which a former leader may pause.
+const PAUSE_TIMEOUTS_MAX: u64 = 3;
 
 /// What has been observed of a member since its start. Times are in its own ticks.
 #[derive(Clone, Default)]
@@ -32,12 +34,21 @@ impl Postponement {
             let stall_ticks = u64::from(config.stalled_write_ticks)
                 * u64::from(raft.effective_election_ticks())
                 / u64::from(config.election_ticks);
-            self.paused_until = now + stall_ticks.max(ticks_for_syncs(raft));
+            self.paused_until =
+                now + stall_ticks.max(ticks_for_syncs(raft)).max(ticks_for_peers(raft));
         }
 
         raft.leader().is_none()
             && now < self.paused_until.max(self.term_began_at + ticks_for_syncs(raft))
     }
+}
+
+/// Returns the time that the member may leave to the voter with the longest election timeout.
+fn ticks_for_peers(raft: &Raft) -> u64 {
+    let peers =
+        raft.configuration().voters().filter_map(|voter| raft.announcement_of(voter.id.node));
+    let longest = peers.map(|announced| announced.effective_timeout_millis).max().unwrap_or(0);
+    longest.saturating_mul(PAUSE_TIMEOUTS_MAX).div_ceil(View(raft).config().tick_millis)
 }
 
 /// Returns the time that the member may allow for the slowest voter whose disk is not full.
