@@ -7,6 +7,7 @@
 //! - A leader must yield to a quorum with clearly faster disks.
 //! - Throughput must reach the [capacity](super::capacity) of the leader's fastest quorum.
 
+use super::member::STALLED_WRITE_TIMEOUTS;
 use super::packet::Packet;
 use super::schedule::Action;
 use super::{SimEvent, Simulation};
@@ -26,8 +27,8 @@ pub(super) const BENCHMARK_CLIENT: u64 = 61_000;
 const WARM_UP_SYNCS: u64 = 5;
 /// The time within which a slow leader must yield.
 const ADAPTATION_TIME: u64 = 10 * SECOND;
-/// The same if earlier leaders may have yielded, which makes the next one wait longer.
-const BACKED_OFF_ADAPTATION_TIME: u64 = 40 * SECOND;
+/// The same in election timeouts, if that is longer. A light load waits for only part of the time.
+const ADAPTATION_TIMEOUTS: u64 = 3 * STALLED_WRITE_TIMEOUTS;
 /// The shortest time between two writes of a light load on slow disks.
 const LIGHT_LOAD_INTERVAL: u64 = 100 * MILLISECOND;
 /// The rounds over which throughput is measured.
@@ -44,6 +45,8 @@ pub(super) struct Benchmark {
     /// The total duration of the measured rounds of this stage.
     measured_time: u64,
     leadership: Leadership,
+    /// The time within which that leader must yield if it is slow.
+    yield_bound: u64,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -118,6 +121,7 @@ impl Simulation {
         self.benchmark.stage_began_at = self.now;
         self.benchmark.rounds = 0;
         self.benchmark.measured_time = 0;
+        self.benchmark.yield_bound = self.yield_bound();
 
         let name = match stage {
             Stage::WarmUp => "warm-up",
@@ -125,6 +129,12 @@ impl Simulation {
             Stage::Measurement => "measurement",
         };
         self.trace.record(self.now, || TraceEvent::Note { says: format!("benchmark: {name}") });
+    }
+
+    fn yield_bound(&self) -> u64 {
+        let leader = self.benchmark.leadership.member_idx;
+        let bound = ADAPTATION_TIME.max(ADAPTATION_TIMEOUTS * self.election_timeout_of(leader));
+        bound * self.members[leader].handovers.backoff_factor()
     }
 
     fn begin_round(&mut self, leader: usize) {
@@ -164,8 +174,7 @@ impl Simulation {
     fn after_adaptation_round(&mut self, leader: usize) -> Check {
         let elapsed = self.now - self.benchmark.stage_began_at;
         if self.has_faster_quorum(leader) {
-            let is_first_leader = self.checkers.election.terms() == 1;
-            let bound = if is_first_leader { ADAPTATION_TIME } else { BACKED_OFF_ADAPTATION_TIME };
+            let bound = self.benchmark.yield_bound;
             self.has_converged = elapsed > bound;
             return ensure((elapsed <= bound).into(), YIELDING, || {
                 format!(

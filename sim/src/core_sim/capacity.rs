@@ -1,5 +1,5 @@
 //! Derives from the simulated links and disks how fast a cluster without faults could be. Nothing
-//! here depends on the members' own measurements. Times are in microseconds.
+//! here depends on the members' measurements of their disks. Times are in microseconds.
 
 use super::Simulation;
 use super::network::{WINDOW_BYTES, index_of_member};
@@ -71,15 +71,16 @@ impl Simulation {
         let tick = self.plan.settings.tick;
         let has_priorities =
             self.members.iter().any(|member| member.own_settings.priority.is_some());
-        let preference = match &self.members[leader].running {
-            Some(running) if has_priorities => {
-                u64::from(running.raft.effective_election_ticks()) * tick
-            }
-            _ => 0,
-        };
+        let preference = if has_priorities { self.election_timeout_of(leader) } else { 0 };
 
         let round_trip = round_trips.into_iter().flatten().max().unwrap_or(0);
         latency > YIELD_FACTOR * (others + RESOLUTION_TICKS * tick + round_trip) + preference
+    }
+
+    /// Returns the effective election timeout of a member, or 0 if it is down.
+    pub(super) fn election_timeout_of(&self, member_idx: usize) -> u64 {
+        let Some(running) = &self.members[member_idx].running else { return 0 };
+        u64::from(running.raft.effective_election_ticks()) * self.plan.settings.tick
     }
 
     fn longest_disk_job(&self, member_idx: usize) -> u64 {

@@ -2,6 +2,7 @@
 //! possibly a running process. The module `running` drives the Raft core and the log as the
 //! production driver does, and `recovery` performs crash recovery.
 
+mod handovers;
 mod image;
 mod metadata;
 mod observed;
@@ -20,6 +21,7 @@ use crate::checkers::{Checkers, Violation};
 use crate::common::machine::Command;
 use crate::common::units::{MILLISECOND, PERMILLE, SECOND};
 use bytes::Bytes;
+use handovers::Handovers;
 use holm_raft_core as raft;
 use holm_raft_core::{
     Configuration, EntryId, Incarnation, Index, Input, MemberId, Message, NodeId, ProposalOutcome,
@@ -31,7 +33,7 @@ use metadata::MetadataFile;
 pub(super) use power::Power;
 use power::PowerCuts;
 use recovery::MemberSettings;
-pub(super) use recovery::RepairOffer;
+pub(super) use recovery::{RepairOffer, STALLED_WRITE_TIMEOUTS};
 pub(super) use running::Running;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -62,6 +64,7 @@ pub(super) struct Member {
     jobs: Arc<Mutex<Vec<Job>>>,
     /// The connections of the current process.
     pub(super) connections: Connections,
+    pub(super) handovers: Handovers,
     /// The time at which the disk was reverted to an older copy, until it is replaced.
     pub(super) reverted_at: Option<u64>,
     pub(super) running: Option<Box<Running>>,
@@ -237,6 +240,7 @@ impl Member {
             metadata: Rc::default(),
             jobs,
             connections: Connections::default(),
+            handovers: Handovers::default(),
             reverted_at: None,
             running: None,
             log_model: LogModel::default(),
@@ -327,6 +331,7 @@ impl Member {
         self.running = None;
         self.metadata.borrow_mut().crash();
         self.connections = Connections::default();
+        self.handovers = Handovers::default();
         self.requests = 0;
         self.jobs.lock().expect("the lock is not poisoned").clear();
     }
@@ -361,6 +366,7 @@ impl Member {
         self.ticks += 1;
         running.raft.step(Input::Tick { now });
         self.own_settings.tick(&running.raft);
+        self.handovers.tick(&running.raft);
     }
 
     /// Returns whether an iteration would do anything. Always true for simplified runs (version 2

@@ -1,6 +1,7 @@
 //! Executes the [outages](crate::common::outage) of a plan, and requires progress during each.
 
 use super::liveness::PROBE_CLIENT;
+use super::member::STALLED_WRITE_TIMEOUTS;
 use super::network::index_of_member;
 use super::operators::has_quorum;
 use super::schedule::Action;
@@ -30,6 +31,8 @@ pub(super) struct Outages {
     began_at: u64,
     /// The leader at that time.
     first_leader: Option<u64>,
+    /// The election timeouts that handovers before the outage add to a failover.
+    backoff_timeouts: u64,
     /// The time until which transient faults last, or at which a member last started.
     disturbed_until: u64,
     /// The time at which the last message of a disturbance arrives. Later ones queue behind it.
@@ -149,6 +152,9 @@ impl Simulation {
         self.outages.began_at = self.now;
         self.outages.first_leader = leader;
         self.outages.round = Round { began_at: self.now, ..Round::default() };
+
+        let factors = self.members.iter().map(|member| member.handovers.backoff_factor());
+        self.outages.backoff_timeouts = (factors.max().unwrap_or(1) - 1) * STALLED_WRITE_TIMEOUTS;
     }
 
     /// Sends test requests to the members during an outage, and returns whether the outage may end:
@@ -179,6 +185,7 @@ impl Simulation {
         let is_slow = self.is_replication_slow(&survivors);
         let client_timeout = self.client_timeout();
         let are_catching_up = self.are_catching_up(&waiting);
+        let timeouts = FAILOVER_TIMEOUTS + self.outages.backoff_timeouts;
         let Outages { round, began_at, disturbed_until, delayed_until, .. } = &mut self.outages;
         round.timeout = round.timeout.max(timeout);
         round.has_more_time |= is_slow || leader.is_some_and(|leader| !waiting.contains(&leader));
@@ -199,7 +206,7 @@ impl Simulation {
         } else {
             2 * client_timeout
         };
-        let bound = FAILOVER_TIMEOUTS * round.timeout + extra;
+        let bound = timeouts * round.timeout + extra;
         let is_late = self.now > round.began_at.max(*disturbed_until).max(*delayed_until) + bound;
 
         let term = self.summaries.iter().flatten().map(|status| status.term.0).max().unwrap_or(0);

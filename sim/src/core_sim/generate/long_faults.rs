@@ -7,7 +7,7 @@ use crate::core_sim::schedule::{Action, Plan};
 
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
-const MINUTES_MAX: u64 = 5;
+const MINUTES_MAX: u64 = 4;
 const HOURS_MAX: u64 = 2;
 const HOURS_ONE_IN: u64 = 32;
 const TOTAL_FAILURE_ONE_IN: u64 = 3;

@@ -11,6 +11,8 @@ const LATENCIES_MILLIS: [u64; 5] = [50, 150, 300, 600, 1_000];
 const RECOVERY_SYNCS: u64 = 40;
 /// The syncs after which a cluster has usually formed.
 const FORMATION_SYNCS: u64 = 6;
+/// A time after the first announcements, and before the first election.
+const PAUSE_TICKS: u64 = 3;
 const SNAPSHOT_CHUNK_BYTES: u64 = 4_096;
 const REQUEST_KEPT_ONE_IN: u64 = 12;
 const OTHER_FAULTS_ONE_IN: u64 = 3;
@@ -25,6 +27,8 @@ enum Selection {
     Leader,
     /// The only member or, with a witness, one member.
     Single,
+    /// One voter, which the first election needs because faster ones stop responding.
+    NeededVoter,
 }
 
 /// Adds the steps, which the caller must sort.
@@ -78,9 +82,9 @@ fn replace_faults(plan: &mut Plan, random: &mut Random) {
 
 /// Slows a random selection of the disks down by up to `latency`.
 fn slow_down(plan: &mut Plan, latency: u64, random: &mut Random) {
-    use Selection::{All, Leader, Mixed, Single};
+    use Selection::{All, Leader, Mixed, NeededVoter, Single};
 
-    match random.pick(&[All, All, Mixed, Mixed, Leader, Leader, Single]) {
+    match random.pick(&[All, All, Mixed, Mixed, Leader, Leader, Single, NeededVoter]) {
         All => {
             for member in 1..=plan.settings.members {
                 plan.add(0, Action::SlowDisk { member, micros: latency });
@@ -93,6 +97,18 @@ fn slow_down(plan: &mut Plan, latency: u64, random: &mut Random) {
                 plan.add(0, Action::SlowDisk { member, micros });
             }
             plan.settings.slow_leader = random.pick(&[0, latency]);
+        }
+        NeededVoter => {
+            let voters = plan.settings.voters;
+            let quorum = voters / 2 + 1;
+            plan.add(0, Action::SlowDisk { member: quorum, micros: latency });
+            for member in quorum + 1..=voters {
+                let pause = Action::Pause { member, lasting: 0 };
+                plan.steps.push((
+                    PAUSE_TICKS * plan.settings.tick,
+                    Step::persistent(pause, Naming::ById),
+                ));
+            }
         }
         Leader => plan.settings.slow_leader = latency,
         Single => {

@@ -52,6 +52,20 @@ pub(super) fn add_dropped_entries(plan: &mut Plan, random: &mut Random) {
     }
 
     replace_outages(plan, faults, random);
+    if plan.settings.is_wide_area() {
+        separate_followers(plan);
+    }
+}
+
+/// In a wide-area run, gives member 1 short links and the others long ones. Member 1 then has by
+/// far the shortest election timeout, and wins most elections.
+fn separate_followers(plan: &mut Plan) {
+    let shortest = plan.links.iter().map(|link| link.high).min().unwrap_or(0);
+    let longest = plan.links.iter().map(|link| link.high).max().unwrap_or(0);
+    for link in &mut plan.links {
+        link.high = if link.from == 1 || link.to == 1 { shortest } else { longest };
+        link.low = link.high;
+    }
 }
 
 /// Makes `faults` the plan's only outage, on a full mesh, where the followers need no relay.

@@ -30,7 +30,7 @@ use std::sync::Arc;
 /// The snapshot chunks that may be in flight to one follower.
 const INFLIGHT_CHUNKS_MAX: u64 = 3;
 /// The election timeouts after which a write counts as stalled.
-const STALLED_WRITE_TIMEOUTS: u64 = 6;
+pub(in crate::core_sim) const STALLED_WRITE_TIMEOUTS: u64 = 6;
 /// The highest drift bound that the settings allow.
 const DRIFT_PERMILLE_MAX: u64 = 900;
 
