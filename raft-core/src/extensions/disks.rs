@@ -21,6 +21,8 @@ const LATEST_SAMPLE_MILLIS: u64 = 2_000;
 const ALLOWED_SYNCS: u64 = 4;
 /// The longest time that a step of the protocol allows for syncs.
 const ALLOWANCE_MILLIS_MAX: u64 = 10_000;
+/// The number of ticks over which their actual length is measured.
+const PERIOD_TICKS: u32 = 16;
 
 /// The measurements of this member's disk. Times are in ticks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -29,10 +31,33 @@ pub(crate) struct Disk {
     samples: [u32; SAMPLES],
     median_ticks: u32,
     ticks_since_sync: u32,
+    tick_length: TickLength,
     /// The time since this member entered its term, until the term has a leader.
     election_age_ticks: Option<u32>,
     /// The earlier terms that have had no leader since the last one that had.
     failed_elections: u32,
+}
+
+/// The actual length of a tick. A process that gets too little CPU time misses ticks, and so counts
+/// too few of them for each sync.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct TickLength {
+    /// The average of the last whole period.
+    millis: u64,
+    period_began_at: Option<u64>,
+    period_ticks: u32,
+}
+
+impl TickLength {
+    fn on_tick(&mut self, now: u64) {
+        let began_at = *self.period_began_at.get_or_insert(now);
+        self.period_ticks += 1;
+
+        if self.period_ticks == PERIOD_TICKS {
+            let millis = (now - began_at) / u64::from(PERIOD_TICKS);
+            *self = Self { millis, period_began_at: Some(now), period_ticks: 0 };
+        }
+    }
 }
 
 impl Disk {
@@ -94,6 +119,7 @@ impl Raft {
     pub(crate) fn tick_disk(&mut self) {
         let has_leader = self.leader().is_some();
         let disk = &mut self.core.disk;
+        disk.tick_length.on_tick(self.core.now);
         disk.ticks_since_sync = disk.ticks_since_sync.saturating_add(1);
         disk.election_age_ticks = match disk.election_age_ticks {
             Some(age) if !has_leader => Some(age.saturating_add(1)),
@@ -185,6 +211,14 @@ impl Core {
     /// leader needs its own disk too, because it applies only durable entries.
     pub(super) fn sync_millis_as_leader(&self, excluded: Option<NodeId>) -> u64 {
         self.quorum_sync_millis(excluded).max(self.expected_sync_millis())
+    }
+
+    /// Returns the sync time that this member offers as an alternative to its `leader`. It includes
+    /// missed ticks, so that a starved process does not appear to be the faster one.
+    pub(super) fn offered_sync_millis(&self, leader: Option<NodeId>) -> u64 {
+        let own_ticks = self.expected_sync_millis() / self.config.tick_millis;
+        let own_millis = own_ticks.saturating_mul(self.disk.tick_length.millis);
+        self.sync_millis_as_leader(leader).max(own_millis)
     }
 
     /// Whether the votes of this term may still be waiting for disks. Another election would then

@@ -143,7 +143,7 @@ impl Raft {
             chosen_leader: core.preference.chosen_leader(),
             can_follow: core.can_store(me),
             sync_millis: Some(core.expected_sync_millis()),
-            quorum_sync_millis: Some(core.sync_millis_as_leader(followed)),
+            quorum_sync_millis: Some(core.offered_sync_millis(followed)),
         }
     }
 }

@@ -142,3 +142,18 @@ fn transfer_waits_for_slow_target() {
     write_for_seconds(&mut cluster, 8);
     assert_eq!(cluster.leader(), Some(3));
 }
+
+#[test]
+fn starved_voter_offers_its_actual_sync_time() {
+    let mut cluster = local(3);
+    cluster.sync_millis.insert(2, STALLED);
+    cluster.propose(1);
+    cluster.run(10);
+
+    // For two seconds, member 2 gets one tick in four.
+    let began_at = cluster.now;
+    for tick in 1..=50 {
+        cluster.raft(2).step(Input::Tick { now: began_at + 40 * tick });
+    }
+    assert_eq!(cluster.raft(2).announcement().quorum_sync_millis, Some(2_000));
+}
