@@ -77,6 +77,12 @@ impl Disk {
         self.median_ticks = sorted[SAMPLES / 2];
     }
 
+    /// Records that the disk has completed the work for which a write was deferred. It is not
+    /// stalled, and the sync of that write begins only now.
+    pub(crate) const fn on_prepared(&mut self) {
+        self.ticks_since_sync = 0;
+    }
+
     /// Returns a write's age without the time for which it waited behind the previous sync.
     fn sync_ticks_of(&self, age_ticks: u64) -> u32 {
         u32::try_from(age_ticks).unwrap_or(u32::MAX).min(self.ticks_since_sync)

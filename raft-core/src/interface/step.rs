@@ -60,7 +60,7 @@ impl Raft {
             Input::MetadataSaved => self.core.on_promise_recorded(),
             Input::Full(persist) => self.core.writes.on_disk_full(persist),
             Input::Deferred(persist) => self.core.writes.defer(persist),
-            Input::Writable => self.core.writes.resume(),
+            Input::Writable => self.on_writable(),
             Input::Stored { snapshot, stored } => self.on_stored(snapshot, stored),
             Input::Compact(start) => self.compact(start),
             Input::Committed(last) => self.restore_commit(last),

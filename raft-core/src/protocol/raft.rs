@@ -222,6 +222,12 @@ impl Raft {
         self.advance_commit();
     }
 
+    /// Issues a deferred write again, because the driver has prepared its disk.
+    pub(crate) const fn on_writable(&mut self) {
+        self.core.disk.on_prepared();
+        self.core.writes.resume();
+    }
+
     /// Validates a message, applies the term rules of §5.1, and dispatches the message. Normally a
     /// higher term makes this member a follower, and a message of a lower term is rejected. Terms
     /// of messages are compared only here.
