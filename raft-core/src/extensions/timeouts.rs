@@ -73,6 +73,11 @@ impl Timeouts {
         self.effective_ticks
     }
 
+    /// Returns the same without the longer timeout of a learner.
+    pub(super) const fn measured_ticks(&self) -> u32 {
+        self.measured_ticks
+    }
+
     /// Restores the full wait for the leader, from which a message has arrived.
     pub(crate) const fn on_leader_contact(&mut self) {
         self.shortened_ticks = 0;

@@ -1,7 +1,7 @@
 //! Tests of the handover, and of elections on slow disks.
 
 use crate::testing::timed::{Cluster, data_bytes, id};
-use crate::{Configuration, Input, Member, NodeId, RequestNumber};
+use crate::{Configuration, Input, Member, MemberRole, NodeId, RequestNumber};
 use bytes::Bytes;
 
 const STALLED: u64 = u64::MAX;
@@ -156,4 +156,12 @@ fn starved_voter_offers_its_actual_sync_time() {
         cluster.raft(2).step(Input::Tick { now: began_at + 40 * tick });
     }
     assert_eq!(cluster.raft(2).announcement().quorum_sync_millis, Some(2_000));
+}
+
+#[test]
+fn learner_reports_stall_as_soon_as_voter() {
+    let mut cluster = Cluster::led(3, &[MemberRole::Learner], 0);
+    cluster.sync_millis.insert(4, STALLED);
+    write_for_seconds(&mut cluster, 2);
+    assert!(!cluster.raft(1).can_store(NodeId(4)));
 }
