@@ -272,6 +272,14 @@ impl Progress {
         self.needs_probe()
     }
 
+    /// Treats the appends in flight as lost. The next heartbeat response triggers a probe.
+    pub(crate) fn abandon_appends(&mut self) {
+        if self.pipelined_appends().is_some_and(|appends| appends > 0) {
+            self.next = self.matched.next();
+            self.state = ProgressState::Probe { in_flight: true };
+        }
+    }
+
     /// Starts a snapshot transfer, because the entries that the follower needs are compacted.
     pub(crate) fn start_snapshot(&mut self, log_position: LogPosition) {
         self.state = ProgressState::Snapshot(SnapshotSender::new(log_position));

@@ -51,6 +51,7 @@ impl Raft {
             Role::Leader(leader) if leader.has_active_witness() && core.has_committed_in_term() => {
                 // New credit may release the entries that are waiting.
                 leader.dirty |= core.log.committed() < core.log.last().index;
+                core.pause_disconnected_followers(leader);
                 throttle.measure(core, leader)
             }
             _ => {
@@ -76,6 +77,17 @@ impl Core {
         // One entry may exceed the credit, or a large entry would never commit.
         let last_covered = self.weights.last_index_within(committed, credit).max(committed);
         Some(last_covered.next())
+    }
+
+    /// Stops pipelining to data members without a link. At their return, the whole backlog would
+    /// otherwise follow the lost appends, be rejected, and cross the link a second time.
+    fn pause_disconnected_followers(&self, leader: &mut Leader) {
+        for (node, progress) in &mut leader.followers {
+            if !self.peers.is_connected(*node) && !self.configuration().is_witness(progress.member)
+            {
+                progress.abandon_appends();
+            }
+        }
     }
 
     /// Whether a lagging voter that has installed a snapshot still needs the entries up to `index`,

@@ -241,6 +241,21 @@ impl Cluster {
     }
 
     fn send(&mut self, message: Message) {
+        const APPEND_BYTES_MAX: u64 = 1 << 20;
+
+        // A driver splits a large range of entries into several appends.
+        if let Body::Append { mut prev, ref entries, commit } = message.body
+            && entries.len() > 1
+            && data_bytes(&message) > APPEND_BYTES_MAX
+        {
+            for half in entries.chunks(entries.len().div_ceil(2)) {
+                let body = Body::Append { prev, entries: half.to_vec(), commit };
+                self.send(Message { body, ..message });
+                prev = half.last().unwrap().id;
+            }
+            return;
+        }
+
         let from = message.from.node.0;
         let to = message.to.node.0;
 
