@@ -80,7 +80,7 @@ impl Peers {
     }
 
     /// Whether the driver has measured any link.
-    pub(super) fn has_links(&self) -> bool {
+    pub(crate) fn has_links(&self) -> bool {
         !self.links.is_empty()
     }
 

@@ -80,8 +80,24 @@ impl Raft {
     pub(crate) fn on_timeout_now(&mut self, from: MemberId) {
         if self.core.candidacy() == Candidacy::Voter && self.leader() == Some(from) {
             self.campaign(Cause::Transfer);
+            self.forestall_rivals();
         } else {
             self.core.dropped.outdated += 1;
+        }
+    }
+
+    /// Tells the voters this candidate's term at once if its vote requests wait for a slow disk.
+    /// They would otherwise miss the deposed leader's heartbeats, and elect a rival. The message is
+    /// the refusal that their pre-votes would get, so every version understands it.
+    fn forestall_rivals(&mut self) {
+        let core = &mut self.core;
+        let is_slow = core.disk_allowance_ticks(core.config.me.node) > core.config.election_ticks;
+        if !is_slow || !core.peers.has_links() {
+            return;
+        }
+
+        for to in core.other_voters() {
+            core.send_now(to, Body::PreVoted(Ballot::Refused));
         }
     }
 
