@@ -33,6 +33,8 @@ const RESOLUTION_TICKS: u32 = 2;
 const SLOW_MILLIS_MAX: u64 = 3_000;
 /// The election timeouts in which a peer can win: two for its timer, and one for the votes.
 const PAUSE_TIMEOUTS: u64 = 3;
+/// The time up to which the pause doubles. Nobody else may be electable meanwhile.
+const EXTENDED_PAUSE_MILLIS_MAX: u64 = 5_000;
 /// How often the limits double at most, and the time after which they halve again.
 const DOUBLINGS_MAX: u32 = 3;
 const HALVING_MILLIS: u64 = 60_000;
@@ -186,6 +188,7 @@ impl Raft {
 impl Core {
     /// Counts the time for which entries wait, and the part of it in which nothing advances.
     fn watch_commits(&self, leader: &mut Leader) {
+        bug!(StuckLeaderStays => leader.watchdog.on_progress());
         let committed = self.log.committed();
         if committed > leader.watchdog.committed || committed >= self.last_committable() {
             leader.watchdog.committed = committed;
@@ -253,7 +256,6 @@ impl Core {
     }
 
     fn is_commit_stalled(&self, leader: &Leader) -> bool {
-        bug!(StuckLeaderStays => return false);
         leader.watchdog.stuck_ticks >= self.backoff.apply_to(self.stall_limit_ticks())
     }
 
@@ -273,7 +275,11 @@ impl Core {
             announcements.map(|peer| peer.effective_timeout_millis).max().unwrap_or(0);
 
         let election_ticks = self.config.ticks(longest_millis.saturating_mul(PAUSE_TIMEOUTS));
-        election_ticks.max(self.stall_limit_ticks())
+        let base_ticks = election_ticks.max(self.stall_limit_ticks());
+
+        // Delayed messages of this leader may restart the others' timers for a while.
+        let extended_ticks = self.backoff.apply_to(base_ticks);
+        extended_ticks.min(self.config.ticks(EXTENDED_PAUSE_MILLIS_MAX)).max(base_ticks)
     }
 
     /// Makes this member more patient as a future leader, unless its own disk is the evident cause.
@@ -338,7 +344,10 @@ impl Core {
     /// Returns the sync time of a voter's fastest quorum without this leader.
     fn alternative_millis(&self, progress: &Progress) -> u64 {
         let node = progress.member.node;
-        if self.peers.has_links() && self.responsive_link(node).is_none() {
+
+        // A driver may not measure silence, so a recent response counts too.
+        let has_responded = progress.active && self.peers.is_connected(node);
+        if self.peers.has_links() && self.responsive_link(node).is_none() && !has_responded {
             return NEVER;
         }
 

@@ -126,7 +126,8 @@ impl Raft {
     }
 
     /// Returns this member's current announcement. The driver sends it to the leader and, if this
-    /// member is a voter, to the other voters.
+    /// member is a voter, to the other voters. During an election, all peers need to know of a
+    /// voter's slow disk.
     #[must_use]
     pub fn announcement(&self) -> Announcement {
         let core = &self.core;

@@ -58,6 +58,7 @@ impl Raft {
     /// Becomes the leader of the current term and appends a no-op entry. Committing the no-op also
     /// commits all earlier entries in the log (§8). `votes` holds the responses in the election.
     pub(crate) fn become_leader(&mut self, votes: &BTreeMap<NodeId, bool>) {
+        bug!(OneEntryPerRoundTrip => self.core.shrink_window());
         let next = self.core.log.last().index.next();
         let follower = |id: MemberId| (id.node, Progress::new(id, next));
         let leader = Leader {
@@ -314,8 +315,7 @@ impl Core {
             return self.send_chunk(to, sender);
         }
 
-        let mut limits = self.inflight_limits(to.node);
-        bug!(OneEntryPerRoundTrip => limits.appends_max = 1; limits.entries_max = 1);
+        let limits = self.inflight_limits(to.node);
         if !progress.can_send(limits) {
             return false;
         }

@@ -314,6 +314,12 @@ mutations! {
 }
 
 impl Core {
+    /// Allows only one entry in flight to each follower.
+    pub(crate) const fn shrink_window(&mut self) {
+        self.config.append_entries_max = 1;
+        self.config.inflight_appends_max = 1;
+    }
+
     /// Lengthens the election timer by a quarter of the time without a leader.
     pub(crate) const fn back_off_without_bound(&mut self) {
         self.timeout_ticks = self.timeout_ticks.saturating_add(self.ticks_since_leader / 4);

@@ -5,6 +5,7 @@
 
 use super::Simulation;
 use super::schedule::Interface;
+use crate::common::units::MILLISECOND;
 use holm_raft_core::{Announcement, Input};
 use std::collections::VecDeque;
 
@@ -28,7 +29,7 @@ impl Simulation {
         for to in 0..self.members.len() {
             let Some(connection) = self.members[to].connections.get(from) else { continue };
             let is_new = connection.announcements.last_sent != Some(announcement);
-            if !is_new || !self.is_recipient(from, to) {
+            if !is_new || !self.is_recipient(from, to, announcement) {
                 continue;
             }
 
@@ -42,14 +43,18 @@ impl Simulation {
     }
 
     /// A member tells its leader and the voters. A learner that has a leader tells only the leader.
-    fn is_recipient(&self, from: usize, to: usize) -> bool {
+    /// A voter without a leader tells all peers of a slow disk.
+    fn is_recipient(&self, from: usize, to: usize, announcement: Announcement) -> bool {
         let Some(running) = &self.members[from].running else { return false };
-        let configuration = running.raft.configuration();
-        let leader = running.raft.leader();
         let recipient = self.members[to].me;
+        let is_from_voter = running.raft.configuration().is_voter(self.members[from].me);
+        let is_to_voter = running.raft.configuration().is_voter(recipient);
+        let is_slow = announcement.sync_millis > Some(self.plan.settings.tick / MILLISECOND);
 
-        let tells_voters = leader.is_none() || configuration.is_voter(self.members[from].me);
-        leader == Some(recipient) || (tells_voters && configuration.is_voter(recipient))
+        match running.raft.leader() {
+            Some(leader) => leader == recipient || (is_from_voter && is_to_voter),
+            None => is_to_voter || (is_from_voter && is_slow),
+        }
     }
 
     /// Passes the announcements that have arrived to a member's core.

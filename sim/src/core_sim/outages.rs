@@ -19,6 +19,8 @@ const POLL_TICKS: u64 = 8;
 const ELECTION_DISK_JOBS: u64 = 4;
 /// The jobs of a slow disk that are allowed per timeout, so that two timeouts cover an election.
 const ELECTION_SLOW_JOBS: u64 = 2;
+/// The sum of the doubling waits and pauses before a successful handover, in delays of a duplicate.
+const HANDOVER_DUPLICATE_DELAYS: u64 = 5;
 /// A member needs a long catch-up if it is behind by more than this many full appends.
 const LONG_CATCH_UP_APPENDS: u64 = 8;
 
@@ -185,6 +187,7 @@ impl Simulation {
         let is_slow = self.is_replication_slow(&survivors);
         let client_timeout = self.client_timeout();
         let are_catching_up = self.are_catching_up(&waiting);
+        let duplicate_time = self.time_for_late_duplicates();
         let timeouts = FAILOVER_TIMEOUTS + self.outages.backoff_timeouts;
         let Outages { round, began_at, disturbed_until, delayed_until, .. } = &mut self.outages;
         round.timeout = round.timeout.max(timeout);
@@ -206,7 +209,7 @@ impl Simulation {
         } else {
             2 * client_timeout
         };
-        let bound = timeouts * round.timeout + extra;
+        let bound = timeouts * round.timeout + extra + duplicate_time;
         let is_late = self.now > round.began_at.max(*disturbed_until).max(*delayed_until) + bound;
 
         let term = self.summaries.iter().flatten().map(|status| status.term.0).max().unwrap_or(0);
@@ -220,6 +223,19 @@ impl Simulation {
         }
 
         is_late
+    }
+
+    /// Returns the time that late duplicates add to a handover. They restart the followers' timers,
+    /// so the former leader may win again until its pause has outgrown their delay.
+    fn time_for_late_duplicates(&self) -> u64 {
+        let settings = &self.plan.settings;
+        let has_handed_over =
+            self.members.iter().any(|member| member.handovers.backoff_factor() > 1);
+        if settings.duplicates > 0 && has_handed_over {
+            HANDOVER_DUPLICATE_DELAYS * settings.duplicate_delay
+        } else {
+            0
+        }
     }
 
     /// Records that requests still wait at the members `waiting` after `waited_micros`.

@@ -159,7 +159,13 @@ impl LinkMonitor {
         let tells_voters = leader.is_none() || configuration.is_voter(cx.me);
         let voters = configuration.voters().map(|member| member.id).filter(|_| tells_voters);
         let learners = learners_to_inform(cx, |node| self.sent.contains_key(node));
-        let recipients = voters.chain(leader).map(|member| member.node).chain(learners);
+
+        // A learner or a removed member may campaign too, and must allow for the voters' disks.
+        let is_slow = announcement.sync_millis > Some(millis(cx.config.tick));
+        let delays_election = leader.is_none() && is_slow && configuration.is_voter(cx.me);
+        let candidates = self.links.keys().copied().filter(|_| delays_election);
+        let recipients =
+            voters.chain(leader).map(|member| member.node).chain(learners).chain(candidates);
 
         for node in recipients.filter(|node| self.links.contains_key(node)) {
             // An unchanged announcement is repeated with exponential backoff, in case it was lost.

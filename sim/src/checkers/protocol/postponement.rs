@@ -9,6 +9,9 @@ const SYNCS_MAX: u64 = 4;
 const SYNCS_MILLIS_MAX: u64 = 10_000;
 /// The election timeouts of its peers for which a former leader may pause.
 const PAUSE_TIMEOUTS_MAX: u64 = 3;
+/// The factor by which handovers may extend that pause, and the time up to which they may.
+const PAUSE_FACTOR_MAX: u64 = 8;
+const EXTENDED_PAUSE_MILLIS_MAX: u64 = 5_000;
 
 /// What has been observed of a member since its start. Times are in its own ticks.
 #[derive(Clone, Default)]
@@ -34,8 +37,10 @@ impl Postponement {
             let stall_ticks = u64::from(config.stalled_write_ticks)
                 * u64::from(raft.effective_election_ticks())
                 / u64::from(config.election_ticks);
-            self.paused_until =
-                now + stall_ticks.max(ticks_for_syncs(raft)).max(ticks_for_peers(raft));
+            let base_ticks = stall_ticks.max(ticks_for_syncs(raft)).max(ticks_for_peers(raft));
+            let extended_ticks = (PAUSE_FACTOR_MAX * base_ticks)
+                .min(EXTENDED_PAUSE_MILLIS_MAX.div_ceil(config.tick_millis));
+            self.paused_until = now + base_ticks.max(extended_ticks);
         }
 
         raft.leader().is_none()
