@@ -148,7 +148,7 @@ impl Core {
     }
 
     /// Whether this member's disk is stalled or full.
-    pub(super) fn has_disk_failed(&self) -> bool {
+    pub(crate) fn has_disk_failed(&self) -> bool {
         self.is_disk_stalled() || self.writes.is_full()
     }
 

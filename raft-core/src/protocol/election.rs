@@ -277,9 +277,9 @@ fn is_up_to_date(last: EntryId, own: EntryId) -> bool {
 }
 
 impl Core {
-    /// Returns whether this member may campaign. A member may not campaign while its disk is full,
-    /// while its log lacks required entries, or after a divergence or a rollback. A witness never
-    /// may.
+    /// Returns whether this member may campaign. A member may not campaign while its disk is full
+    /// or stalled, while its log lacks required entries, or after a divergence or a rollback. A
+    /// witness never may.
     ///
     /// A voter may campaign. So may a removed or demoted member, until the change is known to be
     /// committed: that member may be the only one that can win, although its own vote does not
@@ -294,7 +294,7 @@ impl Core {
     fn candidacy(&self) -> Candidacy {
         let me = self.config.me;
         let current = self.configuration();
-        if !self.may_lead() || self.writes.is_full() || self.is_withdrawn() || self.lacks_entries()
+        if !self.may_lead() || self.has_disk_failed() || self.is_withdrawn() || self.lacks_entries()
         {
             return Candidacy::None;
         }

@@ -363,8 +363,11 @@ impl Protocol {
 
         // Time during which the member may not campaign does not count.
         let known = &self.validator.spec.members[me];
-        let abstains =
-            known.is_witness || known.is_reverted || raft.is_repairing() || raft.is_full();
+        let abstains = known.is_witness
+            || known.is_reverted
+            || raft.is_repairing()
+            || raft.is_full()
+            || raft.is_disk_stalled();
         let may_postpone = process.postponement.tick(raft, now);
         if raft.leader() != Some(member)
             && (abstains || may_postpone || raft.keeps_earlier_promise() || view.defers_to_peers())
