@@ -144,7 +144,11 @@ impl LinkMonitor {
 
     /// Forgets the announcements from and to a peer, which may return with other settings.
     pub(super) fn on_disconnect(&mut self, cx: &mut Context, peer: NodeId) {
-        self.sent.remove(&peer);
+        // The peer may not have noticed the interruption, and then still needs every update.
+        if let Some(sent) = self.sent.get_mut(&peer) {
+            sent.announcement = Announcement::default();
+        }
+
         cx.raft.step(Input::Announcement { from: peer, announcement: None });
     }
 
@@ -167,6 +171,11 @@ impl LinkMonitor {
         let recipients =
             voters.chain(leader).map(|member| member.node).chain(learners).chain(candidates);
 
+        // A peer that has forgotten the announcement assumes health, so a problem is repeated
+        // often.
+        let pause_ticks_max =
+            if announcement.can_follow { REPEAT_TICKS_MAX } else { REPEAT_TICKS_MIN };
+
         for node in recipients.filter(|node| self.links.contains_key(node)) {
             // An unchanged announcement is repeated with exponential backoff, in case it was lost.
             let pause_ticks = match self.sent.get(&node) {
@@ -177,7 +186,7 @@ impl LinkMonitor {
                     if cx.ticks < sent.sent_at + sent.pause_ticks {
                         continue;
                     }
-                    (sent.pause_ticks * 2).min(REPEAT_TICKS_MAX)
+                    (sent.pause_ticks * 2).min(pause_ticks_max)
                 }
                 _ => REPEAT_TICKS_MIN,
             };
