@@ -28,6 +28,8 @@ struct ClusterState {
     ended: BTreeMap<u64, u64>,
     /// Whether each member's core has no witness, or reports redundancy.
     redundant: BTreeMap<u64, bool>,
+    /// The members that each member's core considers unable to store entries.
+    failed_disks: BTreeMap<u64, Vec<u64>>,
     /// The highest index that was ever durable on each member.
     durable_max: BTreeMap<u64, u64>,
     sent: u64,
@@ -55,6 +57,19 @@ pub(crate) fn record_redundancy(member: u64, raft: &Raft) {
         let durable = cluster.durable_max.entry(member).or_default();
         *durable = raft.status_summary().durable.0.max(*durable);
     });
+}
+
+pub(crate) fn record_failed_disks(member: u64, raft: &Raft) {
+    let nodes = raft.configuration().members().map(|(member, _)| member.id.node);
+    let failed = nodes.filter(|node| !raft.can_store(*node)).map(|node| node.0).collect();
+    ClusterState::with(|cluster| cluster.failed_disks.insert(member, failed));
+}
+
+/// Returns whether the core of `member` has learned that `node` can't store entries.
+pub(crate) fn knows_failed_disk(member: u64, node: u64) -> bool {
+    ClusterState::with(|cluster| {
+        cluster.failed_disks.get(&member).is_some_and(|failed| failed.contains(&node))
+    })
 }
 
 /// Returns whether any majority can elect a leader, according to the core of `leader`.

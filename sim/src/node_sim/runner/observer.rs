@@ -15,6 +15,8 @@ use crate::node_sim::world::slow_disk;
 use holm_raft_core::probe::{Periodic, Probe};
 use holm_raft_core::{Body, Input};
 
+const RELAY_SESSIONS: &str = "sessions through others";
+
 /// Passes an event from a member's code to the checkers and counters that need it.
 pub(super) fn observe(probe: Probe<'_>) {
     // The separate clusters of restores and recoveries run outside the members' machines.
@@ -42,6 +44,7 @@ pub(super) fn observe(probe: Probe<'_>) {
         }
         Probe::Output(raft, _) => {
             cluster::record_redundancy(current_member(), raft);
+            cluster::record_failed_disks(current_member(), raft);
             hold_time::check(current_member(), raft);
             protocol::observe(probe);
         }
@@ -80,12 +83,8 @@ pub(super) fn observe(probe: Probe<'_>) {
         Probe::Periodic(_) | Probe::MissingPeerLogged(_) | Probe::MissingLeaderLogged => {}
         Probe::ControlReceived { .. } => {}
         Probe::RouteChanged => count_event("ways changed"),
-        Probe::RelaySessionEstablished { is_renewal } => {
-            count_event("sessions through others");
-            if is_renewal {
-                count_event("sessions renewed");
-            }
-        }
+        Probe::RelaySessionEstablished { is_renewal: false } => count_event(RELAY_SESSIONS),
+        Probe::RelaySessionEstablished { is_renewal: true } => count_renewed_session(),
         Probe::PayloadEncrypted { peer, boot } => {
             relay_sessions::check_encrypted(current_member(), peer.0, boot);
         }
@@ -93,6 +92,11 @@ pub(super) fn observe(probe: Probe<'_>) {
             relay_sessions::check_accepted(current_member(), source.0, boot, exchange, number);
         }
     }
+}
+
+fn count_renewed_session() {
+    count_event(RELAY_SESSIONS);
+    count_event("sessions renewed");
 }
 
 /// Records a transfer of the leadership as a disturbance, because proposals wait meanwhile.

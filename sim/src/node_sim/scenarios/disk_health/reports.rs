@@ -1,7 +1,7 @@
 //! What each member must report about given disks. That includes learners and the witness.
 
 use crate::checkers::describe;
-use crate::node_sim::context::configurations;
+use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::member::Member;
@@ -58,6 +58,7 @@ impl Nemesis {
 
         check_disk(&node, id, disks)
             .and_then(|()| check_commits(&node, disks))
+            .and_then(|()| check_peers(&node, id, disks))
             .and_then(|()| self.check_losses(&node, disks))
             .map_err(|claim| format!("member {id} reports {claim}"))
     }
@@ -89,6 +90,16 @@ fn check_disk(node: &AnyNode, id: u64, disks: &Disks) -> Result<(), String> {
     }
 
     if disks.works(id) { check_sync_time(write_health(node), sync_time(id)) } else { Ok(()) }
+}
+
+/// Checks that a leader knows of each failed disk. Its fault tolerance need not show that, because
+/// the loss of a relay may cost the quorum anyway.
+fn check_peers(node: &AnyNode, id: u64, disks: &Disks) -> Result<(), String> {
+    let is_leader = node.status().borrow().role() == Role::Leader;
+    match disks.failed.keys().find(|failed| !cluster::knows_failed_disk(id, **failed)) {
+        Some(failed) if is_leader => Err(format!("that member {failed} can store entries")),
+        _ => Ok(()),
+    }
 }
 
 fn check_sync_time(writes: WriteHealth, actual: Duration) -> Result<(), String> {
