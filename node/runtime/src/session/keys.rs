@@ -7,6 +7,7 @@ use crate::handle::read::Consistency;
 use crate::handle::{Deadline, Effect, Node};
 use crate::state::system;
 use crate::state::system::keys;
+use holm_raft_core::limit::{self, Limit};
 use holm_transport::SecretId;
 use serde::{Deserialize, Serialize};
 
@@ -96,6 +97,15 @@ impl<S: StateMachine> Keys<S> {
             // The cookie name is a placeholder: only the default rotation policy is used.
             let policy = super::SessionOptions::new("session").policy();
             self.propose(keys::Command::SetPolicy(policy)).await?;
+        }
+
+        // The leader could add no key until an old one expires, which may take days.
+        let is_full = self
+            .node
+            .system
+            .with_state(|state, _| state.keys.last() == key && state.keys.next_number().is_none());
+        if limit::is_hit(Limit::SessionKeys, is_full) {
+            return Err(Error::Busy { limit: Limit::SessionKeys.name() }.into());
         }
 
         // This command only requests the rotation. The leader then proposes the new key.

@@ -77,6 +77,7 @@ limits! {
     LeafRows = "leaf_rows_max",
     RetainedReplyBytes = "retained_reply_bytes_max",
     SessionBytes = "session_bytes_max",
+    SessionKeys = "session_keys_max",
     SessionReplies = "session_replies_max",
     SessionRetention = "session_retention",
     Sessions = "sessions_max",

@@ -15,7 +15,7 @@ const RETENTION: Limit = Limit::IdempotencyRetention;
 const REAL_RETENTION_MS: u64 = 600_000;
 
 /// The limits that the workloads reach without being lowered.
-const ALWAYS_REACHABLE: [Limit; 2] = [Limit::InboxRequests, Limit::Backups];
+const ALWAYS_REACHABLE: [Limit; 3] = [Limit::SessionKeys, Limit::InboxRequests, Limit::Backups];
 /// The limits beyond which messages between members are dropped or refused.
 const MESSAGE_QUEUES: [Limit; 4] =
     [Limit::QueueFrames, Limit::InboundFrames, Limit::ForwardedRequests, Limit::UncommittedBytes];
