@@ -117,6 +117,12 @@ impl Nemesis {
         // Cancel a misdirected write that has not happened yet.
         member.disk().misdirect(0);
 
+        // The data is lost only at the restart, and the witness may have become active meanwhile.
+        if Excuse::SingleCopy.applies_if(!self.is_redundant()) {
+            let timeout = REPAIR_TIMEOUT.max(self.recovery_timeout());
+            wait_until(timeout, POLL_INTERVAL, || self.is_redundant() || !member.is_up()).await;
+        }
+
         if Excuse::CorruptTail.applies_if(!is_detectable()) {
             return self.replace_disk(member, planned).await;
         }
