@@ -33,7 +33,7 @@ const RESOLUTION_TICKS: u32 = 2;
 const SLOW_MILLIS_MAX: u64 = 3_000;
 /// The election timeouts in which a peer can win: two for its timer, and one for the votes.
 const PAUSE_TIMEOUTS: u64 = 3;
-/// The time up to which the pause doubles. Nobody else may be electable meanwhile.
+/// The time up to which the pause doubles. The other voters may all be unelectable.
 const EXTENDED_PAUSE_MILLIS_MAX: u64 = 5_000;
 /// How often the limits double at most, and the time after which they halve again.
 const DOUBLINGS_MAX: u32 = 3;
@@ -295,10 +295,14 @@ impl Core {
 impl Core {
     /// Returns the time by which this leader delays a write, apart from its transmission.
     fn delay_millis(&self, leader: &Leader) -> u64 {
-        // A short wait for a commit is a matter of round trips, which any leader has.
+        self.sync_millis_as_leader(None).max(self.stuck_millis(leader))
+    }
+
+    /// Returns the time for which the next commit has not advanced, or 0 below the stall limit. A
+    /// shorter wait is a matter of round trips, which any leader has.
+    fn stuck_millis(&self, leader: &Leader) -> u64 {
         let stuck_ticks = leader.watchdog.stuck_ticks;
-        let stuck_ticks = if stuck_ticks >= self.stall_limit_ticks() { stuck_ticks } else { 0 };
-        self.sync_millis_as_leader(None).max(self.config.millis(stuck_ticks))
+        if stuck_ticks >= self.stall_limit_ticks() { self.config.millis(stuck_ticks) } else { 0 }
     }
 
     /// Returns any voter that is part of a faster quorum.
@@ -384,7 +388,8 @@ impl Core {
 
 /// Returns a number that changes when a follower stores entries or a part of a snapshot.
 fn position_of(progress: &Progress) -> u64 {
-    let snapshot_bytes = progress.snapshot_sender().map_or(0, SnapshotSender::stored_bytes);
+    let transfer = progress.snapshot_sender().and_then(SnapshotSender::stored_and_length);
+    let (snapshot_bytes, _) = transfer.unwrap_or_default();
     progress.matched.0.wrapping_add(snapshot_bytes)
 }
 
@@ -392,9 +397,7 @@ impl View<'_> {
     /// The time for which a leader's next commit has not advanced, or 0 below the stall limit.
     pub fn stuck_millis(self) -> u64 {
         let Role::Leader(leader) = &self.0.role else { return 0 };
-        let core = &self.0.core;
-        let stuck_ticks = leader.watchdog.stuck_ticks;
-        if stuck_ticks >= core.stall_limit_ticks() { core.config.millis(stuck_ticks) } else { 0 }
+        self.0.core.stuck_millis(leader)
     }
 
     /// The voter that has caused a handover in progress, and the leader's delay in milliseconds.

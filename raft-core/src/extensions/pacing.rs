@@ -176,7 +176,7 @@ impl Core {
     /// Whether a follower can't wait for the heartbeat round after this one.
     pub(crate) fn is_heartbeat_due(&self, progress: &Progress, round_interval: u32) -> bool {
         // Reads start rounds between the periodic ones. A follower that can wait for the next
-        // periodic round is spared those if its link has no room for a heartbeat per tick.
+        // periodic round is spared those if its link is too thin for a heartbeat per tick.
         let mut wait_ticks = round_interval;
         if self.adaptive_link(progress.member.node).is_some_and(is_thin) {
             wait_ticks -= self.elapsed_ticks % round_interval;
@@ -205,7 +205,7 @@ impl Core {
         }
 
         // Rounds follow each other at the pace of the fastest quorum. Their heartbeats overtake
-        // data, so they could fill the link of a slower voter and leave no room for entries.
+        // data, so they could fill the link of a slower voter and starve its entries.
         if self.peers.links().values().any(|link| is_thin(link) || link.is_congested) {
             return ReadVoters { round_min, ..ReadVoters::ALL };
         }

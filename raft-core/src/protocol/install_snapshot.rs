@@ -108,14 +108,6 @@ impl SnapshotSender {
         }
     }
 
-    /// Returns the number of bytes that the follower has reported as stored.
-    pub(crate) const fn stored_bytes(&self) -> u64 {
-        match self.state {
-            Phase::Offer { .. } => 0,
-            Phase::Transfer { stored, .. } => stored,
-        }
-    }
-
     /// Returns the snapshot id and offset of the next chunk, or `None` if no chunk may be sent now.
     /// An id of `None` means the newest snapshot.
     pub(crate) fn next_chunk(&mut self, limits: ChunkLimits) -> Option<(Option<SnapshotId>, u64)> {

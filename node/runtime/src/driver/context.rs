@@ -19,7 +19,7 @@ use crate::state::system::SharedState;
 use bytes::Bytes;
 use holm_raft_core::{
     Announcement, Body, Boot, Configuration, EntryId, Index, Input, MemberId, Message, NodeId,
-    Raft, RequestNumber, bug,
+    Raft, RequestNumber, bug, quorum,
 };
 use holm_transport::{KeyPair, KeyRing, Reachability, Transport};
 use holm_wal::JobCallback;
@@ -172,7 +172,7 @@ impl Context {
     /// that of this member, which applies only durable entries.
     fn exchange_syncs_ms(&self) -> u64 {
         bug!(RequestsIgnoreDisks => return 0);
-        let majority = self.raft.configuration().voters().count() / 2 + 1;
+        let majority = quorum::majority(self.raft.configuration().voters().count());
         let quorum_sync_ms = self.voter_sync_times_ms().into_iter().take(majority).max();
         self.time_for_syncs_ms(quorum_sync_ms.unwrap_or(0).max(self.raft.sync_millis()))
     }

@@ -15,7 +15,7 @@ const SLOW_DISK_LAG_BYTES_MAX: u64 = 16 << 20;
 const OVERDUE_BYTES_MAX: u64 = 128 << 10;
 /// A committed entry is overdue after this time, plus an election timeout and `SYNCS_PER_ENTRY`.
 const OVERDUE_MILLIS: u64 = 1_000;
-/// An entry may wait for room in the window, for the sync in progress, and for its own sync.
+/// An entry may wait for space in the window, for the sync in progress, and for its own sync.
 const SYNCS_PER_ENTRY: u64 = 3;
 
 /// How far a voter is behind the commit index, in bytes and in time.
