@@ -359,6 +359,7 @@ async fn open_replica(
 
     let ids = raft.configuration().members().map(|(member, _)| member.id);
     let is_alone = ids.filter(|id| !raft.configuration().is_witness(*id)).eq([me]);
+    let lost_indexes = storage.lost_since_snapshot().filter(|_| !is_alone);
 
     let open = move || {
         let snapshot = snapshot.as_ref();
@@ -370,6 +371,15 @@ async fn open_replica(
         if result.is_ok() && hold == Some(Hold::Lost) {
             result =
                 Err(ReplicaError::Lost("the database lacks the cluster's initial data".into()));
+        }
+
+        // A leader may send the lost entries again, but replaying them needs their receipts, which
+        // the database keeps only as far back as the log reached.
+        if let Ok(Some(stored)) = result
+            && lost_indexes.is_some_and(|lost| lost.contains(&stored.index))
+        {
+            replica.abandon_database()?;
+            result = Err(ReplicaError::Lost("the log that led to the database is lost".into()));
         }
 
         match result {

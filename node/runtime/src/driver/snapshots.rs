@@ -508,7 +508,7 @@ impl SnapshotManager {
     }
 
     /// Discards what only a replay from before `snapshot` would need: the log entries, and a
-    /// database's records of them (receipts). The entries stay if a follower needs them after
+    /// database's records of them (receipts). Both stay if a follower needs them after
     /// loading a copy of the database.
     fn compact_through(
         &self,
@@ -523,9 +523,8 @@ impl SnapshotManager {
             |exporter: &Exporter| exporter.needs_entries_through(start.id.index, log_bytes);
         if !self.exporter.as_ref().is_some_and(is_needed) {
             cx.raft.step(Input::Compact(start));
+            applier.release_receipts(start.id.index);
         }
-
-        applier.release_receipts(start.id.index);
     }
 
     /// Handles a failed save, which leaves the older snapshots and the log unchanged. A lack of

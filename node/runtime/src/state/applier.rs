@@ -146,6 +146,11 @@ pub(crate) trait AnyReplica: Send {
         snapshot: Option<&Snapshot>,
     ) -> Result<Option<EntryId>, ReplicaError>;
 
+    /// See [`Replica::abandon_database`].
+    fn abandon_database(&mut self) -> Result<(), ReplicaError> {
+        Ok(())
+    }
+
     /// Spawns the applier task, which takes ownership of the replica. `applied` is the replica's
     /// applied index.
     fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()>;
@@ -168,6 +173,10 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
         let snapshot =
             snapshot.map(|Snapshot { meta, data, .. }| (&data[..], meta.last.index, meta.time));
         Self::open(self, home, snapshot)
+    }
+
+    fn abandon_database(&mut self) -> Result<(), ReplicaError> {
+        Self::abandon_database(self)
     }
 
     fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()> {

@@ -75,6 +75,31 @@ async fn lost_databases_are_fetched_from_follower() {
     assert_eq!(calls.open(&cluster, 1).await.state_problem(), None);
 }
 
+/// The leader sends its log from the start, but the database has overwritten the first receipt.
+#[tokio::test(start_paused = true)]
+async fn database_is_fetched_after_loss_of_all_snapshots() {
+    let cluster = Banks::on(Medium::Files, 3);
+    let calls = Calls::default();
+    let [first, _second, third] = start(&cluster, &calls).await;
+    for key in ["second", "third", "fourth"] {
+        third.snapshot().await.unwrap();
+        deposit(&third, 1, key).await;
+    }
+    third.shutdown().await;
+
+    for file in fs::read_dir(cluster.path(3, "log")).unwrap() {
+        let file = file.unwrap();
+        if file.file_name().to_string_lossy().starts_with("snapshot-") {
+            fs::write(file.path(), "corrupt").unwrap();
+        }
+    }
+
+    let third = calls.open(&cluster, 3).await;
+    assert_eq!(deposit(&third, 5, "first").await.reply, 5);
+    assert_eq!(balance(&third).await, 8);
+    assert!(first.verify().await.unwrap().all_match());
+}
+
 #[tokio::test]
 async fn cancelled_backup_and_verification_stop_scanning() {
     let (cluster, calls) = (Banks::on(Medium::Files, 1), Calls::default());
