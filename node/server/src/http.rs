@@ -142,6 +142,7 @@ impl Context {
 impl<S: StateMachine> Context<S> {
     /// Creates the handlers' shared state for a member that serves only the administrative routes.
     fn without_store(gate: Arc<Gate>, node: Node<S>) -> Self {
+        let long_polls = store::long_polls::LongPolls::new(gate.limits().long_polls_max());
         Self {
             node: Arc::new(node),
             store: None,
@@ -149,7 +150,7 @@ impl<S: StateMachine> Context<S> {
             gate,
             claims: Arc::default(),
             quotas: Arc::default(),
-            long_polls: Arc::default(),
+            long_polls: Arc::new(long_polls),
             history: history::History::default(),
             pages: Arc::default(),
         }

@@ -12,7 +12,7 @@ pub use crate::compat::NAMES;
 pub(crate) use names::HttpLimit;
 pub(crate) use slots::{LongPollPermit, Slot, Slots};
 
-use holm_runtime::config::settings;
+use holm_runtime::config::{Config, settings};
 #[cfg(unix)]
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeMap;
@@ -73,6 +73,19 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Returns `http_waiting_requests_max`, the maximum number of concurrent long polls.
+    pub(crate) fn long_polls_max(&self) -> usize {
+        slots::long_poll_share(self.connections_max)
+    }
+
+    /// Enlarges the member's queues by one read for each long poll. One change can wake them all,
+    /// and neither they nor other requests may then be refused.
+    pub(crate) fn make_room_for_long_polls(&self, config: &mut Config) {
+        let reads = self.long_polls_max().min(*CONNECTIONS.end());
+        config.inbox_requests_max += reads;
+        config.waiting_requests_max += reads;
+    }
+
     /// Returns the request rate limit for `address`, or `None` if the address is not limited.
     pub(crate) fn rate_of(&self, address: IpAddr) -> Option<u32> {
         match self.requests_per_second {

@@ -117,6 +117,8 @@ async fn run_member(
     let transfer_ticks = config.election_ticks.saturating_mul(TRANSFER_ELECTION_TIMEOUTS);
     let drain_timeout = drain_timeout(config.tick * transfer_ticks);
 
+    admin.gate.limits().make_room_for_long_polls(&mut config);
+
     let store_limit = StoreLimit::new(http_options.store_bytes_max, &mut config);
     let bootstrap_if_empty = bootstrap == Bootstrap::IfEmpty;
     let builder = http_options.node_builder(config).store_bytes_max(store_limit.bytes_max);

@@ -64,7 +64,7 @@ impl Slots {
         let per_address = limits.connections_per_address_max;
         Arc::new(Self {
             connections: counts(total, per_address),
-            long_polls: counts(long_poll_share(total), long_poll_share(per_address)),
+            long_polls: counts(limits.long_polls_max(), long_poll_share(per_address)),
             half_closed: Mutex::default(),
         })
     }

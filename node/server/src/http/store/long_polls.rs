@@ -16,9 +16,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-/// `http_waiting_requests_max`: the maximum number of concurrent long polls.
-const WAITING_REQUESTS_MAX: usize = 512;
-
 /// Returns whether a request may become a long poll, which requires a cursor.
 pub(crate) fn may_long_poll(request: &Request) -> bool {
     const CURSOR_PARAM: &str = "since=";
@@ -37,14 +34,15 @@ pub(crate) fn may_long_poll(request: &Request) -> bool {
 pub(crate) fn acquire_permit(
     connection: Option<&Arc<Slot>>,
 ) -> Result<Option<LongPollPermit>, Problem> {
-    connection.map(Slot::acquire_long_poll).transpose().map_err(|limit| {
-        too_many_error(format!("waiting requests may use only three quarters of {limit}"))
-    })
+    connection.map(Slot::acquire_long_poll).transpose().map_err(too_many_error)
 }
 
 /// The registry of requests that are waiting for a key change on this member.
-#[derive(Default)]
-pub(crate) struct LongPolls(Mutex<Registry>);
+pub(crate) struct LongPolls {
+    registry: Mutex<Registry>,
+    /// The maximum number of waiting requests, including those without a connection permit.
+    count_max: usize,
+}
 
 #[derive(Default)]
 struct Registry {
@@ -78,6 +76,10 @@ pub(crate) struct LongPoll {
 }
 
 impl LongPolls {
+    pub(crate) fn new(count_max: usize) -> Self {
+        Self { registry: Mutex::default(), count_max }
+    }
+
     /// Registers a request, which is then woken by every later change to a key that matches
     /// one of `filters`. Starts the watcher task if needed. Fails with 503 during shutdown or if
     /// too many requests are waiting.
@@ -91,10 +93,8 @@ impl LongPolls {
         if registry.is_shutting_down {
             return Err(shutting_down_error());
         }
-        if registry.count >= WAITING_REQUESTS_MAX {
-            let detail =
-                format!("{WAITING_REQUESTS_MAX} requests are already waiting on this member");
-            return Err(too_many_error(detail));
+        if registry.count >= self.count_max {
+            return Err(too_many_error(HttpLimit::Connections));
         }
         let permit = acquire_permit(connection)?;
 
@@ -145,7 +145,7 @@ impl LongPolls {
     }
 
     fn lock(&self) -> MutexGuard<'_, Registry> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -287,9 +287,11 @@ impl Drop for LongPoll {
     }
 }
 
-fn too_many_error(detail: String) -> Problem {
-    Problem::unavailable(detail, "try another member, or try again later")
-        .with_limit(HttpLimit::WaitingRequests)
+/// Builds the 503 response for a request that finds the long polls' share of `limit` used up.
+fn too_many_error(limit: HttpLimit) -> Problem {
+    let detail = format!("waiting requests may use only three quarters of {limit}");
+    let hint = format!("try another member, try again later, or raise {limit}");
+    Problem::unavailable(detail, hint).with_limit(HttpLimit::WaitingRequests)
 }
 
 fn shutting_down_error() -> Problem {

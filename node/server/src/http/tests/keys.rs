@@ -1,6 +1,8 @@
 //! Tests of `/v1/kv` and `/v1/counters`: listing, watching, atomic changes and expiry.
 
 use super::*;
+use crate::limits::Limits;
+use crate::web::access::Tokens;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::page::KeyFilter;
 
@@ -193,21 +195,47 @@ async fn invalid_multi_key_change_is_rejected() {
 #[tokio::test(start_paused = true)]
 async fn long_polls_are_limited_and_end_on_stop() {
     let node = open().await;
-    let router = Dispatcher::new(Arc::default(), node.clone());
+    let limits = Limits { connections_max: 8_000, ..Limits::default() };
+    let gate = Gate::new(Tokens::default(), Guarded::No, limits);
+    let router = Dispatcher::new(Arc::new(gate), node.clone());
     let waits = &router.app().long_polls;
     let wait = || waits.register(&node, [KeyFilter::Prefix(String::new())].into(), None);
-    let waiting: Vec<_> = (0..512).map(|_| wait().expect("below the limit")).collect();
+    let waiting: Vec<_> = (0..6_000).map(|_| wait().expect("below the limit")).collect();
     let uri = &format!("/v1/kv?since={}&timeout_ms=60000", since(&router, 0));
     let response = send(&router, "GET", uri, "").await;
     assert_eq!(
         (response.status, &response.json()["limit"]),
         (503, &json!("http_waiting_requests_max"))
     );
+    assert!(response.json()["hint"].as_str().unwrap().ends_with("raise http_connections_max"));
+
     drop(waiting);
     let ending = async { router.end_long_polls() };
     let (response, ()) = tokio::join!(send(&router, "GET", uri, ""), ending);
     assert_eq!(response.status, 503);
     assert_eq!(send(&router, "GET", uri, "").await.status, 503);
+}
+
+#[tokio::test(start_paused = true)]
+async fn simultaneous_long_polls_are_all_served() {
+    let configure = |config: &mut Config| {
+        config.inbox_requests_max = 16;
+        config.waiting_requests_max = 16;
+        Limits::default().make_room_for_long_polls(config);
+    };
+    let node = Cluster::<Store>::start_with(1, configure).await.take(1);
+    let router = Dispatcher::new(Arc::default(), node);
+    put(&router, "a", "old").await;
+
+    let uri = format!("/v1/kv?since={}", since(&router, 1));
+    let watch = |_| tokio::spawn(router.dispatch(Request::get(&uri).body(Body::empty()).unwrap()));
+    let watchers: Vec<_> = (0..Limits::default().long_polls_max()).map(watch).collect();
+    put(&router, "a", "new").await;
+
+    for watcher in watchers {
+        let page = TestResponse::read(watcher.await.unwrap()).await.json();
+        assert_eq!(page["keys"][0]["revision"], 2, "{page}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
