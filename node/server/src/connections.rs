@@ -87,12 +87,15 @@ pub(crate) enum Routes {
 
 impl HttpServer {
     /// Performs the TLS handshake, if TLS is enabled, and then serves the connection.
+    ///
+    /// A future is as large as its largest state, and this one lives as long as the connection.
+    /// The large states are boxed, so that an idle watcher holds no memory for those it has left.
     async fn handshake(mut self, stream: TcpStream, caller: ClientInfo, slot: Arc<Slot>) {
         let Some(tls) = &self.tls else { return self.serve_connection(stream, caller, slot).await };
 
         let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
-        let handshake =
-            tokio::time::timeout(self.gate.limits().header_timeout, acceptor.accept(stream));
+        let handshake = Box::pin(async move { acceptor.accept(stream).await.map(Box::new) });
+        let handshake = tokio::time::timeout(self.gate.limits().header_timeout, handshake);
         let accepted = tokio::select! {
             accepted = handshake => accepted,
             _ = self.stop.wait_for(|stop| *stop) => return,
@@ -133,7 +136,7 @@ async fn close<I: AsyncRead + AsyncWrite + Unpin>(mut io: I, rejection: Option<P
 
         // Closing a socket with unread data sends a TCP reset, which would lose the response.
         if rejection.is_some() {
-            let mut buffer = [0; DRAIN_BUFFER_BYTES];
+            let mut buffer = vec![0; DRAIN_BUFFER_BYTES];
             let mut io = io.take(DRAIN_BYTES_MAX);
             while io.read(&mut buffer).await? > 0 {}
         }
@@ -163,7 +166,8 @@ impl HttpServer {
         // The fast path serves simple reads and writes. At the first other request, it returns the
         // bytes that it has not processed, and hyper takes over.
         let mut error = None;
-        if let Some(unread) = self.serve_fast_path(&mut stream, caller, &slot).await {
+        let unread = Box::pin(self.serve_fast_path(&mut stream, caller, &slot)).await;
+        if let Some(unread) = unread {
             stream.unread = unread.into();
             (stream, error) = Box::pin(self.serve_with_hyper(stream, caller, &slot)).await;
         }
@@ -425,6 +429,16 @@ mod tests {
 
     fn slot() -> Arc<Slot> {
         Slots::new(&Limits::default()).acquire(CALLER.address, Descriptor::Plentiful).expect("free")
+    }
+
+    #[test]
+    fn connection_task_is_small() {
+        fn future_bytes<F>(_: fn(HttpServer, TcpStream, ClientInfo, Arc<Slot>) -> F) -> usize {
+            size_of::<F>()
+        }
+
+        let bytes = future_bytes(HttpServer::handshake);
+        assert!(bytes <= 2048, "each connection's task takes {bytes} bytes");
     }
 
     pub(super) struct Member {
