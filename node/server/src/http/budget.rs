@@ -23,6 +23,8 @@ use tokio::time::{Instant, timeout};
 
 /// The size up to which a body is exempt, and a value is not shared.
 pub(super) const SMALL_BYTES_MAX: usize = 8 << 10;
+/// The part of a response that is copied into its connection's send buffer.
+const BUFFERED_BYTES_MAX: usize = 32 << 10;
 /// The time for which an upload or a download waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The reservation of a download that is produced as the client reads it.
@@ -175,12 +177,17 @@ impl Budget {
             in_flight.retain(|_, value| value.strong_count() > 0);
         }
 
+        // Each response fills a send buffer of its own, even if it shares all its values.
+        let response_bytes = demand.bytes + demand.values.iter().map(Bytes::len).sum::<usize>();
+        let buffered_bytes = response_bytes.min(BUFFERED_BYTES_MAX);
+
         // A value that another response already holds (`Ok`) needs no further memory.
         let identity = |raw: &Bytes| (raw.as_ptr().addr(), raw.len());
         let find = |raw| in_flight.get(&identity(&raw)).and_then(Weak::upgrade).ok_or(raw);
         let found: Vec<_> = demand.values.into_iter().map(find).collect();
         let new = found.iter().filter_map(|value| value.as_ref().err());
         let bytes = demand.bytes + new.map(Bytes::len).sum::<usize>();
+        let bytes = bytes.max(buffered_bytes);
         let reservation = self.try_reserve(bytes, credit).ok_or(bytes)?;
 
         // Register the new values, so that later responses can share them.
@@ -312,13 +319,17 @@ impl HttpBody for ReservedBody {
     }
 }
 
-impl SharedValue {
-    /// Returns the value, whose memory stays reserved as long as the result lives.
-    pub(super) fn raw(self: Arc<Self>) -> Bytes {
-        with_guard(self.raw.clone(), self)
+impl Allocation {
+    /// Returns the first large value, if any. The memory stays reserved while the result lives.
+    pub(super) fn into_value(self) -> Option<Bytes> {
+        let raw = self.values.first()?.raw.clone();
+        Some(with_guard(raw, self))
     }
+}
 
-    /// Like [`Self::raw`], in base64. The value is encoded on first use.
+impl SharedValue {
+    /// Returns the value in base64, which is encoded on first use. The value's memory stays
+    /// reserved while the result lives.
     pub(super) fn base64(self: Arc<Self>) -> Bytes {
         let encoded = self.base64.get_or_init(|| Base64::encode_string(&self.raw).into());
         with_guard(encoded.clone(), self)

@@ -3,7 +3,6 @@
 use super::counters::unexpected_reply;
 use super::couriers;
 use super::couriers::details::missing_key;
-use crate::http::budget::SharedValue;
 use crate::http::conditions::Conditions;
 use crate::http::idempotency::{IdempotencyKey, resolve_key};
 use crate::http::input::{BodyInput, PathInput, Query};
@@ -52,7 +51,7 @@ pub(crate) async fn read(
         demand.add_value(&entry.value);
         Ok::<_, Problem>((entry, expiry))
     });
-    let (read_result, mut allocation) = read_result.await?;
+    let (read_result, allocation) = read_result.await?;
     let (entry, expiry) = read_result.value?;
 
     let revision = entry.revision;
@@ -62,7 +61,7 @@ pub(crate) async fn read(
 
     let mut response = if conditions.if_none_match(revision) {
         // A large value comes from the allocation, which keeps its memory reserved until it's sent.
-        let value = allocation.values.pop().map_or(entry.value, SharedValue::raw);
+        let value = allocation.into_value().unwrap_or(entry.value);
         let content_type = [(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"))];
         (content_type, value).into_response()
     } else if method == Method::HEAD {

@@ -41,6 +41,26 @@ async fn watchers_of_one_change_share_its_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unread_responses_with_shared_value_are_limited() {
+    // Responses may use 150,000 bytes: the value, and 32 KiB for each of three further readers.
+    const FITTING: usize = 4;
+    let api = Dispatcher::new(Gate::default().with_bodies_bytes_max(200_000).into(), open().await);
+    assert_eq!(put(&api, "a", 45_000).await, 200);
+
+    for uri in ["/v1/kv", "/v1/kv/a"] {
+        let mut unread = Vec::new();
+        for _ in 0..FITTING {
+            unread.push(get(&api, uri).await.unwrap());
+        }
+        assert!(unread.iter().all(|response| response.status() == 200), "{uri}");
+        assert_eq!(get(&api, uri).await.unwrap().status(), 503, "{uri}");
+
+        unread.pop();
+        assert_eq!(get(&api, uri).await.unwrap().status(), 200, "{uri}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unread_responses_delay_only_large_reads() {
     for (uri, keys, bytes, fitting) in [("/v1/kv/0", 1, 900_000, 3), ("/v1/kv", 60, 8_000, 6)] {
         let (api, mut unread) = (small_api().await, Vec::new());
