@@ -73,6 +73,33 @@ async fn watch_limit_is_256() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn raised_watch_limit_serves_every_stream() {
+    const WATCHES_MAX: usize = 5_000;
+    let builder = Cluster::<Counter>::new(1).builder(1).form_if_new(true);
+    let node = builder.watches_max(WATCHES_MAX).open(Counter::default()).await.unwrap();
+    let watch = || node.watch(|counter: &Counter| (counter.0 > 0).then_some(counter.0));
+
+    let mut waiting = Vec::new();
+    for _ in 0..WATCHES_MAX {
+        let mut stream = watch().unwrap();
+
+        // Polling without yielding leaves the stream's request in the member's inbox.
+        tokio::select! {
+            biased;
+            _ = tokio::task::unconstrained(stream.next()) => panic!("nothing has changed"),
+            () = std::future::ready(()) => {}
+        }
+        waiting.push(stream);
+    }
+    assert_eq!(watch().err(), Some(Error::Busy { limit: "watches_max" }));
+
+    node.propose(7).await.unwrap();
+    for mut stream in waiting {
+        assert_eq!(stream.next().await, Some(7));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn multi_key_change_is_atomic_and_idempotent() {
     let cluster = Cluster::<Store>::start(3).await;
     cluster[1].members().await.unwrap();

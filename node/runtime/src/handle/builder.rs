@@ -5,7 +5,6 @@ use super::backup::BackupState;
 use super::deadline::Settings;
 use super::join::server::JoinServer;
 use super::maintenance::spawn_maintenance;
-use super::read::WATCHES_MAX;
 use super::requirements::upgrade_in_background;
 use super::{Node, WeakNode};
 use crate::StateMachine;
@@ -22,7 +21,10 @@ use holm_raft_core::limit::{self, Limit};
 use holm_transport::Proxy;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
+
+/// The default of [`NodeBuilder::watches_max`].
+const DEFAULT_WATCHES_MAX: usize = 256;
 
 /// Starts a member with options beyond its [`Config`]. Created by [`Node::builder`].
 ///
@@ -45,6 +47,7 @@ pub struct NodeBuilder<S: StateMachine> {
     form_if_new: bool,
     upgrades_automatically: bool,
     state_version: u32,
+    watches_max: usize,
     env: Option<Environment>,
     proxy: Option<Proxy>,
     build_name: Option<String>,
@@ -62,6 +65,7 @@ impl<S: StateMachine> Node<S> {
             form_if_new: false,
             upgrades_automatically: true,
             state_version: S::STATE_VERSION,
+            watches_max: DEFAULT_WATCHES_MAX,
             env: None,
             proxy: None,
             build_name: None,
@@ -178,6 +182,13 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
+    /// Sets the maximum number of concurrent streams from [`Node::watch`] on this member. The
+    /// closure of each waiting stream runs after every batch of commands, so many streams slow down
+    /// writes. Default: 256.
+    pub fn watches_max(self, watches_max: usize) -> Self {
+        Self { watches_max, ..self }
+    }
+
     /// Replaces the member's disk, clock, entropy source and network, for example in a simulation.
     /// [`Config::storage`] is then ignored. Default: the machine's own resources.
     pub fn environment(self, env: Environment) -> Self {
@@ -220,7 +231,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// # Errors
     /// If the configuration, the storage or the listen address is unusable.
     pub async fn open(mut self, state: S) -> Result<Node<S>, OpenError> {
-        let Self { config, form_if_new, env, startup_status, store_bytes_max, .. } = self;
+        let Self { mut config, form_if_new, env, startup_status, store_bytes_max, .. } = self;
 
         // Validate first, so that an invalid configuration creates no data directory.
         config.check().and(self.driver_options.check()).map_err(OpenError::Config)?;
@@ -238,6 +249,8 @@ impl<S: StateMachine> NodeBuilder<S> {
         // The cluster's version rises by itself only as far as every member's automatic version.
         let automatic_version = if self.upgrades_automatically { capabilities.version } else { 0 };
         capabilities.automatic_version = automatic_version;
+
+        make_room_for_watches(&mut config, self.watches_max);
 
         // The driver takes `config` and `env`, so first copy what the handle needs.
         let settings = Settings { automatic_version, ..Settings::from_config(&config) };
@@ -269,7 +282,7 @@ impl<S: StateMachine> NodeBuilder<S> {
 
         // A budget of 1 allows one backup at a time.
         let backups = Arc::new(BackupState { cluster, member: me, budget: MemoryBudget::new(1) });
-        let watches_max = limit::value(Limit::Watches, WATCHES_MAX);
+        let watches_max = limit::value(Limit::Watches, self.watches_max);
         let node = Node {
             requests,
             status,
@@ -301,4 +314,14 @@ impl<S: StateMachine> NodeBuilder<S> {
         spawn_maintenance(&node).await;
         Ok(node)
     }
+}
+
+/// Enlarges the inbox for the streams beyond the default. All streams may resume at once, and must
+/// not crowd out proposals and reads.
+fn make_room_for_watches(config: &mut Config, watches_max: usize) {
+    let extra_watches = watches_max.saturating_sub(DEFAULT_WATCHES_MAX);
+    let requests_max = config.inbox_requests_max.saturating_add(extra_watches);
+
+    // A larger capacity would make tokio's channel panic.
+    config.inbox_requests_max = requests_max.min(Semaphore::MAX_PERMITS);
 }

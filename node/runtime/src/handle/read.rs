@@ -335,9 +335,6 @@ fn or_resume_panic<T>(result: thread::Result<T>) -> T {
     result.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
-/// The maximum number of concurrent [`Watch`] streams on one member.
-pub(crate) const WATCHES_MAX: usize = 256;
-
 /// A stream of the results of a closure on a member's state. Created by [`Node::watch`].
 pub struct Watch<S: StateMachine, R> {
     /// A weak sender, so that the stream does not keep the member running.
@@ -416,7 +413,8 @@ impl<S: StateMachine> Node<S> {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Busy`] if this member already has 256 streams.
+    /// [`Error::Busy`] if this member already has
+    /// [`watches_max`](crate::NodeBuilder::watches_max) streams, by default 256.
     pub fn watch<R: Send + 'static>(
         &self,
         select: impl FnMut(&S) -> Option<R> + Send + 'static,

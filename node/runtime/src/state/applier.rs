@@ -340,8 +340,7 @@ impl<S: StateMachine> Applier<S> {
                 // A watcher waits for a condition on the state. `poll` evaluates the condition, and
                 // returns `true` if the watcher must keep waiting.
                 if start_index > self.applied || watcher.poll(&self.replica.state, self.applied) {
-                    self.watchers.retain(|(_, watcher)| !watcher.is_abandoned());
-                    self.watchers.push((start_index, watcher));
+                    self.add_watcher(start_index, watcher);
                 }
                 Ok(())
             }
@@ -481,6 +480,18 @@ impl<S: StateMachine> Applier<S> {
         self.poll_watchers();
         self.report_applied(0);
         Ok(())
+    }
+
+    /// Adds a waiting watcher, in amortized constant time.
+    fn add_watcher(&mut self, start_index: Index, watcher: Box<dyn Watcher>) {
+        // Without commands, nothing else drops abandoned watchers. Each scan leaves room for as
+        // many additions as there are watchers left.
+        if self.watchers.len() == self.watchers.capacity() {
+            self.watchers.retain(|(_, watcher)| !watcher.is_abandoned());
+            self.watchers.reserve(self.watchers.len());
+        }
+
+        self.watchers.push((start_index, watcher));
     }
 
     /// Polls each watcher (a caller waiting for a condition on the state) whose start index has
