@@ -14,6 +14,7 @@ mod metrics;
 mod openapi;
 mod permissions;
 mod prefixes;
+mod schemas;
 mod session_keys;
 mod storage;
 mod ttls;
@@ -100,7 +101,10 @@ async fn send_request(router: &Dispatcher, request: Request<Body>) -> TestRespon
     openapi::assert_documented(&method, &path, raw_response.status());
     let cache_control = raw_response.headers().get("cache-control").map(HeaderValue::as_bytes);
     assert_eq!(cache_control, Some(&b"no-store"[..]), "{method} {path}");
-    TestResponse::read(raw_response).await
+
+    let response = TestResponse::read(raw_response).await;
+    schemas::assert_body_documented(&method, &path, &response);
+    response
 }
 
 async fn send(router: &Dispatcher, method: &str, uri: &str, body: impl Into<Body>) -> TestResponse {

@@ -12,15 +12,19 @@ use holm_runtime::handle::NodeInternals;
 use hyper::body::Frame;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::task::{Context, Poll};
+
+/// The parsed OpenAPI document.
+pub(super) static DOCUMENT: LazyLock<Value> =
+    LazyLock::new(|| serde_json::from_str(document().text()).expect("JSON"));
 
 /// The documented status codes, by path and method.
 type StatusTable = BTreeMap<(String, String), BTreeSet<u16>>;
 
 fn documented() -> StatusTable {
-    let document: Value = serde_json::from_str(document().text()).expect("JSON");
     let mut found = StatusTable::new();
-    for (path, operations) in document["paths"].as_object().expect("paths") {
+    for (path, operations) in DOCUMENT["paths"].as_object().expect("paths") {
         for (method, operation) in operations.as_object().expect("operations") {
             let Some(responses) = operation.get("responses") else { continue };
             let statuses = responses.as_object().expect("responses").keys();
@@ -33,19 +37,19 @@ fn documented() -> StatusTable {
 }
 
 /// Returns the documented route pattern that matches a request path.
-fn pattern(path: &str, table: &StatusTable) -> Option<String> {
+pub(super) fn pattern(path: &str) -> Option<String> {
     let matches_path = |pattern: &str| {
         let (pattern, path) = (pattern.split('/'), path.split('/'));
         let same = |(one, other): (&str, &str)| one == other || one.starts_with('{');
         pattern.clone().count() == path.clone().count() && pattern.zip(path).all(same)
     };
-    table.keys().map(|(path, _)| path).find(|path| matches_path(path)).cloned()
+    DOCUMENT["paths"].as_object()?.keys().find(|path| matches_path(path)).cloned()
 }
 
 /// Panics if the document does not list this status for the operation.
 pub(super) fn assert_documented(method: &Method, path: &str, status: StatusCode) {
     let table = documented();
-    let Some(pattern) = pattern(path, &table) else { return };
+    let Some(pattern) = pattern(path) else { return };
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
     let status = status.as_u16();
     match table.get(&(pattern, method.to_owned())) {
