@@ -9,6 +9,7 @@ mod dispatch;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
 mod gate;
+mod guard;
 mod history;
 mod idempotency;
 mod input;
@@ -213,7 +214,7 @@ fn assemble_router<S: StateMachine>(
         .fallback(fallback::<S>)
         .method_not_allowed_fallback(method_not_allowed)
         .layer(DefaultBodyLimit::max(VALUE_BYTES_MAX))
-        .layer(middleware::from_fn_with_state(app.clone(), gate::gate_middleware::<S>))
+        .layer(middleware::from_fn_with_state(app.clone(), guard::guard_middleware::<S>))
         .layer(middleware::from_fn_with_state(app.clone(), metrics_middleware::<S>))
         .with_state(app)
 }

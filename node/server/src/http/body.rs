@@ -72,8 +72,8 @@ fn too_slow_error() -> Problem {
         .with_limit(HttpLimit::BodyTimeout)
 }
 
-/// Takes the body out of `request`, and reads it if the request is a write. The caller must keep
-/// the returned part of the memory budget until the response is ready.
+/// Takes the body out of a write `request`, and reads it. The caller must keep the returned
+/// part of the memory budget until the response is ready.
 pub(super) async fn receive(
     gate: &Gate,
     request: &mut Request,
@@ -86,7 +86,7 @@ pub(super) async fn receive(
     let mut buffer = Vec::new();
     let mut permit = None;
     let mut started = Instant::now();
-    while !request.method().is_safe() && !body.is_end_stream() {
+    while !body.is_end_stream() {
         // A slow body is rejected before its timeout only if it holds memory while none is free.
         let remaining = time_limit.saturating_sub(started.elapsed());
         let is_lagging = is_behind_pace(buffer.len(), length_max, started.elapsed(), time_limit);

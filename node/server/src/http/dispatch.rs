@@ -4,9 +4,9 @@
 //! runtime if one is set. If members have their own host names, requests for another member are
 //! forwarded.
 
-use super::quotas::check_key_quota;
+use super::guard::{Admitted, guarded};
 use super::store::{changes, counters, keys};
-use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, body, build_router, history, may_long_poll};
+use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, build_router, history, may_long_poll};
 use crate::member_thread::run_on;
 use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
 use crate::web::access::{ForwardedClient, Role};
@@ -171,26 +171,29 @@ impl Dispatcher {
     }
 
     /// Forwards a request to another member, and records the response in the metrics.
-    async fn forward(self, forwarder: Points<Store>, request: Request) -> Response {
+    async fn forward(self, forwarder: Points<Store>, mut request: Request) -> Response {
         let method = request.method().clone();
         let started = Instant::now();
-        let mut response = self.try_forward(forwarder, request).await.into_response();
+
+        // This member only authenticates the client. The target checks the client's permissions.
+        let handler = |admitted| self.try_forward(forwarder, admitted);
+        let mut response =
+            guarded(&self.app, &mut request, None, None, handler).await.into_response();
 
         // In the metrics, all forwarded requests share the route label `handed over`.
         self.app.record_response("handed over", &method, &mut response, started.elapsed());
         response
     }
 
-    /// Authenticates the client, reads the body and forwards the request. The target member checks
-    /// the client's permissions.
+    /// Forwards a request together with the client's permissions, and waits for the response.
     async fn try_forward(
         &self,
         forwarder: Points<Store>,
-        mut request: Request,
+        admitted: Admitted<'_>,
     ) -> Result<Response, Problem> {
-        let recheck = self.app.gate.recheck(&request);
+        let grant = admitted.grant.clone();
+        let mut request = admitted.into_request();
         let is_read = request.method().is_safe();
-        let grant = self.app.gate.admit(&mut request, None)?;
 
         // A forwarded long poll also occupies a connection of this member.
         let _long_poll_permit =
@@ -199,17 +202,7 @@ impl Dispatcher {
         let client = request.extensions().get::<ClientInfo>();
         let connection = client.map_or(ForwardedClient::UNKNOWN_CONNECTION, |info| info.connection);
         request.extensions_mut().insert(ForwardedClient { grant, connection });
-
-        // Reject a write if the cluster's idempotency table has no space for this client's key.
-        if let Some(rejection) = check_key_quota(&self.app, &request).await {
-            return Ok(rejection);
-        }
-
-        let (body, _memory_permit) = body::receive(&self.app.gate, &mut request).await?;
-        let Ok(response) = self.run_slow(forwarder.oneshot(request.map(|_| body.into()))).await;
-
-        // The token may have been revoked during a long poll.
-        recheck()?;
+        let Ok(response) = self.run_slow(forwarder.oneshot(request)).await;
 
         // A write has already taken effect, so only a read may be refused for lack of memory.
         if is_read { self.app.gate.budget.admit(response) } else { Ok(response) }
@@ -234,30 +227,31 @@ impl Dispatcher {
         Box::pin(async move { handle_fast_route(&app, route, name, &mut request, None).await })
     }
 
-    /// Serves a long poll for key changes. One change may wake hundreds of long polls, so only a
-    /// large page of keys is passed to the runtime for slow requests to be encoded.
+    /// Serves a long poll for key changes, and records the response in the metrics.
     async fn long_poll(self, mut request: Request) -> Response {
         const ROUTE: &str = "/v1/kv";
         let app = &self.app;
         let started = Instant::now();
 
-        let page = async {
-            let recheck = app.gate.recheck(&request);
-            let grant = Extension(app.admit(&mut request, Some(ROUTE))?);
-            let connection = request.extensions().get().cloned().map(Extension);
-            let query = RawQuery(request.uri().query().map(str::to_owned));
-            let page = changes::changes(State(Arc::clone(app)), connection, query, grant).await;
-
-            // The token may have been revoked during the wait.
-            recheck().and(page)
-        };
-
-        let mut response = match page.await {
-            Ok(page) if !page.is_small() => self.run_slow(async { page.into_response() }).await,
-            page => page.into_response(),
-        };
+        let handler = |admitted| self.wait_for_changes(admitted);
+        let mut response =
+            guarded(app, &mut request, Some(ROUTE), None, handler).await.into_response();
         app.record_response(ROUTE, &Method::GET, &mut response, started.elapsed());
         response
+    }
+
+    /// Waits for a page of changed keys. One change may wake hundreds of long polls, so only a
+    /// large page is passed to the runtime for slow requests to be encoded.
+    async fn wait_for_changes(&self, admitted: Admitted<'_>) -> Result<Response, Problem> {
+        let state = State(Arc::clone(&self.app));
+        let connection = admitted.request.extensions().get().cloned().map(Extension);
+        let query = RawQuery(admitted.request.uri().query().map(str::to_owned));
+        let page = changes::changes(state, connection, query, Extension(admitted.grant)).await?;
+
+        if page.is_small() {
+            return Ok(page.into_response());
+        }
+        Ok(self.run_slow(async { page.into_response() }).await)
     }
 
     /// Runs a possibly slow future on the runtime for slow requests, or inline if there is none.
@@ -294,38 +288,32 @@ async fn handle_fast_route(
     let method = request.method().clone();
     let started = Instant::now();
 
-    let mut response = 'answer: {
-        if let Err(problem) = app.admit(request, Some(fast_route.route())) {
-            break 'answer problem.into_response();
-        }
+    let route = fast_route.route();
+    let handler = |admitted| call_handler(app, fast_route, name, admitted);
+    let mut response =
+        guarded(app, request, Some(route), buffered_body, handler).await.into_response();
 
-        // Reject a write if the cluster's idempotency table has no space for this client's key.
-        if let Some(rejection) = check_key_quota(app, request).await {
-            break 'answer rejection;
-        }
-
-        // The handlers take the arguments that the router's extractors would produce.
-        let state = State(Arc::clone(app));
-        let path = Ok(Path(name));
-        let query = RawQuery(request.uri().query().map(str::to_owned));
-        let headers = std::mem::take(request.headers_mut());
-        let (body, _memory_permit) = match buffered_body {
-            Some(body) => (Ok(body), None),
-            None => match Box::pin(body::receive(&app.gate, request)).await {
-                Ok((body, permit)) => (Ok(body), permit),
-                Err(problem) => break 'answer problem.into_response(),
-            },
-        };
-
-        match fast_route {
-            FastRoute::ReadKey => keys::read(state, path, query, Method::GET, headers).await,
-            FastRoute::ReadCounter => counters::read(state, path, query).await,
-            FastRoute::PutKey => keys::put(state, path, query, headers, body).await,
-            FastRoute::AddToCounter => counters::add(state, path, query, headers, body).await,
-        }
-        .into_response()
-    };
-
-    app.record_response(fast_route.route(), &method, &mut response, started.elapsed());
+    app.record_response(route, &method, &mut response, started.elapsed());
     response
+}
+
+/// Calls the handler of a fast route with the arguments that the router's extractors would produce.
+async fn call_handler(
+    app: &App,
+    fast_route: FastRoute,
+    name: String,
+    admitted: Admitted<'_>,
+) -> Result<Response, Problem> {
+    let state = State(Arc::clone(app));
+    let path = Ok(Path(name));
+    let query = RawQuery(admitted.request.uri().query().map(str::to_owned));
+    let headers = std::mem::take(admitted.request.headers_mut());
+    let body = Ok(admitted.body);
+
+    match fast_route {
+        FastRoute::ReadKey => keys::read(state, path, query, Method::GET, headers).await,
+        FastRoute::ReadCounter => counters::read(state, path, query).await,
+        FastRoute::PutKey => keys::put(state, path, query, headers, body).await,
+        FastRoute::AddToCounter => counters::add(state, path, query, headers, body).await,
+    }
 }

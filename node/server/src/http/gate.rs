@@ -2,36 +2,33 @@
 //! request rate, the `Host` and `Origin` headers, and the token's permissions. The gate also limits
 //! the time and memory that request bodies may use.
 
-use super::body::{self, check_announced_body};
+use super::IDEMPOTENCY_HEADER;
+use super::body::check_announced_body;
 use super::budget::Budget;
 use super::idempotency::IdempotencyKey;
 use super::openapi::document;
 use super::origin::{KnownHosts, check_host_header};
 use super::permissions::authorize;
-use super::quotas::check_key_quota;
 use super::store::long_polls::may_long_poll;
-use super::{App, Context, IDEMPOTENCY_HEADER, witness};
 use crate::limits::{HttpLimit, IDLE_TIMEOUT, Limits, RateLimiter};
 use crate::web::access::{
     Denied, ForwardedClient, Grant, RequiredAccess, Role, Tokens, private_idempotency_key,
 };
 use crate::web::response::Problem;
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::header::AUTHORIZATION;
-use axum::middleware::Next;
-use axum::response::Response;
-use holm_runtime::StateMachine;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// The authentication settings and limits shared by all HTTP connections of a member.
 #[derive(Debug, Default)]
 pub struct Gate {
     /// The accepted tokens, which a reload can replace.
-    tokens: RwLock<Tokens>,
+    tokens: watch::Sender<Arc<Tokens>>,
     limits: Limits,
     guarded: Guarded,
     /// The host names under which a browser may load this member's own web page.
@@ -70,7 +67,7 @@ impl Gate {
     /// token.
     #[must_use]
     pub fn new(tokens: Tokens, guarded: Guarded, limits: Limits) -> Self {
-        Self { tokens: RwLock::new(tokens), limits, guarded, ..Self::default() }
+        Self { tokens: watch::Sender::new(Arc::new(tokens)), limits, guarded, ..Self::default() }
     }
 
     /// Restricts all requests to `known_hosts` when there are no tokens. This protects a loopback
@@ -96,7 +93,7 @@ impl Gate {
 
     /// Returns whether clients must present a token.
     pub(crate) fn requires_token(&self) -> bool {
-        !self.tokens.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+        !self.tokens.borrow().is_empty()
     }
 
     /// Replaces the memory budget for requests and responses.
@@ -104,15 +101,20 @@ impl Gate {
         Self { budget: Arc::new(Budget::new(bytes_max)), ..self }
     }
 
-    /// Replaces the accepted tokens. The change applies to all later requests, including those on
-    /// open connections. If `tokens` is empty, requests no longer need a token.
+    /// Replaces the accepted tokens. The change also applies to open connections, and to requests
+    /// in flight. If `tokens` is empty, requests no longer need a token.
     pub fn change_tokens(&self, tokens: Tokens) {
-        *self.tokens.write().unwrap_or_else(PoisonError::into_inner) = tokens;
+        self.tokens.send_replace(Arc::new(tokens));
+    }
+
+    /// Returns a channel that always has the accepted tokens.
+    pub(super) fn watch_tokens(&self) -> watch::Receiver<Arc<Tokens>> {
+        self.tokens.subscribe()
     }
 
     /// Like [`Self::change_tokens`], but fails if a removal would widen any client's permissions.
     pub(crate) fn reload_tokens(&self, tokens: Tokens) -> Result<(), String> {
-        self.tokens.read().unwrap_or_else(PoisonError::into_inner).check_reload(&tokens)?;
+        self.tokens.borrow().check_reload(&tokens)?;
         self.change_tokens(tokens);
         Ok(())
     }
@@ -208,7 +210,7 @@ impl Gate {
     /// Returns the permissions of the request's client. Without tokens, rejects cross-origin
     /// browser requests and DNS rebinding, through which any website could control the cluster.
     fn authenticate(&self, request: &Request) -> Result<Grant, Problem> {
-        let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
+        let tokens = self.tokens.borrow();
         let forwarded = forwarded_grant(request);
         if let Some(grant) = forwarded.filter(|_| tokens.is_empty()) {
             // The forwarding member has already checked the token and the origin.
@@ -238,28 +240,6 @@ impl Gate {
         }
         Ok(grant)
     }
-
-    /// Returns a check for the end of a long poll: that the token is still valid, and unchanged.
-    pub(super) fn recheck<'a>(
-        &'a self,
-        request: &Request,
-    ) -> impl FnOnce() -> Result<(), Problem> + use<'a> {
-        // For any other request, `token` and all grants are `None`, so the check always passes.
-        let token = may_long_poll(request).then(|| request.headers().get(AUTHORIZATION).cloned());
-        let current_grant = move || {
-            let token = token.as_ref()?.as_ref().map(|value| value.as_bytes());
-            Some(self.tokens.read().unwrap_or_else(PoisonError::into_inner).grant(token))
-        };
-
-        let before = current_grant().and_then(Result::ok);
-        move || {
-            let after = current_grant().transpose().map_err(Problem::unauthorized)?;
-            if after != before {
-                return Err(Problem::unavailable("the token's permissions changed", "try again"));
-            }
-            Ok(())
-        }
-    }
 }
 
 /// Returns the client's permissions on the forwarding member, if the request was forwarded.
@@ -267,48 +247,9 @@ fn forwarded_grant(request: &Request) -> Option<&Grant> {
     request.extensions().get::<ForwardedClient>().map(|client| &client.grant)
 }
 
-impl<S: StateMachine> Context<S> {
-    /// Like [`Gate::admit`], and rejects the routes that a witness does not serve.
-    pub(super) fn admit(
-        &self,
-        request: &mut Request,
-        route: Option<&str>,
-    ) -> Result<Grant, Problem> {
-        let grant = self.gate.admit(request, route)?;
-        if let Some(route) = route {
-            witness::check_route(self, request.method(), route)?;
-        }
-        Ok(grant)
-    }
-}
-
-/// Middleware that runs the access checks and body limits before passing a request to its handler.
-pub(super) async fn gate_middleware<S: StateMachine>(
-    State(app): State<App<S>>,
-    mut request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
-    let matched = request.extensions().get::<MatchedPath>().cloned();
-    let recheck = app.gate.recheck(&request);
-    let grant = app.admit(&mut request, matched.as_ref().map(super::route_label))?;
-    request.extensions_mut().insert(grant);
-
-    // Reject a write if the cluster's idempotency table has no space for this client's key.
-    if let Some(rejection) = check_key_quota(&app, &request).await {
-        return Ok(rejection);
-    }
-
-    let (body, _memory_permit) = body::receive(&app.gate, &mut request).await?;
-    let response = next.run(request.map(|_| body.into())).await;
-
-    // The token may have been revoked during a long poll.
-    recheck()?;
-    Ok(response)
-}
-
 impl Problem {
     /// Builds the 401 response for a missing or unknown token.
-    fn unauthorized(denied: Denied) -> Self {
+    pub(super) fn unauthorized(denied: Denied) -> Self {
         let detail = match denied {
             Denied::Missing => "the request has no token",
             Denied::Unknown => "this member does not know the token",

@@ -133,6 +133,8 @@ fn add_common_responses(method: &str, operation: &mut Value) {
         // The web page's script modules are exempt from the rate limit.
         ("429", operation["operationId"] != "page_module"),
         ("503", has_body),
+        // A token may be revoked during any write.
+        ("504", has_body),
     ];
 
     let responses = &mut operation["responses"];

@@ -238,6 +238,9 @@ async fn stateful_statuses(nodes: &Nodes, path: &str, method: &str) -> BTreeSet<
     statuses.extend(members::special_statuses(&router, path, method, REUSED).await);
     statuses.extend(session_keys::special_statuses(&router, path, method).await);
     statuses.extend(storage::special_statuses(path, method).await);
+    if ["/v1/snapshot", "/v1/verify"].contains(&path) {
+        statuses.insert(permissions::status_of_revoked_request(method, path).await);
+    }
     statuses.extend(couriers::special_statuses(&nodes.stopped, path, method).await);
     if let Some(uri) = match (method, path) {
         ("DELETE", "/v1/kv") => Some("/v1/kv?prefix=unused/"),

@@ -13,6 +13,7 @@ use holm_runtime::courier::NewOrigin;
 use holm_runtime::store::page::{CHANGES_MAX, Cursor, PAGE_KEYS_MAX};
 use holm_runtime::store::remote::{Chunk, Delivery};
 use holm_runtime::store::{Change, Put};
+use http_body_util::BodyExt;
 use std::collections::BTreeSet;
 
 fn list(names: &[&str]) -> Option<Vec<String>> {
@@ -51,6 +52,19 @@ impl Client {
         api.app().gate.change_tokens(Tokens::from_entries(vec![entry]).expect("valid"));
     }
 
+    /// Replaces this client's token on its member by another one.
+    fn revoke(&self) {
+        let other = Self { token: Token::generate().expect("entropy"), ..self.clone() };
+        other.reload(&self.api, grant(TokenRole::Admin, &[]));
+    }
+
+    /// Returns the status of a request whose token is revoked as soon as the request waits.
+    async fn status_if_revoked(&self, method: &str, uri: &str) -> u16 {
+        self.reload(&self.api, grant(TokenRole::Admin, &[]));
+        let (status, ()) = tokio::join!(biased; self.status(method, uri), async { self.revoke() });
+        status
+    }
+
     fn with_header(mut self, name: &'static str, value: &'static str) -> Self {
         self.headers.push((name, value));
         self
@@ -79,6 +93,11 @@ impl Client {
         assert_eq!(response.status, 200, "{uri}: {}", response.json());
         response.json()
     }
+}
+
+/// Returns the status with which a new member ends a waiting request whose token is revoked.
+pub(super) async fn status_of_revoked_request(method: &str, uri: &str) -> u16 {
+    Client::writer(&open().await, &[]).status_if_revoked(method, uri).await
 }
 
 /// Returns the field `field` of each object in `objects`.
@@ -460,4 +479,48 @@ async fn long_poll_reveals_nothing_after_its_token_changes() {
         };
         assert_eq!(tokio::join!(biased; watcher.status("GET", &uri), rotate), (status, 200));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn revocation_ends_waiting_requests_on_every_path() {
+    let (forwarded, _target) = forwarded_client(grant(TokenRole::Admin, &[])).await;
+    let direct = Client { headers: Vec::new(), ..forwarded.clone() };
+    assert_eq!(direct.status_if_revoked("GET", "/health/probe").await, 200, "it needs no token");
+
+    for client in [direct, forwarded] {
+        for path in ["/v1/kv/a", "/v1/counters/a", "/v1/kv", "/v1/backup"] {
+            let uri = format!("{path}?at_least=1000");
+            assert_eq!(client.status_if_revoked("GET", &uri).await, 401, "{uri}");
+        }
+        for method in ["PUT", "DELETE"] {
+            assert_eq!(client.status_if_revoked(method, "/v1/kv/a").await, 504, "{method}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_revoked_during_its_upload_has_no_effect() {
+    let node = open().await;
+    let client = Client::writer(&node, &[]);
+    let operator = client.clone();
+    let body = Body::from("value").map_frame(move |frame| {
+        operator.revoke();
+        frame
+    });
+
+    assert_eq!(client.send("PUT", "/v1/kv/a", Body::new(body)).await.status, 401);
+    assert_eq!(Client::writer(&node, &[]).status("GET", "/v1/kv/a").await, 404);
+}
+
+#[tokio::test(start_paused = true)]
+async fn download_survives_a_reload_but_not_a_revocation() {
+    let client = Client::writer(&open().await, &[]);
+    client.send("PUT", "/v1/kv/a", vec![0; VALUE_BYTES_MAX]).await;
+    let first = client.api.dispatch(client.request("GET", "/v1/kv/a", "")).await;
+    let second = client.api.dispatch(client.request("GET", "/v1/kv/a", "")).await;
+
+    client.reload(&client.api, grant(TokenRole::Write, &[]));
+    assert!(first.into_body().collect().await.is_ok());
+    client.revoke();
+    assert!(second.into_body().collect().await.is_err());
 }

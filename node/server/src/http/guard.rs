@@ -1,0 +1,191 @@
+//! [`guarded`], the sequence of checks around every handler: in the router, on the fast path, in
+//! long polls and in forwarded requests.
+//!
+//! A request may wait for its body, for the cluster and for a slow reader. Its token must stay
+//! valid, with the same permissions, through all of these waits.
+
+use super::budget::SMALL_BYTES_MAX;
+use super::openapi::document;
+use super::quotas::check_key_quota;
+use super::{App, Gate, body, route_label, witness};
+use crate::web::access::{Grant, RequiredAccess, Tokens};
+use crate::web::response::Problem;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderValue, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use holm_runtime::StateMachine;
+use hyper::body::{Frame, SizeHint};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::sync::watch;
+
+/// Runs `handler` if the request passes all checks, and for as long as its token is valid.
+///
+/// `route` is the route pattern. Without one, the client is only authenticated. The body is
+/// `buffered_body` if given, and is otherwise read from `request`.
+pub(super) async fn guarded<'a, S: StateMachine, F: Future<Output = Result<Response, Problem>>>(
+    app: &App<S>,
+    request: &'a mut Request,
+    route: Option<&str>,
+    buffered_body: Option<Bytes>,
+    handler: impl FnOnce(Admitted<'a>) -> F,
+) -> Result<Response, Problem> {
+    // The watch starts first, so that it can't miss a reload during the admission.
+    let mut token = TokenWatch::start(&app.gate, request, route);
+    let grant = app.gate.admit(request, route)?;
+    if let Some(route) = route {
+        witness::check_route(app, request.method(), route)?;
+    }
+
+    // Reject a write if the cluster's idempotency table has no space for this client's key.
+    if let Some(rejection) = check_key_quota(app, request).await {
+        return Ok(rejection);
+    }
+
+    // The client decides when its body ends, so it could hold back a write until after a reload.
+    let is_read = request.method().is_safe();
+    let (body, _memory_permit) = match buffered_body {
+        Some(body) => (body, None),
+        None if is_read => (Bytes::new(), None),
+        None => Box::pin(body::receive(&app.gate, request)).await?,
+    };
+    token.check()?;
+
+    // The future is pinned here, because `select!` would otherwise copy it.
+    let handling = pin!(handler(Admitted { request, grant, body }));
+    let outcome = tokio::select! {
+        biased;
+        result = handling => token.check().map(|()| result),
+        refusal = token.revoked() => Err(refusal),
+    };
+
+    match outcome {
+        Ok(result) => Ok(token.attach(result?)),
+        Err(refusal) if is_read => Err(refusal),
+        // A refusal would tell the client that its write had no effect.
+        Err(_) => Err(unknown_outcome_error()),
+    }
+}
+
+/// A request that has passed the checks.
+pub(super) struct Admitted<'a> {
+    pub(super) request: &'a mut Request,
+    pub(super) grant: Grant,
+    pub(super) body: Bytes,
+}
+
+impl Admitted<'_> {
+    /// Returns the request with its body, and with the client's permissions as an extension.
+    pub(super) fn into_request(self) -> Request {
+        let mut request = std::mem::take(self.request);
+        request.extensions_mut().insert(self.grant);
+        *request.body_mut() = self.body.into();
+        request
+    }
+}
+
+/// Middleware that guards the handlers of the router.
+pub(super) async fn guard_middleware<S: StateMachine>(
+    State(app): State<App<S>>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let matched = request.extensions().get::<MatchedPath>().cloned();
+    let route = matched.as_ref().map(route_label);
+    guarded(&app, &mut request, route, None, |admitted| async move {
+        Ok(next.run(admitted.into_request()).await)
+    })
+    .await
+}
+
+fn unknown_outcome_error() -> Problem {
+    let detail = "the token was revoked or changed while the request was in flight";
+    let hint = "with a valid token, check whether the request has taken effect";
+    Problem::new(StatusCode::GATEWAY_TIMEOUT, "unknown outcome", detail, hint)
+}
+
+/// Detects that a reload has revoked the token of one request, or changed its permissions.
+struct TokenWatch {
+    /// The accepted tokens when the request arrived.
+    initial: Arc<Tokens>,
+    current: watch::Receiver<Arc<Tokens>>,
+    authorization: Option<HeaderValue>,
+    required: RequiredAccess,
+}
+
+impl TokenWatch {
+    fn start(gate: &Gate, request: &Request, route: Option<&str>) -> Self {
+        let current = gate.watch_tokens();
+        let initial = Arc::clone(&current.borrow());
+        let authorization = request.headers().get(AUTHORIZATION).cloned();
+        let required = document().required_role(route, request.method());
+        Self { initial, current, authorization, required }
+    }
+
+    /// Fails unless the token has the same permissions as when the request arrived.
+    fn check(&self) -> Result<(), Problem> {
+        let current = self.current.borrow();
+        if Arc::ptr_eq(&current, &self.initial) || self.required == RequiredAccess::Public {
+            return Ok(());
+        }
+
+        let authorization = self.authorization.as_ref().map(HeaderValue::as_bytes);
+        let grant = current.grant(authorization).map_err(Problem::unauthorized)?;
+        if self.initial.grant(authorization) != Ok(grant) {
+            return Err(Problem::unavailable("the token's permissions changed", "try again"));
+        }
+        Ok(())
+    }
+
+    /// Waits until [`Self::check`] fails, and returns its error.
+    async fn revoked(&mut self) -> Problem {
+        while self.current.changed().await.is_ok() {
+            if let Err(refusal) = self.check() {
+                return refusal;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Keeps checking the token while a large response, such as a backup, is being sent.
+    fn attach(self, response: Response) -> Response {
+        let length = response.body().size_hint().upper();
+        if length.is_some_and(|bytes| bytes <= SMALL_BYTES_MAX as u64) {
+            return response;
+        }
+        response.map(|body| Body::new(RevocableBody { body, token: self }))
+    }
+}
+
+/// A response body that fails once its token is revoked, which closes the connection.
+struct RevocableBody {
+    body: Body,
+    token: TokenWatch,
+}
+
+impl HttpBody for RevocableBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        if self.token.check().is_err() {
+            return Poll::Ready(Some(Err(axum::Error::new("the token was revoked or changed"))));
+        }
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
