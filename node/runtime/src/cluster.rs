@@ -1,6 +1,7 @@
 //! The description of a cluster: the topology file, the members of the replicated configuration and
 //! their status, the placement of keys, the control messages between members, and request errors.
 
+pub mod access;
 pub(crate) mod capabilities;
 pub(crate) mod control;
 pub(crate) mod endorsement;

@@ -1,6 +1,7 @@
 //! The configuration of a node (`Config`), its access to the machine (`Environment`), the security
 //! of its links, its metrics, and the reasons for which it stops.
 
+pub mod access;
 pub(crate) mod blocking;
 pub mod environment;
 pub mod metrics;

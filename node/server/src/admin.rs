@@ -2,7 +2,7 @@
 //! embed Holm serve the administrative routes with it, and `holm serve` adds those of the store.
 
 use crate::connections::{HttpServer, Routes};
-use crate::file::serving::{origins, read_serving};
+use crate::file::serving::{client_cas, origins, read_serving};
 use crate::file::{Serving, secrets};
 use crate::http::{self, Gate, Guarded, KnownHosts};
 use crate::memory;
@@ -146,7 +146,10 @@ impl Admin {
         node: &Node<S>,
         directory: impl AsRef<Path>,
     ) -> Result<(), FileError> {
-        let reload = |settings: &Settings| self.reload_serving(read_serving(settings, &self.http)?);
+        let reload = |settings: &Settings| {
+            let serving = read_serving(settings, &self.http)?;
+            self.reload_serving(&Self::new(settings, self.http.clone(), serving, None)?)
+        };
         let serving_result = Settings::load(directory.as_ref(), reload);
 
         // The secrets are reloaded even if the HTTP settings are invalid.
@@ -194,6 +197,12 @@ impl Admin {
             gate.require_known_hosts(known_hosts)
         };
         let gate = Arc::new(gate.with_bodies_bytes_max(memory::bodies_bytes_max()));
+
+        let client_cas = client_cas(settings)?;
+        gate.rules.update(|rules| {
+            rules.client_cas = client_cas;
+            rules.has_tls = tls.is_some();
+        });
 
         let tls = tls.map(watch::Sender::new);
         let secrets = settings.secrets.clone();
@@ -254,19 +263,19 @@ impl Admin {
     }
 
     /// Replaces the tokens and certificates together, or neither if the TLS mode has changed or a
-    /// removal would widen permissions. Open connections stay open: new tokens apply from the next
-    /// request, and new certificates from the next handshake.
-    pub(crate) fn reload_serving(&self, new: Serving) -> Result<(), FileError> {
+    /// removal would widen permissions. Open connections stay open: new tokens apply at once,
+    /// and new certificates from the next handshake.
+    pub(crate) fn reload_serving(&self, new: &Self) -> Result<(), FileError> {
         if new.guarded != self.guarded || new.tls.is_some() != self.tls.is_some() {
             let problem = "enabling or disabling TLS or client certificates requires a restart";
             return Err(FileError::new("", problem, "restart the member, or revert the change"));
         }
 
-        self.gate.reload_tokens(new.tokens).map_err(|problem| FileError::new("", problem, ""))?;
+        self.gate.reload_rules(&new.gate).map_err(|problem| FileError::new("", problem, ""))?;
         if let Some(current) = &self.tls
-            && let Some(tls) = new.tls
+            && let Some(tls) = &new.tls
         {
-            current.send_replace(tls);
+            current.send_replace(Arc::clone(&tls.borrow()));
         }
 
         tracing::info!("tokens and certificates for HTTP were reloaded");

@@ -37,8 +37,8 @@ pub(crate) use dispatch::Dispatcher;
 pub(crate) use gate::ClientInfo;
 pub use gate::{Gate, Guarded};
 use holm_runtime::StateMachine;
-use holm_runtime::handle::Node;
 use holm_runtime::handle::read::{ReadOptions, ReadResult};
+use holm_runtime::handle::{Node, NodeInternals};
 use holm_runtime::store::Store;
 use metrics::HttpMetrics;
 use openapi::document;
@@ -205,6 +205,9 @@ fn assemble_router<S: StateMachine>(
     app: App<S>,
     routes: Vec<(&str, MethodRouter<App<S>>)>,
 ) -> Router {
+    // From now on, the member has an API, whose rules the other members may ask for.
+    app.node.system().set_access_rules(app.gate.rules.clone());
+
     let mut router = Router::new();
     for (path, route) in routes {
         router = router.route(router_pattern(path), route);

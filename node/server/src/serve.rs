@@ -83,7 +83,7 @@ pub fn serve(
     runtime: &tokio::runtime::Runtime,
     config: ServeConfig,
     http_options: HttpOptions,
-    load_config: &dyn Fn() -> Result<ServeConfig, FileError>,
+    load_config: &dyn Fn() -> Result<HttpOptions, FileError>,
     bootstrap: Bootstrap,
     control: Control,
 ) -> Result<(), ServeError> {
@@ -96,7 +96,7 @@ pub fn serve(
 async fn run_member(
     config: ServeConfig,
     http_options: HttpOptions,
-    load_config: impl Fn() -> Result<ServeConfig, FileError>,
+    load_config: impl Fn() -> Result<HttpOptions, FileError>,
     bootstrap: Bootstrap,
     Control { stop, reload: reload_signal }: Control,
 ) -> Result<(), ServeError> {
@@ -382,7 +382,7 @@ async fn drain_requests(mut stop: watch::Receiver<bool>, http: &Dispatcher, time
 async fn reload_on_signal(
     admin: &Admin,
     node: &Node<Store>,
-    load: impl Fn() -> Result<ServeConfig, FileError>,
+    load: impl Fn() -> Result<HttpOptions, FileError>,
     signal: &Notify,
 ) -> Infallible {
     let outcome = "were not reloaded, the previous ones stay in effect";
@@ -393,7 +393,7 @@ async fn reload_on_signal(
             tracing::error!("the secrets {outcome}: {error}");
         }
 
-        if let Err(error) = load().and_then(|config| admin.reload_serving(config.serving)) {
+        if let Err(error) = load().and_then(|options| admin.reload_serving(&options.admin)) {
             tracing::error!("tokens and certificates for HTTP {outcome}: {error}");
         }
     }

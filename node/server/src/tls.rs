@@ -89,7 +89,10 @@ fn provider() -> Arc<CryptoProvider> {
 
 /// Reads all certificates from a PEM file, and fails if there are none. `name` is the setting to
 /// name in errors.
-fn read_certificates(name: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
+pub(crate) fn read_certificates(
+    name: &str,
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let bytes = std::fs::File::open(path);
     let bytes = bytes.and_then(|file| text::read_at_most(&file, text::FILE_BYTES_MAX));
     let bytes = bytes.map_err(|error| invalid_file(name, path, &error))?;

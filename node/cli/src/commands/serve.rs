@@ -122,7 +122,7 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     };
     let load = || file::load(&path, &overrides, &args.http);
     let (config, http_options) = load().map_err(Failure::usage)?;
-    let reload = || load().map(|(config, _)| config);
+    let reload = || load().map(|(_, http_options)| http_options);
 
     // With `--stop-with-stdin`, the end of standard input stops the member like a signal.
     let stdin_eof = args.stop_with_stdin.then(watch_stdin_eof);

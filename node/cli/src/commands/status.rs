@@ -108,6 +108,9 @@ fn report_to_json(survey: &Survey, reporter: &Reporter, status: &Result<Status, 
             for (name, value) in other.into_iter().flatten() {
                 view["status"][name] = value.clone();
             }
+            if let Some(access) = survey.access.get(&status.node) {
+                view["status"]["access"] = json!(access);
+            }
             if let Some(writes) = survey.writes.get(&status.node) {
                 view["status"]["writes"] = json!(writes);
             }

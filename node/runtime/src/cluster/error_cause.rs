@@ -1,5 +1,6 @@
 //! [`ErrorCause`], which lets a program act on a member's last error without reading its text.
 
+use crate::cluster::access::AccessSummary;
 use crate::cluster::status::Status;
 use crate::cluster::write_health::WriteHealth;
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,9 @@ pub struct StatusWithCauses {
     /// The member's sync time and the state of its commits. Versions up to 0.1.3 report none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writes: Option<WriteHealth>,
+    /// The access rules of the member's HTTP API, if it has one. Versions up to 0.1.3 report none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<AccessSummary>,
 }
 
 impl StatusWithCauses {

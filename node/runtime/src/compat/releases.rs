@@ -14,9 +14,10 @@
 //! ```
 //!
 //! Since 0.1.4, the response to a status call may end with a trailer:
-//! `255 │ causes of errors │ health of writes │ ignored`. An older version still decodes such a
-//! status, but not its URL.
+//! `255 │ causes of errors │ health of writes │ optional summary of access rules │ ignored`.
+//! An older version still decodes such a status, but not its URL.
 
+use crate::cluster::access::AccessSummary;
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::error_cause::{MemberCause, StatusWithCauses};
 use crate::cluster::identity::Identity;
@@ -137,6 +138,7 @@ pub(crate) struct StatusResponse<'a> {
 pub(crate) struct StatusTrailer<'a> {
     pub(crate) error_causes: &'a [MemberCause],
     pub(crate) writes: WriteHealth,
+    pub(crate) access: Option<&'a AccessSummary>,
 }
 
 /// Encodes the response to a status call, from which 0.1.1 and 0.1.2 also learn the extension (the
@@ -167,17 +169,26 @@ pub(crate) fn decode_status(response: &[u8]) -> Option<StatusResponse<'_>> {
     let mut parts = trailer.splitn(2, |byte| *byte == URL_END);
     let page_url = std::str::from_utf8(parts.next()?).unwrap_or_default();
     let status = match parts.next() {
-        Some(trailer) => {
-            let (error_causes, rest) = postcard::take_from_bytes(trailer).ok()?;
-            StatusWithCauses { status, error_causes, writes: postcard::from_bytes(rest).ok() }
+        Some(mut trailer) => {
+            let error_causes = take_field(&mut trailer)?;
+            let writes = take_field(&mut trailer);
+            let access = take_field(&mut trailer).flatten();
+            StatusWithCauses { status, error_causes, writes, access }
         }
         None => {
             let error_causes = MemberCause::infer_all(&status);
-            StatusWithCauses { status, error_causes, writes: None }
+            StatusWithCauses { status, error_causes, writes: None, access: None }
         }
     };
 
     Some(StatusResponse { status, extension, page_url })
+}
+
+/// Decodes the next field of a trailer, and advances past it.
+fn take_field<T: DeserializeOwned>(trailer: &mut &[u8]) -> Option<T> {
+    let (field, rest) = postcard::take_from_bytes(std::mem::take(trailer)).ok()?;
+    *trailer = rest;
+    Some(field)
 }
 
 #[cfg(test)]
@@ -211,9 +222,9 @@ mod tests {
         let causes = [MemberCause { node: 7, cause: ErrorCause::Outdated }];
         let writes =
             WriteHealth { sync_ms: 120, disk_slow: true, commit_wait_ms: 9, ..Default::default() };
-        let trailer = StatusTrailer { error_causes: &causes, writes };
+        let trailer = StatusTrailer { error_causes: &causes, writes, access: None };
         let current = encode_status(&status, "http://a", Some(trailer));
-        assert_eq!(current, [&released[..], &[255, 1, 7, 1, 120, 1, 9, 0]].concat());
+        assert_eq!(current, [&released[..], &[255, 1, 7, 1, 120, 1, 9, 0, 0]].concat());
         assert_eq!(decode_status(&current).unwrap().status.writes, Some(writes));
     }
 

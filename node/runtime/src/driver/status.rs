@@ -151,7 +151,12 @@ impl StatusPublisher {
 
         let status = self.status.borrow();
         let causes = cx.system.error_causes();
-        let trailer = StatusTrailer { error_causes: &causes, writes: write_health(cx) };
+        let access = cx.system.access_summary();
+        let trailer = StatusTrailer {
+            error_causes: &causes,
+            writes: write_health(cx),
+            access: access.as_ref(),
+        };
         encode_status(&status, cx.system.page_url(), sends_trailer.then_some(trailer))
     }
 

@@ -183,7 +183,8 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         let status = self.status.borrow();
         let error_causes = self.system.error_causes().clone();
         let writes = Some(*self.system.write_health());
-        StatusWithCauses { status: status.clone(), error_causes, writes }
+        let access = self.system.access_summary();
+        StatusWithCauses { status: status.clone(), error_causes, writes, access }
     }
 
     async fn remote_status(

@@ -19,6 +19,7 @@ use holm_runtime::store::Store;
 use holm_runtime::{Config, Node, NodeBuilder};
 use holm_transport::Proxy;
 use rustls::ServerConfig;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,6 +110,13 @@ fn check_encryption(settings: &Settings, tokens: &Tokens, http: &str) -> Result<
         }
         _ => Ok(()),
     }
+}
+
+/// Reads the certificates in `tls_client_ca`, as DER.
+pub(crate) fn client_cas(settings: &Settings) -> Result<BTreeSet<Vec<u8>>, FileError> {
+    let Some(path) = &settings.tls_client_ca else { return Ok(BTreeSet::new()) };
+    let certificates = tls::read_certificates(TLS_SETTINGS.ca, path)?;
+    Ok(certificates.iter().map(|certificate| certificate.to_vec()).collect())
 }
 
 /// Parses `http_origins`.

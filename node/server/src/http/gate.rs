@@ -18,6 +18,7 @@ use crate::web::response::Problem;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::header::AUTHORIZATION;
+use holm_runtime::config::access::SharedAccessRules;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,6 +30,8 @@ use tokio::sync::watch;
 pub struct Gate {
     /// The accepted tokens, which a reload can replace.
     tokens: watch::Sender<Arc<Tokens>>,
+    /// The description of the tokens and the TLS settings for the other members.
+    pub(crate) rules: SharedAccessRules,
     limits: Limits,
     guarded: Guarded,
     /// The host names under which a browser may load this member's own web page.
@@ -67,7 +70,9 @@ impl Gate {
     /// token.
     #[must_use]
     pub fn new(tokens: Tokens, guarded: Guarded, limits: Limits) -> Self {
-        Self { tokens: watch::Sender::new(Arc::new(tokens)), limits, guarded, ..Self::default() }
+        let gate = Self { limits, guarded, ..Self::default() };
+        gate.change_tokens(tokens);
+        gate
     }
 
     /// Restricts all requests to `known_hosts` when there are no tokens. This protects a loopback
@@ -104,6 +109,7 @@ impl Gate {
     /// Replaces the accepted tokens. The change also applies to open connections, and to requests
     /// in flight. If `tokens` is empty, requests no longer need a token.
     pub fn change_tokens(&self, tokens: Tokens) {
+        self.rules.update(|rules| rules.tokens = tokens.to_file_tokens());
         self.tokens.send_replace(Arc::new(tokens));
     }
 
@@ -112,10 +118,13 @@ impl Gate {
         self.tokens.subscribe()
     }
 
-    /// Like [`Self::change_tokens`], but fails if a removal would widen any client's permissions.
-    pub(crate) fn reload_tokens(&self, tokens: Tokens) -> Result<(), String> {
+    /// Adopts the access rules of `new`, unless a removal would widen any client's permissions.
+    pub(crate) fn reload_rules(&self, new: &Self) -> Result<(), String> {
+        let tokens = Arc::clone(&new.tokens.borrow());
         self.tokens.borrow().check_reload(&tokens)?;
-        self.change_tokens(tokens);
+
+        self.tokens.send_replace(tokens);
+        self.rules.update(|rules| *rules = new.rules.get());
         Ok(())
     }
 

@@ -7,6 +7,7 @@
 mod grant;
 
 pub use grant::{Grant, InvalidGrant, TokenRole};
+use holm_runtime::config::settings::FileToken;
 use holm_state::digest;
 use orion::hazardous::hash::blake2::blake2b::Hasher;
 use orion::util::secure_cmp;
@@ -228,6 +229,11 @@ impl Tokens {
             }
         }
         Ok(Self(tokens))
+    }
+
+    /// Returns the `[[tokens]]` entries that describe this list.
+    pub(crate) fn to_file_tokens(&self) -> Vec<FileToken> {
+        self.0.iter().map(|entry| entry.grant.to_file_token(&entry.name, entry.hash)).collect()
     }
 
     /// Returns whether the list is empty, which disables authentication.

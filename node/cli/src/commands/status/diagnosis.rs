@@ -3,6 +3,7 @@
 //! A cluster is healthy only if every member has responded and follows the same leader. A status
 //! also holds counters and errors since startup, which count only if they describe the present.
 
+mod access;
 mod writes;
 
 use super::survey::{Reporter, Survey, authority};
@@ -124,6 +125,7 @@ impl<'a> Cluster<'a> {
         let is_unavailable = outage.is_some();
         let mut problems = Vec::from_iter(outage);
         problems.extend(self.find_fatal_losses());
+        problems.extend(self.find_access_problems());
         for member in &self.latest.members {
             problems.extend(self.find_refusal(member.node).or_else(|| self.find_absence(member)));
         }

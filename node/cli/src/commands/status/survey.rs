@@ -7,6 +7,7 @@ use crate::client::{ClientRequest, Endpoint};
 use crate::commands::client::{check_status, fetch_json};
 use crate::commands::{ClientArgs, Failure};
 use futures_util::future::join_all;
+use holm_runtime::cluster::access::AccessSummary;
 use holm_runtime::cluster::error_cause::MemberCause;
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
@@ -57,6 +58,8 @@ pub(super) struct Survey {
     pub(super) writes: BTreeMap<u64, WriteHealth>,
     /// The further fields of each endpoint's status, by member id.
     pub(super) other_fields: BTreeMap<u64, Value>,
+    /// Each member's access rules, by id. Older versions and members without HTTP report none.
+    pub(super) access: BTreeMap<u64, AccessSummary>,
     /// The statuses at the start of the survey, against which progress is measured.
     pub(super) baseline: BTreeMap<u64, Status>,
 }
@@ -97,6 +100,7 @@ struct ClusterStatus {
 struct StatusJson {
     #[serde(flatten)]
     status: Status,
+    access: Option<AccessSummary>,
     error_causes: Option<Vec<MemberCause>>,
     writes: Option<WriteHealth>,
     witness: Option<WitnessStatus>,
@@ -225,6 +229,9 @@ impl Survey {
 
     /// Records the causes of a member's errors and delays.
     fn record_causes(&mut self, response: &StatusJson) {
+        if let Some(access) = &response.access {
+            self.access.insert(response.status.node, access.clone());
+        }
         if let Some(causes) = &response.error_causes {
             self.error_causes.push((response.status.clone(), causes.clone()));
         }

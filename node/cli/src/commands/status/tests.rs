@@ -116,6 +116,36 @@ MEMBER  ISLAND  ROLE      TERM  COMMIT  APPLIED  LAG  ADDRESS
     assert!(!is_unsettled(&survey));
 }
 
+/// Returns a survey in which the members have these numbers of tokens.
+fn with_tokens(counts: [u64; 3]) -> Survey {
+    let summary = |count: u64| {
+        let summary = json!({ "tokens": count, "client_certificates": false, "tls": true,
+            "digest": count.to_string() });
+        serde_json::from_value(summary).expect("a summary")
+    };
+    Survey { access: (1..).zip(counts.map(summary)).collect(), ..Survey::healthy() }
+}
+
+#[test]
+fn open_data_member_among_secured_ones_is_a_problem() {
+    with_tokens([1, 1, 0]).assert("degraded", &["clients of member 3 can read and change all"]);
+    with_tokens([1, 1, 0]).witness("standby", Some(true)).assert("healthy", &[]);
+    for counts in [[0; 3], [2; 3]] {
+        assert_eq!(with_tokens(counts).summary(), Survey::healthy().summary());
+    }
+}
+
+#[test]
+fn different_access_rules_are_warnings() {
+    let mut survey = with_tokens([2, 1, 2]);
+    survey.access.get_mut(&3).expect("a member").tls = false;
+    survey.assert("healthy", &[]);
+
+    let text = survey.summary().replace("\n    ", " ");
+    assert!(text.contains("between members 1, 3 (2 tokens) and member 2 (1 token)"), "{text}");
+    assert!(text.contains("TLS is disabled only on member 3"), "{text}");
+}
+
 #[test]
 fn verbose_report_adds_links_and_history() {
     let survey = Survey::healthy().killed(3).with(1, |one| {

@@ -20,8 +20,8 @@ pub enum Off {
     Off,
 }
 
-/// One `[[tokens]]` entry of the configuration file.
-#[derive(Deserialize)]
+/// One `[[tokens]]` entry of the configuration file. Also a part of the join protocol.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "see the configuration reference")]
 pub struct FileToken {

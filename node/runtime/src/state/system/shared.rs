@@ -2,12 +2,14 @@
 //! other tasks read it under a lock without going through the applier.
 
 use super::{Command, Reply, State};
+use crate::cluster::access::AccessSummary;
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::error_cause::MemberCause;
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
 use crate::cluster::problem::StateProblem;
 use crate::cluster::write_health::WriteHealth;
+use crate::config::access::{AccessRules, SharedAccessRules};
 use crate::config::environment::{Clock, Entropy};
 use crate::state::capacity::Capacity;
 use crate::state::retries::RetryCache;
@@ -73,6 +75,8 @@ pub struct SharedState {
     pub(crate) applier_busy_ms: AtomicU64,
     /// The URL of this member's web page, if the member serves one.
     page_url: OnceLock<String>,
+    /// The access rules of this member's HTTP API, if the member serves one.
+    access_rules: Mutex<Option<SharedAccessRules>>,
     /// The name of the application's build, if it has one.
     pub(crate) build_name: OnceLock<String>,
 }
@@ -121,6 +125,7 @@ impl SharedState {
             write_health: Mutex::default(),
             applier_busy_ms: AtomicU64::new(0),
             page_url: OnceLock::new(),
+            access_rules: Mutex::default(),
             build_name: OnceLock::new(),
         }
     }
@@ -166,6 +171,23 @@ impl SharedState {
     pub fn build(&self) -> String {
         let holm = concat!("holm ", env!("CARGO_PKG_VERSION"));
         self.build_name.get().map_or(holm.into(), |name| format!("{name} ({holm})"))
+    }
+
+    /// Registers the access rules of this member's HTTP API, in place of any earlier ones.
+    pub fn set_access_rules(&self, rules: SharedAccessRules) {
+        *self.lock_access_rules() = Some(rules);
+    }
+
+    pub(crate) fn access_rules(&self) -> Option<AccessRules> {
+        self.lock_access_rules().as_ref().map(SharedAccessRules::get)
+    }
+
+    pub(crate) fn access_summary(&self) -> Option<AccessSummary> {
+        self.lock_access_rules().as_ref().map(SharedAccessRules::summary)
+    }
+
+    fn lock_access_rules(&self) -> MutexGuard<'_, Option<SharedAccessRules>> {
+        self.access_rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the URL of this member's web page, which is advertised to the other members.

@@ -482,6 +482,22 @@ async fn long_poll_reveals_nothing_after_its_token_changes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cluster_status_has_each_members_current_rules() {
+    let admin = grant(TokenRole::Admin, &[]);
+    let (client, target) = forwarded_client(admin.clone()).await;
+    let client = Client { headers: Vec::new(), ..client };
+    let access = async |position: usize| {
+        let cluster = client.send("GET", "/v1/cluster", "").await.json();
+        cluster["members"][position]["status"]["access"].clone()
+    };
+
+    assert_eq!(access(0).await["tokens"], 1);
+    assert_eq!(access(1).await["tokens"], 0);
+    client.reload(&target, admin);
+    assert_eq!(access(0).await, access(1).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn revocation_ends_waiting_requests_on_every_path() {
     let (forwarded, _target) = forwarded_client(grant(TokenRole::Admin, &[])).await;
     let direct = Client { headers: Vec::new(), ..forwarded.clone() };

@@ -1,7 +1,8 @@
 //! [`Grant`], the permissions of one token: its role, and optionally the key prefixes or couriers
 //! to which the token is limited.
 
-use super::Role;
+use super::{Role, TokenHash};
+use holm_runtime::config::settings::FileToken;
 pub use holm_runtime::config::settings::TokenRole;
 use std::sync::Arc;
 
@@ -54,6 +55,17 @@ impl Grant {
         }
 
         Ok(Self { role, prefixes: prefixes.map(Arc::from), couriers: couriers.map(Arc::from) })
+    }
+
+    /// Returns the `[[tokens]]` entry that gives these permissions to a token.
+    pub fn to_file_token(&self, name: &str, hash: TokenHash) -> FileToken {
+        FileToken {
+            name: name.into(),
+            role: self.role,
+            prefixes: self.prefixes().map(Vec::from),
+            couriers: self.couriers().map(Vec::from),
+            hash: hash.to_string(),
+        }
     }
 
     pub(crate) const fn role(&self) -> TokenRole {
