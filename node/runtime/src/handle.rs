@@ -30,6 +30,7 @@ pub use builder::NodeBuilder;
 pub use calls::RpcError;
 pub(crate) use deadline::{Deadline, Effect};
 pub use internals::NodeInternals;
+pub use join::access::fetch_access_rules;
 pub use leadership::Leadership;
 pub use maintenance::SnapshotReport;
 pub use verify::{MemberVerdict, Verdict, Verification};

@@ -1,9 +1,12 @@
 //! `holm join`: joins a cluster with a ticket, and writes the files that `holm serve` needs. After
 //! an interrupted attempt, running the command again reuses the existing files.
 
+mod access;
+
 use super::init::serve_command;
 use super::settings::{MemberOverrides, describe_data_dir};
 use super::{Failure, parse_member_address, print};
+use access::AccessSettings;
 use clap::Args;
 use holm_runtime::cluster::topology::{Island, Member, Topology, with_port};
 use holm_runtime::config::security::Security;
@@ -14,19 +17,22 @@ use holm_runtime::storage::open::system_environment;
 use holm_server::file::{ProxyOverrides, secrets};
 use holm_server::setup::{
     ENCRYPTED_LINKS_TOML, ListenAddresses, WITNESS_NOTICE, config_text, create_private_directory,
-    key_text, sync_directory, toml_string, topology_text, write_private_file,
+    key_text, toml_string, topology_text, write_new, write_private_file,
 };
 use holm_server::units::parse_timeout;
 use holm_transport::{KeyPair, Proxy};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
   holm members invite                                        (on the cluster; prints the ticket)
   holm join --ticket harbour/4/60rk-… --member 10.0.0.1 --secret-file secrets \\
       --address 10.0.0.4 --dir /etc/holm/node4
-  holm serve --config /etc/holm/node4/holm.toml";
+  holm serve --config /etc/holm/node4/holm.toml
+
+The new member gets the cluster's tokens and client CAs. To serve HTTPS, first put tls.pem and
+tls.key from `holm cert new` into --dir, and pass --http.";
 
 /// The name of the member's copy of the file with the proxy's credentials.
 const PROXY_CREDENTIALS: &str = "proxy-credentials";
@@ -119,26 +125,35 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     }
 
     // On success, `join` replaces `config.topology` with the topology of the whole cluster.
+    let started = Instant::now();
     join(&mut config, &env, &args.ticket, &args.member, args.timeout).await?;
 
+    // The witness serves no data, and is not trusted with the tokens.
     let is_witness = config.is_witness();
+    let access = if is_witness {
+        AccessSettings::default()
+    } else {
+        let timeout = args.timeout.saturating_sub(started.elapsed());
+        AccessSettings::fetch(args, &config, &env, timeout).await?
+    };
+
     let notice = if is_witness { WITNESS_NOTICE } else { "" };
     let mut text = format!("{notice}{}", render_config(args, &storage_line));
     // `proxy_login` is `Some` if there is a proxy, which may or may not need credentials.
     if let Some(credentials) = proxy_login {
         text += &save_proxy(args, credentials.as_ref().map(|text| text.as_str()))?;
     }
+    text += &access.toml;
 
-    // `holm.toml` is written last, because its presence means that the member has joined.
-    write_private_file(&args.dir.join("topology.toml"), &topology_text(&config.topology))
-        .and_then(|()| write_private_file(&config_path, &text))
-        .and_then(|()| sync_directory(&args.dir))
-        .map_err(|error| write_error(&args.dir, &error))?;
+    // `holm.toml` is written last, because its presence means that the member has joined. The write
+    // is atomic, because a truncated file could be valid and lack the tokens.
+    replace_file(&args.dir.join("topology.toml"), &topology_text(&config.topology))?;
+    write_new(&config_path, text.as_bytes())?;
 
     let cluster = &args.ticket.cluster;
     let kind = if is_witness { " as the witness" } else { "" };
     let message = format!("member {node} was admitted to cluster {cluster}{kind}; {start_hint}\n");
-    print((message + &describe_data_dir(&config)).as_bytes())
+    print((message + &describe_data_dir(&config) + &access.report).as_bytes())
 }
 
 /// Returns a topology that has only the joining member and its island (its network).
@@ -185,11 +200,8 @@ fn choose_island(args: &JoinArgs, proxy: Option<&Proxy>) -> String {
 /// Copies the proxy's credentials into the member's directory, and returns the proxy's lines of
 /// `holm.toml`.
 fn save_proxy(args: &JoinArgs, credentials: Option<&str>) -> Result<String, Failure> {
-    let path = args.dir.join(PROXY_CREDENTIALS);
     if let Some(text) = credentials {
-        // An interrupted attempt may have left a copy. If the removal fails, so does the write.
-        let _ = std::fs::remove_file(&path);
-        write_private_file(&path, text).map_err(|error| write_error(&path, &error))?;
+        replace_file(&args.dir.join(PROXY_CREDENTIALS), text)?;
     }
 
     let flags = &args.outbound;
@@ -227,6 +239,13 @@ fn prepare_credentials(args: &JoinArgs) -> Result<Security, Failure> {
     }
 
     Ok(secrets::load_security(&secrets_path, &key_path)?)
+}
+
+/// Atomically and durably writes a file of which an interrupted attempt may have left a copy.
+fn replace_file(path: &Path, text: &str) -> Result<(), String> {
+    // If the removal fails, so does the write.
+    let _ = std::fs::remove_file(path);
+    write_new(path, text.as_bytes())
 }
 
 fn write_error(path: &Path, error: &std::io::Error) -> String {

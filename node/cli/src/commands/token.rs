@@ -2,6 +2,7 @@
 
 use super::{Failure, print};
 use clap::{Args, Subcommand};
+use holm_runtime::config::settings::FileToken;
 use holm_server::setup::{toml_string, write_new};
 use holm_server::web::access::{Grant, InvalidGrant, Token, TokenRole};
 use std::path::PathBuf;
@@ -56,13 +57,7 @@ pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
     let token =
         token.map_err(|error| format!("can't get random bytes from the system: {error}"))?;
 
-    let entry = format!(
-        "[[tokens]]\nname = {}\nrole = \"{role}\"\n{}{}hash = \"{}\"\n",
-        toml_string(name),
-        toml_list("prefixes", grant.prefixes()),
-        toml_list("couriers", grant.couriers()),
-        token.hash()
-    );
+    let entry = token_entry(&grant.to_file_token(name, token.hash()));
     let token_text = Zeroizing::new(format!(
         "# The access token of {name}. Keep it secret.\n{}\n",
         token.reveal()
@@ -75,6 +70,19 @@ pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
         }
         None => print(Zeroizing::new(format!("{}\n{entry}", *token_text)).as_bytes()),
     }
+}
+
+/// Returns the text of a `[[tokens]]` entry.
+pub(super) fn token_entry(
+    FileToken { name, role, prefixes, couriers, hash }: &FileToken,
+) -> String {
+    format!(
+        "[[tokens]]\nname = {}\nrole = \"{role}\"\n{}{}hash = {}\n",
+        toml_string(name),
+        toml_list("prefixes", prefixes.as_deref()),
+        toml_list("couriers", couriers.as_deref()),
+        toml_string(hash)
+    )
 }
 
 /// Returns the TOML line that sets `key` to `values`, or nothing if there are no values.

@@ -11,10 +11,14 @@ use crate::cluster::topology::Link;
 use holm_raft_core::{Incarnation, MemberId, NodeId};
 use holm_state::digest;
 use holm_transport::{Epoch, PublicKey};
+use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 use orion::util::secure_cmp;
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
+/// Each cipher key encrypts one message, so the nonce can be constant.
+const NONCE: [u8; 24] = [0; 24];
+const TAG_BYTES: usize = 16;
 
 /// A request from a node that has no member link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +43,9 @@ pub(crate) enum JoinRequest {
     /// Like `Occupant`, for the witness to forward to one of the `responders`. The nonce prevents
     /// the replay of a response.
     RelayedOccupant { responders: Vec<u64>, nonce: [u64; 2] },
+    /// Requests the access rules of the HTTP API for a data member that has just joined with this
+    /// encrypted ticket. Versions up to 0.1.3 refuse it as undecodable.
+    AccessRules { ticket: [u8; 16], nonce: [u64; 2] },
 }
 
 /// A member's response to a node that has no member link.
@@ -57,6 +64,16 @@ pub(crate) enum JoinResponse {
         response: Vec<u8>,
         mac: [u8; 32],
     },
+    /// The encoded access rules, which the witness can neither read nor alter.
+    AccessRules(Encrypted),
+}
+
+/// Data that is encrypted with a [`ResponseKey`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Encrypted {
+    /// Random, because a repeated request has the same key, but may get another response.
+    salt: [u64; 2],
+    ciphertext: Vec<u8>,
 }
 
 /// The key that authenticates the response to one request of one sender.
@@ -78,6 +95,28 @@ impl ResponseKey {
     pub(crate) fn verify(&self, bytes: &[u8]) -> Option<Vec<u8>> {
         let JoinResponse::Authenticated { response, mac } = decode(bytes)? else { return None };
         secure_cmp(&self.mac(&response), &mac).is_ok().then_some(response)
+    }
+
+    pub(crate) fn encrypt(&self, plaintext: &[u8], salt: [u64; 2]) -> Encrypted {
+        let key = self.cipher_key(salt);
+        let mut ciphertext = vec![0; plaintext.len() + TAG_BYTES];
+        XChaCha20Poly1305::seal(&key, &Nonce::from(NONCE), plaintext, None, &mut ciphertext)
+            .expect("the buffer fits the ciphertext");
+        Encrypted { salt, ciphertext }
+    }
+
+    /// Returns the plaintext, unless the data was altered or encrypted with another key.
+    pub(crate) fn decrypt(&self, Encrypted { salt, ciphertext }: &Encrypted) -> Option<Vec<u8>> {
+        let key = self.cipher_key(*salt);
+        let mut plaintext = vec![0; ciphertext.len().checked_sub(TAG_BYTES)?];
+        XChaCha20Poly1305::open(&key, &Nonce::from(NONCE), ciphertext, None, &mut plaintext)
+            .ok()?;
+        Some(plaintext)
+    }
+
+    fn cipher_key(&self, salt: [u64; 2]) -> SecretKey {
+        let key = mac("holm response cipher", &self.0, &salt);
+        SecretKey::try_from(&key[..]).expect("a digest is a valid ChaCha20 key")
     }
 
     fn mac(&self, response: &[u8]) -> [u8; 32] {

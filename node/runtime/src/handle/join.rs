@@ -6,6 +6,7 @@
 //! from [`Node::invite_learner`], the new member stays a learner. With a ticket from
 //! [`Node::invite_witness`], the new member is the witness.
 
+pub(super) mod access;
 pub(crate) mod server;
 
 pub use crate::compat::join::*;

@@ -88,6 +88,49 @@ fn client_cert_from_other_ca_is_rejected() {
 }
 
 #[test]
+fn joined_member_has_the_rules_of_its_cluster() {
+    let token = new_token();
+    let admin = entry("operator", "admin", &token);
+    let limited = entry("billing", "read", &new_token());
+    let cluster = create(&format!(
+        "tls_client_ca = '../clients.pem'\n{admin}\n{limited}\nprefixes = ['\"']\n"
+    ));
+    write_file(&cluster.path("token"), token.reveal(), 0o600);
+    let serve = |flags: &str| {
+        cluster.holm(1, &format!("serve {flags}")).stderr(std::process::Stdio::null()).background()
+    };
+    let client = |line: &str, endpoint: &str| {
+        cluster.holm(1, &format!("{line} --endpoint {endpoint} {CLIENT} --token-file token")).ok()
+    };
+    let status = |endpoint: &str| {
+        let reports = client("status -o json", endpoint);
+        serde_json::from_str::<serde_json::Value>(&reports).unwrap()[0]["status"].take()
+    };
+
+    let founder_http = free_address();
+    let _founder = serve(&format!("--bootstrap --config node1/holm.toml --http {founder_http}"));
+    client("members list", &founder_http);
+    let invitation = client("members invite --learner", &founder_http);
+    let ticket = invitation.split_whitespace().next().unwrap();
+    let founder = status(&founder_http);
+    let contact = founder["members"][0]["address"].as_str().unwrap();
+
+    fs::create_dir(cluster.path("new")).unwrap();
+    fs::copy(cluster.path("member.pem"), cluster.path("new/tls.pem")).unwrap();
+    fs::copy(cluster.path("member.key"), cluster.path("new/tls.key")).unwrap();
+    let http = free_address();
+    let flags = format!("--secret-file node1/secrets --dir new --http {http}");
+    cluster.holm(1, &format!("join --ticket {ticket} --member {contact} {flags}")).ok();
+
+    let _joined = serve("--config new/holm.toml");
+    let endpoint = format!("https://{http}");
+    client("members list", &endpoint);
+    assert_eq!(status(&endpoint)["access"], founder["access"]);
+    assert_eq!(founder["access"]["client_certificates"], true);
+    assert_eq!(founder["access"]["tokens"], 2);
+}
+
+#[test]
 fn invalid_tls_files_are_named() {
     let cluster = create("");
     write_file(&cluster.path("open.key"), cluster.read("member.key"), 0o644);

@@ -8,6 +8,8 @@
 //! steps, the same node can repeat its request and gets the same result. A spent ticket is refused,
 //! so a removed member cannot use its ticket to rejoin.
 
+mod access;
+
 use super::{JOIN_PURPOSE, JoinFields, TicketKind, ticket_context, topology_from_admission};
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capabilities, Capability};
@@ -158,6 +160,9 @@ impl JoinServer {
                     Err(response) => response,
                 }
             }
+            Some(JoinRequest::AccessRules { ticket, .. }) => {
+                access::respond(node, peer, request, &ticket).await
+            }
             Some(JoinRequest::RelayedOccupant { .. }) => {
                 let keys = self.key_pair.as_ref().zip(peer.key);
                 match keys.and_then(|(pair, key)| shared_secret(pair, key.0)) {
@@ -204,17 +209,28 @@ async fn forward<S: StateMachine>(
         .map(|member| member.node)
         .filter(|id| *id != node.id() && is_eligible(*id))
         .max_by_key(|id| (Some(*id) == status.leader, node.entropy.draw()));
-    let Some((target, key)) = target.zip(peer.key) else {
+    let Some(target) = target else {
         return JoinResponse::Later("the witness is not connected to a data member".into());
     };
 
-    let call = Call::NonMember(encode(&(Party::new(peer.from, key), request)).into());
-    let response = node.send_call(call, target, FORWARD_TIMEOUT).await;
-    response.ok().and_then(|bytes| decode(&bytes)).unwrap_or_else(|| {
+    forward_to(node, peer, request, target).await.unwrap_or_else(|| {
         JoinResponse::Later(format!(
             "the witness got no response from member {target}, which must run holm 0.1.3 or later"
         ))
     })
+}
+
+/// Forwards a request to the member `target`, and returns its response, if any.
+async fn forward_to<S: StateMachine>(
+    node: &Node<S>,
+    peer: &Requester,
+    request: &[u8],
+    target: u64,
+) -> Option<JoinResponse> {
+    // Insecure links have no keys. A key of zeros gives the same `consumer_id`.
+    let key = peer.key.unwrap_or(PublicKey(Default::default()));
+    let call = Call::NonMember(encode(&(Party::new(peer.from, key), request)).into());
+    decode(&node.send_call(call, target, FORWARD_TIMEOUT).await.ok()?)
 }
 
 /// Passes a peer's credential (its proof of membership, for members whose log does not contain the

@@ -1,0 +1,165 @@
+//! Fetches the access rules of the HTTP API for a member that has just joined.
+
+use super::{JoinError, JoinTicket, RETRY_PAUSE, load_or_create_identity, send_request};
+use crate::cluster::join_protocol::{
+    JoinRequest, JoinResponse, ResponseKey, consumer_id, decode, encode,
+};
+use crate::compat::join_requests::RefusalCause;
+use crate::config::Config;
+use crate::config::access::AccessRules;
+use crate::config::environment::Environment;
+use crate::config::time::deadline_after;
+use crate::driver::non_member_identity;
+use holm_transport::KeyPair;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Requests the cluster's access rules, after a data member's [`join`](super::join) with the same
+/// arguments. Returns `None` if all members that respond are too old to report their rules.
+/// Dropping the future has no effect on the cluster.
+///
+/// # Errors
+/// As for `join`.
+pub async fn fetch_access_rules(
+    config: &Config,
+    env: &Environment,
+    ticket: &JoinTicket,
+    addresses: &[String],
+    timeout: Duration,
+) -> Result<Option<AccessRules>, JoinError> {
+    let member_id = load_or_create_identity(config, env)?;
+    let consumer = consumer_id(member_id, config.security.key_pair().map(KeyPair::public));
+    let request = encode(&JoinRequest::AccessRules {
+        ticket: ticket.ticket.encrypt(&rules_context(consumer)),
+        nonce: [env.entropy.draw(), env.entropy.draw()],
+    });
+    let key = ResponseKey::new(&ticket.ticket.name().0, consumer, &request);
+
+    let addresses = with_other_members(addresses, config);
+    let deadline = deadline_after(timeout);
+    let mut last_error = "no address was given".to_owned();
+    let mut has_old_member = false;
+    let mut has_new_member = false;
+    for round in 0..usize::MAX {
+        for address in &addresses {
+            let caller = non_member_identity(config, env, member_id);
+            let result = send_request(env, address, caller, &request, round, deadline).await;
+            match result.map(|reply| Outcome::decode(&reply.answer, &key)) {
+                Ok(Outcome::Rules(rules)) => return Ok(Some(rules)),
+                Ok(Outcome::Refused(why)) => return Err(JoinError::Refused { why }),
+                Ok(Outcome::TooOld) => has_old_member = true,
+                Ok(Outcome::Later(why)) => {
+                    has_new_member = true;
+                    last_error = why;
+                }
+                Err(error) => last_error = error.to_string(),
+            }
+        }
+
+        if has_old_member && !has_new_member {
+            return Ok(None);
+        }
+        if Instant::now() + RETRY_PAUSE >= deadline {
+            break;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+
+    Err(JoinError::Unanswered { waited: timeout, why: last_error })
+}
+
+/// Returns the context for which the ticket in a request for the rules is encrypted.
+pub(super) fn rules_context(consumer: [u8; 32]) -> Vec<u8> {
+    encode(&("access rules", consumer))
+}
+
+/// Appends the addresses of the other members that this one may dial. During an upgrade, they may
+/// be newer than the members at the `given` addresses.
+fn with_other_members(given: &[String], config: &Config) -> Vec<String> {
+    let mut addresses = given.to_vec();
+    for member in &config.topology.members {
+        if let Some(address) = &member.address
+            && member.id != config.node
+            && config.topology.may_dial(config.node, member.id)
+            && !addresses.contains(address)
+        {
+            addresses.push(address.clone());
+        }
+    }
+    addresses
+}
+
+/// The meaning of one member's response.
+enum Outcome {
+    Rules(AccessRules),
+    TooOld,
+    Refused(String),
+    Later(String),
+}
+
+impl Outcome {
+    fn decode(bytes: &[u8], key: &ResponseKey) -> Self {
+        let invalid = || Self::Later("the response is invalid".into());
+        let Some(response) = decode::<JoinResponse>(bytes) else { return invalid() };
+        if response.refusal_cause() == Some(RefusalCause::OtherVersion) {
+            return Self::TooOld;
+        }
+
+        match response {
+            JoinResponse::AccessRules(encrypted) => {
+                let rules = key.decrypt(&encrypted).and_then(|plaintext| decode(&plaintext));
+                rules.map_or_else(invalid, Self::Rules)
+            }
+            JoinResponse::Refused(why) => Self::Refused(why),
+            JoinResponse::Later(why) => Self::Later(why),
+            _ => invalid(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::access::SharedAccessRules;
+    use crate::handle::join::join;
+    use crate::testing::{Cluster, Medium, TIMEOUT};
+    use holm_store::store::Store;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_admitted_member_gets_the_rules_through_any_member() {
+        let cluster = Cluster::<Store>::on(Medium::Files, 3).with_witness(3);
+        let mut cluster = cluster.started().await;
+        let rules = SharedAccessRules::default();
+        rules.update(|rules| rules.client_cas = [vec![7]].into());
+        cluster[2].system.set_access_rules(rules.clone());
+
+        let ticket = cluster[1].invite(Some(4), TIMEOUT).await.unwrap();
+        cluster.add_machine(4, Medium::Files);
+        let env = cluster.env(4);
+        let fetch = async |ticket: &JoinTicket, contact: u64| {
+            // The new member can dial only its contact.
+            let mut config = cluster.config(4);
+            config.topology.members.retain(|member| member.id == 4);
+            fetch_access_rules(&config, &env, ticket, &[cluster.address(contact)], TIMEOUT).await
+        };
+        assert!(matches!(fetch(&ticket, 2).await, Err(JoinError::Refused { .. })));
+
+        join(&mut cluster.config(4), &env, &ticket, &[cluster.address(1)], TIMEOUT).await.unwrap();
+        for contact in 1..=3 {
+            assert_eq!(fetch(&ticket, contact).await.unwrap(), Some(rules.get()), "{contact}");
+        }
+
+        let witness_ticket = cluster[1].invite_witness(Some(4), TIMEOUT).await.unwrap();
+        assert!(matches!(fetch(&witness_ticket, 3).await, Err(JoinError::Refused { .. })));
+    }
+
+    #[test]
+    fn rules_under_another_key_are_rejected() {
+        let key = |secret| ResponseKey::new(&[secret; 32], [0; 32], b"request");
+        let encrypted = key(1).encrypt(&encode(&AccessRules::default()), [1, 2]);
+        let response = encode(&JoinResponse::AccessRules(encrypted));
+
+        assert!(matches!(Outcome::decode(&response, &key(1)), Outcome::Rules(_)));
+        assert!(matches!(Outcome::decode(&response, &key(2)), Outcome::Later(_)));
+    }
+}
