@@ -177,13 +177,14 @@ pub mod backup {
     //! [`restore`] initializes the storages of a new cluster from a backup. If a cluster has
     //! permanently lost its quorum, [`Recovery`] lets a surviving member continue. Both operations
     //! can lose acknowledged commands, and start a new [epoch](crate::Node::epoch). [`import`]
-    //! starts a new cluster from an existing database.
+    //! starts a new cluster from an existing database. [`stage`] and [`stage_import`] restore or
+    //! import machine by machine.
 
     #[doc(inline)]
     pub use holm_runtime::{
         Backup, BackupError, BackupFile, BackupHeader, BackupVerifier, NodeIds, RecoverError,
-        Recovery, RecoverySummary, RestoreError, Restored, import, import_into, restore,
-        restore_from,
+        Recovery, RecoverySummary, RestoreError, Restored, Staged, import, import_into, restore,
+        restore_from, stage, stage_from, stage_import,
     };
 }
 

@@ -12,10 +12,12 @@ async fn main() -> StateResult<()> {
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["init", dir, _, ..] => Config::init(dir, "sqlite", Topology::from_addresses(&args[2..]))?,
         ["restore", file, _, ..] => {
-            let storage = |dir| Environment::in_directory(&Path::new(dir).join("data"));
-            let members = args[2..].iter().map(|dir| Ok((Config::from_dir(dir)?, storage(dir)?)));
-            let members = members.collect::<StateResult<Vec<_>>>()?;
-            backup::restore_from(&backup::BackupFile::open(file)?, "sqlite", &members).await?;
+            let file = backup::BackupFile::open(file)?;
+            for dir in &args[2..] {
+                let config = Config::from_dir(dir)?;
+                let env = Environment::in_directory(&Path::new(dir).join("data"))?;
+                println!("{dir}: {:?}", backup::stage_from(&file, "sqlite", &config, &env).await?);
+            }
         }
         ["import", file, dir] => {
             let scratch = tempfile::tempdir_in(dir)?;

@@ -200,8 +200,9 @@ fn cluster_survives_kill_wipe_and_restore() {
     members[1].retry("DELETE FROM events");
     members.clear();
     init(directory, "new", 0);
-    let restore = ["restore", "backup", "new/node1", "new/node2", "new/node3"];
-    assert!(sqlite(directory).args(restore).status().unwrap().success());
+    for member in ["new/node1", "new/node2", "new/node3"] {
+        assert!(sqlite(directory).args(["restore", "backup", member]).status().unwrap().success());
+    }
     let mut members = [1, 2, 3].map(|id| start("new", id));
     for member in &mut members {
         assert_eq!(member.retry(COUNT), rows);
@@ -225,7 +226,9 @@ fn stock_binary_operates_imported_database() {
     open("shop.db").execute_batch(populate).unwrap();
     let original = fs::read(directory.join("shop.db")).unwrap();
     let [http, ..] = init(directory, "old", 1000);
-    assert!(sqlite(directory).args(["import", "shop.db", "old"]).status().unwrap().success());
+    for member in ["old/node1", "old/node2", "old/node3"] {
+        assert!(sqlite(directory).args(["import", "shop.db", member]).status().unwrap().success());
+    }
     assert!(fs::read(directory.join("shop.db")).unwrap() == original, "the source was modified");
     let start = |cluster: &str, id| Member::start(directory, "run", &format!("{cluster}/node{id}"));
     let mut members = Vec::from([1, 2, 3].map(|id| start("old", id)));

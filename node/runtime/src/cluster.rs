@@ -14,6 +14,7 @@ pub(crate) mod join_protocol;
 pub(crate) mod member_info;
 pub mod members;
 pub(crate) mod message_batch;
+pub(crate) mod origin;
 pub(crate) mod placement;
 pub mod problem;
 pub mod route;

@@ -43,6 +43,7 @@ mod peer_access;
 mod removal_check;
 mod request_dispatch;
 mod requests;
+mod restoration;
 mod rollbacks;
 mod rpc;
 mod snapshots;
@@ -86,6 +87,7 @@ use negotiation::Negotiation;
 use peer_access::PeerAccess;
 use removal_check::RemovalCheck;
 use requests::PendingRequests;
+use restoration::Restoration;
 use rollbacks::RollbackDetector;
 use rpc::Rpc;
 use snapshots::SnapshotManager;
@@ -131,6 +133,7 @@ struct Driver {
     links: LinkMonitor,
     rpc: Rpc,
     formation: Formation,
+    restoration: Restoration,
     membership: PendingChanges,
     rollbacks: RollbackDetector,
     access: PeerAccess,
@@ -207,6 +210,7 @@ impl Driver {
             forwarder: Forwarder::default(),
             links: LinkMonitor::default(),
             rpc: Rpc::default(),
+            restoration: Restoration::default(),
             membership: PendingChanges::default(),
             rollbacks: RollbackDetector::default(),
             access,
@@ -402,6 +406,11 @@ impl Driver {
             return Ok(());
         }
 
+        // The log must stay empty until it continues the staged backup. The peer retransmits.
+        if self.restoration.is_staged() {
+            return Ok(());
+        }
+
         // If this member is a witness, it stops rather than store commands or state.
         witness::check_for_data(&self.cx, &message.body)?;
 
@@ -463,6 +472,7 @@ impl Driver {
         self.batcher.on_tick();
         self.log.reset_hint_rate_limit();
         self.log.check()?;
+        self.advance_restoration()?;
 
         // The core's timeouts depend on the state of the links, so update that before its tick.
         let now = self.cx.env.clock.now();
@@ -499,7 +509,7 @@ impl Driver {
 
         // If this member is bootstrapping a new cluster, continue with that.
         if !self.identity.delays_formation(&self.cx, &self.formation) {
-            self.formation.advance(&mut self.cx)?;
+            self.formation.advance(&mut self.cx, &mut self.restoration)?;
         }
 
         self.log.update_disk_status(&self.cx, now);
@@ -517,6 +527,27 @@ impl Driver {
             self.publish_status(None);
         }
         self.witness.advance(&self.cx, &self.status)
+    }
+
+    /// Continues forming a cluster from a staged backup, and loads its first snapshot.
+    fn advance_restoration(&mut self) -> Result<(), Stop> {
+        if !self.formation.is_forming() {
+            self.restoration.abandon(&self.cx);
+        }
+        let Some(snapshot) = self.restoration.advance(&self.cx, &mut self.snapshots)? else {
+            return Ok(());
+        };
+
+        // A tick is the first input of its iteration, so the old core has no output left.
+        open::restart_core(&mut self.cx, self.log.promise(), snapshot.meta.clone());
+        self.links.apply_options(&mut self.cx);
+        self.formation = Formation::Done;
+
+        self.cx.publish_first_epoch();
+        self.identity.before_install(&self.applier);
+        self.applier.restore(snapshot);
+        self.pending.release_reads(&self.applier);
+        Ok(())
     }
 
     /// Removes the requests, calls, state hashes and snapshot transfers that nobody waits for.

@@ -59,10 +59,11 @@ pub use holm_transport::{
 pub use holm_wal::{Disk, Durability, File, Job, JobCallback, Slice};
 pub use state::reply::Applied;
 pub use storage::backup::{Backup, BackupError, BackupFile, BackupHeader, BackupVerifier};
-pub use storage::import::{import, import_into};
+pub use storage::import::{import, import_into, stage_import};
 pub use storage::open::OpenError;
 pub use storage::recover::{NodeIds, RecoverError, Recovery, RecoverySummary};
 pub use storage::restore::{RestoreError, Restored, restore, restore_from};
+pub use storage::stage::{Staged, stage, stage_from};
 
 /// The hooks that `holm` re-exports whenever any crate, such as the simulator, enables them.
 pub mod mutation_hooks {

@@ -15,6 +15,8 @@ pub(crate) mod promise;
 pub(crate) mod record_file;
 pub mod recover;
 pub mod restore;
+pub mod stage;
+pub(crate) mod staged_files;
 pub(crate) mod tracked;
 pub(crate) mod witness;
 
@@ -49,22 +51,21 @@ async fn save_epoch_start(
     meta: SnapshotMeta,
     start: EpochStart,
 ) -> Result<(), holm_wal::Error> {
+    save_snapshot(disk, epoch_start_job(snapshots, meta, start)).await
+}
+
+/// Returns the job of [`save_epoch_start`].
+pub(crate) fn epoch_start_job(snapshots: &Snapshots, meta: SnapshotMeta, start: EpochStart) -> Job {
     // The lost history may have consumed any of the one-time tickets, so none may stay valid.
     let start = start.without_tickets(&meta);
     let length = start.encoded_len();
-    save_snapshot(disk, snapshots, meta, length, move |writer| start.write(writer)).await
+    let write = move |writer: &mut dyn io::Write| start.write(writer);
+    snapshots.stream_job(meta, move || Ok((length, write)))
 }
 
-/// Saves a snapshot whose `length` bytes `write` produces, and waits until it is durable.
-async fn save_snapshot(
-    disk: &Arc<dyn Disk>,
-    snapshots: &Snapshots,
-    meta: SnapshotMeta,
-    length: u64,
-    write: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
-) -> Result<(), holm_wal::Error> {
-    let encode = move || Ok((length, write));
-    run_job(disk, snapshots.stream_job(meta, encode)).await.map_err(|source| holm_wal::Error::Io {
+/// Runs a job that saves a snapshot, and waits until the snapshot is durable.
+async fn save_snapshot(disk: &Arc<dyn Disk>, job: Job) -> Result<(), holm_wal::Error> {
+    run_job(disk, job).await.map_err(|source| holm_wal::Error::Io {
         doing: "saving the snapshot into",
         name: "the storage".into(),
         source,

@@ -226,6 +226,20 @@ holm_raft_core::mutations! {
     RestoreResetsLogTime,
     /// Tickets stay valid in a new epoch.
     RestoreKeepsTickets,
+    /// Two restores of one backup get the same epoch.
+    EpochDerivedFromBackup,
+    /// Members form a cluster from different staged backups.
+    BackupsNotCompared,
+    /// A founder without the backup forms an empty cluster with members that have staged it.
+    EmptyFounderIgnoresBackups,
+    /// Staging returns before the backup is durable.
+    StagedBackupNotSynced,
+    /// A member starts as if it were empty after its staging was interrupted.
+    InterruptedStagingIgnored,
+    /// After a restart, a member can't tell the other founders how the restored cluster begins.
+    OriginNotSaved,
+    /// A restored member refuses a repetition of the staging.
+    RestoreNotRemembered,
     /// A linearizable backup copies the local state at once.
     BackupSkipsReadIndex,
     /// `read_from` does not wait for its index.

@@ -1,10 +1,11 @@
 //! Tests that revisions, log indexes and fencing tokens never repeat after a restore or a recovery,
 //! and that a recovery survives a power failure at any point.
 
-use holm::backup::{Backup, RecoverError};
+use holm::backup::{Backup, RecoverError, Staged, stage};
+use holm::members::Change;
 use holm::store::{Command, Reply, Store};
 use holm::{Node, ReadOptions};
-use holm_runtime::testing::Cluster;
+use holm_runtime::testing::{Cluster, Medium};
 use holm_wal::{Disk, SimDisk};
 use std::time::Duration;
 
@@ -33,6 +34,35 @@ async fn restored(backup: &Backup, members: u64) -> Cluster<Store> {
     let cluster = Cluster::new(members);
     cluster.restore(backup).await.unwrap();
     cluster.started().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn staged_restore_includes_members_without_the_backup() {
+    // The backup comes from a learner, whose role the new cluster does not inherit.
+    let old = Cluster::<Store>::start(3).await;
+    old[1].change_members(Change::Demote { node: 3 }, None).await.unwrap();
+    let mut issued = next_numbers(&old[1]).await;
+    let backup = old[3].backup(ReadOptions::default()).await.unwrap();
+
+    // In both clusters, the lowest id can't be the founder.
+    let with_witness = Cluster::<Store>::new(3).with_witness(1);
+    let mut with_memory = Cluster::new(3).with_options(|_, builder| builder.form_if_new(true));
+    with_memory.add_machine(1, Medium::Memory);
+
+    for cluster in [with_witness, with_memory] {
+        for (id, expected) in [(1, Staged::NotNeeded), (2, Staged::Ready), (3, Staged::Ready)] {
+            let staged = stage(&backup, "local", &cluster.config(id), &cluster.env(id)).await;
+            assert_eq!(staged.unwrap(), expected);
+        }
+        let cluster = cluster.started().await;
+
+        cluster.stop([2]).await;
+        cluster.leader().await;
+        assert_eq!(cluster[3].read(|store| store.get("changed").is_some()).await, Ok(true));
+        let numbers = next_numbers(&cluster[3]).await;
+        assert_above(numbers, issued);
+        issued = numbers;
+    }
 }
 
 #[tokio::test(start_paused = true)]

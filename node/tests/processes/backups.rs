@@ -43,6 +43,31 @@ fn backup_under_load_restores_all_writes() {
     assert_eq!(cluster.add(1, 1), hits + 1);
 }
 
+#[test]
+fn restore_on_each_machine_forms_one_cluster() {
+    let mut cluster = TestCluster::start(3, "");
+    back_up(&cluster);
+    cluster.add(1, 100);
+    cluster.kill_all();
+
+    let command = |id| format!("restore good --stage --config node{id}/holm.toml");
+    cluster.holm(1, &command(1)).fails(1, "the storage of member 1 is not empty");
+    for id in 1..=3 {
+        cluster.wipe(id);
+        assert_contains(&cluster.holm(id, &command(id)).ok(), "once members 1, 2, 3 run");
+    }
+    cluster.launch_all(Start::Join);
+    assert_eq!([1, 2, 3].map(|id| cluster.add(id, 1)), [6, 7, 8]);
+
+    // An init container repeats the command before each start.
+    cluster.kill_all();
+    for id in 1..=3 {
+        cluster.holm(id, &command(id)).ok();
+    }
+    cluster.launch_all(Start::Join);
+    assert_eq!(cluster.hits(1), 8);
+}
+
 /// Returns whether a member's storage contains nothing except the lock file.
 fn is_empty(cluster: &TestCluster, id: u64) -> bool {
     cluster.files_of(id).unwrap_or_default().iter().all(|(name, _)| name == "lock")

@@ -15,6 +15,7 @@ use holm_runtime::storage::index_jump::clock_warning;
 use holm_runtime::storage::open::system_environment;
 use holm_runtime::storage::recover::NodeIds;
 use holm_runtime::storage::restore;
+use holm_runtime::storage::stage::{Staged, stage_from};
 use holm_server::setup::{parent_directory, persist};
 use holm_server::signals::{Signal, Signals};
 use holm_server::terminal::format_warnings;
@@ -30,6 +31,7 @@ Examples:
   holm backup last.backup --consistency local --endpoint 10.0.0.3    # after a loss of quorum";
 pub(super) const RESTORE_EXAMPLES: &str = "\
 Examples:
+  holm restore harbour.backup --stage --config node1/holm.toml    # likewise on each machine
   holm restore harbour.backup --config new/node1/holm.toml --config new/node2/holm.toml \\
       --config new/node3/holm.toml
   holm restore harbour.backup --of harbour --config trial/node1/holm.toml";
@@ -54,7 +56,10 @@ pub(super) struct BackupArgs {
 pub(super) struct RestoreArgs {
     /// Backup file
     file: PathBuf,
-    /// Configuration file of a member of the new cluster; repeat for each member
+    /// Restore machine by machine: the members form one cluster once each has staged the same file
+    #[arg(long)]
+    stage: bool,
+    /// Configuration file of a member; without --stage, repeat for each member of the new cluster
     #[arg(long, env = "HOLM_CONFIG", value_name = "FILE", required = true)]
     config: Vec<PathBuf>,
     /// Directory to fill instead of the file's data_dir; repeat for each --config, in order
@@ -242,10 +247,61 @@ fn load_members(args: &RestoreArgs) -> Result<Vec<Config>, Failure> {
     Ok(members)
 }
 
+/// Runs `holm restore --stage` for one member.
+async fn stage(args: &RestoreArgs, config: &Config) -> Result<(), Failure> {
+    const START: &str = "Start it with --bootstrap-if-empty.";
+    let node = config.node;
+
+    // The file need not exist, because a witness's machine must never get the data.
+    if config.is_witness() || config.storage == Storage::Memory {
+        let text = format!("member {node} stores no data on disk, and needs no backup. {START}\n");
+        return print(text.as_bytes());
+    }
+
+    let file = open_backup(&args.file)?;
+    let index = file.header().index();
+    let source_cluster = args.of.as_ref().unwrap_or(&config.cluster);
+    let env = system_environment(&config.storage)?;
+    if stage_from(&file, source_cluster, config, &env).await? == Staged::AlreadyRestored {
+        let text = format!(
+            "member {node} was already restored from this backup; nothing was changed.\n\
+             To return to the backup's state, first empty the data_dir of every member.\n"
+        );
+        return print(text.as_bytes());
+    }
+
+    warn_if_clock_unreliable(index, &env);
+    let ids = NodeIds(config.topology.members.iter().map(|member| member.id).collect());
+    let mut text = format!(
+        "staged cluster {source_cluster} up to index {index} for member {node}. {START}\n\
+         The new cluster forms once members {ids} run, and have staged the same file.\n"
+    );
+    text += &describe_data_dir(config);
+    print(text.as_bytes())
+}
+
+/// Warns that a restore has created a whole cluster from only some members of the topology.
+fn warn_of_subset(left_out: &NodeIds) {
+    // A failure to write to standard error can't be reported anywhere.
+    let _ = writeln!(
+        io::stderr(),
+        "holm: warning: this is a complete cluster WITHOUT members {left_out}. The same command on \
+         their machines would create SEPARATE clusters. To restore one cluster machine by machine, \
+         empty the data_dir again, and use --stage on each machine"
+    );
+}
+
 /// Runs `holm restore`: creates the storage of each member of a new cluster from a backup. All
 /// inputs are validated before anything is written.
 pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let members = load_members(args)?;
+    if args.stage {
+        for config in &members {
+            stage(args, config).await?;
+        }
+        return Ok(());
+    }
+
     let file = open_backup(&args.file)?;
     let backup = file.header();
     if let Some(config) = members.iter().find(|config| config.storage == Storage::Memory) {
@@ -281,6 +337,7 @@ pub(super) async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     // `left_out` lists the ids that the restore did not include in the new membership.
     if !restored.left_out.is_empty() {
         let excluded = NodeIds(restored.left_out);
+        warn_of_subset(&excluded);
         text.push_str(&format!(
             "Not yet members; add them once the cluster is running: {excluded}.\n"
         ));

@@ -32,6 +32,8 @@
 //! 38  forwarded request    │ boot │ number │ a non-member's Party and JoinRequest; the response
 //!                          │ is a JoinResponse (`join_protocol.rs`)
 //! 39  introduction         │ Introduction (postcard)
+//! 48  staged               │ the fingerprint of the sender's backup, 16 bytes
+//! 49  restored             │ Origin (`origin.rs`)
 //!     an entry             │ term │ index │ time │ kind u8 │ length u32 │ data
 //! ```
 
@@ -42,6 +44,7 @@ pub(crate) use overview::Overview;
 use crate::cluster::endorsement::{Chain, Introduction};
 use crate::cluster::members::{LeaderRequest, LeaderResponse, StorageKind};
 use crate::cluster::message_batch::MessageBatch;
+use crate::cluster::origin::{Fingerprint, Origin};
 use crate::compat::releases::QUERY;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
@@ -79,6 +82,8 @@ mod kind {
     pub(super) const FETCH_CALL: u8 = 37;
     pub(super) const NON_MEMBER_CALL: u8 = 38;
     pub(super) const INTRODUCTION: u8 = 39;
+    pub(super) const STAGED: u8 = 48;
+    pub(super) const RESTORED: u8 = 49;
 }
 
 /// The status byte of a response.
@@ -112,6 +117,10 @@ pub(crate) enum ControlMessage {
     Formed(Configuration),
     /// The cluster is formed, and the recipient is not one of its voters.
     FormedWithoutYou,
+    /// The sender is ready to form the cluster from the backup with this fingerprint.
+    Staged(Fingerprint),
+    /// The cluster is formed from a backup, and the recipient is one of its founders.
+    Restored(Box<Origin>),
     /// The leader reports each member's progress.
     Overview(Overview),
     /// The sender's timeouts and priority. It is encoded as the response to a call that no member
@@ -320,6 +329,14 @@ impl ControlMessage {
                 buffer.put_slice(&configuration.encode());
             }
             Self::FormedWithoutYou => buffer.put_u8(kind::FORMED_WITHOUT_YOU),
+            Self::Staged(fingerprint) => {
+                buffer.put_u8(kind::STAGED);
+                buffer.put_u128_le(fingerprint.0);
+            }
+            Self::Restored(origin) => {
+                buffer.put_u8(kind::RESTORED);
+                buffer.put_slice(&origin.encode());
+            }
 
             Self::Overview(overview) => {
                 buffer.put_u8(kind::OVERVIEW);
@@ -376,6 +393,8 @@ impl ControlMessage {
             kind::READY => Some(Self::Ready(StorageKind::Memory)),
             kind::FORMED => Configuration::decode(buffer).ok().map(Self::Formed),
             kind::FORMED_WITHOUT_YOU => Some(Self::FormedWithoutYou),
+            kind::STAGED => buffer.try_get_u128_le().ok().map(Fingerprint).map(Self::Staged),
+            kind::RESTORED => Origin::decode(buffer).map(Box::new).map(Self::Restored),
 
             kind::OVERVIEW => Overview::decode(buffer).map(Self::Overview),
             kind::VERSION => buffer.try_get_u32_le().ok().map(Self::Version),

@@ -5,7 +5,9 @@ use super::context::Context;
 use super::rpc::{CallId, Service, respond_to_call, respond_urgently};
 use super::{Driver, negotiation, rollbacks};
 use crate::cluster::control::{Call, ControlMessage, RpcResponse};
+use crate::cluster::members::StorageKind;
 use crate::cluster::message_batch::MessageBatch;
+use crate::cluster::origin::Fingerprint;
 use crate::config::stop::Stop;
 use crate::state::replica::ReplicaError;
 use holm_raft_core::{Input, MemberId, Message};
@@ -27,11 +29,20 @@ impl Driver {
         match message {
             // The bootstrap of a new cluster. A peer is ignored unless its state machine and its
             // initial data are acceptable.
-            ControlMessage::Ready(_) | ControlMessage::Formed(_)
+            ControlMessage::Ready(_)
+            | ControlMessage::Formed(_)
+            | ControlMessage::Staged(_)
+            | ControlMessage::Restored(_)
                 if !self.identity.may_form_with(&self.cx, from.node) => {}
             ControlMessage::Ready(storage) => {
+                self.restoration.on_ready(&self.cx, from.node, storage);
                 self.formation.on_member_ready(&self.cx, from, storage)
             }
+            ControlMessage::Staged(fingerprint) => self.on_staged(from, fingerprint),
+            ControlMessage::Restored(origin) => {
+                self.restoration.on_restored(&self.cx, from.node, *origin)?
+            }
+            ControlMessage::Formed(_) if self.restoration.is_staged() => {}
             ControlMessage::Formed(configuration) => {
                 self.formation.on_formed(&mut self.cx, configuration)
             }
@@ -85,6 +96,14 @@ impl Driver {
             ControlMessage::CallCancelled(number) => self.rpc.on_call_cancelled(call_id(number)),
         }
         Ok(())
+    }
+
+    /// Handles the announcement of a member that is ready to form the cluster from a backup.
+    fn on_staged(&mut self, from: MemberId, fingerprint: Fingerprint) {
+        self.restoration.on_staged(&self.cx, from, fingerprint);
+        if self.formation.is_forming() {
+            self.formation.on_member_ready(&self.cx, from, StorageKind::Disk);
+        }
     }
 
     /// Handles the messages of a batch as if each had arrived alone.

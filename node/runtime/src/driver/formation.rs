@@ -11,6 +11,7 @@
 //! keeps wiped members from forming a second cluster, whether it is reachable or not.
 
 use super::context::Context;
+use super::restoration::Restoration;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::{MemberInfo, first_epoch, mark_witness};
@@ -96,12 +97,22 @@ impl Formation {
     /// Announces that this member is ready. Once all members of the topology are ready, the member
     /// with the lowest id writes the first configuration. Fails if a majority of the voters store
     /// their log only in memory, unless `allow_memory_majority` is set.
-    pub(super) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Context,
+        restoration: &mut Restoration,
+    ) -> Result<(), Stop> {
         let Self::Forming { ready, all_ready_since, .. } = &*self else { return Ok(()) };
         if !cx.raft.configuration().is_empty() {
             *self = Self::Done;
             return Ok(());
         }
+
+        // A member that already knows its cluster must not help to form another one.
+        if restoration.is_installing() {
+            return Ok(());
+        }
+        restoration.check_peers(cx)?;
 
         let members = &cx.config.topology.members;
         let other_nodes =
@@ -109,7 +120,7 @@ impl Formation {
         // Ticks count from 1, so the first tick sends an announcement.
         if cx.ticks % READY_TICKS == 1 {
             for other in other_nodes() {
-                cx.send_control(other, &ControlMessage::Ready(cx.storage_kind()));
+                cx.send_control(other, &restoration.announcement(cx));
             }
         }
 
@@ -145,6 +156,13 @@ impl Formation {
             )));
         }
 
+        if restoration.is_requested() {
+            let founders = members.iter().map(|member| {
+                let Announcement { member: id, storage, .. } = *announcement_of(member.id);
+                (id, MemberInfo { storage, ..MemberInfo::from(member) })
+            });
+            return restoration.on_all_ready(cx, founders.collect());
+        }
         Self::form_if_founder(cx, announcement_of)
     }
 

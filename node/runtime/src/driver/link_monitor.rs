@@ -79,16 +79,19 @@ impl LinkMonitor {
         options: DriverOptions,
         timeouts: watch::Sender<Timeouts>,
     ) -> Self {
-        cx.raft.step(Input::SetPriority(options.priority));
-        if options.adaptive_timeouts {
+        let monitor = Self { options, timeouts, ..Self::default() };
+        monitor.apply_options(cx);
+        monitor.publish(cx);
+        monitor
+    }
+
+    pub(super) fn apply_options(&self, cx: &mut Context) {
+        cx.raft.step(Input::SetPriority(self.options.priority));
+        if self.options.adaptive_timeouts {
             cx.raft.step(Input::AdaptToLinks(Switch::On));
         } else {
             cx.transport.set_adaptation(Adaptation::Off);
         }
-
-        let monitor = Self { options, timeouts, ..Self::default() };
-        monitor.publish(cx);
-        monitor
     }
 
     /// Passes the current measurements to the Raft core. Called before each tick of the core.

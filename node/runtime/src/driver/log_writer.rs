@@ -89,6 +89,10 @@ impl LogWriter {
         self.commit_hints.reset_rate_limit();
     }
 
+    pub(super) const fn promise(&self) -> &PromiseRecord {
+        &self.promise
+    }
+
     /// Removes the files of expired lease promises. Such a file records for how long this member
     /// may have promised a leader not to vote before the last restart. `required_millis` is the
     /// duration that the core still needs on record.

@@ -3,7 +3,7 @@
 //! task.
 
 use super::applier::{ApplierHandle, Hold, StateKind};
-use super::context::ContextParts;
+use super::context::{Context, ContextParts};
 use super::identity::{History, IdentityCheck, UnknownDatabase};
 use super::link_monitor::LinkMonitor;
 use super::log_writer::LogWriter;
@@ -11,6 +11,7 @@ use super::negotiation::Negotiation;
 use super::options::DriverOptions;
 use super::peer_access::PeerAccess;
 use super::requests::DriverRequest;
+use super::restoration::Restoration;
 use super::rollbacks::RollbackDetector;
 use super::snapshots::SnapshotManager;
 use super::status::StatusPublisher;
@@ -41,14 +42,16 @@ use crate::storage::links::{
 };
 use crate::storage::open::corruption::open_or_repair;
 use crate::storage::open::{
-    OpenError, OpenedStorage, create_raft, durable_state, initial_system_state, is_formed,
-    replica_error,
+    OpenError, OpenedStorage, core_settings, create_raft, durable_state, initial_system_state,
+    is_formed, replica_error,
 };
 use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::TrackedDisk;
 use crate::storage::witness::{check_kind, check_marker};
 use holm_raft_core::probe::{self, Probe};
-use holm_raft_core::{Boot, Configuration, EntryId, Index, Input, MemberId, Metadata, Raft};
+use holm_raft_core::{
+    Boot, Configuration, EntryId, Index, Input, MemberId, Metadata, Raft, SnapshotMeta, Stored,
+};
 use holm_transport::{NonMemberRequest, Transport};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -104,7 +107,8 @@ pub(crate) fn start(
 
         match open(config, env, policy, progress, options, make_replica, stopped).await {
             Ok((mut driver, handle)) => {
-                if options.join_if_formed {
+                // A member that has lost its disk may have staged the backup again.
+                if options.join_if_formed || driver.restoration.is_staged() {
                     driver.formation.allow_joining();
                 }
                 spawn(driver, disk, stop_sender);
@@ -134,6 +138,7 @@ pub(super) async fn open(
     let metrics = Arc::<MetricsRecorder>::default();
     let (mut storage, repair_links) =
         open_storage(&mut config, &env, policy, &metrics, &progress).await?;
+    let restoration = Restoration::open(&mut config, &env, &storage).await?;
 
     let me = storage.wal.identity().member;
     let RestoredCore { boot_id, mut raft, promise, rollbacks } =
@@ -154,9 +159,7 @@ pub(super) async fn open(
         // file.
         Some((transport, inbound)) => {
             // The repair has consumed the events of these connections.
-            for peer in transport.peers().into_iter().filter_map(|peer| peer.member) {
-                raft.step(Input::Connected(peer));
-            }
+            report_connections(&transport, &mut raft);
             ((transport, inbound), PeerAccess::default())
         }
         None => start_transport(&mut config, &env, me, raft.configuration()).await?,
@@ -205,6 +208,7 @@ pub(super) async fn open(
     driver.links = LinkMonitor::start(&mut driver.cx, options, timeouts_sender);
     driver.witness = WitnessMonitor::start(&driver.cx, &driver.status, witness_sender);
     driver.rollbacks = rollbacks;
+    driver.restoration = restoration;
     driver.fetcher.requests = Some(handle.requests.downgrade());
     driver.negotiation = Negotiation::open(&mut driver.cx, options.capabilities)?;
 
@@ -265,6 +269,35 @@ fn restore_core(
     check_marker(config, &*env.disk)?;
 
     Ok(RestoredCore { boot_id, raft, promise, rollbacks })
+}
+
+/// Replaces a Raft core that has never written anything with the one that a restart would create,
+/// now that the storage has a `snapshot`. The new core makes the log continue the snapshot.
+pub(super) fn restart_core(cx: &mut Context, promise: &PromiseRecord, snapshot: SnapshotMeta) {
+    assert_eq!(cx.raft.status_summary().term.0, 0, "the core has no term or vote to lose");
+
+    let mut stored = Stored::default();
+    stored.log.snapshot = Some(snapshot);
+    stored.metadata.promise_millis = promise.longest_millis();
+
+    let settings = core_settings(&cx.config, cx.me, cx.boot_id, cx.env.entropy.draw());
+    let mut raft = Raft::start(settings, stored).expect("the first core had the same settings");
+    probe::emit(|| Probe::Started { raft: &raft, is_witness: cx.is_witness });
+
+    // The connections continue, so the peers don't introduce themselves again.
+    report_connections(&cx.transport, &mut raft);
+    for peer in cx.transport.peers().into_iter().filter_map(|peer| peer.member) {
+        let announcement = cx.raft.announcement_of(peer.node);
+        raft.step(Input::Announcement { from: peer.node, announcement });
+    }
+    cx.raft = raft;
+}
+
+/// Tells a new Raft core about the connections that predate it.
+fn report_connections(transport: &Transport, raft: &mut Raft) {
+    for peer in transport.peers().into_iter().filter_map(|peer| peer.member) {
+        raft.step(Input::Connected(peer));
+    }
 }
 
 /// Restores the replicated state from the newest snapshot, and starts the applier, the task that

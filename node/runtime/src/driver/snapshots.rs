@@ -13,9 +13,11 @@ use crate::config::metrics::{CorruptFile, MetricsRecorder};
 use crate::config::stop::Stop;
 use crate::state::applier::StateCopy;
 use crate::state::replica::database::is_checkpoint;
+use crate::state::replica::epoch_start::EpochStart;
 use crate::state::replica::frozen::{EncodeFn, Encoded, uncompressed_bytes};
 use crate::state::views::JobControl;
 use crate::state::witness;
+use crate::storage::epoch_start_job;
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
@@ -23,7 +25,7 @@ use holm_raft_core::{
     Body, Chunk, EntryId, Index, Input, MemberId, Message, NodeId, Outbound, SnapshotId,
     SnapshotMeta, Term, bug,
 };
-use holm_wal::{Snapshot, Snapshots};
+use holm_wal::{Job, Snapshot, Snapshots};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -636,6 +638,18 @@ impl SnapshotManager {
         self.newest = Some(snapshot.clone());
         self.corrupt_index = self.files.newest_corrupt();
         snapshot
+    }
+
+    /// Returns the job that saves the first snapshot of a restored cluster. The state is loaded
+    /// from that file without the check of a restart, so the job verifies it.
+    pub(super) fn first_job(&self, meta: SnapshotMeta, start: EpochStart) -> Job {
+        self.files.with_verification(epoch_start_job(&self.files, meta, start))
+    }
+
+    /// Makes the result of [`first_job`](Self::first_job) the newest snapshot, and returns it.
+    pub(super) fn adopt_first(&mut self) -> Snapshot {
+        let snapshot = self.files.take_saved().expect("the job has saved a snapshot");
+        self.newest.insert(snapshot).clone()
     }
 
     /// Sends a follower up to `bytes_max` bytes of a snapshot, starting at the byte `offset`.

@@ -19,6 +19,8 @@ mod file;
 
 pub use file::BackupFile;
 
+use crate::cluster::origin::Fingerprint;
+use crate::state::replica::epoch_start::EpochStart;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holm_raft_core::{
     Configuration, EntryId, Incarnation, Index, LogTime, MemberId, NodeId, SnapshotMeta, Term,
@@ -39,6 +41,8 @@ const DATA_LENGTH_FIELD: Range<usize> = 40..48;
 const HEADER_BYTES: usize = 49;
 /// The length of the hash at the end of the file.
 const DIGEST_BYTES: usize = 32;
+/// The number of bytes that are read or verified at a time.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// A complete, verified backup file in memory.
 ///
@@ -180,7 +184,9 @@ impl Backup {
     /// See [`BackupError`].
     pub fn read(file: Bytes) -> Result<Self, BackupError> {
         let mut verifier = BackupVerifier::new();
-        verifier.update(&file)?;
+        for chunk in file.chunks(CHUNK_BYTES) {
+            verifier.update(chunk)?;
+        }
         let header = verifier.finish()?;
 
         let mut length_field = &file[HEADER_LENGTH_FIELD];
@@ -212,6 +218,15 @@ impl Backup {
     #[must_use]
     pub const fn index(&self) -> Index {
         self.header.index()
+    }
+
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
+        Fingerprint::of(&self.file[self.file.len() - DIGEST_BYTES..])
+    }
+
+    /// Returns the backup's state as the starting point of a restored cluster.
+    pub(crate) fn epoch_start(&self) -> EpochStart {
+        EpochStart::new(Some((self.header.meta(), self.data())), Vec::new())
     }
 
     /// The state, encoded as in a snapshot.

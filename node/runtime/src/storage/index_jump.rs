@@ -36,6 +36,11 @@ pub(super) fn first_entry_of_epoch(
     Some(EntryId::new(Term(index.0), index))
 }
 
+/// Whether an entry that a peer has chosen is in the range of [`first_entry_of_epoch`].
+pub(crate) fn may_start_epoch(entry: EntryId) -> bool {
+    [entry.term.0, entry.index.0].iter().all(|number| (1..=INDEX_MAX).contains(number))
+}
+
 /// Returns the index at which the log continues after a restore or a disaster recovery (a new
 /// epoch). The index must exceed all indexes of the lost history, so it is derived from
 /// `wall_time`, the time since 1970. `last` is the last index that is still known. Returns `None`

@@ -360,6 +360,12 @@ pub(crate) fn is_formed(storage: &OpenedStorage) -> Result<bool, OpenError> {
     Ok(had_entries || !durable_state(storage)?.configurations.is_empty())
 }
 
+/// Whether the storage has recorded nothing of any cluster, not even a term.
+pub(crate) fn is_unused(storage: &OpenedStorage) -> Result<bool, OpenError> {
+    let state = durable_state(storage)?;
+    Ok(!is_formed(storage)? && state.hard_state.term.0 == 0 && state.receiving.is_none())
+}
+
 /// Creates the Raft core from the configuration and the recovered storage.
 pub(crate) fn create_raft(
     config: &Config,
@@ -369,9 +375,23 @@ pub(crate) fn create_raft(
     storage: &OpenedStorage,
     metadata: Metadata,
 ) -> Result<Raft, OpenError> {
+    let mut stored = Stored::new(durable_state(storage)?, metadata);
+    storage.commit_hint.restore(&mut stored);
+
+    let settings = core_settings(config, member, boot_id, seed);
+    Raft::start(settings, stored).map_err(|error| OpenError::Config(error.to_string()))
+}
+
+/// Derives the settings of the Raft core from the member's configuration.
+pub(crate) fn core_settings(
+    config: &Config,
+    member: MemberId,
+    boot_id: Boot,
+    seed: u64,
+) -> raft::Config {
     // `limit::value` returns the default, unless the simulator has lowered that limit.
     let defaults = raft::Config::new(member, boot_id, seed);
-    let settings = raft::Config {
+    raft::Config {
         election_ticks: config.election_ticks,
         heartbeat_ticks: config.heartbeat_ticks,
         stalled_write_ticks: config.election_ticks.saturating_mul(STALLED_WRITE_TIMEOUTS),
@@ -392,11 +412,7 @@ pub(crate) fn create_raft(
             defaults.forwarded_requests_max,
         ),
         ..defaults
-    };
-
-    let mut stored = Stored::new(durable_state(storage)?, metadata);
-    storage.commit_hint.restore(&mut stored);
-    Raft::start(settings, stored).map_err(|error| OpenError::Config(error.to_string()))
+    }
 }
 
 /// Collects the durable state from which the Raft core resumes: the recovered log, the newest
@@ -451,6 +467,10 @@ pub fn check_storage<S: StateMachine>(
     let alarm = Alarm::load(&*env.disk).map_err(|error| OpenError::Storage(error.to_string()))?;
     if let Some(alarm) = alarm {
         return Err(OpenError::Corrupt(alarm.describe(config.node, None)));
+    }
+
+    if is_unused(&storage)? {
+        super::staged_files::load(&*env.disk).map_err(OpenError::Storage)?;
     }
 
     let me = storage.wal.identity().member;

@@ -33,8 +33,14 @@ impl PromiseRecord {
         let files: Vec<u64> =
             names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok()).collect();
 
-        metadata.promise_millis = files.iter().copied().fold(UNRECORDED_MILLIS, u64::max);
-        Ok(Self { files })
+        let record = Self { files };
+        metadata.promise_millis = record.longest_millis();
+        Ok(record)
+    }
+
+    /// The longest promise that a restart would honor.
+    pub(crate) fn longest_millis(&self) -> u64 {
+        self.files.iter().copied().fold(UNRECORDED_MILLIS, u64::max)
     }
 
     /// Durably records the promise of the current settings, which is all that a new core's first

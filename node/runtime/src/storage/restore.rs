@@ -1,4 +1,4 @@
-//! Creates a new cluster from a backup.
+//! Creates a new cluster from a backup, with the storage of all members at hand.
 //!
 //! Each member's storage receives the state of the backup, a new incarnation, and a configuration
 //! that contains only the new members. The new cluster refuses members of the old cluster, even if
@@ -18,7 +18,7 @@ use crate::storage::index_jump::first_entry_of_epoch;
 use crate::storage::{append_and_sync, save_epoch_start, save_snapshot};
 use holm_raft_core::{Configuration, HardState, Incarnation, MemberId, NodeId, SnapshotMeta, bug};
 use holm_state::digest::digest;
-use holm_wal::{Batch, Identity, Options, Snapshots, Wal};
+use holm_wal::{Batch, Identity, Options, Snapshot, Snapshots, Wal};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -66,6 +66,15 @@ pub enum RestoreError {
     /// The state of an [import](crate::import) can't be saved. Nothing was changed.
     #[error("the state can't be imported: {0}")]
     State(String),
+    /// A backup can't be [staged](crate::stage). Repeat the call before you start the member.
+    #[error("staging the data of member {node} failed ({reason}); fix that, and try again")]
+    #[non_exhaustive]
+    Staging {
+        /// The member's id.
+        node: u64,
+        /// The disk or log error.
+        reason: String,
+    },
 }
 
 /// A description of a restored cluster.
@@ -88,7 +97,8 @@ pub struct Restored {
 /// Log indexes, terms, fencing tokens and the store's revisions continue above all earlier values,
 /// provided that the first member's [wall clock](crate::Clock::wall_time) is roughly correct. Use
 /// [`StateMachine::on_new_epoch`](crate::StateMachine::on_new_epoch) to advance your own counters.
-/// Each call creates a distinct cluster, and members from different calls refuse each other.
+/// Each call creates a distinct cluster, and members from different calls refuse each other. To
+/// restore one cluster machine by machine, use [`stage`](crate::stage) instead.
 ///
 /// All checks run before anything is written, and all data is durable on return. If the future is
 /// dropped, empty the storage of all members before trying again.
@@ -100,8 +110,7 @@ pub async fn restore(
     source_cluster: &str,
     members: &[(Config, Environment)],
 ) -> Result<Restored, RestoreError> {
-    // The new cluster starts from the backup's state, with no further entries to apply.
-    let state = || Ok(EpochStart::new(Some((backup.header().meta(), backup.data())), Vec::new()));
+    let state = || Ok(backup.epoch_start());
     restore_members(check_source(backup.header(), source_cluster)?, &state, members).await
 }
 
@@ -120,7 +129,7 @@ pub async fn restore_from(
 }
 
 /// Returns the backup's metadata if the backup belongs to the cluster named `source_cluster`.
-fn check_source<'a>(
+pub(super) fn check_source<'a>(
     backup: &'a BackupHeader,
     source_cluster: &str,
 ) -> Result<&'a SnapshotMeta, RestoreError> {
@@ -154,32 +163,17 @@ pub(super) async fn restore_members(
 ) -> Result<Restored, RestoreError> {
     let first = check_storages(members)?;
 
-    // The first member's entropy and clock determine two values for all members: the new epoch, a
-    // number that distinguishes this cluster from the old one, and the entry at which the log
-    // continues.
-    let (_, Environment { clock, entropy, .. }) = &members[0];
-    let epoch = next_epoch(epoch_of(&backup.configuration), entropy.draw());
-    let last = first_entry_of_epoch(backup.last.term, backup.last.index, clock.wall_time());
-    let last = last.ok_or(RestoreError::IndexesExhausted)?;
-
     let new_member = |(config, env): &(Config, Environment)| {
         let id = MemberId::new(NodeId(config.node), Incarnation(env.entropy.draw()));
-        let member = config.topology.member(config.node).expect("checked above");
-        let info = MemberInfo { epoch: epoch.0, ..MemberInfo::from(member) };
-        holm_raft_core::Member { id, info: info.encode() }
+        (id, MemberInfo::from(config.topology.member(config.node).expect("checked above")))
     };
-    let configuration = mark_witness(Configuration::new(members.iter().map(new_member)));
-    let mut meta = SnapshotMeta {
-        last,
-        time: backup.time,
-        configuration: configuration.clone(),
-        configuration_index: last.index,
-    };
-    bug!(RestoreResetsLogTime => meta.time.0 = 0);
+    let (_, first_env) = &members[0];
+    let meta = first_snapshot_meta(backup, first_env, members.iter().map(new_member))?;
 
     for (config, env) in members {
         let storage_error = |error| RestoreError::Storage { node: config.node, error };
-        let member_id = configuration
+        let member_id = meta
+            .configuration
             .member(NodeId(config.node))
             .expect("the configuration was built from these members")
             .id;
@@ -197,8 +191,42 @@ pub(super) async fn restore_members(
 
     let ids: Vec<u64> = members.iter().map(|(config, _)| config.node).collect();
     let topology_ids = first.topology.members.iter().map(|member: &Member| member.id);
-    let left_out = topology_ids.filter(|id| !ids.contains(id)).collect();
+    let left_out: Vec<u64> = topology_ids.filter(|id| !ids.contains(id)).collect();
+    if !left_out.is_empty() {
+        tracing::warn!(
+            ?left_out,
+            "the new cluster lacks members of its topology, and the same call for those would \
+             create a separate cluster; to restore machine by machine, use `holm::backup::stage`"
+        );
+    }
     Ok(Restored { cluster: first.cluster.clone(), members: ids, left_out })
+}
+
+/// Describes the first snapshot of a cluster of `members` that is restored from `backup`.
+///
+/// The entropy and the clock of `env` determine two values for all members: the new epoch, a number
+/// that distinguishes this cluster from any other, and the entry at which the log continues.
+pub(crate) fn first_snapshot_meta(
+    backup: &SnapshotMeta,
+    env: &Environment,
+    members: impl IntoIterator<Item = (MemberId, MemberInfo)>,
+) -> Result<SnapshotMeta, RestoreError> {
+    let mut random = env.entropy.draw();
+    bug!(EpochDerivedFromBackup => random = backup.last.index.0);
+    let epoch = next_epoch(epoch_of(&backup.configuration), random).0;
+
+    let last = first_entry_of_epoch(backup.last.term, backup.last.index, env.clock.wall_time());
+    let last = last.ok_or(RestoreError::IndexesExhausted)?;
+
+    let members = members.into_iter().map(|(id, info)| holm_raft_core::Member {
+        id,
+        info: MemberInfo { epoch, ..info }.encode(),
+    });
+    let configuration = mark_witness(Configuration::new(members));
+
+    let mut time = backup.time;
+    bug!(RestoreResetsLogTime => time.0 = 0);
+    Ok(SnapshotMeta { last, time, configuration, configuration_index: last.index })
 }
 
 /// Checks that the members have valid configurations, distinct ids, and the same cluster name and
@@ -270,9 +298,8 @@ async fn restore_member(
     match start {
         Some(start) => save_epoch_start(&disk, &snapshots, meta.clone(), start).await?,
         None => {
-            let write = |writer: &mut dyn io::Write| writer.write_all(SNAPSHOT_DATA);
-            save_snapshot(&disk, &snapshots, meta.clone(), SNAPSHOT_DATA.len() as u64, write)
-                .await?;
+            let snapshot = Snapshot::new(meta.clone(), SNAPSHOT_DATA.into());
+            save_snapshot(&disk, snapshots.save_job(&snapshot)).await?;
         }
     }
 

@@ -1,7 +1,7 @@
 //! Databases that have data before Holm writes to them, and members that run another program.
 
 use super::*;
-use holm::backup::import_into;
+use holm::backup::{import_into, stage_import};
 use holm::store::{Command, Store};
 use holm_runtime::testing::{TIMEOUT, wait_for_status, wait_until};
 
@@ -42,6 +42,32 @@ async fn populated_founder_is_refused_and_can_be_imported() {
     let saves = calls.count("save");
     let _third = calls.open(&new, 3).await;
     assert_eq!(calls.count("save"), saves + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn import_on_each_machine_needs_equal_databases() {
+    let old = Banks::on(Medium::Files, 2);
+    write_directly(&old, 1, &[100]);
+    write_directly(&old, 2, &[200]);
+
+    let new = Banks::on(Medium::Files, 3);
+    let calls = Calls::default();
+    let import = async |source, node| {
+        let database = calls.database(&old, source);
+        stage_import(database, 0, &new.config(node), &new.env(node)).await.unwrap();
+    };
+
+    for (source, node) in [(1, 1), (1, 2), (2, 3)] {
+        import(source, node).await;
+    }
+    for member in calls.open_three(&new).await {
+        assert!(stop_reason(&member).await.contains("staged different data"));
+    }
+
+    import(1, 3).await;
+    let members = calls.open_three(&new).await;
+    assert_eq!(deposit(&members[2], 1, "key").await.reply, 101);
+    assert!(members[0].verify().await.unwrap().all_match());
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ use super::database::{LOADING_MARKER, storage_error};
 use super::frozen::Encoded;
 use super::{Replica, ReplicaError};
 use crate::cluster::identity::{Contents, Identity, MachineName};
+use crate::cluster::origin::Fingerprint;
 use crate::compat::state_name;
 use crate::state::system::Command;
 use crate::state::views::JobControl;
@@ -83,18 +84,32 @@ impl<S: StateMachine> Replica<S> {
         Ok(())
     }
 
-    /// Encodes the state, which has `version`, as a full snapshot. Only reads a database.
-    pub(crate) fn into_snapshot(
-        mut self,
-        disk: &Arc<dyn Disk>,
-        mut version: u32,
-    ) -> Result<Vec<Bytes>, ReplicaError> {
+    /// Declares the version that a state to be imported already has.
+    pub(crate) fn assume_version(&mut self, mut version: u32) {
         bug!(ImportWithoutVersion => version = 0);
         self.system.apply(Command::RaiseVersion(version), Index(0), LogTime(0));
 
+        if let Some(database) = self.state.holm_database() {
+            database.0.set_state_version(version);
+        }
+    }
+
+    /// Identifies a state to be imported. The bytes of its snapshot would not do, because they may
+    /// depend on the order of a hash map or on the layout of a database's files.
+    pub(crate) fn fingerprint(&mut self) -> Result<Fingerprint, String> {
+        let job = self.hash_job(JobControl::default());
+        let hash = job()?.exact().to_le_bytes();
+        let version = self.system.version().to_le_bytes();
+        Ok(Fingerprint::of(&[&hash[..], &version, state_name::<S>().as_bytes()].concat()))
+    }
+
+    /// Encodes the state as a full snapshot. Only reads a database.
+    pub(crate) fn into_snapshot(
+        mut self,
+        disk: &Arc<dyn Disk>,
+    ) -> Result<Vec<Bytes>, ReplicaError> {
         let encode = match self.state.holm_database() {
-            Some(database) => {
-                database.0.set_state_version(version);
+            Some(_) => {
                 remove_leftovers(&**disk).map_err(storage_error)?;
                 self.export(disk)
             }

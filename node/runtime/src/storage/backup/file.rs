@@ -1,15 +1,15 @@
 //! [`BackupFile`], a verified backup that stays on disk.
 
-use super::{BackupHeader, BackupVerifier, DIGEST_BYTES, PREFIX_BYTES};
+use super::{BackupHeader, BackupVerifier, CHUNK_BYTES, DIGEST_BYTES, PREFIX_BYTES};
+use crate::cluster::origin::Fingerprint;
 use crate::state::replica::epoch_start::EpochStart;
 use bytes::Bytes;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The size of one read, in bytes.
-const CHUNK_BYTES: usize = 256 << 10;
 /// The number of bytes at the start of the data that the snapshot of a restore repeats.
 const DATA_HEAD_BYTES: u64 = 9;
 
@@ -21,6 +21,7 @@ pub struct BackupFile {
     data_offset: u64,
     /// The CRC-32 of the verified file, which detects a change before the restore.
     checksum: u32,
+    fingerprint: Fingerprint,
 }
 
 impl BackupFile {
@@ -36,14 +37,19 @@ impl BackupFile {
         let checksum = read_all(&mut file, |_, chunk| verifier.update(chunk).map_err(invalid))?;
 
         let data_offset = verifier.header_buffer.len().max(PREFIX_BYTES) as u64;
+        let fingerprint = Fingerprint::of(&verifier.tail);
         let header = verifier.finish().map_err(invalid)?;
-        Ok(Self { header, file: Arc::new(Mutex::new(file)), data_offset, checksum })
+        Ok(Self { header, file: Arc::new(Mutex::new(file)), data_offset, checksum, fingerprint })
     }
 
     /// The header, which names the cluster and the log index of the backup.
     #[must_use]
     pub const fn header(&self) -> &BackupHeader {
         &self.header
+    }
+
+    pub(crate) const fn fingerprint(&self) -> Fingerprint {
+        self.fingerprint
     }
 
     /// Returns the backup's state as the starting point of a restored cluster. The data stays in
@@ -59,10 +65,19 @@ impl BackupFile {
         file.seek(SeekFrom::Start(self.data_offset))?;
         Read::take(&*file, start - self.data_offset).read_to_end(&mut head)?;
 
+        let base = EpochStart::new(Some((self.header.meta(), &Bytes::from(head))), Vec::new());
+        Ok(base.with_base_rest(end - start, Box::new(self.copier(start..end))))
+    }
+
+    /// Returns a function that writes a range of the file, and fails if the file has changed.
+    pub(crate) fn copier(
+        &self,
+        Range { start, end }: Range<u64>,
+    ) -> impl Fn(&mut dyn Write) -> io::Result<()> + use<> {
         // Read the whole file again, because the checksum covers all of it.
         let file = Arc::clone(&self.file);
         let expected = self.checksum;
-        let write_rest = move |writer: &mut dyn Write| {
+        move |writer: &mut dyn Write| {
             let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
             file.rewind()?;
             let checksum = read_all(&mut file, |offset, chunk| {
@@ -77,10 +92,7 @@ impl BackupFile {
                 return Err(io::Error::new(ErrorKind::InvalidData, "the backup file has changed"));
             }
             Ok(())
-        };
-
-        let base = EpochStart::new(Some((self.header.meta(), &Bytes::from(head))), Vec::new());
-        Ok(base.with_base_rest(end - start, Box::new(write_rest)))
+        }
     }
 }
 
@@ -119,6 +131,7 @@ mod tests {
         let mut path = tempfile::NamedTempFile::new().unwrap();
         path.write_all(backup.file()).unwrap();
         let file = BackupFile::open(path.path()).unwrap();
+        assert_eq!(file.fingerprint(), backup.fingerprint());
         let (start, mut streamed, mut expected) = (file.epoch_start().unwrap(), vec![], vec![]);
         start.write(&mut streamed).unwrap();
         EpochStart::new(Some((&meta, backup.data())), Vec::new()).write(&mut expected).unwrap();

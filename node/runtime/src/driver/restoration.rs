@@ -1,0 +1,330 @@
+//! Forms a cluster from a staged backup. This is a variant of the bootstrap in `formation`:
+//!
+//! 1. A member with a backup announces `Staged` instead of `Ready`, which older builds ignore.
+//! 2. Once all members are ready and the fingerprints match, the lowest id with a backup chooses
+//!    the `Origin`: the configuration, a random epoch, and an index from its wall clock.
+//! 3. That founder saves the backup as a snapshot with this metadata. Before that is durable, a
+//!    crash has no effect. Afterwards, an ordinary start completes the work.
+//! 4. It responds to each further announcement with the origin, and the others do the same.
+//!
+//! A witness or a member without a disk has no backup, and gets a snapshot from the first leader.
+
+use super::context::Context;
+use super::file_writer::FileWriter;
+use super::snapshots::SnapshotManager;
+use crate::cluster::control::ControlMessage;
+use crate::cluster::member_info::{MemberInfo, epoch_of};
+use crate::cluster::members::StorageKind;
+use crate::cluster::origin::{Fingerprint, Origin};
+use crate::config::blocking::run_blocking;
+use crate::config::environment::Environment;
+use crate::config::stop::Stop;
+use crate::config::{Config, Start};
+use crate::storage::index_jump::{clock_warning, may_start_epoch};
+use crate::storage::open::{OpenError, OpenedStorage, is_unused};
+use crate::storage::restore::first_snapshot_meta;
+use crate::storage::staged_files::{self, Progress, StagedBackup};
+use holm_raft_core::{Index, MemberId, NodeId, bug, quorum};
+use holm_wal::Snapshot;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+/// The number of ticks for which a member keeps announcing itself before it stops for a mismatch,
+/// so that its peers notice the mismatch too.
+const MISMATCH_TICKS: u64 = 300;
+
+/// A member's part in restoring a cluster.
+#[derive(Default)]
+pub(super) struct Restoration {
+    /// The backup from which this member is forming a cluster. While it is set, the Raft core gets
+    /// no messages, and so writes nothing.
+    staged: Option<StagedBackup>,
+    /// What each peer has last announced.
+    announced: BTreeMap<NodeId, Option<Fingerprint>>,
+    /// The tick since which a peer has had a backup that this member lacks.
+    mismatch_since: Option<u64>,
+    origin: Option<Origin>,
+    /// The result of the job that saves the origin and the first snapshot.
+    saving: Option<oneshot::Receiver<io::Result<()>>>,
+    /// A staged backup that is removed once the member durably belongs to a cluster.
+    obsolete: Option<Fingerprint>,
+    remover: FileWriter,
+}
+
+impl Restoration {
+    /// Loads what the storage holds of a restore. A staged backup makes the member bootstrap.
+    pub(super) async fn open(
+        config: &mut Config,
+        env: &Environment,
+        storage: &OpenedStorage,
+    ) -> Result<Self, OpenError> {
+        let me = storage.wal.identity().member;
+        let failure =
+            |source| holm_wal::Error::Io { doing: "reading", name: "the storage".into(), source };
+
+        let mut restoration = Self::default();
+        let progress = staged_files::progress(&*env.disk).map_err(failure)?;
+        if progress == Progress::NotStaged {
+            return Ok(restoration);
+        }
+
+        // An origin without its snapshot was never sent to a peer, so it is not loaded.
+        if is_unused(storage)? {
+            let disk = Arc::clone(&env.disk);
+            let staged = run_blocking(move || staged_files::load(&*disk)).await;
+            restoration.staged = staged.map_err(OpenError::Storage)?;
+
+            if let Some(fingerprint) = restoration.fingerprint() {
+                tracing::info!(node = config.node, %fingerprint, "found a staged backup");
+                config.start = Start::Bootstrap;
+            }
+            return Ok(restoration);
+        }
+
+        restoration.origin = staged_files::load_origin(&*env.disk, me).map_err(failure)?;
+        if let Progress::Staged(fingerprint) = progress {
+            restoration.retire(fingerprint);
+        }
+        Ok(restoration)
+    }
+
+    /// Whether this member is forming a cluster from its staged backup.
+    pub(super) const fn is_staged(&self) -> bool {
+        self.staged.is_some()
+    }
+
+    /// Whether this member knows its cluster, and is saving the first snapshot.
+    pub(super) const fn is_installing(&self) -> bool {
+        self.is_staged() && self.origin.is_some()
+    }
+
+    /// Whether any member has staged a backup, which rules out forming an empty cluster.
+    pub(super) fn is_requested(&self) -> bool {
+        bug!(EmptyFounderIgnoresBackups => return self.is_staged());
+        self.is_staged() || self.announced.values().any(Option::is_some)
+    }
+
+    /// The message with which this member announces that it is ready to form the cluster.
+    pub(super) fn announcement(&self, cx: &Context) -> ControlMessage {
+        match self.fingerprint() {
+            Some(fingerprint) => ControlMessage::Staged(fingerprint),
+            None => ControlMessage::Ready(cx.storage_kind()),
+        }
+    }
+
+    /// Records that a peer is ready, but has no backup.
+    pub(super) fn on_ready(&mut self, cx: &Context, from: NodeId, storage: StorageKind) {
+        let is_news = self.announced.insert(from, None) != Some(None);
+        if is_news && self.is_staged() && needs_backup(cx, from, storage) {
+            tracing::warn!(
+                node = cx.config.node,
+                "member {from} has not staged the backup; stage it there, and restart that member"
+            );
+        }
+    }
+
+    /// Records a peer's backup, or tells the peer about the cluster if that exists.
+    pub(super) fn on_staged(&mut self, cx: &Context, from: MemberId, fingerprint: Fingerprint) {
+        let configuration = cx.raft.configuration();
+        if configuration.is_empty() {
+            self.announced.insert(from.node, Some(fingerprint));
+            return;
+        }
+
+        // Data members accept neither response from a witness.
+        if cx.is_witness {
+            return;
+        }
+
+        // Only the founders may start from the backup, and only until the next disaster recovery.
+        let applies = |origin: &&Origin| {
+            let founders = &origin.meta.configuration;
+            founders.contains(from) && epoch_of(founders) == epoch_of(configuration)
+        };
+        let response = match self.origin.as_ref().filter(applies) {
+            Some(origin) => ControlMessage::Restored(Box::new(origin.clone())),
+            None => ControlMessage::FormedWithoutYou,
+        };
+        cx.send_control(from.node, &response);
+    }
+
+    /// Chooses the origin if this member is the founder, and all `members` that need the backup
+    /// have it.
+    pub(super) fn on_all_ready(
+        &mut self,
+        cx: &Context,
+        members: Vec<(MemberId, MemberInfo)>,
+    ) -> Result<(), Stop> {
+        let Some(staged) = &self.staged else { return Ok(()) };
+        let holders = members.iter().filter(|(id, info)| needs_backup(cx, id.node, info.storage));
+        let holders: Vec<NodeId> = holders.map(|(id, _)| id.node).collect();
+
+        let has_backup = |node: &NodeId| {
+            let announced = self.announced.get(node).copied().flatten();
+            *node == cx.me.node || announced.is_some_and(|other| self.matches(other))
+        };
+        if holders.iter().min() != Some(&cx.me.node) || !holders.iter().all(has_backup) {
+            return Ok(());
+        }
+
+        // The others can vote only after a leader has sent them its snapshot.
+        if holders.len() < quorum::majority(members.len()) {
+            return Err(Stop::Refused(
+                "a restore needs a majority of members that store the data on disk; leave those \
+                 without a disk out of the topology, and add them afterwards"
+                    .into(),
+            ));
+        }
+
+        if let Some(warning) = clock_warning(staged.backup.index(), cx.env.clock.wall_time()) {
+            tracing::warn!(node = cx.config.node, "{warning}");
+        }
+        let meta = first_snapshot_meta(staged.backup.header().meta(), &cx.env, members);
+        let meta = meta.map_err(|error| Stop::Refused(error.to_string()))?;
+        self.origin = Some(Origin { fingerprint: staged.fingerprint, meta });
+        Ok(())
+    }
+
+    /// Adopts the origin that another member has sent, if this member still waits for one.
+    pub(super) fn on_restored(
+        &mut self,
+        cx: &Context,
+        from: NodeId,
+        origin: Origin,
+    ) -> Result<(), Stop> {
+        let is_valid =
+            origin.meta.configuration.is_voter(cx.me) && may_start_epoch(origin.meta.last);
+        if !is_valid || !self.is_staged() || self.is_installing() {
+            return Ok(());
+        }
+
+        // This member's backup may have been replaced since the founder compared it.
+        if !self.matches(origin.fingerprint) {
+            return Err(self.mismatch(from, origin.fingerprint));
+        }
+        self.origin = Some(origin);
+        Ok(())
+    }
+
+    /// Stops a forming member if a peer has staged a backup that this member lacks.
+    pub(super) fn check_peers(&mut self, cx: &Context) -> Result<(), Stop> {
+        if !needs_backup(cx, cx.me.node, cx.storage_kind()) {
+            return Ok(());
+        }
+
+        let mut backups =
+            self.announced.iter().filter_map(|(node, other)| Some((*node, (*other)?)));
+        let Some((peer, other)) = backups.find(|(_, other)| !self.matches(*other)) else {
+            self.mismatch_since = None;
+            return Ok(());
+        };
+
+        let since = *self.mismatch_since.get_or_insert(cx.ticks);
+        if cx.ticks < since + MISMATCH_TICKS { Ok(()) } else { Err(self.mismatch(peer, other)) }
+    }
+
+    /// Gives up the staged backup until the next start, because a cluster exists already.
+    pub(super) fn abandon(&mut self, cx: &Context) {
+        let Some(staged) = self.staged.take_if(|_| self.origin.is_none()) else { return };
+        tracing::warn!(
+            node = cx.config.node,
+            "the staged backup is not used, because the cluster exists; to replace that cluster, \
+             stop all members, empty their storage, and stage the backup on each"
+        );
+        self.retire(staged.fingerprint);
+    }
+
+    /// Saves the first snapshot once the origin is known. Returns the snapshot when it has become
+    /// durable. Called on each tick.
+    pub(super) fn advance(
+        &mut self,
+        cx: &Context,
+        snapshots: &mut SnapshotManager,
+    ) -> Result<Option<Snapshot>, Stop> {
+        self.remove_obsolete(cx)?;
+
+        let Some(staged) = &self.staged else { return Ok(None) };
+        let Some(origin) = &self.origin else { return Ok(None) };
+        let saving = self.saving.get_or_insert_with(|| save(cx, snapshots, staged, origin));
+
+        let result = match saving.try_recv() {
+            Ok(result) => result,
+            Err(TryRecvError::Empty) => return Ok(None),
+            Err(TryRecvError::Closed) => Err(io::Error::other("the disk's thread ended")),
+        };
+        result.map_err(|error| {
+            let hint = "check the disk and its free space, then restart";
+            Stop::Disk(format!("restoring the staged backup failed: {error}; {hint}"))
+        })?;
+
+        self.retire(staged.fingerprint);
+        self.staged = None;
+        Ok(Some(snapshots.adopt_first()))
+    }
+
+    fn retire(&mut self, fingerprint: Fingerprint) {
+        self.obsolete = Some(fingerprint);
+        self.remover.request();
+    }
+
+    fn remove_obsolete(&mut self, cx: &Context) -> Result<(), Stop> {
+        let Some(fingerprint) = self.obsolete else { return Ok(()) };
+        if self.remover.is_idle() || cx.raft.status().durable == Index(0) {
+            return Ok(());
+        }
+
+        self.remover.advance(cx, &staged_files::marker_name(fingerprint), || {
+            let disk = Arc::clone(&cx.env.disk);
+            Box::new(move || staged_files::retire(&*disk, fingerprint))
+        })
+    }
+
+    fn fingerprint(&self) -> Option<Fingerprint> {
+        self.staged.as_ref().map(|staged| staged.fingerprint)
+    }
+
+    /// Whether this member has staged the backup with the fingerprint `other`.
+    fn matches(&self, other: Fingerprint) -> bool {
+        bug!(BackupsNotCompared => return self.is_staged());
+        self.fingerprint() == Some(other)
+    }
+
+    fn mismatch(&self, peer: NodeId, other: Fingerprint) -> Stop {
+        let own = self.fingerprint().map_or_else(|| "none".to_owned(), |own| own.to_string());
+        Stop::Refused(format!(
+            "the members have staged different data: member {peer} has {other}, and this member \
+             has {own}; stage the same file on each (`holm restore --stage`, or the import), and \
+             start them again"
+        ))
+    }
+}
+
+/// Whether a member stores the data on a disk, and so must stage the backup.
+fn needs_backup(cx: &Context, node: NodeId, storage: StorageKind) -> bool {
+    let is_witness = cx.config.topology.witness().is_some_and(|witness| witness.id == node.0);
+    storage == StorageKind::Disk && !is_witness
+}
+
+/// Starts the job that makes this member part of the cluster that begins at `origin`.
+fn save(
+    cx: &Context,
+    snapshots: &SnapshotManager,
+    staged: &StagedBackup,
+    origin: &Origin,
+) -> oneshot::Receiver<io::Result<()>> {
+    tracing::info!(node = cx.config.node, "forming the cluster from the staged backup");
+    let save_snapshot = snapshots.first_job(origin.meta.clone(), staged.backup.epoch_start());
+
+    // The origin comes first, because a member with the snapshot must be able to tell the others.
+    let disk = Arc::clone(&cx.env.disk);
+    let me = cx.me;
+    let origin = origin.clone();
+    let job = move || staged_files::save_origin(&*disk, me, &origin).and_then(|()| save_snapshot());
+
+    // The send fails only if the driver has stopped.
+    let (sender, receiver) = oneshot::channel();
+    cx.env.disk.run(Box::new(job), Box::new(move |result| _ = sender.send(result)));
+    receiver
+}

@@ -1,0 +1,159 @@
+//! The files of a staged backup in a member's storage.
+//!
+//! | file | contents | exists |
+//! |---|---|---|
+//! | `staged.new` | a part of a backup | while staging, and after an interruption |
+//! | `staged-FINGERPRINT` | a backup | until the member belongs to a cluster |
+//! | `restored-FINGERPRINT` | nothing | from then on, so that staging can be repeated |
+//! | `origin` | a record file: `ORIGIN_VERSION`, `Origin` | from the formation on |
+//!
+//! All functions block.
+
+use super::backup::Backup;
+use super::{marker, record_file};
+use crate::cluster::origin::{Fingerprint, Origin};
+use bytes::Bytes;
+use holm_raft_core::{MemberId, bug};
+use holm_wal::{Disk, File};
+use std::io::{self, ErrorKind, Write};
+
+const UNFINISHED: &str = "staged.new";
+const STAGED_PREFIX: &str = "staged-";
+const RESTORED_PREFIX: &str = "restored-";
+const ORIGIN: &str = "origin";
+const ORIGIN_VERSION: u8 = 1;
+/// The number of bytes between two syncs of the copy, which bounds the buffered data.
+const SYNC_STEP_BYTES: usize = 16 << 20;
+
+/// The progress of a storage through a restore.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    NotStaged,
+    Interrupted,
+    Staged(Fingerprint),
+    Restored(Fingerprint),
+}
+
+pub(crate) fn progress(disk: &dyn Disk) -> io::Result<Progress> {
+    let names = disk.list()?;
+    if names.iter().any(|name| name == UNFINISHED) {
+        bug!(InterruptedStagingIgnored => return Ok(Progress::NotStaged));
+        return Ok(Progress::Interrupted);
+    }
+
+    let find =
+        |prefix: &str| names.iter().find_map(|name| Fingerprint::parse(name.strip_prefix(prefix)?));
+    if let Some(fingerprint) = find(STAGED_PREFIX) {
+        return Ok(Progress::Staged(fingerprint));
+    }
+    Ok(find(RESTORED_PREFIX).map_or(Progress::NotStaged, Progress::Restored))
+}
+
+/// Durably stages the backup whose `length` bytes `write` produces, in place of any other.
+pub(super) fn save(
+    disk: &dyn Disk,
+    fingerprint: Fingerprint,
+    length: u64,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
+    // The unfinished file keeps the member from starting without any backup.
+    record_file::remove_if_present(disk, UNFINISHED)?;
+    let file = disk.create_to_fill(UNFINISHED, length)?;
+    disk.sync_directory()?;
+
+    // A crash must not leave two backups, of which the member could choose the wrong one.
+    for name in disk.list()? {
+        if name.starts_with(STAGED_PREFIX) || name.starts_with(RESTORED_PREFIX) {
+            disk.remove(&name)?;
+            disk.sync_directory()?;
+        }
+    }
+
+    write(&mut SequentialWriter { file: &*file, offset: 0, unsynced_bytes: 0 })?;
+    bug!(StagedBackupNotSynced => return disk.rename(UNFINISHED, &staged_name(fingerprint)));
+    file.sync()?;
+
+    disk.rename(UNFINISHED, &staged_name(fingerprint))?;
+    disk.sync_directory()
+}
+
+/// Maps and verifies a staged backup.
+pub(super) fn read(disk: &dyn Disk, fingerprint: Fingerprint) -> io::Result<Backup> {
+    let file = disk.open(&staged_name(fingerprint))?;
+    let length = usize::try_from(file.len()).map_err(|_| ErrorKind::FileTooLarge)?;
+    let corrupt = |_| io::Error::new(ErrorKind::InvalidData, "it is corrupt");
+    Backup::read(file.read(0, length)?).map_err(corrupt)
+}
+
+/// A verified backup from which the member is to form a cluster.
+pub(crate) struct StagedBackup {
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) backup: Backup,
+}
+
+/// Loads the staged backup, if there is one. The error is a message for the operator.
+pub(crate) fn load(disk: &dyn Disk) -> Result<Option<StagedBackup>, String> {
+    let find = || match progress(disk)? {
+        Progress::NotStaged | Progress::Restored(_) => Ok(None),
+        Progress::Interrupted => Err(io::Error::other("its staging was interrupted")),
+        Progress::Staged(fingerprint) => {
+            Ok(Some(StagedBackup { fingerprint, backup: read(disk, fingerprint)? }))
+        }
+    };
+    find().map_err(|error| format!("the staged backup is unusable ({error}); stage it again"))
+}
+
+/// Replaces a staged backup that is no longer needed with a marker.
+pub(crate) fn retire(disk: &dyn Disk, fingerprint: Fingerprint) -> io::Result<()> {
+    bug!(RestoreNotRemembered => return disk.remove(&staged_name(fingerprint)));
+    match marker::create(disk, &marker_name(fingerprint)) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+        _ => disk.sync_directory()?,
+    }
+    record_file::remove_if_present(disk, &staged_name(fingerprint))
+}
+
+pub(crate) fn save_origin(disk: &dyn Disk, me: MemberId, origin: &Origin) -> io::Result<()> {
+    bug!(OriginNotSaved => return Ok(()));
+    record_file::save(disk, ORIGIN, me, &[&[ORIGIN_VERSION][..], &origin.encode()].concat())
+}
+
+/// Returns the recorded origin. A file of an unknown version counts as absent.
+pub(crate) fn load_origin(disk: &dyn Disk, me: MemberId) -> io::Result<Option<Origin>> {
+    let body = record_file::load(disk, ORIGIN, me)?.unwrap_or_default();
+    Ok(body.strip_prefix(&[ORIGIN_VERSION]).map(Bytes::copy_from_slice).and_then(Origin::decode))
+}
+
+pub(crate) fn marker_name(fingerprint: Fingerprint) -> String {
+    format!("{RESTORED_PREFIX}{fingerprint}")
+}
+
+fn staged_name(fingerprint: Fingerprint) -> String {
+    format!("{STAGED_PREFIX}{fingerprint}")
+}
+
+/// Fills a file from its start.
+struct SequentialWriter<'a> {
+    file: &'a dyn File,
+    offset: u64,
+    unsynced_bytes: usize,
+}
+
+impl Write for SequentialWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced_bytes == SYNC_STEP_BYTES {
+            self.file.sync()?;
+            self.unsynced_bytes = 0;
+        }
+
+        let count = bytes.len().min(SYNC_STEP_BYTES - self.unsynced_bytes);
+        self.file.write(self.offset, &[&bytes[..count]])?;
+        self.offset += count as u64;
+        self.unsynced_bytes += count;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
