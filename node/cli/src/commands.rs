@@ -29,11 +29,11 @@ mod usage;
 mod verify;
 
 use crate::client::Endpoint;
-use crate::{bench, demo};
+use crate::{bench, demo, interrupt};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use client::ClientArgs;
 use holm_runtime::cluster::topology::{MEMBER_PORT, with_port};
-use holm_server::member_thread::ThreadLayout;
+use holm_server::member_thread::{ThreadLayout, shut_down_runtime};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use kv::export_file::fuzz as fuzz_export;
 pub(crate) use output::print;
@@ -78,6 +78,11 @@ pub fn main() -> ExitCode {
 #[doc(hidden)]
 #[must_use]
 pub fn main_with_version(version: &'static str) -> ExitCode {
+    if let Err(error) = interrupt::install() {
+        print_error(&format!("can't install the signal handlers: {error}"));
+        return ExitCode::from(EXIT_FAILED);
+    }
+
     let mut command = Cli::command().version(version);
     let arguments: Vec<_> = std::env::args_os().collect();
     let parsed = command.try_get_matches_from_mut(&arguments).and_then(|matches| {
@@ -92,13 +97,17 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
         Err(error) => return usage::report(error, &arguments),
     };
 
-    match run(cli.command) {
-        Ok(code) => code,
-        Err(Failure { code, message }) => {
-            print_error(&message);
-            ExitCode::from(code)
-        }
+    let is_member = matches!(cli.command, Command::Serve(_));
+    let code = run(cli.command).unwrap_or_else(|Failure { code, message }| {
+        print_error(&message);
+        ExitCode::from(code)
+    });
+
+    // For a member, a stop signal is the regular end.
+    if !is_member {
+        interrupt::deliver();
     }
+    code
 }
 
 /// Dispatches a parsed command to its implementation, and returns the process exit code.
@@ -106,11 +115,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
     let result = match command {
         Command::Serve(args) => return serve::run(&args),
         Command::Lock(args) => {
-            let runtime = build_runtime(ThreadLayout::Shared)?;
-            let result = runtime.block_on(lock::run(&args));
-            // A pending DNS lookup must not delay the exit.
-            runtime.shutdown_background();
-            return result.map(ExitCode::from);
+            return block_on_layout(ThreadLayout::Shared, lock::run(&args)).map(ExitCode::from);
         }
         #[cfg(unix)]
         Command::LockHelper(helper) => helper.run(),
@@ -125,7 +130,10 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Demo(DemoArgs { air_gap: true, .. }) => block_on(demo::air_gap::run()),
         Command::Demo(DemoArgs { witness: true, .. }) => block_on(demo::witness::run()),
         Command::Demo(DemoArgs { page: false, .. }) => block_on(demo::run()),
-        Command::Demo(DemoArgs { open, .. }) => block_on(demo::page::run(open)),
+        // Tasks own this demo's cluster, and only a single thread is sure to drop them all.
+        Command::Demo(DemoArgs { open, .. }) => {
+            block_on_layout(ThreadLayout::Shared, demo::page::run(open))
+        }
         Command::Bench(args) => block_on(bench::run(&args)),
         Command::Counter { action, client_args } => {
             block_on(client::counter(&client_args, &action))
@@ -153,7 +161,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
 
 const AFTER_HELP: &str = "\
 Exit codes:
-  0  success, or stopped by a signal
+  0  success, or `serve` was stopped by a signal
   1  failed or rejected; the reason is printed to standard error
   2  invalid command line or configuration
   3  `serve` only: the member stopped because its disk failed
@@ -405,9 +413,27 @@ enum Output {
 }
 
 fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    block_on_layout(ThreadLayout::Auto, command)
+}
+
+fn block_on_layout<T>(
+    layout: ThreadLayout,
+    command: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     // Without the trait object, tokio would be instantiated for each command.
     let command: Pin<Box<dyn Future<Output = _>>> = Box::pin(command);
-    build_runtime(ThreadLayout::Auto)?.block_on(command)
+    with_runtime(layout, |runtime| runtime.block_on(command))
+}
+
+/// Runs `work` with a new runtime, whose end does not wait for a name server.
+fn with_runtime<T>(
+    layout: ThreadLayout,
+    work: impl FnOnce(&Runtime) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let runtime = build_runtime(layout)?;
+    let result = work(&runtime);
+    shut_down_runtime(runtime);
+    result
 }
 
 /// Builds the tokio runtime: single-threaded in the shared thread layout, multi-threaded otherwise.

@@ -12,4 +12,6 @@ mod demo;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod interrupt;
+#[cfg(unix)]
+mod processes;
 mod progress;

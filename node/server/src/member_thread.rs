@@ -5,6 +5,7 @@
 pub use holm_runtime::config::settings::ThreadLayout;
 use std::io;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle as Task;
@@ -26,6 +27,7 @@ impl MemberThread {
         let thread = thread::Builder::new().name("holm-member".to_owned()).spawn(move || {
             // Run the tasks until the shutdown sender is dropped.
             let _ = runtime.block_on(shutdown);
+            shut_down_runtime(runtime);
         })?;
         Ok(Self { handle, running: Some((shutdown_sender, thread)) })
     }
@@ -42,6 +44,13 @@ impl MemberThread {
     ) -> T {
         run_on(&self.handle, future).await
     }
+}
+
+/// Ends a runtime before the process exits. Dropping it would wait for all blocking work, including
+/// a lookup at a silent name server. Abandoning disk work is as safe as a crash.
+pub fn shut_down_runtime(runtime: tokio::runtime::Runtime) {
+    const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(250);
+    runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
 }
 
 /// Runs `future` on another runtime and waits for its result. Dropping the returned future cancels

@@ -1,4 +1,4 @@
-//! The signals that commands handle: SIGINT (Ctrl-C), SIGTERM and SIGHUP on Unix, and the console
+//! The signals that a member handles: SIGINT (Ctrl-C), SIGTERM and SIGHUP on Unix, and the console
 //! control events on Windows.
 //!
 //! For a running member, [`Control`] handles signals on a dedicated thread, and exits the process
@@ -12,16 +12,17 @@ use tokio::runtime::Builder;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 #[cfg(unix)]
-pub use unix::Signals;
+use unix::Signals;
 #[cfg(windows)]
-pub use windows::Signals;
+use windows::Signals;
 
 /// The action that a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Signal {
+enum Signal {
     /// Shut down gracefully.
     Stop,
     /// Reload the secrets, tokens and certificates.
+    #[cfg_attr(windows, allow(dead_code, reason = "Windows has no SIGHUP"))]
     Reload,
 }
 
@@ -32,7 +33,7 @@ mod unix {
     use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
     /// The signal listeners. After `listen`, these signals no longer terminate the process.
-    pub struct Signals {
+    pub(super) struct Signals {
         interrupt: Stream,
         terminate: Stream,
         hang_up: Stream,
@@ -42,7 +43,7 @@ mod unix {
 
     impl Signals {
         /// Installs the handlers.
-        pub fn listen() -> io::Result<Self> {
+        pub(super) fn listen() -> io::Result<Self> {
             Ok(Self {
                 interrupt: signal(SignalKind::interrupt())?,
                 terminate: signal(SignalKind::terminate())?,
@@ -53,7 +54,7 @@ mod unix {
 
         /// Waits for the next signal. SIGHUP normally requests a reload, but requests a stop if the
         /// terminal that the process was started in has closed.
-        pub async fn next(&mut self) -> Signal {
+        pub(super) async fn next(&mut self) -> Signal {
             tokio::select! {
                 _ = self.interrupt.recv() => Signal::Stop,
                 _ = self.terminate.recv() => Signal::Stop,
@@ -75,7 +76,7 @@ mod windows {
     };
 
     /// The console event listeners. After `listen`, Ctrl-C no longer terminates the process.
-    pub struct Signals {
+    pub(super) struct Signals {
         interrupt: CtrlC,
         interrupt_group: CtrlBreak,
         close: CtrlClose,
@@ -84,7 +85,7 @@ mod windows {
 
     impl Signals {
         /// Installs the handlers.
-        pub fn listen() -> io::Result<Self> {
+        pub(super) fn listen() -> io::Result<Self> {
             Ok(Self {
                 interrupt: ctrl_c()?,
                 interrupt_group: ctrl_break()?,
@@ -94,7 +95,7 @@ mod windows {
         }
 
         /// Waits for the next event.
-        pub async fn next(&mut self) -> Signal {
+        pub(super) async fn next(&mut self) -> Signal {
             tokio::select! {
                 _ = self.interrupt.recv() => Signal::Stop,
                 _ = self.interrupt_group.recv() => Signal::Stop,

@@ -170,5 +170,5 @@ fn backup_streamed_or_interrupted_leaves_no_file() {
     let mut backup = cluster.holm(1, "backup file").background();
     poll(count_files, |count| *count > before);
     kill_process(Pid::from_child(&backup.0), Signal::TERM).unwrap();
-    assert_eq!((backup.wait_for_exit(), count_files()), (Some(1), before));
+    assert_eq!((backup.wait_for_signal(), count_files()), (Some(Signal::TERM), before));
 }

@@ -141,8 +141,8 @@ fn with_demo(visit: impl FnOnce(&str)) {
         line.strip_prefix("open http://")?.split_once('/').map(|(address, _)| address.to_owned())
     });
     visit(&address.expect("it says where"));
-    kill_process(Pid::from_child(&demo.0), Signal::INT).unwrap();
-    assert_eq!(demo.wait_for_exit(), Some(0));
+    kill_process(Pid::from_child(&demo.0), Signal::TERM).unwrap();
+    assert_eq!(demo.wait_for_signal(), Some(Signal::TERM));
     let last = lines.last().unwrap();
     assert!(last.ends_with("increments were acknowledged; everything is cleaned up"), "{last}");
 }

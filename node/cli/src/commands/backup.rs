@@ -4,6 +4,7 @@ use super::client::consistency_query;
 use super::settings::{MemberOverrides, describe_data_dir};
 use super::{ClientArgs, Consistency, Failure, print};
 use crate::client::ClientRequest;
+use crate::interrupt;
 use crate::progress::Spinner;
 use clap::Args;
 use holm_raft_core::Index;
@@ -17,7 +18,6 @@ use holm_runtime::storage::recover::NodeIds;
 use holm_runtime::storage::restore;
 use holm_runtime::storage::stage::{Staged, stage_from};
 use holm_server::setup::{parent_directory, persist};
-use holm_server::signals::{Signal, Signals};
 use holm_server::terminal::format_warnings;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
@@ -89,15 +89,12 @@ pub(super) async fn backup(args: &BackupArgs) -> Result<(), Failure> {
         return Err(message.into());
     }
 
-    let mut signals = Signals::listen()?;
+    interrupt::defer();
     loop {
         let mut download = Download::create(&args.file)?;
         let is_complete = tokio::select! {
             result = attempts.attempt(|chunk| Ok(download.write_chunk(chunk)?)) => result?,
-            // Under `nohup`, SIGHUP is not a stop signal.
-            () = async { while signals.next().await != Signal::Stop {} } => {
-                return Err("interrupted; no backup was saved".into());
-            }
+            () = interrupt::wait() => return Err("interrupted; no backup was saved".into()),
         };
         if is_complete {
             return download.finish(&args.file);

@@ -94,6 +94,8 @@ impl Authority {
 
         create_private_directory(dir)
             .map_err(|error| format!("{} cannot be created: {error}", dir.display()))?;
+        // An interruption must not leave a temporary file with secrets behind.
+        crate::interrupt::defer();
         write_new(&dir.join("tls.key"), Zeroizing::new(key.serialize_pem()).as_bytes())?;
         write_new(&dir.join("tls.pem"), certificate.pem().as_bytes())?;
         Ok(params.not_after.date().to_string())

@@ -112,6 +112,9 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
         setup.create(dir)?;
         Ok(String::new())
     };
+
+    // An interruption must not leave a temporary file with secrets behind.
+    crate::interrupt::defer();
     let client_steps = create().map_err(|Failure { code, message }| Failure {
         code,
         message: format!("{} cannot be created: {message}", dir.display()),

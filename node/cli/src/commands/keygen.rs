@@ -34,6 +34,8 @@ pub(super) fn run(args: &KeygenArgs) -> Result<(), Failure> {
     };
 
     let Some(out) = &args.out else { return print(text.as_bytes()) };
+    // An interruption must not leave a temporary file with secrets behind.
+    crate::interrupt::defer();
     write_new(out, text.as_bytes())?;
     print(format!("{public}\n").as_bytes())
 }

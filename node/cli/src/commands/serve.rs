@@ -1,6 +1,7 @@
 //! `holm serve`: runs a member or, with `--check`, only checks that the member can start.
 
-use super::{Failure, build_runtime, print};
+use super::{Failure, print, with_runtime};
+use crate::interrupt;
 use clap::Args;
 use holm_runtime::cluster::topology::{Topology, with_port};
 use holm_runtime::config::setup::{HTTP_PORT, Setup, create_private_directory, is_loopback};
@@ -10,6 +11,7 @@ use holm_server::log::Log;
 use holm_server::serve::{Bootstrap, ServeError, check, serve};
 use holm_server::signals::Control;
 use holm_server::{file, limits, log};
+use signal_hook::consts::{SIGINT, SIGTERM};
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -107,9 +109,11 @@ fn install_subscriber(log: &Log) {
     tracing_subscriber::registry().with(fmt_layer).with(filter).init();
 }
 
-/// Loads the configuration, installs the signal handlers, and runs the member until it stops.
+/// Installs the signal handlers, loads the configuration, and runs the member until it stops.
 fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     limits::raise_open_files_limit();
+    let control = listen_for_signals(args, log)?;
+
     // Without this handler, an unreadable sector under the memory-mapped log would kill the process
     // with SIGBUS and no message.
     holm_wal::exit_on_unreadable_page(EXIT_DISK_FAILED.into())
@@ -124,9 +128,20 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     let (config, http_options) = load().map_err(Failure::usage)?;
     let reload = || load().map(|(_, http_options)| http_options);
 
+    with_runtime(http_options.thread_layout, |runtime| {
+        serve(runtime, config, http_options, &reload, start_mode(args), control).map_err(to_failure)
+    })
+}
+
+/// Turns signals into requests to shut the member down, or to reload its files.
+fn listen_for_signals(args: &ServeArgs, log: &Log) -> Result<Control, Failure> {
     // With `--stop-with-stdin`, the end of standard input stops the member like a signal.
     let stdin_eof = args.stop_with_stdin.then(watch_stdin_eof);
     let stop_trigger = async move {
+        // A signal may have arrived just before `Control` began to listen.
+        if matches!(interrupt::received(), Some(SIGINT | SIGTERM)) {
+            return;
+        }
         match stdin_eof {
             Some(eof) => {
                 let _ = eof.await;
@@ -134,13 +149,12 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
             None => std::future::pending().await,
         }
     };
+
+    interrupt::defer();
     let control = Control::listen(stop_trigger, log.clone());
     let signal_error =
         |error| format!("can't install the signal handlers: {error}; please report this as a bug");
-    let control = control.map_err(signal_error)?;
-
-    let runtime = build_runtime(http_options.thread_layout)?;
-    serve(&runtime, config, http_options, &reload, start_mode(args), control).map_err(to_failure)
+    Ok(control.map_err(signal_error)?)
 }
 
 /// Generates the files of `--dev` unless they exist. Returns the configuration file, and any

@@ -65,6 +65,8 @@ pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
 
     match out {
         Some(path) => {
+            // An interruption must not leave a temporary file with secrets behind.
+            crate::interrupt::defer();
             write_new(path, token_text.as_bytes())?;
             print(entry.as_bytes())
         }

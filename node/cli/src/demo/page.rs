@@ -9,6 +9,7 @@ use super::{Clients, STEP_TIMEOUT};
 use crate::client::{Client, ClientRequest, Endpoint};
 use crate::cluster::{Cluster, Plan, Proxy, ProxyMode, free_ports};
 use crate::commands::Failure;
+use crate::interrupt::{self, until_interrupted};
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, ORIGIN};
@@ -18,7 +19,6 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use holm_runtime::cluster::topology::{Island, Link, Member, Topology};
 use holm_server::http::page::assets;
-use holm_server::signals::Signals;
 use holm_server::web::response::json_response;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,15 +63,8 @@ struct Faults {
 /// Serves the demo page until a signal arrives. All processes and temporary files are cleaned up on
 /// return.
 pub(crate) async fn run(open: bool) -> Result<(), Failure> {
-    let signals = Signals::listen();
-    let mut signals =
-        signals.map_err(|error| format!("can't install the signal handlers: {error}"))?;
-
     print_line("starting five members on three islands");
-    let demo = tokio::select! {
-        demo = Demo::start() => Arc::new(demo?),
-        _ = signals.next() => return Ok(()),
-    };
+    let demo = Arc::new(until_interrupted(Demo::start()).await?);
 
     let listener = TcpListener::bind("127.0.0.1:0").await;
     let listener = listener.map_err(|error| format!("there is no free port: {error}"))?;
@@ -84,7 +77,7 @@ pub(crate) async fn run(open: bool) -> Result<(), Failure> {
     let served = axum::serve(listener, router(Arc::clone(&demo), address));
     tokio::select! {
         served = served => served.map_err(|error| format!("the web server failed: {error}"))?,
-        _ = signals.next() => {}
+        () = interrupt::wait() => {}
     }
 
     let acknowledged = demo.clients.acknowledged();

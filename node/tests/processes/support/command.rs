@@ -1,8 +1,10 @@
 //! Builds and runs commands, and checks their exit codes and output.
 
 use super::poll;
+use rustix::process::Signal;
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_holm");
@@ -93,6 +95,13 @@ impl Process {
     #[track_caller]
     pub(crate) fn wait_for_exit(&mut self) -> Option<i32> {
         poll(|| self.0.try_wait().unwrap(), Option::is_some)?.code()
+    }
+
+    /// Waits for the exit, and returns the signal of which the process died.
+    #[track_caller]
+    pub(crate) fn wait_for_signal(&mut self) -> Option<Signal> {
+        let status = poll(|| self.0.try_wait().unwrap(), Option::is_some)?;
+        Signal::from_named_raw(status.signal()?)
     }
 }
 
