@@ -3,6 +3,7 @@
 
 mod claim;
 mod error;
+mod listing;
 
 pub use crate::cluster::placement::{Affinity, Owners, Placement, WeightedMember};
 pub use crate::state::system::claims::Fence;
@@ -10,3 +11,4 @@ pub use claim::{
     CLAIM_TIME_MAX, CLAIM_TIME_MIN, Claim, Holder, claim_with_holder_id, renew_with_token,
 };
 pub use error::ClaimError;
+pub use listing::{ListedClaim, list_claims};

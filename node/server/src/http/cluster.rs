@@ -30,6 +30,7 @@ pub(super) fn routes<S: StateMachine>() -> Vec<(&'static str, MethodRouter<App<S
         ("/v1/snapshot", post(snapshots::take::<S>)),
         ("/v1/verify", post(snapshots::verify::<S>)),
         ("/v1/rendezvous/{key}", get(rendezvous::locate::<S>)),
+        ("/v1/claims", get(rendezvous::list::<S>)),
         (
             "/v1/claims/{key}",
             get(rendezvous::get_claim::<S>)

@@ -41,6 +41,7 @@ fn prefix_rule(method: &str, route: &str) -> Rule {
         | ("GET", "/v1/rendezvous/{key}") => Rule::NameInPath,
         ("GET" | "POST" | "DELETE", "/v1/kv")
         | ("GET" | "DELETE", "/v1/counters")
+        | ("GET", "/v1/claims")
         | ("GET", "/v1/couriers/{name}/requests/{number}") => Rule::Handler,
         ("GET", "/v1/status" | "/v1/cluster" | "/v1/history" | "/v1/members")
         | ("GET", "/health/ready" | "/openapi.json") => Rule::Allowed,

@@ -10,6 +10,7 @@ use holm_runtime::StateMachine;
 use holm_runtime::handle::{Node, NodeInternals};
 use holm_runtime::rendezvous::{Claim, ClaimError, Fence, renew_with_token};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -31,6 +32,16 @@ struct CachedClaim<S: StateMachine> {
     claim: OnceCell<Claim<S>>,
     /// The time of the last request for the key, in milliseconds on the member's clock.
     last_used_ms: AtomicU64,
+    /// The time at which the entry was created, on the same clock.
+    created_ms: u64,
+}
+
+/// What only the member that acquired a claim knows about it.
+#[derive(serde::Serialize)]
+pub(crate) struct ClaimOrigin {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client: Option<IpAddr>,
+    held_ms: u64,
 }
 
 /// Identifies the client on whose behalf a key is claimed.
@@ -40,6 +51,8 @@ pub(crate) struct Claimant {
     pub(crate) id: Option<u64>,
     /// The id of the client's connection, unless several clients share the connection.
     pub(crate) connection: Option<u64>,
+    /// The address from which the request came. It is only shown to operators.
+    pub(crate) address: Option<IpAddr>,
 }
 
 impl Claimant {
@@ -111,8 +124,12 @@ impl<S: StateMachine> ClaimCache<S> {
         let claim = client.claim(node, &key, duration).await?;
 
         // `last_used_ms` is 0 because the client renews this claim itself: no idle timeout applies.
-        let entry =
-            CachedClaim { client, claim: claim.clone().into(), last_used_ms: AtomicU64::new(0) };
+        let entry = CachedClaim {
+            client,
+            claim: claim.clone().into(),
+            last_used_ms: AtomicU64::new(0),
+            created_ms: node.clock().now(),
+        };
         insert(&mut self.lock(), key, Arc::new(entry))?;
         Ok(claim)
     }
@@ -120,6 +137,17 @@ impl<S: StateMachine> ClaimCache<S> {
     /// Returns the claim on `key` if the claim is valid on this member's clock.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Claim<S>> {
         self.lock().get(key)?.claim.get().filter(|claim| claim.is_held()).cloned()
+    }
+
+    /// Returns the origin of the claim on `key` with this fencing token, if it is in the cache.
+    pub(crate) fn origin(&self, node: &Node<S>, key: &[u8], token: u64) -> Option<ClaimOrigin> {
+        let entry = self.lock().get(key).cloned()?;
+        if entry.claim.get()?.token() != token {
+            return None;
+        }
+
+        let held_ms = node.clock().now().saturating_sub(entry.created_ms);
+        Some(ClaimOrigin { client: entry.client.address, held_ms })
     }
 
     /// Releases the claim (lease) on `key`. If `token` is set, the claim must have that fencing
@@ -189,13 +217,14 @@ impl<S: StateMachine> ClaimCache<S> {
             // The claim has expired locally, but may still be valid in the replicated state. Reuse
             // its client id, because the cluster would refuse any other id until then.
             Some(entry) => entry.client,
-            None => Claimant { id: Some(node.random()), connection: None },
+            None => Claimant { id: Some(node.random()), connection: None, address: None },
         };
 
         let entry = Arc::new(CachedClaim {
             client,
             claim: OnceCell::new(),
             last_used_ms: AtomicU64::new(now),
+            created_ms: now,
         });
         insert(&mut entries, key.clone(), Arc::clone(&entry))?;
         Ok(entry)

@@ -8,6 +8,7 @@ use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Index, LogTime, bug};
 use holm_state::collections::expiring::{Entry, Expiring};
 use serde::{Deserialize, Serialize};
+use std::ops::Bound;
 
 /// The maximum number of claims. All members must enforce the same limit, so it is not
 /// configurable.
@@ -199,6 +200,11 @@ impl ClaimTable {
     /// it.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Grant> {
         self.claims.get(key)
+    }
+
+    /// Returns the claims in key order, beginning at `start`. Some may have expired.
+    pub(crate) fn range(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&Vec<u8>, &Grant)> {
+        self.claims.range(start)
     }
 }
 

@@ -1,19 +1,21 @@
 //! The rendezvous routes. Rendezvous hashing assigns each key to an owner member, and a claim is
 //! one member's exclusive lease on a key. `/v1/rendezvous/{key}` returns a key's owner and claim
-//! holder. `/v1/claims/{key}` acquires, renews, shows and releases a claim on a key.
+//! holder. `/v1/claims/{key}` acquires, renews, shows and releases a claim on a key, and
+//! `/v1/claims` lists the claims.
 
 use crate::http::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
 use crate::http::input::{BodyInput, PathInput, Query};
 use crate::http::{App, ClientInfo, conditions, input};
-use crate::routing::Claimant;
-use crate::web::access::ForwardedClient;
+use crate::routing::{ClaimOrigin, Claimant};
+use crate::web::access::{ForwardedClient, Grant};
 use crate::web::response::{Problem, json_response};
-use axum::extract::{FromRequestParts, RawQuery, State};
+use axum::extract::{Extension, FromRequestParts, RawQuery, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use holm_runtime::rendezvous::{
-    Affinity, CLAIM_TIME_MIN, Claim, ClaimError, Fence, Placement, renew_with_token,
+    Affinity, CLAIM_TIME_MIN, Claim, ClaimError, Fence, ListedClaim, Placement, list_claims,
+    renew_with_token,
 };
 use holm_runtime::{Node, StateMachine};
 use serde::Serialize;
@@ -25,6 +27,8 @@ use std::time::Duration;
 const DEFAULT_CLAIM_MS: u64 = 10_000;
 /// The fencing token that stands for no claim in the record of a release.
 const NO_CLAIM: u64 = 0;
+/// The maximum number of claims in one page of a listing.
+const PAGE_CLAIMS_MAX: usize = 100;
 
 /// The JSON representation of a claim.
 #[derive(Debug, Serialize)]
@@ -93,6 +97,39 @@ pub(crate) async fn locate<S: StateMachine>(
     Ok(json_response(StatusCode::OK, &body))
 }
 
+/// The JSON representation of a claim in a listing.
+#[derive(Serialize)]
+struct ListedClaimView {
+    #[serde(flatten)]
+    claim: ListedClaim,
+    #[serde(flatten)]
+    origin: Option<ClaimOrigin>,
+}
+
+/// Handles `GET /v1/claims`: returns one page of the cluster's claims, from local state.
+pub(crate) async fn list<S: StateMachine>(
+    State(app): State<App<S>>,
+    RawQuery(query): RawQuery,
+    Extension(grant): Extension<Grant>,
+) -> Result<Response, Problem> {
+    let query = Query::parse(query.as_deref(), &["prefix", "after", "timeout_ms"])?;
+    query.timeout()?;
+
+    // One claim beyond the page shows that more follow.
+    let mut claims = Vec::new();
+    for prefix in grant.narrow(query.prefix()?)? {
+        let count_max = PAGE_CLAIMS_MAX + 1 - claims.len();
+        for claim in list_claims(&app.node, &prefix, query.after(), count_max) {
+            let origin = app.claims.origin(&app.node, claim.key.as_bytes(), claim.token);
+            claims.push(ListedClaimView { claim, origin });
+        }
+    }
+
+    let more = claims.len() > PAGE_CLAIMS_MAX;
+    claims.truncate(PAGE_CLAIMS_MAX);
+    Ok(json_response(StatusCode::OK, &json!({ "claims": claims, "more": more })))
+}
+
 /// Handles `PUT /v1/claims/{key}`: acquires or renews a claim, this member's exclusive lease on the
 /// key. The client is identified by the claim's fencing token, by its idempotency key or by its
 /// connection.
@@ -101,6 +138,7 @@ pub(crate) async fn claim<S: StateMachine>(
     path: PathInput,
     RawQuery(query): RawQuery,
     ClientConnection(connection): ClientConnection,
+    caller: Option<Extension<ClientInfo>>,
     headers: HeaderMap,
     body: BodyInput,
 ) -> Result<Response, Problem> {
@@ -113,7 +151,7 @@ pub(crate) async fn claim<S: StateMachine>(
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
 
-    let client = Claimant { id, connection };
+    let client = Claimant { id, connection, address: caller.map(|caller| caller.address) };
     let claim = app.claims.claim(&node, key.into(), duration, client, token).await;
     claim_response(&node, claim)
 }

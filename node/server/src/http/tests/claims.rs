@@ -152,3 +152,20 @@ async fn token_renews_and_releases_through_any_member() {
     send(&a, "GET", "/v1/kv/k", "").await;
     assert_eq!(send(&a, "GET", "/v1/claims/k", "").await.status, 412);
 }
+
+#[tokio::test(start_paused = true)]
+async fn listing_pages_claims_and_names_clients() {
+    let router = leader_api().await;
+    claim(&router, 1, "", &[]).await;
+    for number in 0..=100 {
+        send(&router, "PUT", &format!("/v1/claims/j{number:03}?time_ms=600000"), "").await;
+    }
+    let list = async |query| send(&router, "GET", &format!("/v1/claims?{query}"), "").await.json();
+
+    let first = list("prefix=j").await;
+    assert_eq!((&first["claims"][99]["key"], &first["more"]), (&json!("j099"), &json!(true)));
+    let last = list("prefix=j&after=j099").await;
+    assert_eq!((&last["claims"][0]["key"], &last["more"]), (&json!("j100"), &json!(false)));
+    assert!(last["claims"][1].is_null());
+    assert_eq!(list("prefix=k&after=a").await["claims"][0]["client"], "127.0.0.1");
+}

@@ -130,6 +130,7 @@ const DECISIONS: &[(&str, &str)] = &[
     ("DELETE /v1/counters", "waWF"),
     ("DELETE /v1/counters/{name}", "waW"),
     ("GET /v1/rendezvous/{key}", "rwaRW"),
+    ("GET /v1/claims", "rwaRWF"),
     ("GET /v1/claims/{key}", "rwaRW"),
     ("PUT /v1/claims/{key}", "waW"),
     ("DELETE /v1/claims/{key}", "waW"),

@@ -1,0 +1,49 @@
+//! Lists the claims in a member's applied state. Internal to Holm's HTTP interface.
+
+use crate::StateMachine;
+use crate::handle::Node;
+use serde::Serialize;
+use std::ops::Bound;
+
+/// A claim in a listing.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct ListedClaim {
+    /// The claimed key.
+    pub key: String,
+    /// The id of the member through which the claim was acquired.
+    pub member: u64,
+    /// The fencing token.
+    pub token: u64,
+    /// The estimated time until the claim expires, unless it is renewed.
+    pub left_ms: u64,
+}
+
+/// Returns up to `count_max` claims whose keys are text, start with `prefix` and sort after
+/// `after`. The result may be stale.
+pub fn list_claims<S: StateMachine>(
+    node: &Node<S>,
+    prefix: &str,
+    after: Option<&str>,
+    count_max: usize,
+) -> Vec<ListedClaim> {
+    let start = match after {
+        Some(after) if after >= prefix => Bound::Excluded(after.as_bytes()),
+        _ => Bound::Included(prefix.as_bytes()),
+    };
+
+    let now = node.system.now();
+    node.system.with_state(|state, _| {
+        let claims = state.claims.range(start);
+        let matching = claims.take_while(|(key, _)| key.starts_with(prefix.as_bytes()));
+        let listed = matching.filter_map(|(key, grant)| {
+            Some(ListedClaim {
+                key: str::from_utf8(key).ok()?.to_owned(),
+                member: grant.member,
+                token: grant.token,
+                left_ms: grant.expires.saturating_sub(now.0),
+            })
+        });
+        listed.take(count_max).collect()
+    })
+}
