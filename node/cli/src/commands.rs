@@ -14,6 +14,7 @@ mod keygen;
 mod keys;
 mod kv;
 mod lock;
+mod locks;
 #[cfg(test)]
 mod manual;
 mod members;
@@ -119,6 +120,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         }
         #[cfg(unix)]
         Command::LockHelper(helper) => helper.run(),
+        Command::Locks(args) => block_on(locks::run(&args)),
         Command::Inspect { target: Inspect::Wal(args) } => return inspect::wal(&args),
         Command::Inspect { target: Inspect::Backup(args) } => backup::inspect(&args),
         Command::Inspect { target: Inspect::Bundle(args) } => courier::inspect::run(&args),
@@ -250,12 +252,15 @@ enum Command {
         client_args: ClientArgs,
     },
     /// Run a command while holding a cluster-wide lock
-    #[command(after_help = lock::EXAMPLES)]
+    #[command(override_usage = lock::USAGE, after_help = lock::EXAMPLES)]
     Lock(lock::LockArgs),
+    /// List the locks that are held
+    #[command(after_help = locks::EXAMPLES)]
+    Locks(locks::LocksArgs),
     /// Internal to `holm lock`
     #[cfg(unix)]
     #[command(subcommand, hide = true)]
-    LockHelper(lock::job::Helper),
+    LockHelper(lock::helper::Helper),
     /// Exchange keys and requests with an air-gapped cluster through files
     #[command(after_help = courier::EXAMPLES)]
     Courier {

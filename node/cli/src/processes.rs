@@ -6,14 +6,15 @@ use std::fs;
 
 /// A process at the time when it was read.
 ///
-/// `/proc` may belong to an outer PID namespace. Only `pid` is therefore valid in system calls.
+/// `/proc` may belong to an outer PID namespace. `pid` and `group` are valid in the reader's.
 #[derive(Clone, Copy)]
 pub(crate) struct Process {
     pub(crate) pid: Pid,
-    /// The ids of the process, its parent and its process group in the namespace of `/proc`.
+    /// `None` if the process group was created outside the namespace.
+    pub(crate) group: Option<Pid>,
+    /// The ids of the process and its parent in the namespace of `/proc`.
     id: i32,
     parent: i32,
-    group: i32,
     /// The number of levels by which the reader's namespace is below that of `/proc`.
     depth: usize,
     /// Bit N - 1 is set if signal N is ignored.
@@ -36,11 +37,12 @@ impl Process {
         const HEXADECIMAL: u32 = 16;
 
         let first = |name| field(status, name)?.next();
+        let local_id = |name| Pid::from_raw(field(status, name)?.nth(depth)?.parse().ok()?);
         Some(Self {
-            pid: Pid::from_raw(field(status, "NSpid:")?.nth(depth)?.parse().ok()?)?,
+            pid: local_id("NSpid:")?,
+            group: local_id("NSpgid:"),
             id: first("Pid:")?.parse().ok()?,
             parent: first("PPid:")?.parse().ok()?,
-            group: first("NSpgid:")?.parse().ok()?,
             depth,
             ignored_signals: u128::from_str_radix(first("SigIgn:")?, HEXADECIMAL).ok()?,
             is_zombie: first("State:")? == "Z",
@@ -49,10 +51,6 @@ impl Process {
 
     pub(crate) const fn ignores(&self, signal: i32) -> bool {
         self.ignored_signals & (1 << (signal - 1)) != 0
-    }
-
-    pub(crate) const fn shares_group_with(&self, other: &Self) -> bool {
-        self.group == other.group
     }
 
     /// Reads the process again, and returns whether it has yet to exit.

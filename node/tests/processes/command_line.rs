@@ -156,7 +156,7 @@ const TICKET: &str = "a/4/60rk-4csm-6mv3-ee1s-c5h6-6s35-cst9";
 /// At least one failing invocation of each command, with its exit code. `DIR` is a directory that
 /// contains `sound.toml` and a file named `there`, and `PORT` is in use. Commands that contact a
 /// member find none.
-const FAILURES: [(&str, i32); 73] = [
+const FAILURES: [(&str, i32); 74] = [
     ("backup DIR/new", 1),
     ("backup DIR/there", 1),
     ("bench --clients 0", 2),
@@ -211,6 +211,7 @@ const FAILURES: [(&str, i32); 73] = [
     ("kv renew k --ttl 5s", 1),
     ("kv watch", 1),
     ("lock a --timeout 50ms -- true", 125),
+    ("locks", 1),
     ("members add 4 --incarnation 3fa2c1d05b7e9148", 1),
     ("members add 4 --incarnation 3fa2", 2),
     ("members demote 1", 1),

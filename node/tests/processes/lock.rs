@@ -1,10 +1,13 @@
 //! `holm lock`: exit codes, signals, and mutual exclusion under faults.
 
-use crate::support::{Process, RUNTIME, Run, TestCluster, free_address, holm, poll, request};
+use crate::support::{
+    PROGRAM, Process, RUNTIME, Run, TestCluster, free_address, holm, poll, request,
+};
 use holm::server::cluster::{Proxy, ProxyMode};
 use holm::topology::Topology;
 use rustix::process::{Pid, Signal, kill_process};
-use std::process::Command;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
 
 /// Prints the token from a child that ignores SIGTERM and keeps standard output open.
 const IGNORES_SIGTERM: &str = "trap '' TERM; (echo $HOLM_LOCK_TOKEN; sleep 60; echo survived) &";
@@ -27,13 +30,17 @@ fn lock_forwards_signals_and_exit_codes() {
     lock(&cluster, flags, "echo $HOLM_LOCK_NAME >&2; exit 7").fails(7, "a/b");
     lock(&cluster, flags, "kill -9 $$").fails(137, "");
     for (program, code) in [("./missing", 127), ("./topology.toml", 126)] {
-        cluster.holm(1, &format!("lock {flags}")).args(["--", program]).fails(code, "can't run");
+        cluster
+            .holm(1, &format!("lock {flags}"))
+            .args([program, "--help"])
+            .fails(code, "can't run");
     }
     let script = format!("trap 'exit 9' TERM; ({IGNORES_SIGTERM} wait) & wait");
     let mut holder = lock(&cluster, flags, &script).background();
     let mut lines = holder.lines();
     cluster.json(1, &request(&format!("PUT /v1/kv/k?claim=a/b&token={}", lines.next().unwrap())));
-    lock(&cluster, flags, "true").fails(124, "is held");
+    lock(&cluster, flags, "true").fails(124, "is held by 127.0.0.1 for ");
+    assert!(cluster.holm(1, "locks a/").ok().contains("a/b"));
     signal(&holder, Signal::TERM);
     assert_eq!((holder.wait_for_exit(), lines.next()), (Some(9), None));
 }
@@ -62,6 +69,73 @@ fn lock_watchdog_ends_command_of_killed_or_stopped_holder() {
         signal(&holder, Signal::CONT);
         assert_eq!(holder.wait_for_exit(), code);
     }
+}
+
+#[test]
+fn lock_waiter_outlasts_outage_and_respects_nohup() {
+    let mut cluster = TestCluster::start(1, "");
+    cluster.json(1, &request("PUT /v1/claims/a?time_ms=3600000"));
+    let mut nohup = Command::new("nohup");
+    nohup.arg(PROGRAM).args(["lock", "a", "--wait=1h", "--timeout=200ms"]);
+    nohup.args(["--endpoint", &cluster.endpoint(1).to_string(), "true"]);
+    let mut waiter = nohup.stderr(Stdio::piped()).background();
+    let mut messages = BufReader::new(waiter.0.stderr.take().unwrap()).lines();
+    let mut expect = |text| assert!(messages.any(|line| line.unwrap().contains(text)), "{text}");
+
+    expect("waiting for the lock `a`");
+    signal(&waiter, Signal::HUP);
+    cluster.kill(1);
+    expect("waiting for the cluster");
+
+    signal(&waiter, Signal::TERM);
+    assert_eq!(waiter.wait_for_signal(), Some(Signal::TERM));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn lock_covers_orphans_in_other_sessions() {
+    let cluster = TestCluster::start(1, "");
+    // A second SIGTERM would end the shutdown before its output.
+    let daemon = r#"trap "sleep 0.2 && echo flushed; exit" TERM; (echo; exec sleep 60) & wait"#;
+    let script = format!("(setsid sh -c '{daemon}; echo survived' &); sleep 60");
+    for (stop, output) in [(Signal::TERM, "flushed"), (Signal::KILL, "")] {
+        let mut holder = lock(&cluster, "a --ttl 1h --wait 0", &script).background();
+        let mut lines = holder.lines();
+        lines.next().unwrap();
+
+        signal(&holder, stop);
+        assert_eq!(holder.wait_for_signal(), Some(stop));
+        assert_eq!(lines.collect::<String>(), output);
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn lock_at_terminal_follows_job_control() {
+    use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
+
+    let cluster = TestCluster::start(1, "");
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    let keyboard = openpt(flags).unwrap();
+    unlockpt(&keyboard).unwrap();
+    let terminal = || ioctl_tiocgptpeer(&keyboard, flags).unwrap();
+
+    let script = r#""$0" lock a --ttl 1h --endpoint $1 cat /dev/tty; echo stopped; fg >&2"#;
+    let mut shell = Command::new("setsid");
+    shell.args(["--ctty", "sh", "-mc", script]).arg(PROGRAM);
+    shell.arg(cluster.endpoint(1).to_string()).stdin(terminal()).stderr(terminal());
+    let mut shell = shell.background();
+    let mut lines = shell.lines();
+
+    let ctrl_z = "\x1a";
+    let ctrl_d = "\x04";
+    for (keys, output) in
+        [("a\n", Some("a")), (ctrl_z, Some("stopped")), ("b\n", Some("b")), (ctrl_d, None)]
+    {
+        rustix::io::write(&keyboard, keys.as_bytes()).unwrap();
+        assert_eq!(lines.next().as_deref(), output);
+    }
+    assert_eq!(shell.wait_for_exit(), Some(0));
 }
 
 #[test]

@@ -2,9 +2,23 @@
 //! Unix.
 
 #[cfg(unix)]
+mod channel;
+#[cfg(unix)]
+mod compat;
+#[cfg(unix)]
+pub(super) mod helper;
+#[cfg(unix)]
 mod holder;
 #[cfg(unix)]
-pub(super) mod job;
+mod job;
+#[cfg(unix)]
+mod sentinel;
+#[cfg(unix)]
+mod tree;
+#[cfg(unix)]
+mod waiter;
+#[cfg(unix)]
+mod watchdog;
 
 use super::ClientArgs;
 #[cfg(unix)]
@@ -14,9 +28,12 @@ use holm_server::units::{TTL_MAX, parse_duration};
 use std::ffi::OsString;
 use std::time::Duration;
 
+pub(super) const USAGE: &str = "\
+holm lock [OPTIONS] <NAME> -- <COMMAND>...
+       holm lock [OPTIONS] <NAME> <COMMAND>...";
 pub(super) const EXAMPLES: &str = "\
 The command gets the lock's name in HOLM_LOCK_NAME, and the fencing token in HOLM_LOCK_TOKEN. If the
-lock can't be renewed, the command's process group is terminated before the lock expires.
+lock can't be renewed, the command and its descendants are terminated before the lock expires.
 
 The exit code is the command's, or:
   123    the lock was lost while the command was running
@@ -38,7 +55,7 @@ pub(super) struct LockArgs {
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
     /// Command to run, with its arguments
-    #[arg(last = true, required = true)]
+    #[arg(trailing_var_arg = true, required = true)]
     command: Vec<OsString>,
     /// Time after which the lock expires unless it is renewed
     #[arg(
@@ -55,6 +72,13 @@ pub(super) struct LockArgs {
         value_parser = |text: &str| parse_duration(text, Duration::ZERO..=TTL_MAX)
     )]
     wait: Option<Duration>,
+    /// Time for processes that outlive the command [default: 3s; no limit after a stop signal]
+    #[arg(
+        long,
+        value_name = "TIME",
+        value_parser = |text: &str| parse_duration(text, Duration::ZERO..=TTL_MAX)
+    )]
+    grace: Option<Duration>,
     #[command(flatten)]
     client_args: ClientArgs,
 }

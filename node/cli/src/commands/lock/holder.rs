@@ -1,26 +1,27 @@
-//! Acquires and renews the claim of `holm lock`, and ends the command before the claim can expire.
+//! Renews the claim of `holm lock`, and ends the command before the claim can expire.
 //!
 //! All deadlines count from the time at which the last successful request was first sent, which
 //! precedes the log entry from which the cluster counts the TTL. A request with an unknown outcome
 //! extends no deadline.
 
+use super::LockArgs;
 use super::job::Job;
-use super::{EXIT_NOT_STARTED, LockArgs};
+use super::waiter::{acquire, not_started};
 use crate::client::{ClientRequest, percent_encode};
 use crate::commands::client::{NOT_HOLM_ERROR, check_status};
 use crate::commands::{Failure, print_error};
+use crate::interrupt::{self, EXIT_SIGNAL_BASE};
 use axum::http::{Method, StatusCode};
 use holm_runtime::config::environment::{Clock, Environment};
-use rustix::process::Signal;
 use serde_json::Value;
 use std::cell::Cell;
-use std::path::Path;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::time::sleep;
 
 const EXIT_LOST: u8 = 123;
-const EXIT_BUSY: u8 = 124;
 
 /// The percentages of the TTL after which the claim is renewed, and the command gets SIGTERM and
 /// SIGKILL. With the tolerated clock drift, the claim can expire after 9/11 of the TTL.
@@ -28,53 +29,54 @@ const RENEW_PERCENT: u32 = 20;
 const TERMINATE_PERCENT: u32 = 60;
 const KILL_PERCENT: u32 = 75;
 /// The interval between a waiter's reads, and between failed renewals.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The number of reads after which a waiter tries to acquire the claim anyway, because the reads
-/// may be stale.
-const POLLS_MAX: u32 = 25;
-/// The time that processes get to exit after the command has exited, and again after SIGKILL.
-pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(3);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The default time between SIGTERM and SIGKILL for processes that outlive the command.
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// Runs `holm lock`, and returns the command's exit code.
 pub(in crate::commands) async fn run(args: &LockArgs) -> Result<u8, Failure> {
-    // Resolved before the wait, during which an upgrade may replace the file.
-    let program = std::env::current_exe()
-        .unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into());
+    let lock = acquire(args).await?;
 
-    let not_started = |failure| Failure { code: EXIT_NOT_STARTED, ..failure };
-    let lock = Lock::acquire(args).await.map_err(not_started)?.ok_or_else(|| Failure {
-        code: EXIT_BUSY,
-        message: format!("the lock `{}` is held; try again, or use a longer --wait", args.name),
-    })?;
-
-    let mut job = match lock.start(&program).await {
+    let start_by = lock.deadline(TERMINATE_PERCENT);
+    let mut job = match Job::spawn(args, lock.token, start_by, lock.deadline(KILL_PERCENT)).await {
         Ok(job) => job,
-        Err(failure) => {
+        Err(error) => {
             lock.release().await;
-            return Err(not_started(failure));
+            return Err(not_started(format!("can't start the command: {error}").into()));
         }
     };
 
     // `None` means that the lock was lost: `keep_alive` returns only in that case.
-    let code = tokio::select! {
+    let status = tokio::select! {
         biased;
-        code = lock.supervise(&mut job) => code,
+        status = lock.supervise(&mut job) => status,
         () = lock.keep_alive() => None,
     };
+
+    // This process dies of a forwarded signal only if the command did.
+    if status.is_some_and(|status| status.signal() != interrupt::received()) {
+        interrupt::dismiss();
+    }
 
     // The lock is released only if no process of the command is left.
     if !job.kill().await {
         print_error("warning: a process of the command survived SIGKILL; end it yourself");
-    } else if code.is_some() {
+    } else if status.is_some() {
         lock.release().await;
     }
 
-    code.ok_or_else(|| {
+    status.map(exit_code).ok_or_else(|| {
         let default = "no renewal succeeded in time; check the cluster, or use a longer --ttl";
         let cause = lock.error.take().unwrap_or_else(|| default.into());
         let message = format!("lost the lock `{}` and terminated the command: {cause}", args.name);
         Failure { code: EXIT_LOST, message }
     })
+}
+
+/// Returns the exit code that a shell would report.
+fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.signal().map(|signal| EXIT_SIGNAL_BASE + signal).or(status.code());
+    code.and_then(|code| code.try_into().ok()).unwrap_or(u8::MAX)
 }
 
 /// Reads a monotonic clock that all processes share, and that runs while the machine is suspended.
@@ -84,7 +86,7 @@ pub(super) fn now() -> Duration {
 }
 
 /// An acquired claim.
-struct Lock<'a> {
+pub(super) struct Lock<'a> {
     args: &'a LockArgs,
     token: u64,
     /// The time at which the last successful request was first sent.
@@ -94,69 +96,27 @@ struct Lock<'a> {
 }
 
 impl<'a> Lock<'a> {
-    /// Acquires the lock, which is a claim: an exclusive lease on a key, with a fencing token.
-    /// Waits while another client holds it, and returns `None` after `--wait`.
-    async fn acquire(args: &'a LockArgs) -> Result<Option<Self>, Failure> {
-        let name = percent_encode(&args.name);
-        let start = now();
-        let has_time = || args.wait.is_none_or(|wait| now() < start + wait);
+    /// Takes over the claim with the fencing token `token`. Its TTL counts from `requested_at`, so
+    /// it never ends later than in the cluster.
+    pub(super) async fn confirm(
+        args: &'a LockArgs,
+        token: u64,
+        requested_at: Duration,
+    ) -> Result<Self, Failure> {
+        let lock = Self { args, token, renewed_at: requested_at.into(), error: Cell::default() };
 
-        // The idempotency key identifies the holder, so it is random despite `--idempotency-key`.
-        let path = format!("/v1/claims/{name}?time_ms={}", args.ttl.as_millis());
-        let claim = ClientRequest::idempotent(Method::PUT, path, "");
-        let read = ClientRequest::get(format!("/v1/rendezvous/{name}"));
-
-        loop {
-            // The TTL counts from before the request, so it never ends later than in the cluster.
-            let renewed_at = Cell::new(now());
-            let response = args.client_args.send_within(&claim, args.client_args.timeout).await?;
-            let token = response.json::<Value>().and_then(|body| body["token"].as_u64());
-            if response.status != StatusCode::CONFLICT {
-                check_status(response)?;
-                let token = token.ok_or(NOT_HOLM_ERROR)?;
-                let lock = Self { args, token, renewed_at, error: Cell::default() };
-                // A slow response has used up a part of the TTL, or all of it.
-                if !lock.is_due(RENEW_PERCENT) || lock.renew(args.client_args.timeout).await? {
-                    return Ok(Some(lock));
-                }
-            }
-
-            if !has_time() {
-                return Ok(None);
-            }
-
-            // Poll until the holder, whose token came with the conflict, has changed. Unlike an
-            // attempt to acquire the claim, a read appends nothing to the log.
-            for _ in (0..POLLS_MAX).take_while(|_| has_time()) {
-                sleep(POLL_INTERVAL).await;
-                let body: Value = args.client_args.send(&read).await?.json().unwrap_or_default();
-                if body["holder"]["token"].as_u64() != token {
-                    break;
-                }
-            }
+        // A slow response has used up a part of the TTL, or all of it.
+        if lock.is_due(RENEW_PERCENT) && !lock.renew(args.client_args.timeout).await? {
+            return Err("the lock expired before the response arrived; use a longer --ttl".into());
         }
+        Ok(lock)
     }
 
-    /// Starts the command, unless so much of the TTL has passed that it would be terminated.
-    /// `program` is the `holm` executable, which runs the helper processes.
-    async fn start(&self, program: &Path) -> Result<Job, Failure> {
-        let job = Job::spawn(program, self.args, self.token, self.deadline(KILL_PERCENT));
-        let job = job.map_err(|error| format!("can't start {}: {error}", program.display()))?;
-
-        if self.is_due(TERMINATE_PERCENT) {
-            job.kill().await;
-            return Err("acquiring the lock took most of its TTL; use a longer --ttl".into());
-        }
-
-        // The new process has stopped itself, and executes the command only after this signal.
-        job.signal(Signal::CONT);
-        Ok(job)
-    }
-
-    /// Waits until the job has exited or must be killed. Returns the command's exit code, or `None`
-    /// if the lock was lost.
-    async fn supervise(&self, job: &mut Job) -> Option<u8> {
-        let mut grace_end = None;
+    /// Waits until the job has exited or must be killed. Returns the command's status, or `None` if
+    /// the lock was lost.
+    async fn supervise(&self, job: &mut Job) -> Option<ExitStatus> {
+        let mut kill_at = None;
+        let mut is_terminated = false;
         let mut is_lost = false;
         loop {
             job.tick().await;
@@ -166,17 +126,29 @@ impl<'a> Lock<'a> {
             if !job.extend(self.deadline(KILL_PERCENT)) {
                 return None;
             }
-
-            // SIGTERM is sent once: when the lock is lost, or to what the command has left running.
-            is_lost |= job.exit_code.is_none() && self.is_due(TERMINATE_PERCENT);
-            if grace_end.is_none() && (is_lost || job.exit_code.is_some()) {
-                job.signal(Signal::TERM);
-                grace_end =
-                    Some(if is_lost { self.deadline(KILL_PERCENT) } else { now() + GRACE_PERIOD });
+            if job.has_lost_watchdog() {
+                self.error.set(Some("the watchdog process has ended".into()));
+                return None;
+            }
+            if job.is_gone || kill_at.is_some_and(|time| now() >= time) {
+                return job.status.filter(|_| !is_lost);
             }
 
-            if grace_end.is_some_and(|end| job.is_gone || now() >= end) {
-                return job.exit_code.filter(|_| !is_lost);
+            let has_exited = job.status.is_some();
+            if !has_exited && self.is_due(TERMINATE_PERCENT) {
+                is_lost = true;
+                kill_at.get_or_insert(self.deadline(KILL_PERCENT));
+            }
+            if has_exited && let Some(grace) = self.args.grace {
+                kill_at.get_or_insert(now() + grace);
+            }
+
+            // SIGTERM is sent once: when the lock is lost, or to what the command has left running.
+            // A second signal would abort a shutdown that is under way.
+            if !is_terminated && (is_lost || has_exited && !job.is_shutting_down()) {
+                job.terminate();
+                is_terminated = true;
+                kill_at.get_or_insert(now() + GRACE_PERIOD);
             }
         }
     }

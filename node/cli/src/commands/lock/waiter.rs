@@ -1,0 +1,160 @@
+//! Waits for the lock of `holm lock`, also through an outage of the cluster.
+
+use super::holder::{Lock, POLL_INTERVAL, now};
+use super::{EXIT_NOT_STARTED, LockArgs};
+use crate::client::{ClientRequest, percent_encode, tls_hint};
+use crate::commands::client::{NOT_HOLM_ERROR, check_status, fetch_json};
+use crate::commands::locks::HeldLock;
+use crate::commands::{Failure, print_error};
+use crate::interrupt;
+use axum::http::{Method, StatusCode};
+use serde_json::Value;
+use std::mem::discriminant;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const EXIT_BUSY: u8 = 124;
+
+/// The interval between the reads of a waiter that others keep overtaking.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// The time after which a waiter tries to acquire the claim anyway, because its reads may be stale.
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(5);
+/// The time for which an interrupted waiter awaits a response, which may grant it the lock.
+const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Acquires the lock. Fails after `--wait`, or on a stop signal.
+pub(super) async fn acquire(args: &LockArgs) -> Result<Lock<'_>, Failure> {
+    args.client_args.client().map_err(not_started)?;
+
+    // The idempotency key identifies the holder, so it is random despite `--idempotency-key`.
+    let path =
+        format!("/v1/claims/{}?time_ms={}", percent_encode(&args.name), args.ttl.as_millis());
+    let mut waiter = Waiter {
+        args,
+        claim: ClientRequest::idempotent(Method::PUT, path, ""),
+        deadline: args.wait.map(|wait| now() + wait),
+        poll_interval: POLL_INTERVAL,
+    };
+
+    interrupt::defer();
+    let abandoned = async {
+        interrupt::wait().await;
+        sleep(LAST_RESPONSE_TIMEOUT).await;
+    };
+    tokio::select! {
+        result = waiter.run() => result,
+        () = abandoned => Err(interrupted()),
+    }
+}
+
+pub(super) fn not_started(failure: Failure) -> Failure {
+    Failure { code: EXIT_NOT_STARTED, ..failure }
+}
+
+fn interrupted() -> Failure {
+    not_started("interrupted; the command was not started".into())
+}
+
+struct Waiter<'a> {
+    args: &'a LockArgs,
+    claim: ClientRequest,
+    deadline: Option<Duration>,
+    poll_interval: Duration,
+}
+
+/// The outcome of an attempt to acquire the lock.
+enum Attempt<'a> {
+    Acquired(Lock<'a>),
+    Held(HeldLock),
+    Unavailable(Failure),
+}
+
+impl<'a> Waiter<'a> {
+    async fn run(&mut self) -> Result<Lock<'a>, Failure> {
+        let name = &self.args.name;
+        let mut previous = None;
+        while interrupt::received().is_none() {
+            let attempt = self.attempt().await.map_err(not_started)?;
+            let is_first = previous.is_none();
+            let is_news = previous != Some(discriminant(&attempt));
+            previous = Some(discriminant(&attempt));
+
+            match attempt {
+                Attempt::Acquired(lock) => return Ok(lock),
+                Attempt::Held(mut held) => {
+                    if !self.has_time() {
+                        let holder = held.describe(&self.args.client_args, name).await;
+                        let hint = "try again, or use a longer --wait";
+                        let message = format!("the lock `{name}` is held {holder}; {hint}");
+                        return Err(Failure { code: EXIT_BUSY, message });
+                    }
+                    if is_news {
+                        let holder = held.describe(&self.args.client_args, name).await;
+                        print_error(&format!("waiting for the lock `{name}`, held {holder}"));
+                    }
+                    self.wait_for_release(held.token).await;
+                }
+                Attempt::Unavailable(failure) => {
+                    if !self.has_time() || is_first && !self.is_outage(&failure).await {
+                        return Err(not_started(failure));
+                    }
+                    if is_news {
+                        print_error(&format!("waiting for the cluster: {}", failure.message));
+                    }
+                    sleep(POLL_INTERVAL).await;
+                }
+            }
+        }
+        Err(interrupted())
+    }
+
+    /// Requests the claim. Fails on a refusal that no waiting can change.
+    async fn attempt(&self) -> Result<Attempt<'a>, Failure> {
+        let client_args = &self.args.client_args;
+        let sent_at = now();
+        let response = match client_args.send_within(&self.claim, client_args.timeout).await {
+            Ok(response) => response,
+            Err(failure) => return Ok(Attempt::Unavailable(failure)),
+        };
+        if response.status == StatusCode::CONFLICT {
+            return Ok(Attempt::Held(response.json().ok_or(NOT_HOLM_ERROR)?));
+        }
+
+        let granted: HeldLock = check_status(response)?.json().ok_or(NOT_HOLM_ERROR)?;
+        let lock = Lock::confirm(self.args, granted.token, sent_at).await;
+        Ok(lock.map_or_else(Attempt::Unavailable, Attempt::Acquired))
+    }
+
+    /// Returns whether a failure of the first attempt is worth waiting out. A mistake in the
+    /// endpoints must not cause an endless wait.
+    async fn is_outage(&self, failure: &Failure) -> bool {
+        let is_limited = self.deadline.is_some() && tls_hint(&failure.message).is_none();
+        is_limited || self.read_token().await.is_ok()
+    }
+
+    /// Polls until the holder with `token` is gone, or another attempt is due. Unlike an attempt, a
+    /// read appends nothing to the log.
+    async fn wait_for_release(&mut self, token: u64) {
+        let next_attempt = now() + ATTEMPT_INTERVAL;
+        while now() < next_attempt && self.has_time() && interrupt::received().is_none() {
+            sleep(self.poll_interval).await;
+            if self.read_token().await.ok().flatten() != Some(token) {
+                // If another contender is faster, this one gets a better chance the next time.
+                self.poll_interval = POLL_INTERVAL_MIN.max(self.poll_interval / 2);
+                return;
+            }
+        }
+        self.poll_interval = POLL_INTERVAL;
+    }
+
+    /// Returns the holder's fencing token from a member's local state, which needs no quorum.
+    async fn read_token(&self) -> Result<Option<u64>, Failure> {
+        let path = format!("/v1/rendezvous/{}", percent_encode(&self.args.name));
+        let body: Value = fetch_json(&self.args.client_args, &ClientRequest::get(path)).await?;
+        Ok(body["holder"]["token"].as_u64())
+    }
+
+    fn has_time(&self) -> bool {
+        self.deadline.is_none_or(|deadline| now() < deadline)
+    }
+}
