@@ -6,7 +6,6 @@ use crate::file::{secrets, text};
 use holm_runtime::cluster::topology::FileError;
 use rustls::client::WantsClientCert;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -83,8 +82,11 @@ fn client_builder(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClie
     builder.with_root_certificates(roots)
 }
 
+// Since 0.23.48, rustls deprecates ring for its lack of post-quantum algorithms. The alternative
+// would add a large C library to every build. With `expect`, older versions would warn instead.
+#[allow(deprecated)]
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(default_provider())
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// Reads all certificates from a PEM file, and fails if there are none. `name` is the setting to
