@@ -73,11 +73,8 @@ impl Authority {
     /// Writes `tls.pem` and `tls.key` for `hosts` and loopback. Returns the expiry date.
     pub(super) fn issue(&self, hosts: &[String], dir: &Path) -> Result<String, Failure> {
         let mut names = ["localhost", "127.0.0.1", "::1"].map(String::from).to_vec();
-        for host in hosts.iter().map(|host| host.trim_matches(['[', ']']).to_owned()) {
-            if ServerName::try_from(host.strip_prefix("*.").unwrap_or(&host)).is_err() {
-                let hint = "specify a host name or an IP address, without a scheme or a port";
-                return Err(Failure::usage(format!("a certificate can't name `{host}`; {hint}")));
-            }
+        for host in hosts {
+            let host = parse_host(host).map_err(Failure::usage)?;
             if !names.contains(&host) {
                 names.push(host);
             }
@@ -112,6 +109,16 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         Ok(params)
     }
+}
+
+/// Parses an IP address, or a host name that may begin with `*.`.
+pub(super) fn parse_host(text: &str) -> Result<String, String> {
+    let host = text.trim_matches(['[', ']']);
+    if ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_err() {
+        let hint = "specify a host name or an IP address, without a scheme or a port";
+        return Err(format!("a certificate can't name `{}`; {hint}", host.escape_debug()));
+    }
+    Ok(host.to_owned())
 }
 
 /// Returns the parameters of a certificate for `hosts` that expires in `days` days.

@@ -30,6 +30,7 @@ Examples:
   holm init --members 3 --dir harbour
   holm init --cluster harbour --dir harbour --address 10.0.0.1 --address 10.0.0.2 --address 10.0.0.3
   holm init --tls --dir harbour --address 10.0.0.1 --address 10.0.0.2 --address 10.0.0.3
+  holm init --tls --dir harbour --address 10.0.0.1 --host holm.example.com
   holm init --topology islands.toml --dir harbour
   holm init --dir harbour --site north --site south --witness cloud.example.com
   holm init --dir harbour --site north=10.1.0.1,10.1.0.2 --site south=10.2.0.1,10.2.0.2 \\
@@ -87,6 +88,16 @@ pub(super) struct InitArgs {
     /// the client's settings
     #[arg(long)]
     tls: bool,
+    /// Further host name or IP address for all certificates, or with ID= for that member's; repeat
+    /// for several
+    #[arg(
+        long,
+        value_name = "[ID=]HOST",
+        requires = "tls",
+        value_delimiter = ',',
+        value_parser = tls::ExtraHost::parse
+    )]
+    host: Vec<tls::ExtraHost>,
 }
 
 /// The value of `--site`.
@@ -101,13 +112,14 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     let dir = &args.dir;
     check_cluster_name(&args.cluster).map_err(Failure::usage)?;
     let topology = build_topology(args).map_err(Failure::usage)?;
+    tls::check_hosts(&args.host, &topology).map_err(Failure::usage)?;
     check_dir(dir).map_err(Failure::usage)?;
 
     let setup = Setup::generate(&args.cluster, topology);
     let create = || {
         std::fs::create_dir_all(parent_directory(dir))?;
         if args.tls {
-            return tls::create(&setup, dir);
+            return tls::create(&setup, &args.host, dir);
         }
         setup.create(dir)?;
         Ok(String::new())

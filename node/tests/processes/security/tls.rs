@@ -5,6 +5,7 @@ use super::{entry, new_token};
 use crate::support::{
     PROGRAM, Run, TestCluster, assert_contains, command, free_address, holm, poll, write_file,
 };
+use base64ct::{Base64, Encoding};
 use std::fs;
 
 pub(crate) const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/certificates");
@@ -176,4 +177,27 @@ fn init_tls_serves_and_renews_certificates() {
     let read = |name| fs::read_to_string(root.path().join("w").join(name));
     assert_contains(&read("client/env.sh").unwrap(), "'https://north:7680,https://[fd00::2]:7680'");
     assert!(read("node3/tls.key").is_err() && !read("node3/holm.toml").unwrap().contains("admin"));
+}
+
+#[test]
+fn init_tls_adds_hosts_to_all_certificates_or_to_one() {
+    let root = tempfile::tempdir().unwrap();
+    let init = |hosts: &str| {
+        let mut init = holm(&format!("init --tls --members 2 --dir c --host {hosts}"));
+        init.current_dir(&root);
+        init
+    };
+    init("3=north").fails(2, "there is no data member 3");
+    init("north:7680").fails(2, "without a scheme or a port");
+    init("*.all.example,2=two.example").ok();
+
+    // A name appears in the DER as plain ASCII.
+    let has_name = |id: u64, name: &str| {
+        let path = root.path().join(format!("c/node{id}/tls.pem"));
+        let pem = fs::read_to_string(path).unwrap();
+        let base64: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+        String::from_utf8_lossy(&Base64::decode_vec(&base64).unwrap()).contains(name)
+    };
+    assert!(has_name(1, "*.all.example") && has_name(2, "*.all.example"));
+    assert!(!has_name(1, "two.example") && has_name(2, "two.example"));
 }

@@ -2,8 +2,8 @@
 //! settings to the files of a new cluster.
 
 use crate::commands::Failure;
-use crate::commands::cert::Authority;
-use holm_runtime::cluster::topology::Member;
+use crate::commands::cert::{Authority, parse_host};
+use holm_runtime::cluster::topology::{FileError, Member, Topology};
 use holm_runtime::config::setup::{
     ListenAddresses, Setup, create_private_directory, default_http_address, parent_directory,
     sync_directory,
@@ -18,7 +18,11 @@ use zeroize::Zeroizing;
 
 /// Atomically creates `dir` with the files of a new cluster that serves HTTPS: the members' files
 /// and certificates, the CA's key, and the client's settings. Returns the instructions for clients.
-pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
+pub(super) fn create(
+    setup: &Setup,
+    extra_hosts: &[ExtraHost],
+    dir: &Path,
+) -> Result<String, Failure> {
     let mut builder = tempfile::Builder::new();
     builder.prefix(".holm-init-");
     #[cfg(unix)]
@@ -42,8 +46,8 @@ pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
     let mut expiry = String::new();
     // With a certificate from this CA, the witness could get clients to send it their tokens.
     for member in setup.topology().members.iter().filter(|member| !member.is_witness()) {
-        expiry =
-            ca.issue(&[http_host(member).into()], &Setup::member_directory(root, member.id))?;
+        let hosts = certificate_hosts(member, extra_hosts);
+        expiry = ca.issue(&hosts, &Setup::member_directory(root, member.id))?;
         append_tls_settings(&Setup::config_path(root, member.id), &token)?;
         endpoints.push(format!("https://{}", addresses(member).http));
     }
@@ -62,6 +66,48 @@ pub(super) fn create(setup: &Setup, dir: &Path) -> Result<String, Failure> {
          . {script}\n    holm status\nThe certificates expire on {expiry}. Keep ca.key in a safe \
          place, to renew them with\n`holm cert new`.\n"
     ))
+}
+
+/// A value of `--host`.
+#[derive(Clone)]
+pub(super) struct ExtraHost {
+    /// The member whose certificate gets the name, or `None` for all members.
+    member: Option<u64>,
+    name: String,
+}
+
+impl ExtraHost {
+    /// Parses `HOST` or `ID=HOST`.
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let Some((id, host)) = text.split_once('=') else {
+            return Ok(Self { member: None, name: parse_host(text)? });
+        };
+
+        let id = id.parse().map_err(|_| "expected a member's id before `=`")?;
+        Ok(Self { member: Some(id), name: parse_host(host)? })
+    }
+}
+
+/// Fails if a host is meant for a member that gets no certificate.
+pub(super) fn check_hosts(hosts: &[ExtraHost], topology: &Topology) -> Result<(), FileError> {
+    for id in hosts.iter().filter_map(|host| host.member) {
+        if topology.member(id).is_none_or(Member::is_witness) {
+            let problem = format!("there is no data member {id}");
+            return Err(FileError::new("--host", problem, "correct the id"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the hosts that a member's certificate names, apart from loopback.
+fn certificate_hosts(member: &Member, extra_hosts: &[ExtraHost]) -> Vec<String> {
+    let mut hosts = vec![http_host(member).to_owned()];
+    for host in extra_hosts {
+        if host.member.is_none_or(|id| id == member.id) {
+            hosts.push(host.name.clone());
+        }
+    }
+    hosts
 }
 
 /// Generates the admin token, and writes it to a new file in `client_dir`.
