@@ -14,6 +14,8 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 use std::path::Path;
 use std::sync::Arc;
 
+const KEY_HINT: &str = "specify a PEM file containing a private key";
+
 /// The configuration keys or flags by which error messages refer to the three PEM files.
 pub struct FileLabels {
     /// The name of the certificate setting.
@@ -33,7 +35,8 @@ pub(crate) fn server_config(
     client_ca: Option<&Path>,
 ) -> Result<Arc<ServerConfig>, FileError> {
     let chain = read_certificates(labels.cert, cert)?;
-    let private_key = read_private_key(labels.key, key)?;
+    let key_text = secrets::read_private_file(labels.key, key, KEY_HINT)?;
+    let private_key = parse_private_key(labels.key, key, &key_text)?;
 
     let builder = ServerConfig::builder_with_provider(provider());
     let builder = builder.with_protocol_versions(&[&TLS13]).expect("ring has what TLS 1.3 needs");
@@ -64,10 +67,11 @@ pub fn client_config(
     let builder = client_builder(read_roots(labels.ca, ca)?);
     let Some((cert, key)) = identity else { return Ok(builder.with_no_client_auth()) };
 
-    let config = builder.with_client_auth_cert(
-        read_certificates(labels.cert, cert)?,
-        read_private_key(labels.key, key)?,
-    );
+    let chain = read_certificates(labels.cert, cert)?;
+    let key_text = secrets::read_client_secret(labels.key, key, KEY_HINT)?;
+    let private_key = parse_private_key(labels.key, key, &key_text)?;
+
+    let config = builder.with_client_auth_cert(chain, private_key);
     config.map_err(|error| invalid_file(labels.cert, cert, &error))
 }
 
@@ -120,9 +124,12 @@ pub(crate) fn read_certificates(
     }
 }
 
-fn read_private_key(name: &str, path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
-    let text =
-        secrets::read_private_file(name, path, "specify a PEM file containing a private key")?;
+/// Parses the `text` of the key file at `path`. `name` is the setting to name in errors.
+fn parse_private_key(
+    name: &str,
+    path: &Path,
+    text: &str,
+) -> Result<PrivateKeyDer<'static>, FileError> {
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| invalid_file(name, path, &error))
 }
 

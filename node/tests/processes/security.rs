@@ -71,6 +71,21 @@ fn cli_reads_token_from_private_file() {
 }
 
 #[test]
+fn cli_reads_token_from_variable_or_mounted_secret() {
+    let token = new_token();
+    let member = Member::start(&entry("operator", "write", &token));
+    let text = format!("{}\n", token.reveal());
+    member.holm(1, "kv list").env("HOLM_TOKEN", &text).ok();
+    member.holm(1, "kv list").env("HOLM_TOKEN", "").fails(1, "the request has no token");
+    member.holm(1, "kv list").env("HOLM_TOKEN", "x").fails(1, "HOLM_TOKEN: not a valid token");
+
+    // The link marks a Kubernetes volume. A file takes precedence over the variable.
+    member.write_file("token", &text, 0o644);
+    std::os::unix::fs::symlink(".", member.path("..data")).unwrap();
+    member.holm(1, "kv list --token-file token").env("HOLM_TOKEN", "x").ok();
+}
+
+#[test]
 fn trace_log_contains_no_secrets() {
     let (token, unknown) = (new_token(), new_token());
     let mut cluster = TestCluster::new(3, "");

@@ -274,7 +274,7 @@ pub(super) struct ClientArgs {
     /// Makes a write safe to repeat after an unknown outcome [default: random]
     #[arg(long, global = true, value_name = "KEY", value_parser = parse_idempotency_key)]
     idempotency_key: Option<String>,
-    /// File containing the access token; must be readable only by its owner
+    /// Private file containing the access token [default: the token in HOLM_TOKEN]
     #[arg(long, global = true, env = "HOLM_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// CA certificates to trust (PEM); makes https:// the default scheme
@@ -338,6 +338,9 @@ impl Args for TimeoutSource {
         command
     }
 }
+
+/// The variable with the token itself. It has no flag, because all users can see a command line.
+const TOKEN_VARIABLE: &str = "HOLM_TOKEN";
 
 const TLS_FLAGS: tls::FileLabels =
     tls::FileLabels { cert: "--cert", key: "--cert-key", ca: "--ca" };
@@ -519,18 +522,24 @@ impl ClientArgs {
         Ok(Client::with(Access { token: self.read_token()?, tls }))
     }
 
-    /// Reads the access token from `--token-file`: the first line that is neither blank nor a `#`
-    /// comment.
+    /// Reads the access token from `--token-file`, or else from [`TOKEN_VARIABLE`].
     fn read_token(&self) -> Result<Option<Token>, Failure> {
-        let Some(path) = &self.token_file else { return Ok(None) };
-        let hint = "specify a file created by `holm token new --out`";
-        let text = secrets::read_private_file("--token-file", path, hint)?;
+        if let Some(path) = &self.token_file {
+            let hint = "specify a file created by `holm token new --out`";
+            let text = secrets::read_client_secret("--token-file", path, hint)?;
+            return parse_token(&text, &format!("--token-file: {}", path.display())).map(Some);
+        }
 
-        let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-        let token = lines.find(|line| !line.is_empty()).unwrap_or_default().parse();
-        let invalid = |problem| format!("--token-file: {}: {problem}", path.display()).into();
-        token.map(Some).map_err(invalid)
+        let text = std::env::var_os(TOKEN_VARIABLE).filter(|text| !text.is_empty());
+        text.map(|text| parse_token(&text.to_string_lossy(), TOKEN_VARIABLE)).transpose()
     }
+}
+
+/// Parses the first line that is neither blank nor a `#` comment. An error names the `source`.
+fn parse_token(text: &str, source: &str) -> Result<Token, Failure> {
+    let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+    let token = lines.find(|line| !line.is_empty()).unwrap_or_default().parse();
+    token.map_err(|problem| format!("{source}: {problem}").into())
 }
 
 #[cfg(test)]

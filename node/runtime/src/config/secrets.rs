@@ -94,6 +94,47 @@ pub fn read_private_file(
     path: &Path,
     hint: &str,
 ) -> Result<Zeroizing<String>, FileError> {
+    read_secret(name, path, hint, Readers::Owner)
+}
+
+/// Like [`read_private_file`], for a client's token or key. If the file is mounted into a container
+/// as a secret, everyone may read it: that is the default mode, and the client can't change it.
+///
+/// # Errors
+/// See [`read_private_file`].
+pub fn read_client_secret(
+    name: &str,
+    path: &Path,
+    hint: &str,
+) -> Result<Zeroizing<String>, FileError> {
+    let is_mounted = is_mounted_by_kubernetes(path) || is_mounted_read_only(path);
+    read_secret(name, path, hint, if is_mounted { Readers::Everyone } else { Readers::Owner })
+}
+
+/// The users who may be able to read a secret.
+#[derive(Clone, Copy)]
+enum Readers {
+    Owner,
+    Everyone,
+}
+
+#[cfg(unix)]
+fn is_mounted_read_only(path: &Path) -> bool {
+    use rustix::fs::{StatVfsMountFlags, statvfs};
+    statvfs(path).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY))
+}
+
+#[cfg(not(unix))]
+fn is_mounted_read_only(_path: &Path) -> bool {
+    false
+}
+
+fn read_secret(
+    name: &str,
+    path: &Path,
+    hint: &str,
+    readers: Readers,
+) -> Result<Zeroizing<String>, FileError> {
     let read_error = |error: std::io::Error| {
         let problem = format!("{} cannot be read: {error}", path.display());
         let hint = match error.kind() {
@@ -105,9 +146,11 @@ pub fn read_private_file(
     };
 
     let file = File::open(path).map_err(read_error)?;
-    // Check the open handle, because the path may refer to a different file by now.
-    #[cfg(unix)]
-    check_private(name, path, &file.metadata().map_err(read_error)?)?;
+    if matches!(readers, Readers::Owner) {
+        // Check the open handle, because the path may refer to a different file by now.
+        #[cfg(unix)]
+        check_private(name, path, &file.metadata().map_err(read_error)?)?;
+    }
 
     let bytes = Zeroizing::new(text::read_at_most(&file, FILE_BYTES_MAX).map_err(read_error)?);
     match text::decode(&bytes) {
