@@ -11,7 +11,7 @@ pub use holm_runtime::config::settings::{
     ProxyOverrides, REQUEST_TIMEOUT_MS, SEGMENT_BYTES, SNAPSHOT_ENTRIES, SNAPSHOT_LOG_BYTES,
     ServingOverrides,
 };
-use holm_runtime::config::settings::{Settings, missing_setting, with_default_port};
+use holm_runtime::config::settings::{Off, Settings, missing_setting, with_default_port};
 pub use holm_runtime::config::setup::check_cluster_name;
 pub use holm_runtime::config::text::{self, read};
 use holm_runtime::config::{Config, VerifyLog};
@@ -207,9 +207,29 @@ pub fn load(
     overrides: &Overrides,
     http: &HttpOverrides,
 ) -> Result<(ServeConfig, HttpOptions), FileError> {
+    load_with_auth(path, overrides, http, None)
+}
+
+/// Like [`load`], as if the file had `auth = "off"`.
+pub fn load_without_auth(
+    path: &Path,
+    overrides: &Overrides,
+    http: &HttpOverrides,
+) -> Result<(ServeConfig, HttpOptions), FileError> {
+    load_with_auth(path, overrides, http, Some(Off::Off))
+}
+
+/// Loads the configuration. `auth` overrides the setting of that name, which has no flag.
+fn load_with_auth(
+    path: &Path,
+    overrides: &Overrides,
+    http: &HttpOverrides,
+    auth: Option<Off>,
+) -> Result<(ServeConfig, HttpOptions), FileError> {
     let text = read(path)?;
     let directory = path.parent().unwrap_or(Path::new(""));
-    let result = Settings::parse(&text, directory, overrides, http).and_then(|settings| {
+    let result = Settings::parse(&text, directory, overrides, http).and_then(|mut settings| {
+        settings.auth = auth.or(settings.auth);
         let config = ServeConfig::from_settings(&settings)?;
         let options = HttpOptions::from_settings(&settings, &config)?;
         Ok((config, options))

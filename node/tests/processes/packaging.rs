@@ -249,3 +249,35 @@ fn dev_member_keeps_data_only_in_data_dir() {
     }
     cluster.holm(1, "serve --dev --http 0.0.0.0").fails(2, "must be a loopback address");
 }
+
+#[test]
+fn dev_member_removes_only_data_of_killed_members() {
+    // The cluster supplies only a directory and ports.
+    let cluster = TestCluster::new(3, "");
+    fs::create_dir_all(cluster.path("tmp/holm-dev-unrelated")).unwrap();
+    let count_directories = || fs::read_dir(cluster.path("tmp")).unwrap().count();
+    let start = |id| {
+        let mut dev = cluster.holm(id, &format!("serve --dev --http {}", cluster.endpoint(id)));
+        let member = dev.env("TMPDIR", cluster.path("tmp")).stderr(Stdio::null()).background();
+        assert_eq!(cluster.add(id, 1), 1);
+        member
+    };
+
+    // Dropping a process kills it.
+    let _running = start(1);
+    drop(start(2));
+    assert_eq!(count_directories(), 3);
+
+    terminate(&mut start(3));
+    assert_eq!(count_directories(), 2);
+}
+
+#[test]
+fn dev_member_with_no_auth_accepts_any_address() {
+    // The port is taken, so the member passes all checks without serving other machines.
+    let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
+    let dev = format!("serve --dev --no-auth --http {}", listener.local_addr().unwrap());
+    let cluster = TestCluster::new(1, "");
+    cluster.holm(1, &dev).fails(1, "can't listen on 0.0.0.0");
+    cluster.holm(1, "serve --config node1/holm.toml --no-auth").fails(2, "cannot be used with");
+}

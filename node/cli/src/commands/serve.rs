@@ -1,10 +1,10 @@
 //! `holm serve`: runs a member or, with `--check`, only checks that the member can start.
 
+mod dev;
+
 use super::{Failure, print, with_runtime};
 use crate::interrupt;
 use clap::Args;
-use holm_runtime::cluster::topology::{Topology, with_port};
-use holm_runtime::config::setup::{HTTP_PORT, Setup, create_private_directory, is_loopback};
 use holm_runtime::config::stop::Stop;
 use holm_server::file::{HttpOverrides, Overrides};
 use holm_server::log::Log;
@@ -15,7 +15,6 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -49,6 +48,10 @@ pub(super) struct ServeArgs {
     /// unless --data-dir is given
     #[arg(long, conflicts_with_all = ["config", "bootstrap", "check", "storage", "topology"])]
     dev: bool,
+    /// With --dev, allow an --http address that other machines can reach; all of them get full
+    /// access
+    #[arg(long, requires = "dev", conflicts_with = "config")]
+    no_auth: bool,
     /// Form a new cluster if all members of the topology have empty storage; use for every start
     #[arg(long, conflicts_with = "bootstrap")]
     bootstrap_if_empty: bool,
@@ -122,9 +125,14 @@ fn run_member(args: &ServeArgs, log: &Log) -> Result<(), Failure> {
     let mut overrides = args.overrides.clone();
     let (path, _temporary) = match &args.config {
         Some(path) => (path.clone(), None),
-        None => prepare_dev_cluster(&mut overrides, log)?,
+        None => {
+            dev::check_address(args)?;
+            dev::prepare_cluster(&mut overrides, log)?
+        }
     };
-    let load = || file::load(&path, &overrides, &args.http);
+
+    let load_file = if args.no_auth { file::load_without_auth } else { file::load };
+    let load = || load_file(&path, &overrides, &args.http);
     let (config, http_options) = load().map_err(Failure::usage)?;
     let reload = || load().map(|(_, http_options)| http_options);
 
@@ -155,43 +163,6 @@ fn listen_for_signals(args: &ServeArgs, log: &Log) -> Result<Control, Failure> {
     let signal_error =
         |error| format!("can't install the signal handlers: {error}; please report this as a bug");
     Ok(control.map_err(signal_error)?)
-}
-
-/// Generates the files of `--dev` unless they exist. Returns the configuration file, and any
-/// directory that is deleted on drop. The files go into a subdirectory of `data_dir`, so that a
-/// forgotten `HOLM_DATA_DIR` can't turn a real member's storage into a development cluster.
-fn prepare_dev_cluster(
-    overrides: &mut Overrides,
-    log: &Log,
-) -> Result<(PathBuf, Option<TempDir>), Failure> {
-    let http = overrides.http.as_deref().and_then(|http| with_port(http, HTTP_PORT).ok());
-    if http.is_some_and(|http| !is_loopback(&http)) {
-        let problem = "--dev has no authentication, so --http must be a loopback address";
-        return Err(Failure::usage(format!("{problem}; for other machines, see `holm init`")));
-    }
-
-    let failure = |error| format!("can't create the files of --dev: {error}; choose a --data-dir");
-    let (parent, temporary) = if let Some(path) = overrides.data_dir.take() {
-        (path, None)
-    } else {
-        let temporary = TempDir::with_prefix("holm-").map_err(failure)?;
-        (temporary.path().to_owned(), Some(temporary))
-    };
-
-    let directory = parent.join("dev");
-    let member_id = 1;
-    let config = Setup::config_path(&directory, member_id);
-    if !config.exists() {
-        // A site without addresses has a single member.
-        let setup = Setup::generate("dev", Topology::from_sites(&[("here", &[])]));
-        create_private_directory(&parent)
-            .and_then(|()| setup.create(&directory))
-            .map_err(failure)?;
-    }
-
-    let lifetime = if temporary.is_some() { "deleted" } else { "kept" };
-    log.add_text(&format!("holm: the data in {directory:?} is {lifetime} on exit"));
-    Ok((config, temporary))
 }
 
 const fn start_mode(args: &ServeArgs) -> Bootstrap {
