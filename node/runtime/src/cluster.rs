@@ -3,6 +3,7 @@
 
 pub mod access;
 pub(crate) mod capabilities;
+pub mod certificate;
 pub(crate) mod control;
 pub(crate) mod endorsement;
 pub mod error;

@@ -6,8 +6,10 @@ use crate::file::serving::{client_cas, origins, read_serving};
 use crate::file::{Serving, secrets};
 use crate::http::{self, Gate, Guarded, KnownHosts};
 use crate::memory;
+use crate::tls::{WithCertificates, expiry};
 use axum::Router;
 use axum::extract::Request;
+use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_runtime::cluster::topology::{FileError, Topology};
 use holm_runtime::config::settings::{Settings, with_default_port};
 use holm_runtime::config::setup::HTTP_PORT;
@@ -51,6 +53,8 @@ pub struct Admin {
     guarded: Guarded,
     is_auth_off: bool,
     tls: Option<watch::Sender<Arc<ServerConfig>>>,
+    /// The certificates that `tls` was built from.
+    pub(crate) certificates: watch::Sender<Vec<CertificateStatus>>,
     /// The secrets file, or `None` if peer links are insecure.
     secrets: Option<PathBuf>,
 }
@@ -96,7 +100,10 @@ impl Admin {
 
         let (stop_sender, stop) = watch::channel(false);
         let stopped = async {
-            let reason = node.stopped().await;
+            let reason = tokio::select! {
+                reason = node.stopped() => reason,
+                never = expiry::monitor(node, &self.certificates) => match never {},
+            };
             stop_sender.send_replace(true);
             reason
         };
@@ -171,9 +178,10 @@ impl Admin {
     pub(crate) fn new(
         settings: &Settings,
         http: String,
-        Serving { tokens, tls, guarded, limits, points: routing }: Serving,
+        serving: WithCertificates<Serving>,
         topology: Option<&Topology>,
     ) -> Result<Self, FileError> {
+        let Serving { tokens, tls, guarded, limits, points: routing } = serving.config;
         let peer_address =
             topology.and_then(|topology| topology.member(settings.node?)?.address.clone());
         let addresses = peer_address.iter().chain([&http]);
@@ -205,8 +213,9 @@ impl Admin {
         });
 
         let tls = tls.map(watch::Sender::new);
+        let certificates = watch::Sender::new(serving.certificates);
         let secrets = settings.secrets.clone();
-        Ok(Self { http, peer_address, gate, guarded, is_auth_off, tls, secrets })
+        Ok(Self { http, peer_address, gate, guarded, is_auth_off, tls, certificates, secrets })
     }
 
     pub(crate) async fn bind(&self) -> io::Result<TcpListener> {
@@ -276,6 +285,7 @@ impl Admin {
             && let Some(tls) = &new.tls
         {
             current.send_replace(Arc::clone(&tls.borrow()));
+            self.certificates.send_replace(new.certificates.borrow().clone());
         }
 
         tracing::info!("tokens and certificates for HTTP were reloaded");

@@ -3,6 +3,7 @@
 
 pub(crate) mod serving;
 
+use crate::tls::WithCertificates;
 use holm_runtime::cluster::topology::{FileError, MEMBER_PORT, Topology};
 pub use holm_runtime::config::secrets;
 use holm_runtime::config::security::{Security, WrongKey};
@@ -98,7 +99,7 @@ impl ServeConfig {
 
     /// Builds and validates the configuration from merged settings, reading the topology, key and
     /// certificate files.
-    fn from_settings(settings: &Settings) -> Result<Self, FileError> {
+    fn from_settings(settings: &Settings) -> Result<WithCertificates<Self>, FileError> {
         let topology = settings.read_topology()?;
 
         let cluster = settings.cluster.clone();
@@ -112,6 +113,8 @@ impl ServeConfig {
             holm_runtime::config::setup::HTTP_PORT,
         )?
         .ok_or_else(|| missing_setting("http", "http = \"127.0.0.1:7680\""))?;
+        let WithCertificates { config: serving, certificates } =
+            serving::read_serving(settings, &http)?;
 
         let config = Self {
             cluster,
@@ -122,7 +125,7 @@ impl ServeConfig {
             },
             allow_memory_majority: settings.allow_memory_majority,
             listen: with_default_port("listen", settings.listen.as_deref(), MEMBER_PORT)?,
-            serving: serving::read_serving(settings, &http)?,
+            serving,
             http,
             topology,
             security,
@@ -143,7 +146,7 @@ impl ServeConfig {
 
         config.check_consistency()?;
         config.check_against_topology()?;
-        Ok(config)
+        Ok(WithCertificates { config, certificates })
     }
 
     /// Checks that a relay queue holds at least one frame, and that the heartbeat interval is at
@@ -230,8 +233,8 @@ fn load_with_auth(
     let directory = path.parent().unwrap_or(Path::new(""));
     let result = Settings::parse(&text, directory, overrides, http).and_then(|mut settings| {
         settings.auth = auth.or(settings.auth);
-        let config = ServeConfig::from_settings(&settings)?;
-        let options = HttpOptions::from_settings(&settings, &config)?;
+        let WithCertificates { config, certificates } = ServeConfig::from_settings(&settings)?;
+        let options = HttpOptions::from_settings(&settings, &config, certificates)?;
         Ok((config, options))
     });
 

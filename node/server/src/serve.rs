@@ -16,6 +16,7 @@ use crate::member_thread::{MemberThread, ThreadLayout};
 use crate::signals::{ABORT_TIMEOUT, Control, drain_timeout};
 use crate::store_limit::StoreLimit;
 use crate::systemd;
+use crate::tls::expiry;
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::topology::{FileError, Topology};
 use holm_runtime::config;
@@ -146,6 +147,7 @@ async fn run_member(
             Ok(())
         }
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
+        never = expiry::monitor(&node, &admin.certificates) => match never {},
         never = store_limit.enforce(&node) => match never {},
         never = reload_on_signal(admin, &node, load_config, &reload_signal) => match never {},
         never = warn_of_unlisted_member(&node, &topology), if bootstrap_if_empty => match never {},

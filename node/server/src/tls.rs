@@ -2,7 +2,11 @@
 //! settings from PEM files. Only the CAs in those files are trusted, because public web CAs are of
 //! no use on an isolated network.
 
+pub mod expiry;
+mod x509;
+
 use crate::file::{secrets, text};
+use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_runtime::cluster::topology::FileError;
 use rustls::client::WantsClientCert;
 use rustls::crypto::CryptoProvider;
@@ -26,15 +30,29 @@ pub struct FileLabels {
     pub ca: &'static str,
 }
 
+pub(crate) const SERVER_SETTINGS: FileLabels =
+    FileLabels { cert: "tls_cert", key: "tls_key", ca: "tls_client_ca" };
+
+/// Settings, with the certificates that were loaded for them.
+#[non_exhaustive]
+pub struct WithCertificates<T> {
+    /// The settings.
+    pub config: T,
+    /// Every certificate in their files. A server's own chain comes first.
+    pub certificates: Vec<CertificateStatus>,
+}
+
 /// Builds the server's TLS configuration from a certificate chain and private key. With
 /// `client_ca`, clients must present a certificate signed by a CA in that file.
 pub(crate) fn server_config(
-    labels: &FileLabels,
     cert: &Path,
     key: &Path,
     client_ca: Option<&Path>,
-) -> Result<Arc<ServerConfig>, FileError> {
+) -> Result<WithCertificates<ServerConfig>, FileError> {
+    let labels = &SERVER_SETTINGS;
     let chain = read_certificates(labels.cert, cert)?;
+    let mut certificates = x509::describe(labels.cert, &chain);
+
     let key_text = secrets::read_private_file(labels.key, key, KEY_HINT)?;
     let private_key = parse_private_key(labels.key, key, &key_text)?;
 
@@ -43,7 +61,10 @@ pub(crate) fn server_config(
     let builder = match client_ca {
         None => builder.with_no_client_auth(),
         Some(path) => {
-            let roots = Arc::new(read_roots(labels.ca, path)?);
+            let roots = read_roots(labels.ca, path)?;
+            certificates.extend(roots.certificates);
+
+            let roots = Arc::new(roots.config);
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
             builder.with_client_cert_verifier(
                 verifier.map_err(|error| invalid_file(labels.ca, path, &error))?,
@@ -54,7 +75,7 @@ pub(crate) fn server_config(
     let config = builder.with_single_cert(chain, private_key);
     let mut config = config.map_err(|error| invalid_file(labels.cert, cert, &error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    Ok(WithCertificates { config, certificates })
 }
 
 /// Builds a client's TLS configuration that trusts the CAs in `ca`. `identity` holds the paths of
@@ -63,16 +84,22 @@ pub fn client_config(
     labels: &FileLabels,
     ca: &Path,
     identity: Option<(&Path, &Path)>,
-) -> Result<ClientConfig, FileError> {
-    let builder = client_builder(read_roots(labels.ca, ca)?);
-    let Some((cert, key)) = identity else { return Ok(builder.with_no_client_auth()) };
+) -> Result<WithCertificates<ClientConfig>, FileError> {
+    let WithCertificates { config: roots, mut certificates } = read_roots(labels.ca, ca)?;
+    let builder = client_builder(roots);
+    let Some((cert, key)) = identity else {
+        return Ok(WithCertificates { config: builder.with_no_client_auth(), certificates });
+    };
 
     let chain = read_certificates(labels.cert, cert)?;
+    certificates.extend(x509::describe(labels.cert, &chain));
+
     let key_text = secrets::read_client_secret(labels.key, key, KEY_HINT)?;
     let private_key = parse_private_key(labels.key, key, &key_text)?;
 
     let config = builder.with_client_auth_cert(chain, private_key);
-    config.map_err(|error| invalid_file(labels.cert, cert, &error))
+    let config = config.map_err(|error| invalid_file(labels.cert, cert, &error))?;
+    Ok(WithCertificates { config, certificates })
 }
 
 /// Returns a client TLS configuration that trusts no server.
@@ -134,12 +161,15 @@ fn parse_private_key(
 }
 
 /// Reads the trusted CA certificates from a PEM file. `name` is the setting to name in errors.
-fn read_roots(name: &str, path: &Path) -> Result<RootCertStore, FileError> {
+fn read_roots(name: &str, path: &Path) -> Result<WithCertificates<RootCertStore>, FileError> {
+    let file = read_certificates(name, path)?;
+    let certificates = x509::describe(name, &file);
+
     let mut roots = RootCertStore::empty();
-    for certificate in read_certificates(name, path)? {
+    for certificate in file {
         roots.add(certificate).map_err(|error| invalid_file(name, path, &error))?;
     }
-    Ok(roots)
+    Ok(WithCertificates { config: roots, certificates })
 }
 
 fn invalid_file(name: &str, path: &Path, problem: &dyn std::fmt::Display) -> FileError {

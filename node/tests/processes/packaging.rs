@@ -126,7 +126,7 @@ fn stateful_set_survives_rolling_restart() {
         .map(|rest| format!("HOLM_{}", rest.replace(", value: \"", "=").replace("\" }", "")));
     let pods = Deployment::containers(variables, words(STATEFUL_SET, "args:"));
     let labels = FileLabels { cert: "cert", key: "key", ca: "ca" };
-    let tls = client_config(&labels, &pods.cluster.path("ca.pem"), None).unwrap();
+    let tls = client_config(&labels, &pods.cluster.path("ca.pem"), None).unwrap().config;
     let client = Client::with(Access { token: None, tls: Some(tls) });
     let succeeds = |id, probe: Value| {
         let url = format!("{}://127.0.0.1:{}", probe["scheme"].as_str().unwrap(), probe["port"]);

@@ -8,6 +8,7 @@ use crate::client::{
 };
 use axum::http::StatusCode;
 use clap::Args;
+use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_server::file::secrets;
 use holm_server::http::IDEMPOTENCY_KEY_BYTES_MAX;
 use holm_server::terminal::{align_columns, shell_word};
@@ -292,6 +293,9 @@ pub(super) struct ClientArgs {
     /// The client, whose connections all requests of the command share.
     #[arg(skip)]
     client: OnceLock<Box<Client>>,
+    /// The certificates in `--ca` and `--cert`, once the client is built.
+    #[arg(skip)]
+    certificates: OnceLock<Vec<CertificateStatus>>,
     /// The index of the endpoint that gave the latest response, and gets the next request.
     #[arg(skip)]
     preferred_endpoint: AtomicUsize,
@@ -503,6 +507,11 @@ impl ClientArgs {
         Ok(self.client.get_or_init(|| client))
     }
 
+    /// Returns the certificates that the command's client has loaded.
+    pub(super) fn certificates(&self) -> &[CertificateStatus] {
+        self.certificates.get().map_or(&[], Vec::as_slice)
+    }
+
     /// Builds an HTTP client with the token and TLS files named by the flags. Fails if a file is
     /// invalid or a required companion flag is missing.
     fn build_client(&self) -> Result<Client, Failure> {
@@ -514,7 +523,11 @@ impl ClientArgs {
         };
 
         let tls = match (&self.ca, identity) {
-            (Some(ca), identity) => Some(tls::client_config(&TLS_FLAGS, ca, identity)?),
+            (Some(ca), identity) => {
+                let loaded = tls::client_config(&TLS_FLAGS, ca, identity)?;
+                self.certificates.get_or_init(|| loaded.certificates);
+                Some(loaded.config)
+            }
             (None, None) => None,
             (None, Some(_)) => return Err("--cert requires --ca".into()),
         };

@@ -10,6 +10,7 @@ use holm_server::file::{HttpOverrides, Overrides};
 use holm_server::log::Log;
 use holm_server::serve::{Bootstrap, ServeError, check, serve};
 use holm_server::signals::Control;
+use holm_server::terminal::format_warnings;
 use holm_server::{file, limits, log};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::io::{IsTerminal, Read};
@@ -76,8 +77,10 @@ pub(super) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     if args.check
         && let Some(path) = &args.config
     {
-        let (config, _) = file::load(path, &args.overrides, &args.http).map_err(Failure::usage)?;
+        let (config, http_options) =
+            file::load(path, &args.overrides, &args.http).map_err(Failure::usage)?;
         print(check(config, start_mode(args)).map_err(to_failure)?.as_bytes())?;
+        print(format_warnings(&http_options.certificate_warnings()).as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
 

@@ -117,6 +117,9 @@ fn report_to_json(survey: &Survey, reporter: &Reporter, status: &Result<Status, 
             if let Some(timeouts) = survey.timeouts_of(status.node) {
                 view["status"]["timeouts"] = json!(timeouts);
             }
+            if let Some(certificates) = survey.certificates.get(&status.node) {
+                view["status"]["certificates"] = json!(certificates);
+            }
             if let Some(witness) = survey.witness_seen_by(status.node) {
                 view["status"]["witness"] = json!(witness);
             }

@@ -1,6 +1,7 @@
 //! [`ErrorCause`], which lets a program act on a member's last error without reading its text.
 
 use crate::cluster::access::AccessSummary;
+use crate::cluster::certificate::CertificateStatus;
 use crate::cluster::status::Status;
 use crate::cluster::write_health::WriteHealth;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,9 @@ pub struct StatusWithCauses {
     /// The access rules of the member's HTTP API, if it has one. Versions up to 0.1.3 report none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessSummary>,
+    /// The certificates of the member's HTTP API. Versions up to 0.1.3 report none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<CertificateStatus>,
 }
 
 impl StatusWithCauses {

@@ -14,11 +14,12 @@
 //! ```
 //!
 //! Since 0.1.4, the response to a status call may end with a trailer:
-//! `255 │ causes of errors │ health of writes │ optional summary of access rules │ ignored`.
-//! An older version still decodes such a status, but not its URL.
+//! `255 │ causes of errors │ health of writes │ optional summary of access rules │ certificates │
+//! ignored`. An older version still decodes such a status, but not its URL.
 
 use crate::cluster::access::AccessSummary;
 use crate::cluster::capabilities::{Capabilities, Capability};
+use crate::cluster::certificate::CertificateStatus;
 use crate::cluster::error_cause::{MemberCause, StatusWithCauses};
 use crate::cluster::identity::Identity;
 use crate::cluster::status::Status;
@@ -139,6 +140,7 @@ pub(crate) struct StatusTrailer<'a> {
     pub(crate) error_causes: &'a [MemberCause],
     pub(crate) writes: WriteHealth,
     pub(crate) access: Option<&'a AccessSummary>,
+    pub(crate) certificates: &'a [CertificateStatus],
 }
 
 /// Encodes the response to a status call, from which 0.1.1 and 0.1.2 also learn the extension (the
@@ -173,11 +175,18 @@ pub(crate) fn decode_status(response: &[u8]) -> Option<StatusResponse<'_>> {
             let error_causes = take_field(&mut trailer)?;
             let writes = take_field(&mut trailer);
             let access = take_field(&mut trailer).flatten();
-            StatusWithCauses { status, error_causes, writes, access }
+            let certificates = take_field(&mut trailer).unwrap_or_default();
+            StatusWithCauses { status, error_causes, writes, access, certificates }
         }
         None => {
             let error_causes = MemberCause::infer_all(&status);
-            StatusWithCauses { status, error_causes, writes: None, access: None }
+            StatusWithCauses {
+                status,
+                error_causes,
+                writes: None,
+                access: None,
+                certificates: Vec::new(),
+            }
         }
     };
 
@@ -222,9 +231,10 @@ mod tests {
         let causes = [MemberCause { node: 7, cause: ErrorCause::Outdated }];
         let writes =
             WriteHealth { sync_ms: 120, disk_slow: true, commit_wait_ms: 9, ..Default::default() };
-        let trailer = StatusTrailer { error_causes: &causes, writes, access: None };
+        let trailer =
+            StatusTrailer { error_causes: &causes, writes, access: None, certificates: &[] };
         let current = encode_status(&status, "http://a", Some(trailer));
-        assert_eq!(current, [&released[..], &[255, 1, 7, 1, 120, 1, 9, 0, 0]].concat());
+        assert_eq!(current, [&released[..], &[255, 1, 7, 1, 120, 1, 9, 0, 0, 0]].concat());
         assert_eq!(decode_status(&current).unwrap().status.writes, Some(writes));
     }
 

@@ -11,6 +11,7 @@ use super::overview_schedule::{OverviewSchedule, SLOT_TICKS};
 use super::rollbacks::RollbackDetector;
 use super::write_monitor::{WriteProblemLog, write_health};
 use crate::cluster::capabilities::Capability;
+use crate::cluster::certificate::REPORTED_CERTIFICATES_MAX;
 use crate::cluster::control::{ControlMessage, Overview, WitnessFlags};
 use crate::cluster::error_cause::{ErrorCause, MemberCause, describe_outdated};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
@@ -152,10 +153,12 @@ impl StatusPublisher {
         let status = self.status.borrow();
         let causes = cx.system.error_causes();
         let access = cx.system.access_summary();
+        let certificates = cx.system.certificates();
         let trailer = StatusTrailer {
             error_causes: &causes,
             writes: write_health(cx),
             access: access.as_ref(),
+            certificates: &certificates[..certificates.len().min(REPORTED_CERTIFICATES_MAX)],
         };
         encode_status(&status, cx.system.page_url(), sends_trailer.then_some(trailer))
     }

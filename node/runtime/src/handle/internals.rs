@@ -184,7 +184,8 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         let error_causes = self.system.error_causes().clone();
         let writes = Some(*self.system.write_health());
         let access = self.system.access_summary();
-        StatusWithCauses { status: status.clone(), error_causes, writes, access }
+        let certificates = self.system.certificates().clone();
+        StatusWithCauses { status: status.clone(), error_causes, writes, access, certificates }
     }
 
     async fn remote_status(

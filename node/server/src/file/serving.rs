@@ -9,8 +9,9 @@ use crate::http::{Guarded, WebOrigin};
 use crate::limits::Limits;
 use crate::member_thread::ThreadLayout;
 use crate::routing::{Hosts, Options, Redirect};
-use crate::tls;
+use crate::tls::{self, WithCertificates, expiry};
 use crate::web::access::{Grant, InvalidGrant, TokenEntry, TokenHash, Tokens};
+use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::config::settings::{FileToken, Off, Settings};
 use holm_runtime::config::setup::is_loopback;
@@ -21,7 +22,7 @@ use holm_transport::Proxy;
 use rustls::ServerConfig;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// The authentication, TLS, limit and routing settings of a member's HTTP API.
 #[derive(Clone, Debug, Default)]
@@ -38,23 +39,24 @@ pub struct Serving {
     pub points: Option<Options>,
 }
 
-const TLS_SETTINGS: tls::FileLabels =
-    tls::FileLabels { cert: "tls_cert", key: "tls_key", ca: "tls_client_ca" };
-
 /// Validates the HTTP settings for the listen address `http`, and loads the certificate and key
 /// files.
-pub(crate) fn read_serving(settings: &Settings, http: &str) -> Result<Serving, FileError> {
+pub(crate) fn read_serving(
+    settings: &Settings,
+    http: &str,
+) -> Result<WithCertificates<Serving>, FileError> {
     let tokens = parse_tokens(&settings.tokens)?;
     origins(settings)?;
     check_access(settings, &tokens, http)?;
     check_encryption(settings, &tokens, http)?;
 
     let ca = &settings.tls_client_ca;
-    let tls = match (&settings.tls_cert, &settings.tls_key) {
+    let (tls, certificates) = match (&settings.tls_cert, &settings.tls_key) {
         (Some(cert), Some(key)) => {
-            Some(tls::server_config(&TLS_SETTINGS, cert, key, ca.as_deref())?)
+            let loaded = tls::server_config(cert, key, ca.as_deref())?;
+            (Some(Arc::new(loaded.config)), loaded.certificates)
         }
-        (None, None) if ca.is_none() => None,
+        (None, None) if ca.is_none() => (None, Vec::new()),
         (None, _) => return Err(missing_tls_file("tls_cert")),
         (Some(_), None) => return Err(missing_tls_file("tls_key")),
     };
@@ -62,7 +64,9 @@ pub(crate) fn read_serving(settings: &Settings, http: &str) -> Result<Serving, F
     // `guarded` records whether clients must present a certificate.
     let guarded = if ca.is_some() { Guarded::ByCertificates } else { Guarded::No };
     // `points` holds the options for routing requests between members.
-    Ok(Serving { tokens, tls, guarded, limits: limits(settings), points: routing(settings)? })
+    let config =
+        Serving { tokens, tls, guarded, limits: limits(settings), points: routing(settings)? };
+    Ok(WithCertificates { config, certificates })
 }
 
 /// Rejects a configuration that lets other machines send requests without a token or client
@@ -115,7 +119,7 @@ fn check_encryption(settings: &Settings, tokens: &Tokens, http: &str) -> Result<
 /// Reads the certificates in `tls_client_ca`, as DER.
 pub(crate) fn client_cas(settings: &Settings) -> Result<BTreeSet<Vec<u8>>, FileError> {
     let Some(path) = &settings.tls_client_ca else { return Ok(BTreeSet::new()) };
-    let certificates = tls::read_certificates(TLS_SETTINGS.ca, path)?;
+    let certificates = tls::read_certificates(tls::SERVER_SETTINGS.ca, path)?;
     Ok(certificates.iter().map(|certificate| certificate.to_vec()).collect())
 }
 
@@ -243,10 +247,12 @@ impl HttpOptions {
     pub(super) fn from_settings(
         settings: &Settings,
         config: &ServeConfig,
+        certificates: Vec<CertificateStatus>,
     ) -> Result<Self, FileError> {
         let ServeConfig { http, serving, topology, .. } = config;
+        let serving = WithCertificates { config: serving.clone(), certificates };
         Ok(Self {
-            admin: Admin::new(settings, http.clone(), serving.clone(), Some(topology))?,
+            admin: Admin::new(settings, http.clone(), serving, Some(topology))?,
             // `Settings::parse` has checked the bounds.
             priority: settings.priority.and_then(|priority| priority.try_into().ok()),
             adaptive_timeouts: settings.adaptive_timeouts.unwrap_or(true),
@@ -254,6 +260,12 @@ impl HttpOptions {
             store_bytes_max: settings.store_bytes_max,
             proxy: settings.read_proxy()?,
         })
+    }
+
+    /// Returns a warning for each certificate that expires soon or is invalid.
+    pub fn certificate_warnings(&self) -> Vec<String> {
+        let warnings = expiry::warnings(&self.admin.certificates.borrow(), SystemTime::now());
+        warnings.iter().map(ToString::to_string).collect()
     }
 
     /// Returns a builder for the member, with the options for which `Config` has no fields.

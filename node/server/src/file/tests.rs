@@ -18,7 +18,7 @@ fn effective_config(line: &str) -> String {
     let text = format!("{REQUIRED}{line}");
     let settings = Settings::parse(&text, Path::new(""), &overrides, &http).expect("sound");
     let idle_timeout = settings.http_idle_timeout_ms.map_or(IDLE_TIMEOUT, Duration::from_millis);
-    let config = ServeConfig::from_settings(&settings).expect("sound");
+    let config = ServeConfig::from_settings(&settings).expect("sound").config;
     let limits = config.serving.limits.clone();
     format!("{:?}, {limits:?}, {idle_timeout:?}", config.into_config(Start::Join))
 }

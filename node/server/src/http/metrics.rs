@@ -5,7 +5,9 @@ mod prometheus;
 
 use super::store::couriers::{imported_keys_age, now_ms};
 use crate::log;
+use crate::terminal::escape;
 use axum::http::{Method, StatusCode};
+use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::cluster::write_health::WriteHealth;
@@ -76,6 +78,7 @@ pub(super) struct MemberMetrics<'a> {
     pub(super) state: Option<StateHealth>,
     pub(super) store: Option<StoreUsage>,
     pub(super) couriers: &'a [Summary],
+    pub(super) certificates: &'a [CertificateStatus],
 }
 
 /// The state machine's part of the status and the metrics.
@@ -161,6 +164,7 @@ impl HttpMetrics {
         }
         write_store(&mut text, member.store.as_ref());
         write_couriers(&mut text, member.couriers);
+        write_certificates(&mut text, member.certificates);
         self.write_http_metrics(&mut text, member.rejections);
 
         let help = "Log lines dropped because standard error was blocked.";
@@ -204,6 +208,19 @@ impl HttpMetrics {
         for (limit, count) in rejections {
             text.sample(&[("limit", limit)], count);
         }
+    }
+}
+
+/// Appends the expiry of each loaded certificate. Without TLS, there are no samples.
+fn write_certificates(text: &mut PrometheusWriter, certificates: &[CertificateStatus]) {
+    let help = "The time at which a loaded certificate expires, in seconds since 1970.";
+    text.family("holm_certificate_expiry_timestamp_seconds", "gauge", help);
+    for CertificateStatus { setting, position, subject, not_after_s, .. } in certificates {
+        let position = position.to_string();
+        let subject = escape(subject);
+        let labels =
+            [("setting", setting.as_str()), ("position", &position), ("subject", &subject)];
+        text.sample(&labels, not_after_s);
     }
 }
 

@@ -6,6 +6,7 @@ use crate::support::{
     PROGRAM, Run, TestCluster, assert_contains, command, free_address, holm, poll, write_file,
 };
 use base64ct::{Base64, Encoding};
+use holm::config::Start;
 use std::fs;
 
 pub(crate) const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/certificates");
@@ -19,13 +20,17 @@ pub(super) const FOREIGN: &str = "--ca authority.pem --cert foreign.pem --cert-k
 fn create(settings: &str) -> TestCluster {
     let settings = format!("tls_cert = '../member.pem'\ntls_key = '../member.key'\n{settings}");
     let cluster = TestCluster::new(1, &settings);
+    copy_certificates(&cluster);
+    fs::copy(cluster.path("authority.pem"), cluster.path("clients.pem")).unwrap();
+    cluster
+}
+
+fn copy_certificates(cluster: &TestCluster) {
     for file in fs::read_dir(CERTIFICATES).unwrap().map(Result::unwrap) {
         let name = file.file_name().into_string().unwrap();
         let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
         write_file(&cluster.path(&name), fs::read(file.path()).unwrap(), mode);
     }
-    fs::copy(cluster.path("authority.pem"), cluster.path("clients.pem")).unwrap();
-    cluster
 }
 
 pub(crate) fn start(settings: &str) -> Member {
@@ -200,4 +205,46 @@ fn init_tls_adds_hosts_to_all_certificates_or_to_one() {
     };
     assert!(has_name(1, "*.all.example") && has_name(2, "*.all.example"));
     assert!(!has_name(1, "two.example") && has_name(2, "two.example"));
+}
+
+#[test]
+fn expired_certificates_are_reported_until_replaced() {
+    let settings = "tls_cert = 'chain.pem'\ntls_key = '../member.key'\ntls_client_ca = 'cas.pem'";
+    let mut cluster = TestCluster::new(2, settings);
+    copy_certificates(&cluster);
+    let install = |cluster: &TestCluster, id: u64, extra: &str| {
+        let directory = cluster.path(&format!("node{id}"));
+        fs::write(directory.join("chain.pem"), cluster.read("member.pem") + extra).unwrap();
+        fs::write(directory.join("cas.pem"), cluster.read("authority.pem") + extra).unwrap();
+    };
+    install(&cluster, 1, "");
+    install(&cluster, 2, &cluster.read("expired.pem"));
+
+    let expired = |setting: &str| {
+        format!("certificate 2 in {setting} (old) expired on Fri, 01 Jan 2021 00:00:00 GMT")
+    };
+    let check = cluster.holm(2, "serve --check --config node2/holm.toml").ok();
+    assert_contains(&check, &format!("warning: {}", expired("tls_cert")));
+
+    cluster.launch_all(Start::Bootstrap);
+    cluster.wait_for_log(1, "listening for HTTP");
+    cluster.wait_for_log(2, &expired("tls_client_ca"));
+
+    // Member 1 reports the certificates of member 2, and the client adds its own.
+    let status = || {
+        let line = "status --ca node2/cas.pem --cert client.pem --cert-key client.key";
+        Vec::from_iter(cluster.holm(1, line).ok().split_whitespace()).join(" ")
+    };
+    let report = poll(status, |report| report.contains("member 2: certificate"));
+    assert_contains(&report, &format!("problem: member 2: {}", expired("tls_cert")));
+    assert_contains(&report, &format!("warning: member 2: {}", expired("tls_client_ca")));
+    assert_contains(&report, &format!("warning: {}", expired("--ca")));
+
+    install(&cluster, 2, "");
+    cluster.reload(2, "all certificates are valid now");
+    assert!(!status().contains("certificate"));
+
+    // The remaining certificates expire in 2120, a year that has the longer encoding.
+    let json = cluster.holm(1, &format!("status -o json {CLIENT}")).ok();
+    assert_contains(&json, "\"not_after_s\": 4733510400");
 }

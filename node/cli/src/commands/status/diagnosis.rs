@@ -4,7 +4,10 @@
 //! also holds counters and errors since startup, which count only if they describe the present.
 
 mod access;
+mod certificates;
 mod writes;
+
+pub(super) use certificates::find_certificate_problems;
 
 use super::survey::{Reporter, Survey, authority};
 use bytesize::ByteSize;
@@ -146,6 +149,7 @@ impl<'a> Cluster<'a> {
         let holdbacks = self.survey.member_versions().filter_map(|it| it.holds_back.as_ref());
         problems.extend(holdbacks.map(|text| Severity::Warning.reported(text)));
 
+        problems.extend(find_certificate_problems(self.survey));
         problems.extend(self.find_distant_leader());
         problems.extend(self.find_missing_routes());
         problems.extend(self.find_broken_links());

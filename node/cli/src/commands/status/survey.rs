@@ -8,6 +8,7 @@ use crate::commands::client::{check_status, fetch_json};
 use crate::commands::{ClientArgs, Failure};
 use futures_util::future::join_all;
 use holm_runtime::cluster::access::AccessSummary;
+use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_runtime::cluster::error_cause::MemberCause;
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
@@ -49,6 +50,10 @@ pub(super) struct Survey {
     pub(super) fault_tolerance: Option<FaultTolerance>,
     /// The timeouts in effect on each endpoint that reports them, by member id.
     pub(super) endpoint_timeouts: BTreeMap<u64, Timeouts>,
+    /// The certificates of each member that reports any, by id.
+    pub(super) certificates: BTreeMap<u64, Vec<CertificateStatus>>,
+    /// The certificates of this command. No member has the CA that its clients trust.
+    pub(super) client_certificates: Vec<CertificateStatus>,
     /// The members' builds. Neither a witness nor an older version reports them.
     pub(super) versions: Option<Versions>,
     /// Each status that came with the causes of its errors, which versions up to 0.1.3 lack. A
@@ -101,6 +106,7 @@ struct StatusJson {
     #[serde(flatten)]
     status: Status,
     access: Option<AccessSummary>,
+    certificates: Option<Vec<CertificateStatus>>,
     error_causes: Option<Vec<MemberCause>>,
     writes: Option<WriteHealth>,
     witness: Option<WitnessStatus>,
@@ -162,6 +168,8 @@ impl Survey {
         client_args: &ClientArgs,
         is_unsettled: impl Fn(&Self) -> bool,
     ) {
+        self.client_certificates = client_args.certificates().to_vec();
+
         // With `--cluster`, no single endpoint was asked, and all statuses are already known.
         let source = self.best_endpoint().map(|(endpoint, _)| endpoint.clone());
         let source = source.as_ref();
@@ -231,6 +239,9 @@ impl Survey {
     fn record_causes(&mut self, response: &StatusJson) {
         if let Some(access) = &response.access {
             self.access.insert(response.status.node, access.clone());
+        }
+        if let Some(certificates) = &response.certificates {
+            self.certificates.insert(response.status.node, certificates.clone());
         }
         if let Some(causes) = &response.error_causes {
             self.error_causes.push((response.status.clone(), causes.clone()));

@@ -2,7 +2,8 @@
 
 use super::details::{format_details, format_timeouts};
 use super::diagnosis::{
-    Cluster, Problem, Severity, Verdict, describe_store, find_endpoint_errors, name_members,
+    Cluster, Problem, Severity, Verdict, describe_store, find_certificate_problems,
+    find_endpoint_errors, name_members,
 };
 use super::survey::Survey;
 use holm_runtime::cluster::members::MemberRole;
@@ -28,11 +29,13 @@ pub(super) enum Detail {
 }
 
 /// Formats the output of `holm status` from the members' reports in `survey`. If no member has
-/// responded, the output has only the endpoints' errors.
+/// responded, the output has only the problems of the endpoints and the client's certificates.
 pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
     let mut text = String::new();
     let Some(cluster) = Cluster::new(survey) else {
-        append_problems(&mut text, &find_endpoint_errors(survey));
+        let mut problems = find_endpoint_errors(survey);
+        problems.extend(find_certificate_problems(survey));
+        append_problems(&mut text, &problems);
         return text;
     };
 

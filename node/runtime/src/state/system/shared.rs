@@ -4,6 +4,7 @@
 use super::{Command, Reply, State};
 use crate::cluster::access::AccessSummary;
 use crate::cluster::capabilities::{Capabilities, Capability};
+use crate::cluster::certificate::CertificateStatus;
 use crate::cluster::error_cause::MemberCause;
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
@@ -69,6 +70,7 @@ pub struct SharedState {
     /// The work on views of the state that runs beside the applier.
     pub(crate) views: Views,
     problem: Mutex<Option<StateProblem>>,
+    certificates: Mutex<Vec<CertificateStatus>>,
     error_causes: Mutex<Vec<MemberCause>>,
     write_health: Mutex<WriteHealth>,
     /// The time since the applier was last seen idle, in milliseconds.
@@ -121,6 +123,7 @@ impl SharedState {
             eviction_lock: tokio::sync::Mutex::default(),
             views: Views::default(),
             problem: Mutex::default(),
+            certificates: Mutex::default(),
             error_causes: Mutex::default(),
             write_health: Mutex::default(),
             applier_busy_ms: AtomicU64::new(0),
@@ -199,6 +202,12 @@ impl SharedState {
     /// Returns the URL of this member's web page, or an empty string if there is none.
     pub fn page_url(&self) -> &str {
         self.page_url.get().map_or("", String::as_str)
+    }
+
+    /// Locks the list of the certificates that this member's HTTP API uses. Peers get only its
+    /// beginning, so the most important ones come first.
+    pub fn certificates(&self) -> MutexGuard<'_, Vec<CertificateStatus>> {
+        self.certificates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the epoch of this member's cluster configuration.

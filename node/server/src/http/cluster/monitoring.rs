@@ -336,6 +336,7 @@ impl<S: StateMachine> Context<S> {
             state: StateHealth::from_node(node),
             store: self.store_usage(),
             couriers,
+            certificates: &own.certificates,
         })
     }
 }

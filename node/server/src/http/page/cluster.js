@@ -25,6 +25,14 @@ import { drawIslands } from "./picture.js";
  * @property {boolean} commit_stalled
  */
 /**
+ * A certificate that a member has loaded.
+ * @typedef {object} Certificate
+ * @property {string} setting
+ * @property {number} position
+ * @property {number} not_before_s
+ * @property {number} not_after_s
+ */
+/**
  * The response of `/v1/status`.
  * @typedef {object} Status
  * @property {string} cluster
@@ -34,6 +42,7 @@ import { drawIslands } from "./picture.js";
  * @property {Id | null} leader
  * @property {Peer[]} members
  * @property {{ node: Id, cause: string }[]} [error_causes] Why members are refused.
+ * @property {Certificate[]} [certificates] Absent without TLS.
  * @property {string[]} secrets
  * @property {number} log_bytes
  * @property {{ state: string, for_ms: number }} disk

@@ -218,6 +218,8 @@ fn render_sample() -> String {
     let couriers = [serde_json::from_value(courier).expect("a summary")];
     let (refused, corruptions) = (Gate::default().rejections(), [("log", 1)]);
     let store = json!({ "keys": 2, "bytes": 900, "limit_bytes": 1_024, "limit_node": 1 });
+    let certificate = json!({ "setting": "tls_cert", "position": 2, "subject": "a",
+        "not_before_s": 5, "not_after_s": 7 });
     let health = crate::http::metrics::StateHealth {
         state_version: 1,
         supported_state_version: 2,
@@ -243,6 +245,7 @@ fn render_sample() -> String {
         state: Some(health),
         store: serde_json::from_value(store).expect("a usage"),
         couriers: &couriers,
+        certificates: &[serde_json::from_value(certificate).expect("a certificate")],
     })
 }
 
@@ -440,6 +443,8 @@ fn indexes_are_gauges_with_legacy_names() {
             env!("CARGO_PKG_VERSION"),
             "\"} 1"
         ),
+        "holm_certificate_expiry_timestamp_seconds\
+         {setting=\"tls_cert\",position=\"2\",subject=\"a\"} 7",
         "holm_term 3",
         "holm_is_witness 0",
         "holm_witness 3",

@@ -25,6 +25,8 @@ import { applyRole, isOnWitness, state } from "./state.js";
 
 /** The share of its limit from which the size of the store is a problem. */
 const STORE_WARNING_PERCENT = 80;
+/** The time before its expiry from which a certificate is shown: 30 days. */
+const CERTIFICATE_WARNING_S = 30 * 24 * 60 * 60;
 
 /** The time at which the current problems were first seen. */
 let problemsSince = /** @type {Date | null} */ (null);
@@ -48,6 +50,7 @@ export function showCluster() {
     ...showFaultTolerance(),
     ...findProblems(state.memberId, members, links),
     ...showStore(),
+    ...showCertificates(members),
   ];
   problemsSince = problems.length ? (problemsSince ?? new Date()) : null;
   const up = members.filter((member) => !member.isDown).length;
@@ -94,6 +97,32 @@ function showFaultTolerance() {
     [summary, ...(state.witness ? [] : sentences)].join(" "),
   );
   return state.witness ? sentences : [];
+}
+
+/**
+ * Shows the certificates that need attention. Returns those that lock out clients as problems.
+ * @param {Member[]} members
+ */
+function showCertificates(members) {
+  const now = Date.now() / 1000;
+  const date = (/** @type {number} */ seconds) => new Date(Number(seconds) * 1000).toLocaleString();
+  const warnings = [];
+  const problems = [];
+  for (const { node, status } of members) {
+    for (const { setting, position, not_before_s, not_after_s } of status?.certificates ?? []) {
+      const isValid = not_before_s <= now && now <= not_after_s;
+      if (isValid && now + CERTIFICATE_WARNING_S <= not_after_s) continue;
+
+      const span = now < not_before_s ? `from ${date(not_before_s)}` : `until ${date(not_after_s)}`;
+      const text = `Member ${node}: certificate ${position} in ${setting} is valid only ${span}.`;
+      if (!isValid && setting === "tls_cert") problems.push(text);
+      else warnings.push(text);
+    }
+  }
+
+  byId("certificates").hidden = !warnings.length;
+  byId("certificates").textContent = escape(warnings.join(" "));
+  return problems;
 }
 
 /** Shows the version of the state, and the members that hold an upgrade back. */
