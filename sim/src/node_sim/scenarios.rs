@@ -14,6 +14,7 @@ pub(crate) mod site_failures;
 pub(crate) mod sleepers;
 pub(crate) mod slow_disks;
 pub(crate) mod stability;
+pub(crate) mod staged_restore;
 pub(crate) mod steady_state;
 mod thin_link;
 mod throughput;

@@ -248,6 +248,7 @@ impl Schedule for Plan {
         "related_limits",
         "adversarial_databases",
         "older_builds",
+        "staged_restore",
         "rolling_upgrade",
         "relays_lose",
         "relays_duplicate",

@@ -123,6 +123,7 @@ impl Plan {
         self.settings.adversarial_databases = self.uses_databases();
         self.settings.older_builds = random.one_in(3);
         self.settings.rolling_upgrade = random.one_in(3) && !self.is_wide_area();
+        self.settings.staged_restore = random.one_in(5) && !self.is_wide_area();
         self
     }
 

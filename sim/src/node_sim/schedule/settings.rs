@@ -29,6 +29,8 @@ settings! {
     adversarial_databases: bool = false;
     /// Whether founders declare older builds, and are upgraded at restarts.
     older_builds: bool = false;
+    /// Whether the run ends with a restore machine by machine, on other machines.
+    staged_restore: bool = false;
     /// Whether the run ends with the rolling upgrade of a separate cluster.
     rolling_upgrade: bool = false;
     /// The fraction of frames that relays lose, in millionths.

@@ -211,7 +211,7 @@ impl Files {
     }
 }
 
-pub(super) fn has_file(disk: &SimDisk, prefix: &str) -> bool {
+pub(crate) fn has_file(disk: &SimDisk, prefix: &str) -> bool {
     disk.duplicate().attach().list().unwrap_or_default().iter().any(|name| name.starts_with(prefix))
 }
 
