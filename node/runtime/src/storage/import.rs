@@ -211,3 +211,30 @@ fn open_members(directory: &Path) -> Result<Vec<(Config, Environment)>, RestoreE
     members.sort_by_key(|(config, _)| config.node);
     Ok(members)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::topology::Topology;
+    use crate::storage::staged_files;
+    use crate::testing::Counter;
+    use std::fs;
+
+    #[tokio::test]
+    async fn import_for_a_minority_is_staged() {
+        let temporary = tempfile::tempdir().unwrap();
+        let machine = temporary.path().join("cluster");
+        let topology = Topology::from_addresses(["a.test:7600", "b.test:7600", "c.test:7600"]);
+        Config::init(&machine, "bank", topology).unwrap();
+        for elsewhere in ["node1", "node3"] {
+            fs::remove_dir_all(machine.join(elsewhere)).unwrap();
+        }
+
+        let member = machine.join("node2");
+        for directory in [&machine, &member] {
+            assert_eq!(import(Counter(7), 0, directory).await.unwrap().members, [1, 2, 3]);
+            let (_, env) = open_member(&member).unwrap();
+            assert!(staged_files::load(&*env.disk).unwrap().is_some());
+        }
+    }
+}
