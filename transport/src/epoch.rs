@@ -46,6 +46,20 @@ impl Epoch {
     }
 }
 
+/// What a handshake has shown about a node that has this cluster's name and secret, and an epoch
+/// that this member lacks.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EpochMismatch {
+    /// This member has no epoch yet, and has accepted the node as a peer.
+    FormedPeer,
+    /// This member has no epoch yet, and knows no peer with the node's id and key.
+    FormedStranger,
+    /// This member has another epoch.
+    OtherCluster,
+}
+
 impl fmt::Display for Epoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {

@@ -60,7 +60,7 @@ mod wire;
 
 pub use compat::*;
 pub use config::{Config, Dial, Error, Limits, Peer, Relaying, Security, Timing};
-pub use epoch::Epoch;
+pub use epoch::{Epoch, EpochMismatch};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzz::{fuzz_frames, fuzz_handshake, fuzz_records, fuzz_session};
 pub use keys::{KEY_BYTES, KeyError, KeyKind, KeyPair, KeyRing, PrivateKey, PublicKey};

@@ -2,7 +2,7 @@
 //! limits, the peers and the routing table.
 
 use crate::config::{Config, Limits, Security, TIMEOUT_FACTOR_MAX, Timing};
-use crate::epoch::Epoch;
+use crate::epoch::{Epoch, EpochMismatch};
 use crate::keys::KeyRing;
 use crate::link::connection::Connection;
 use crate::network::Network;
@@ -25,6 +25,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
+
+/// The maximum number of nodes whose epoch mismatch waits for the application.
+const MISMATCHES_MAX: usize = 64;
 
 /// State shared by all tasks of a transport.
 pub(crate) struct Shared {
@@ -50,6 +53,10 @@ pub(crate) struct Shared {
     routing: Mutex<Routing>,
     random: Mutex<SecureRng>,
     refusal_counts: Mutex<Counts<RefusalReason>>,
+    /// The mismatches that the application has not taken yet.
+    pub(crate) epoch_mismatches: Mutex<BTreeMap<NodeId, EpochMismatch>>,
+    /// Whether the handshake of an accepted connection is in progress.
+    pub(crate) has_inbound_handshake: AtomicBool,
     /// The number of connections, per member, on which two processes were detected running as that
     /// member.
     clone_counts: Mutex<Counts<NodeId>>,
@@ -143,6 +150,8 @@ impl Shared {
             }),
             random: Mutex::new(random),
             refusal_counts: Mutex::default(),
+            epoch_mismatches: Mutex::default(),
+            has_inbound_handshake: AtomicBool::new(false),
             clone_counts: Mutex::default(),
             announced: Mutex::default(),
             removed: Mutex::default(),
@@ -364,6 +373,20 @@ impl Shared {
         lock(&self.refusal_counts).by_reason()
     }
 
+    /// Records that `node` has an epoch other than `local_epoch`, which may be unassigned.
+    fn record_mismatch(&self, node: NodeId, local_epoch: Epoch, is_peer: bool) {
+        let mismatch = match local_epoch {
+            Epoch::UNASSIGNED if is_peer => EpochMismatch::FormedPeer,
+            Epoch::UNASSIGNED => EpochMismatch::FormedStranger,
+            _ => EpochMismatch::OtherCluster,
+        };
+
+        let mut mismatches = lock(&self.epoch_mismatches);
+        if mismatches.len() < MISMATCHES_MAX {
+            mismatches.insert(node, mismatch);
+        }
+    }
+
     /// Validates a hello, the message with which a peer identifies itself on an unencrypted link.
     /// The hello must be addressed to this member, and come from a known peer of the same cluster
     /// and of a compatible recovery epoch.
@@ -378,13 +401,18 @@ impl Shared {
             return Err(HandshakeError::new(RefusalReason::Destination, detail));
         }
 
-        let local_epoch = self.epoch();
         // A hello carries only a 16-bit hash of the epoch.
+        let local_epoch = self.epoch();
+        let is_peer = self.peer(header.source).is_some();
+        if hello.epoch != local_epoch.folded() && hello.epoch != Epoch::UNASSIGNED.folded() {
+            self.record_mismatch(header.source, local_epoch, is_peer);
+        }
+
         if !local_epoch.is_compatible_with_folded(hello.epoch) {
             return Err(epoch_mismatch(header.source, "another epoch", local_epoch));
         }
 
-        if self.peer(header.source).is_none() {
+        if !is_peer {
             return Err(unknown_peer(header.source));
         }
         Ok(())
@@ -411,10 +439,22 @@ impl Shared {
         node: NodeId,
         established: &Established,
     ) -> Result<ProcessId, HandshakeError> {
-        let peer = self.peer(node).ok_or_else(|| unknown_peer(node))?;
-
         let introduction = &established.introduction;
-        if introduction.node != node || peer.config().key != Some(established.key) {
+        let peer = self.peer(node);
+        let expected_key = peer.as_ref().and_then(|peer| peer.config().key);
+        let is_peer = introduction.node == node && expected_key == Some(established.key);
+
+        // Even an unknown node has proved the secret, so its epoch shows that a cluster exists.
+        let local_epoch = self.epoch();
+        let peer_epoch = introduction.epoch;
+        if peer_epoch != local_epoch && peer_epoch != Epoch::UNASSIGNED {
+            self.record_mismatch(introduction.node, local_epoch, is_peer);
+        }
+
+        if peer.is_none() {
+            return Err(unknown_peer(node));
+        }
+        if !is_peer {
             let detail = format!(
                 "the peer claims to be member {} and has the key {}, which is not the key of \
                  member {node}; check that member's `key` in the topology",
@@ -423,8 +463,6 @@ impl Shared {
             return Err(HandshakeError::new(RefusalReason::Key, detail));
         }
 
-        let local_epoch = self.epoch();
-        let peer_epoch = introduction.epoch;
         if !local_epoch.is_compatible_with(peer_epoch) {
             return Err(epoch_mismatch(node, &peer_epoch.to_string(), local_epoch));
         }

@@ -1,7 +1,7 @@
 //! The public handle, [`Transport`], and the [`Inbound`] events that it delivers.
 
 use crate::config::{Config, Error, Peer, Security, validate_peers};
-use crate::epoch::Epoch;
+use crate::epoch::{Epoch, EpochMismatch};
 use crate::keys::{KeyRing, PublicKey};
 use crate::link::accept;
 use crate::link::queue::Payload;
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{MemberId, Message, NodeId};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -296,6 +297,20 @@ impl Transport {
     #[must_use]
     pub fn clone_error(&self, node: NodeId) -> Option<String> {
         self.shared.peer(node)?.clone_error()
+    }
+
+    /// Returns the nodes whose handshakes have shown another epoch since the previous call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_epoch_mismatches(&self) -> BTreeMap<NodeId, EpochMismatch> {
+        std::mem::take(&mut *lock(&self.shared.epoch_mismatches))
+    }
+
+    /// Returns whether the handshake of an accepted connection is in progress.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_inbound_handshake(&self) -> bool {
+        self.shared.has_inbound_handshake.load(Ordering::Acquire)
     }
 
     /// Stops all tasks, and waits until the connections and the listener are closed. Frames that

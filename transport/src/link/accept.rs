@@ -16,6 +16,7 @@ use std::future::{Future, poll_fn};
 use std::num::NonZeroU64;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use tokio::time::{Instant, timeout};
 
@@ -30,6 +31,8 @@ pub(crate) async fn accept_loop(mut listener: Listener, shared: Arc<Shared>) {
     let mut has_warned = false;
 
     loop {
+        shared.has_inbound_handshake.store(!pending.handshakes.is_empty(), Ordering::Release);
+
         tokio::select! { biased;
             (address, result) = pending.next() => finish_handshake(&shared, &address, result),
             () = sleep_until_optional(paused_until), if paused_until.is_some() => {
