@@ -5,6 +5,7 @@ pub mod access;
 pub(crate) mod capabilities;
 pub mod certificate;
 pub(crate) mod control;
+pub mod description;
 pub(crate) mod endorsement;
 pub mod error;
 pub mod error_cause;

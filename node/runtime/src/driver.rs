@@ -31,6 +31,7 @@ mod forwarding;
 mod health_log;
 mod identity;
 mod link_monitor;
+mod listening;
 mod log_space;
 mod log_writer;
 mod membership;
@@ -47,6 +48,7 @@ mod restoration;
 mod rollbacks;
 mod rpc;
 mod snapshots;
+mod split_detector;
 mod state_monitor;
 mod status;
 mod trace;
@@ -81,6 +83,7 @@ use holm_raft_core::{Body, Input, MemberId, Message, Outbound, Output, SnapshotM
 use holm_transport::Inbound;
 use identity::IdentityCheck;
 use link_monitor::LinkMonitor;
+use listening::ListeningPeriod;
 use log_writer::LogWriter;
 use membership::{PendingChanges, readmit_restarted_members};
 use negotiation::Negotiation;
@@ -91,6 +94,7 @@ use restoration::Restoration;
 use rollbacks::RollbackDetector;
 use rpc::Rpc;
 use snapshots::SnapshotManager;
+use split_detector::SplitDetector;
 use state_monitor::StateMonitor;
 use status::{LocalStatus, StatusPublisher};
 use tokio::sync::mpsc;
@@ -138,6 +142,8 @@ struct Driver {
     rollbacks: RollbackDetector,
     access: PeerAccess,
     removal_check: RemovalCheck,
+    listening: ListeningPeriod,
+    split: SplitDetector,
     negotiation: Negotiation,
     status: StatusPublisher,
     /// Whether there were only ticks without output since the last status.
@@ -215,6 +221,8 @@ impl Driver {
             rollbacks: RollbackDetector::default(),
             access,
             removal_check: RemovalCheck::default(),
+            listening: ListeningPeriod::default(),
+            split: SplitDetector::default(),
             negotiation: Negotiation::default(),
             status,
             is_idle: false,
@@ -371,6 +379,7 @@ impl Driver {
         negotiation::on_connect(&mut self.cx, peer.node);
         self.access.send_confirmed_configuration(&self.cx, |node| node == peer.node);
         self.status.on_connect(&self.cx, peer.node);
+        self.split.on_connect(&self.cx, peer.node);
         self.cx.raft.step(Input::Connected(peer));
     }
 
@@ -507,8 +516,16 @@ impl Driver {
         // On the leader, propose housekeeping entries, such as a timestamp that lets keys expire.
         self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
 
+        // Look for another cluster with this name and secret.
+        let mismatches = self.cx.transport.take_epoch_mismatches();
+        self.split.advance(&self.cx, &mismatches);
+        if !self.restoration.is_installing() {
+            self.listening.advance(&self.cx, &mut self.formation, &mismatches)?;
+        }
+
         // If this member is bootstrapping a new cluster, continue with that.
-        if !self.identity.delays_formation(&self.cx, &self.formation) {
+        if !self.identity.delays_formation(&self.cx, &self.formation) && !self.listening.is_active()
+        {
             self.formation.advance(&mut self.cx, &mut self.restoration)?;
         }
 
@@ -796,6 +813,11 @@ impl Driver {
     /// Collects the status of all components and publishes it to the node's handles. `stop` is the
     /// reason for the stop if the member has stopped.
     fn publish_status(&mut self, stop: Option<&Stop>) {
+        // The description of the cluster must name the same leader as the status.
+        if self.status.is_leader_stale(&self.cx) {
+            self.split.publish(&self.cx);
+        }
+
         let local = LocalStatus {
             unformed_role: self.formation.role_name(),
             applied: self.applier.applied(),

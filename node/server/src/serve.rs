@@ -68,6 +68,8 @@ pub enum Bootstrap {
     Always,
     /// `--bootstrap-if-empty`: if the cluster exists, the member resumes or waits to be added.
     IfEmpty,
+    /// `--dev`: the member resumes, or forms its cluster without listening for an existing one.
+    Development,
 }
 
 impl Bootstrap {
@@ -123,7 +125,8 @@ async fn run_member(
     let store_limit = StoreLimit::new(http_options.store_bytes_max, &mut config);
     let bootstrap_if_empty = bootstrap == Bootstrap::IfEmpty;
     let builder = http_options.node_builder(config).store_bytes_max(store_limit.bytes_max);
-    let builder = builder.form_if_new(bootstrap_if_empty).join_if_formed(bootstrap_if_empty);
+    let builder = builder.form_if_new(bootstrap_if_empty || bootstrap == Bootstrap::Development);
+    let builder = builder.join_if_formed(bootstrap_if_empty);
     let node_or_stopped = open(&thread, builder, &storage, &listener, admin, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     log_addresses(&node, peer_address.as_deref());
@@ -161,7 +164,7 @@ async fn run_member(
 }
 
 /// Warns once the cluster has a member that `topology` lacks. A bootstrap waits only for the listed
-/// members, so such a member could not prevent a second cluster.
+/// members, so such a member prevents a second cluster only while it can dial them.
 async fn warn_of_unlisted_member(node: &Node<Store>, topology: &Topology) -> Infallible {
     let status = node.status();
     let is_unlisted = |id: &u64| topology.member(*id).is_none();
@@ -175,7 +178,8 @@ async fn warn_of_unlisted_member(node: &Node<Store>, topology: &Topology) -> Inf
 
     tracing::warn!(
         "the topology file lacks member {id}, so the listed members would form a second cluster if \
-         all of them lost their data; add member {id} to the file, or remove --bootstrap-if-empty"
+         all of them lost their data while it is unreachable; add member {id} to the file, or \
+         remove --bootstrap-if-empty"
     );
     std::future::pending().await
 }

@@ -83,6 +83,18 @@ holm_raft_core::mutations! {
     EndorsementsNotSaved,
     /// A member with a stale log ignores an updated topology file.
     TopologyFileIgnored,
+    /// A member that may have lost its disk forms a cluster at once.
+    FormsWithoutListening,
+    /// A member forms a cluster although an unlisted member of an existing one has dialled it.
+    FormationIgnoresStrangers,
+    /// A member looks for other clusters only at the addresses of its own members.
+    SplitSearchSkipsFile,
+    /// A member ignores the description in another cluster's query.
+    OnlyCallerLearnsOfSplit,
+    /// A member keeps reporting another cluster that has stopped.
+    SplitAlarmNeverEnds,
+    /// The members of one cluster describe it with different ids.
+    ClusterIdDiffersByMember,
     /// The witness offers its entries for the repair of a log, and the offer is accepted.
     WitnessOffersRepairs,
     /// The leader sends the witness whole commands.

@@ -169,7 +169,9 @@ fn listen_for_signals(args: &ServeArgs, log: &Log) -> Result<Control, Failure> {
 }
 
 const fn start_mode(args: &ServeArgs) -> Bootstrap {
-    if args.dev || args.bootstrap_if_empty {
+    if args.dev {
+        Bootstrap::Development
+    } else if args.bootstrap_if_empty {
         Bootstrap::IfEmpty
     } else if args.bootstrap {
         Bootstrap::Always

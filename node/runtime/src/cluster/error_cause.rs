@@ -2,6 +2,7 @@
 
 use crate::cluster::access::AccessSummary;
 use crate::cluster::certificate::CertificateStatus;
+use crate::cluster::description::ClusterDescription;
 use crate::cluster::status::Status;
 use crate::cluster::write_health::WriteHealth;
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,9 @@ pub struct StatusWithCauses {
     /// The certificates of the member's HTTP API. Versions up to 0.1.3 report none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<CertificateStatus>,
+    /// The member's cluster, followed by any separate ones with its name and secret. Empty before
+    /// the formation, and from versions up to 0.1.3.
+    pub clusters: Vec<ClusterDescription>,
 }
 
 impl StatusWithCauses {

@@ -1,11 +1,12 @@
 //! The protocol for nodes that a member does not accept as peers, because its configuration lacks
 //! them. Such a node can request to join with a single-use ticket, check whether it is still a
-//! member, or present a credential that proves its membership. Each request and response is a
-//! version byte followed by postcard data.
+//! member, present a credential that proves its membership, or compare clusters. Each request and
+//! response is a version byte followed by postcard data.
 //!
 //! The witness can't answer the first two, and forwards them to a data member. They are
 //! authenticated end to end, with the ticket or with the keys of the two members.
 
+use crate::cluster::description::ClusterDescription;
 use crate::cluster::endorsement::{Credential, mac};
 use crate::cluster::topology::Link;
 use holm_raft_core::{Incarnation, MemberId, NodeId};
@@ -46,6 +47,9 @@ pub(crate) enum JoinRequest {
     /// Requests the access rules of the HTTP API for a data member that has just joined with this
     /// encrypted ticket. Versions up to 0.1.3 refuse it as undecodable.
     AccessRules { ticket: [u8; 16], nonce: [u64; 2] },
+    /// Describes the sender's cluster, and asks for the receiver's. Versions up to 0.1.3 refuse it
+    /// as undecodable.
+    Describe(ClusterDescription),
 }
 
 /// A member's response to a node that has no member link.
@@ -66,6 +70,8 @@ pub(crate) enum JoinResponse {
     },
     /// The encoded access rules, which the witness can neither read nor alter.
     AccessRules(Encrypted),
+    /// The responding member's cluster, or `None` if its storage is empty.
+    Description(Option<ClusterDescription>),
 }
 
 /// Data that is encrypted with a [`ResponseKey`].

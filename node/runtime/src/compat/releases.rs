@@ -15,11 +15,12 @@
 //!
 //! Since 0.1.4, the response to a status call may end with a trailer:
 //! `255 │ causes of errors │ health of writes │ optional summary of access rules │ certificates │
-//! ignored`. An older version still decodes such a status, but not its URL.
+//! clusters │ ignored`. An older version still decodes such a status, but not its URL.
 
 use crate::cluster::access::AccessSummary;
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::certificate::CertificateStatus;
+use crate::cluster::description::ClusterDescription;
 use crate::cluster::error_cause::{MemberCause, StatusWithCauses};
 use crate::cluster::identity::Identity;
 use crate::cluster::status::Status;
@@ -141,6 +142,7 @@ pub(crate) struct StatusTrailer<'a> {
     pub(crate) writes: WriteHealth,
     pub(crate) access: Option<&'a AccessSummary>,
     pub(crate) certificates: &'a [CertificateStatus],
+    pub(crate) clusters: &'a [ClusterDescription],
 }
 
 /// Encodes the response to a status call, from which 0.1.1 and 0.1.2 also learn the extension (the
@@ -176,7 +178,8 @@ pub(crate) fn decode_status(response: &[u8]) -> Option<StatusResponse<'_>> {
             let writes = take_field(&mut trailer);
             let access = take_field(&mut trailer).flatten();
             let certificates = take_field(&mut trailer).unwrap_or_default();
-            StatusWithCauses { status, error_causes, writes, access, certificates }
+            let clusters = take_field(&mut trailer).unwrap_or_default();
+            StatusWithCauses { status, error_causes, writes, access, certificates, clusters }
         }
         None => {
             let error_causes = MemberCause::infer_all(&status);
@@ -186,6 +189,7 @@ pub(crate) fn decode_status(response: &[u8]) -> Option<StatusResponse<'_>> {
                 writes: None,
                 access: None,
                 certificates: Vec::new(),
+                clusters: Vec::new(),
             }
         }
     };
@@ -231,10 +235,15 @@ mod tests {
         let causes = [MemberCause { node: 7, cause: ErrorCause::Outdated }];
         let writes =
             WriteHealth { sync_ms: 120, disk_slow: true, commit_wait_ms: 9, ..Default::default() };
-        let trailer =
-            StatusTrailer { error_causes: &causes, writes, access: None, certificates: &[] };
+        let trailer = StatusTrailer {
+            error_causes: &causes,
+            writes,
+            access: None,
+            certificates: &[],
+            clusters: &[],
+        };
         let current = encode_status(&status, "http://a", Some(trailer));
-        assert_eq!(current, [&released[..], &[255, 1, 7, 1, 120, 1, 9, 0, 0, 0]].concat());
+        assert_eq!(current, [&released[..], &[255, 1, 7, 1, 120, 1, 9, 0, 0, 0, 0]].concat());
         assert_eq!(decode_status(&current).unwrap().status.writes, Some(writes));
     }
 

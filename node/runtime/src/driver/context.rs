@@ -154,6 +154,11 @@ impl Context {
         self.raft.configuration_at(self.raft.status_summary().committed)
     }
 
+    /// Returns the duration of the ticks since startup, which excludes pauses of the process.
+    pub(super) fn uptime_ms(&self) -> u64 {
+        millis(self.config.tick).saturating_mul(self.ticks)
+    }
+
     /// Returns the election timeout in effect, in milliseconds.
     pub(super) fn election_timeout_ms(&self) -> u64 {
         millis(self.config.tick) * u64::from(self.raft.effective_election_ticks())

@@ -47,7 +47,7 @@ impl Driver {
                 self.formation.on_formed(&mut self.cx, configuration)
             }
             ControlMessage::FormedWithoutYou => {
-                self.formation.on_formed_without_us(&self.cx, from)?
+                self.formation.on_formed_without_us(&self.cx, from.node)?
             }
 
             // The peers' replication progress and timeouts.

@@ -9,6 +9,7 @@
 //!
 //! A member that has a configuration never announces itself. One survivor in the topology therefore
 //! keeps wiped members from forming a second cluster, whether it is reachable or not.
+//! `listening` covers the survivors that the topology lacks.
 
 use super::context::Context;
 use super::restoration::Restoration;
@@ -53,6 +54,12 @@ pub(super) enum Formation {
         /// Whether the member waits to be added, instead of stopping, if the cluster exists.
         may_join: bool,
     },
+}
+
+/// Returns the id of the member that writes the first configuration.
+pub(super) fn founder(cx: &Context) -> Option<u64> {
+    let data_members = cx.config.topology.members.iter().filter(|member| !member.is_witness());
+    data_members.map(|member| member.id).min()
 }
 
 impl Formation {
@@ -174,8 +181,7 @@ impl Formation {
         announcement_of: impl Fn(u64) -> &'a Announcement,
     ) -> Result<(), Stop> {
         let members = &cx.config.topology.members;
-        let data_members = members.iter().filter(|member| !member.is_witness());
-        let Some(founder) = data_members.map(|member| member.id).min() else {
+        let Some(founder) = founder(cx) else {
             return Err(Stop::Refused(
                 "a witness can't form a cluster alone; list all members".into(),
             ));
@@ -233,11 +239,7 @@ impl Formation {
 
     /// Handles the report that the cluster was formed without this member. A member that is still
     /// bootstrapping stops, unless it may join.
-    pub(super) fn on_formed_without_us(
-        &mut self,
-        cx: &Context,
-        from: MemberId,
-    ) -> Result<(), Stop> {
+    pub(super) fn on_formed_without_us(&mut self, cx: &Context, from: NodeId) -> Result<(), Stop> {
         if !self.is_forming() {
             return Ok(());
         }
@@ -253,7 +255,7 @@ impl Formation {
         Err(Stop::Refused(format!(
             "cluster {} was formed already, according to member {}, and this storage is not \
              part of it; {JOIN_HINT}, and add this member to the cluster",
-            cx.config.cluster, from.node
+            cx.config.cluster, from
         )))
     }
 }

@@ -134,7 +134,8 @@ impl HealthLog {
             Role::Waiting => tracing::warn!(
                 node,
                 "this member has empty storage and is in no cluster; add it (`holm members add`), \
-                 readmit it (`holm members replace {node}`), or form a cluster with --bootstrap"
+                 readmit it (`holm members replace {node}`), or, if no member has data, restart \
+                 all with --bootstrap-if-empty"
             ),
             _ => tracing::warn!(
                 node,
@@ -203,7 +204,7 @@ impl PeerLog {
                     tracing::warn!(
                         node,
                         "member {id} has lost its storage, and does not vote; readmit it with \
-                         `holm members replace {id}`"
+                         `holm members replace {id}`, or without a quorum see `holm recover --help`"
                     );
                 }
             }

@@ -6,6 +6,7 @@ use super::rpc::RpcCaller;
 use super::{Driver, negotiation, snapshots};
 use crate::cluster::capabilities::Capability;
 use crate::cluster::control::{Call, CallError};
+use crate::cluster::description::ClusterDescription;
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::state::reply::RequestError;
@@ -70,6 +71,9 @@ impl Driver {
             DriverRequest::Introduce { from, key, credential, reply } => {
                 let _ = reply.send(self.access.on_introduction(&self.cx, from, key, &credential));
             }
+            DriverRequest::Describe { from, cluster, reply } => {
+                let _ = reply.send(self.on_description(from, *cluster));
+            }
             DriverRequest::Membership { request, deadline, reply } => {
                 self.membership.request_from_leader(
                     &mut self.cx,
@@ -113,6 +117,16 @@ impl Driver {
             Call::Maintenance(_) if has_maintenance == Some(false) => Some(Ok(Bytes::new())),
             _ => None,
         }
+    }
+
+    /// Notes the cluster of the node `from`, and returns this member's cluster if it has one.
+    fn on_description(
+        &mut self,
+        from: NodeId,
+        cluster: ClusterDescription,
+    ) -> Option<ClusterDescription> {
+        self.listening.on_description(&self.cx, from, &cluster);
+        self.split.on_request(&self.cx, from, cluster)
     }
 
     /// Adds a proposal to the next batch, unless this member could not reply to it.

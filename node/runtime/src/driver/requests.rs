@@ -6,6 +6,7 @@ use super::context::Context;
 use super::rpc::{CallId, IncomingCall};
 use crate::cluster::capabilities::Survey;
 use crate::cluster::control::{Call, CallError};
+use crate::cluster::description::ClusterDescription;
 use crate::cluster::endorsement::Credential;
 use crate::cluster::error::Error;
 use crate::cluster::members::{LeaderRequest, LeaderResponse, Members};
@@ -72,6 +73,12 @@ pub(crate) enum DriverRequest {
         key: Option<PublicKey>,
         credential: Box<Credential>,
         reply: oneshot::Sender<Option<Credential>>,
+    },
+    /// Reports the cluster of the node `from`, and returns this member's cluster if it has one.
+    Describe {
+        from: NodeId,
+        cluster: Box<ClusterDescription>,
+        reply: oneshot::Sender<Option<ClusterDescription>>,
     },
     /// A membership change or a leadership transfer, which is forwarded to the leader.
     Membership {

@@ -152,6 +152,7 @@ impl StatusPublisher {
 
         let status = self.status.borrow();
         let causes = cx.system.error_causes();
+        let clusters = cx.system.clusters().clone();
         let access = cx.system.access_summary();
         let certificates = cx.system.certificates();
         let trailer = StatusTrailer {
@@ -159,6 +160,7 @@ impl StatusPublisher {
             writes: write_health(cx),
             access: access.as_ref(),
             certificates: &certificates[..certificates.len().min(REPORTED_CERTIFICATES_MAX)],
+            clusters: &clusters,
         };
         encode_status(&status, cx.system.page_url(), sends_trailer.then_some(trailer))
     }
@@ -231,7 +233,7 @@ impl StatusPublisher {
 
         // A stopping member loses its leadership and its peers on purpose.
         if stop.is_none() && !cx.is_stopping() {
-            let now = millis(cx.config.tick).saturating_mul(cx.ticks);
+            let now = cx.uptime_ms();
             self.health_log.observe(&status, &view.wiped_members(cx), now);
             self.write_problem_log.observe(status.node, status.disk, writes, now);
         }
@@ -294,9 +296,7 @@ impl StatusPublisher {
             // member, and `peer.held` is the time since that connection state last changed.
             let (matched, trails) = view.progress(node);
             let (reached, reached_for_ms) = match view.peer(node) {
-                _ if member.id == cx.me => {
-                    (Route::Local.encode(), millis(cx.config.tick).saturating_mul(cx.ticks))
-                }
+                _ if member.id == cx.me => (Route::Local.encode(), cx.uptime_ms()),
                 // The connected process is another incarnation of the node: its disk was wiped or
                 // replaced.
                 Some(peer) if peer.member.is_some_and(|connected| connected != member.id) => {

@@ -139,6 +139,9 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// waits to be added or [readmitted](crate::members::Change::Readmit). With
     /// [`form_if_new`](Self::form_if_new), the same code then also starts a member that has lost
     /// its disk. Default: `false`.
+    ///
+    /// Such a member listens for 2.5 s before it forms a cluster, so that it also learns of one
+    /// whose remaining members are missing from its topology.
     pub fn join_if_formed(mut self, join_if_formed: bool) -> Self {
         self.driver_options.join_if_formed = join_if_formed;
         self

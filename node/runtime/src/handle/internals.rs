@@ -183,9 +183,17 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         let status = self.status.borrow();
         let error_causes = self.system.error_causes().clone();
         let writes = Some(*self.system.write_health());
+        let clusters = self.system.clusters().clone();
         let access = self.system.access_summary();
         let certificates = self.system.certificates().clone();
-        StatusWithCauses { status: status.clone(), error_causes, writes, access, certificates }
+        StatusWithCauses {
+            status: status.clone(),
+            error_causes,
+            writes,
+            access,
+            certificates,
+            clusters,
+        }
     }
 
     async fn remote_status(

@@ -185,6 +185,10 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         now: LogTime,
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
+        if !matches!(envelope.body, Body::System(_)) {
+            self.system.set_last_write(Some(now));
+        }
+
         // An extension is a command of the built-in store that is outside its `Command` enum.
         let is_extension = S::HOLM_HOOKS.is_extension;
         match &envelope.body {

@@ -14,6 +14,7 @@ use super::{JOIN_PURPOSE, JoinFields, TicketKind, ticket_context, topology_from_
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::control::Call;
+use crate::cluster::description::ClusterDescription;
 use crate::cluster::endorsement::{Credential, Party, shared_secret};
 use crate::cluster::error::Error;
 use crate::cluster::error_cause::OUTDATED_REASON;
@@ -190,6 +191,9 @@ impl JoinServer {
             Some(JoinRequest::Credential(credential)) => {
                 exchange_credentials(node, peer, credential).await
             }
+            Some(JoinRequest::Describe(cluster)) => {
+                exchange_descriptions(node, peer, cluster).await
+            }
             None => JoinResponse::Refused(OTHER_VERSION.into()),
         }
     }
@@ -253,6 +257,23 @@ async fn exchange_credentials<S: StateMachine>(
     let why = if is_formed { "this member does not know the sender" } else { NOT_IN_TOPOLOGY_FILE };
     let retry_later = || JoinResponse::Later(why.into());
     own_credential.await.ok().flatten().map_or_else(retry_later, JoinResponse::Credential)
+}
+
+/// Passes the description of a peer's cluster to the driver, and responds with this member's own.
+async fn exchange_descriptions<S: StateMachine>(
+    node: &Node<S>,
+    peer: &Requester,
+    cluster: ClusterDescription,
+) -> JoinResponse {
+    let (reply, own_cluster) = oneshot::channel();
+    let from = peer.from.node;
+    // If sending fails, `reply` is dropped and the peer is told to retry.
+    let _ = node.send_request(DriverRequest::Describe { from, cluster: cluster.into(), reply });
+
+    match own_cluster.await {
+        Ok(description) => JoinResponse::Description(description),
+        Err(_) => JoinResponse::Later("this member is busy or stopping".into()),
+    }
 }
 
 /// Returns the join ticket, if any, whose encryption for `context` is `bytes`.

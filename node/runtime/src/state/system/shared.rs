@@ -5,6 +5,7 @@ use super::{Command, Reply, State};
 use crate::cluster::access::AccessSummary;
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::certificate::CertificateStatus;
+use crate::cluster::description::ClusterDescription;
 use crate::cluster::error_cause::MemberCause;
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
@@ -38,6 +39,8 @@ const EXTRAPOLATION_MS_MAX: u64 = CLOCK_ENTRY_INTERVAL_MS_MAX + 30_000;
 const NANOS_PER_MILLI: u128 = 1_000_000;
 /// The expiry time of a state in which nothing expires.
 const NO_EXPIRY_MS: u64 = u64::MAX;
+/// The time of the last write while none is known.
+const NO_WRITE_MS: u64 = u64::MAX;
 
 /// The system state, and the other facts about the cluster that this member's tasks share.
 pub struct SharedState {
@@ -47,6 +50,9 @@ pub struct SharedState {
     /// The log time at which the next item in the application's state expires, in milliseconds.
     /// `NO_EXPIRY_MS` if nothing expires.
     app_expiry_ms: AtomicU64,
+    /// The log time of the last applied command of the application, or `NO_WRITE_MS`.
+    last_write_ms: AtomicU64,
+    clusters: Mutex<Vec<ClusterDescription>>,
     /// Notified when the state or the secrets change.
     changed: Notify,
     clock: Arc<dyn Clock>,
@@ -109,6 +115,8 @@ impl SharedState {
             current: RwLock::new(current),
             retries: Mutex::default(),
             app_expiry_ms: AtomicU64::new(NO_EXPIRY_MS),
+            last_write_ms: AtomicU64::new(NO_WRITE_MS),
+            clusters: Mutex::default(),
             changed: Notify::new(),
             clock,
             secrets: RwLock::new(None),
@@ -232,6 +240,22 @@ impl SharedState {
     /// recoveries than this member's history, and so may have replaced this member's history.
     pub fn may_precede(&self, history: u64) -> bool {
         recovery_count(Epoch(self.epoch.load(Ordering::Relaxed))) < recovery_count(Epoch(history))
+    }
+
+    /// Locks the descriptions of this member's cluster, and then of the others with its name.
+    pub fn clusters(&self) -> MutexGuard<'_, Vec<ClusterDescription>> {
+        self.clusters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the log time of the last command of the application, or that it is unknown.
+    pub(crate) fn set_last_write(&self, time: Option<LogTime>) {
+        self.last_write_ms.store(time.map_or(NO_WRITE_MS, |time| time.0), Ordering::Relaxed);
+    }
+
+    /// Returns the log time of the last command that was applied since a snapshot was loaded.
+    pub(crate) fn last_write(&self) -> Option<LogTime> {
+        let millis = self.last_write_ms.load(Ordering::Relaxed);
+        (millis != NO_WRITE_MS).then_some(LogTime(millis))
     }
 
     /// Returns the cluster's id, which is final once this member has applied an entry.
@@ -411,6 +435,9 @@ impl SharedState {
     /// Replaces the state with one from a snapshot taken after the entry at `index`, and wakes the
     /// waiting tasks.
     pub(crate) fn restore(&self, state: State, index: Index, time: LogTime) {
+        // The snapshot may contain later writes than the last one that was applied here.
+        self.set_last_write(None);
+
         let mut current = self.write();
         current.state = state;
         self.update_position(&mut current, LogPosition { index, time });
