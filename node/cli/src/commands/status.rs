@@ -103,6 +103,10 @@ fn report_to_json(survey: &Survey, reporter: &Reporter, status: &Result<Status, 
     match status {
         Ok(status) => {
             view["status"] = json!(status);
+            let clusters = survey.clusters_in(status);
+            if !clusters.is_empty() {
+                view["status"]["clusters"] = json!(clusters);
+            }
             view["status"]["error_causes"] = json!(survey.causes_in(status));
             let other = survey.other_fields.get(&status.node).and_then(Value::as_object);
             for (name, value) in other.into_iter().flatten() {

@@ -5,6 +5,7 @@ use super::{ClientArgs, Failure, Output, print_output};
 use clap::Args;
 use holm_runtime::{MemberVerdict, NodeIds, Verdict, Verification};
 use holm_server::terminal::escape;
+use serde::{Deserialize, Serialize};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -24,12 +25,26 @@ pub(super) struct VerifyArgs {
     client_args: ClientArgs,
 }
 
-/// Runs `holm verify`. Fails unless all members have the same state.
+/// The response to `POST /v1/verify`.
+#[derive(Serialize, Deserialize)]
+struct Report {
+    #[serde(flatten)]
+    verification: Verification,
+    /// The description of the separate clusters with this cluster's name, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    split: Option<String>,
+}
+
+/// Runs `holm verify`. Fails unless there is one cluster, whose members all have the same state.
 pub(super) async fn run(mut args: VerifyArgs) -> Result<(), Failure> {
-    let verification: Verification = post_slow(&mut args.client_args, "/v1/verify".into()).await?;
-    let conclusion = conclude(&verification);
-    print_output(args.output, &verification, || {
-        let lines = verification.members.iter().map(describe);
+    let report: Report = post_slow(&mut args.client_args, "/v1/verify".into()).await?;
+    let conclusion = match &report.split {
+        Some(split) => Err(escape(split).to_string()),
+        None => conclude(&report.verification),
+    };
+
+    print_output(args.output, &report, || {
+        let lines = report.verification.members.iter().map(describe);
         lines.chain(conclusion.clone().ok()).collect()
     })?;
 

@@ -69,6 +69,8 @@ pub(super) struct MemberMetrics<'a> {
     pub(super) witness: Option<&'a WitnessStatus>,
     /// The consequences of losing each site and member.
     pub(super) losses: &'a [Loss],
+    /// The number of separate clusters with the same name and secret.
+    pub(super) other_clusters: usize,
     pub(super) node_metrics: &'a Metrics,
     pub(super) proposal_latency: &'a Distribution,
     /// The number of rejected requests and connections, by limit.
@@ -149,6 +151,7 @@ impl HttpMetrics {
     pub(super) fn render(&self, member: &MemberMetrics<'_>) -> String {
         let mut text = PrometheusWriter::default();
         write_gauges(&mut text, member.status);
+        write_other_clusters(&mut text, member.other_clusters);
         write_delays(&mut text, member.writes);
         write_timeouts(&mut text, member.timeouts);
         write_witness(&mut text, member.status, member.witness);
@@ -299,6 +302,11 @@ fn write_gauges(text: &mut PrometheusWriter, status: &Status) {
             text.sample(&[("node", &member.node.to_string())], lag);
         }
     }
+}
+
+fn write_other_clusters(text: &mut PrometheusWriter, count: usize) {
+    let help = "Separate clusters with this cluster's name and secret that the member has found.";
+    text.single("holm_other_clusters", "gauge", help, count as u64);
 }
 
 /// Appends the disk's sync time, and the time for which the leader has waited for a commit.

@@ -5,6 +5,7 @@
 
 mod access;
 mod certificates;
+mod formation;
 mod writes;
 
 pub(super) use certificates::find_certificate_problems;
@@ -126,14 +127,15 @@ impl<'a> Cluster<'a> {
     pub(super) fn diagnose(&self) -> (Verdict, Vec<Problem>) {
         let outage = self.find_outage();
         let is_unavailable = outage.is_some();
-        let mut problems = Vec::from_iter(outage);
+        let mut problems = Vec::from_iter(self.find_split());
+        problems.extend(outage);
         problems.extend(self.find_fatal_losses());
         problems.extend(self.find_access_problems());
         for member in &self.latest.members {
             problems.extend(self.find_refusal(member.node).or_else(|| self.find_absence(member)));
         }
 
-        for status in self.statuses.values() {
+        for status in self.statuses.values().filter(|status| !self.is_in_other_cluster(status)) {
             problems.extend(self.find_role_problem(status).or_else(|| self.find_lag(status)));
             problems.extend(self.find_disk_problem(status));
             // The error in a member's own row is the problem of its state machine.
@@ -214,12 +216,8 @@ impl<'a> Cluster<'a> {
 
     /// Returns the reason why the cluster can't commit entries, if there is one.
     fn find_outage(&self) -> Option<Problem> {
-        if !self.latest.formed && self.latest.role() != Role::Repairing {
-            return Some(Severity::Persistent.problem(
-                "no member that responded belongs to a formed cluster",
-                "to form a new cluster, start all members with --bootstrap; to join an existing \
-                 one, see `holm members add --help`",
-            ));
+        if let Some(problem) = self.find_unformed() {
+            return Some(problem);
         }
         if self.latest.members.is_empty() {
             return Some(Severity::Persistent.problem(
@@ -228,9 +226,10 @@ impl<'a> Cluster<'a> {
             ));
         }
 
-        // A member that has lost its disk responds, but has no vote.
-        let is_empty = |id| self.statuses.get(&id).is_some_and(|it| it.role() == Role::Waiting);
-        if let Err((up, voters)) = self.check_quorum(|id| self.is_up(id) && !is_empty(id)) {
+        if let Some(problem) = self.find_wiped_quorum() {
+            return Some(problem);
+        }
+        if let Err((up, voters)) = self.check_running_quorum() {
             return Some(Severity::Persistent.problem(
                 format!("only {up} of {voters} voters can be reached, which is no quorum"),
                 "start the other members; if they are running, check the network, and ask them \
@@ -373,6 +372,12 @@ impl<'a> Cluster<'a> {
             ),
             // A cluster that has not formed is reported once, not for each member.
             _ if !latest.formed => return None,
+            _ if status.formed && recovered_epoch(status) != recovered_epoch(latest) => (
+                Persistent,
+                format!("and member {} are in different epochs", latest.node),
+                "one of them missed a recovery or restore; move its data_dir aside and readmit it"
+                    .into(),
+            ),
             _ if self.member(id).is_none() => (
                 Persistent,
                 "is not in the cluster".into(),
@@ -381,13 +386,7 @@ impl<'a> Cluster<'a> {
             Role::Waiting | Role::Forming => (
                 Transient,
                 "has empty storage, and does not vote".into(),
-                format!("if it has lost its disk, run `holm members replace {id}`"),
-            ),
-            _ if recovered_epoch(status) != recovered_epoch(latest) => (
-                Persistent,
-                format!("and member {} are in different epochs", latest.node),
-                "one of them missed a recovery or restore; move its data_dir aside and readmit it"
-                    .into(),
+                self.empty_storage_hint(id),
             ),
             _ if latest.leader.is_some() && !self.follows_leader(status) => (
                 Transient,

@@ -9,6 +9,7 @@ use crate::commands::{ClientArgs, Failure};
 use futures_util::future::join_all;
 use holm_runtime::cluster::access::AccessSummary;
 use holm_runtime::cluster::certificate::CertificateStatus;
+use holm_runtime::cluster::description::ClusterDescription;
 use holm_runtime::cluster::error_cause::MemberCause;
 use holm_runtime::cluster::members::{MemberRole, Members};
 use holm_runtime::cluster::status::{Role, Status};
@@ -28,6 +29,8 @@ use tokio::time::{Instant, sleep};
 const CLUSTER_PATH: &str = "/v1/cluster";
 /// The time for which a cluster is watched before a state that may pass counts as a problem.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a cluster that is being formed, whose members first listen for an existing one.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The reports of a cluster's members.
@@ -54,6 +57,8 @@ pub(super) struct Survey {
     pub(super) certificates: BTreeMap<u64, Vec<CertificateStatus>>,
     /// The certificates of this command. No member has the CA that its clients trust.
     pub(super) client_certificates: Vec<CertificateStatus>,
+    /// Each status that came with descriptions of clusters, of which the first is the member's own.
+    pub(super) clusters: Vec<(Status, Vec<ClusterDescription>)>,
     /// The members' builds. Neither a witness nor an older version reports them.
     pub(super) versions: Option<Versions>,
     /// Each status that came with the causes of its errors, which versions up to 0.1.3 lack. A
@@ -100,13 +105,14 @@ struct ClusterStatus {
     witness: Option<WitnessStatus>,
 }
 
-/// The response to `GET /v1/status`. `GET /v1/cluster` has the first three fields for each member.
+/// The response to `GET /v1/status`. `GET /v1/cluster` has those before `witness` per member.
 #[derive(Deserialize)]
 struct StatusJson {
     #[serde(flatten)]
     status: Status,
     access: Option<AccessSummary>,
     certificates: Option<Vec<CertificateStatus>>,
+    clusters: Option<Vec<ClusterDescription>>,
     error_causes: Option<Vec<MemberCause>>,
     writes: Option<WriteHealth>,
     witness: Option<WitnessStatus>,
@@ -192,6 +198,7 @@ impl Survey {
         let Some(collector) = self.collector.and_then(|id| statuses.get(&id)) else { return };
         // A member that repairs its log at startup serves nothing but its status.
         let knows_roles = collector.formed && collector.role() != Role::Repairing;
+        let is_forming = collector.role() == Role::Forming;
 
         // Keep the first statuses, to measure each member's progress against them.
         self.baseline = statuses.iter().map(|(id, status)| (*id, Status::clone(status))).collect();
@@ -203,7 +210,8 @@ impl Survey {
             self.roles = members.map(|member| (member.node, member.standing)).collect();
         }
 
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let timeout = if is_forming { FORMATION_TIMEOUT } else { SETTLE_TIMEOUT };
+        let deadline = Instant::now() + timeout;
         while is_unsettled(self) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             let Some(cluster) = get_from(client_args, source, CLUSTER_PATH).await else { return };
@@ -243,6 +251,9 @@ impl Survey {
         if let Some(certificates) = &response.certificates {
             self.certificates.insert(response.status.node, certificates.clone());
         }
+        if let Some(clusters) = &response.clusters {
+            self.clusters.push((response.status.clone(), clusters.clone()));
+        }
         if let Some(causes) = &response.error_causes {
             self.error_causes.push((response.status.clone(), causes.clone()));
         }
@@ -257,6 +268,12 @@ impl Survey {
             Some((_, causes)) => causes.clone(),
             None => MemberCause::infer_all(status),
         }
+    }
+
+    /// Returns the clusters that the member with this `status` knows, beginning with its own.
+    pub(super) fn clusters_in(&self, status: &Status) -> &[ClusterDescription] {
+        let report = self.clusters.iter().rfind(|(reported, _)| reported == status);
+        report.map_or(&[], |(_, clusters)| clusters)
     }
 
     /// Returns the state of the witness according to the member `id`, or else to the collector.

@@ -323,6 +323,47 @@ fn repair_at_startup_counts_no_voters() {
 }
 
 #[test]
+fn separate_clusters_are_the_first_problem() {
+    let report = |status: Status, ids: &[&str]| {
+        let cluster = |id| json!({ "id": id, "members": [1] });
+        (status, serde_json::from_value(ids.iter().map(cluster).collect()).expect("descriptions"))
+    };
+
+    let mut survey = Survey::healthy();
+    survey.clusters = vec![report(status(1, 3), &["a"]), report(status(2, 3), &["a"])];
+    survey.assert("healthy", &[]);
+
+    // Only the endpoints show the split.
+    survey.endpoints.push((endpoint("b"), Ok(status(4, 4))));
+    survey.clusters.push(report(status(4, 4), &["b"]));
+    survey.assert("degraded", &["2 separate clusters"]);
+
+    // Only a member that is no endpoint knows of it.
+    let mut survey = Survey::healthy().frozen(3);
+    survey.clusters = vec![report(status(2, 3), &["a", "b"])];
+    survey.assert("degraded", &["2 separate clusters", "member 3 is unreachable"]);
+}
+
+#[test]
+fn hints_for_wiped_members_need_no_quorum() {
+    let wipe = |own: &mut Status| {
+        own.role = "waiting".into();
+        own.formed = false;
+        own.leader = None;
+    };
+    let says = |survey: &Survey, text| survey.summary().replace("\n    ", " ").contains(text);
+
+    let survey = Survey::healthy().with(3, wipe);
+    assert!(says(&survey, "holm members replace 3"));
+
+    let survey = survey.with(2, wipe).with(1, lose_leader);
+    assert!(says(&survey, "holm recover") && !says(&survey, "holm members replace"));
+
+    let survey = survey.with(1, wipe).with(1, |own| own.role = "forming".into());
+    assert!(says(&survey, "restart members 2, 3 with --bootstrap-if-empty"));
+}
+
+#[test]
 fn first_epoch_of_old_member_is_healthy() {
     let survey = Survey::healthy().with(3, |old| old.epoch = Some("00003fa2c1d05b7e".into()));
     survey.assert("healthy", &[]);

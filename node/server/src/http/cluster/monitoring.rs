@@ -14,6 +14,9 @@ use axum::extract::{RawQuery, Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use holm_runtime::cluster::description::{
+    ClusterDescription, SPLIT_HINT, describe_split, distinct_clusters,
+};
 use holm_runtime::cluster::error_cause::StatusWithCauses;
 use holm_runtime::cluster::status;
 use holm_runtime::cluster::status::Status;
@@ -103,11 +106,8 @@ pub(crate) async fn cluster<S: StateMachine>(
 ) -> Result<Response, Problem> {
     let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     let timeouts = app.node.timeouts();
-    let wait_max = CLUSTER_TIMEOUT.max(round_trips(&timeouts, CLUSTER_ROUND_TRIPS));
 
-    // Wait for at most half of the client's timeout, so that the response arrives in time even if a
-    // member is down.
-    let wait = timeout.map_or(wait_max, |timeout| (timeout / 2).min(wait_max));
+    let wait = status_wait(&timeouts, timeout);
     let node = app.node.with_request_timeout(wait);
     let (views, versions) = tokio::join!(collect_member_views(&app, wait), node.versions());
 
@@ -121,9 +121,36 @@ pub(crate) async fn cluster<S: StateMachine>(
     if let Some(witness) = app.node.witness() {
         body["witness"] = json!(witness);
     }
+    if let Some(split) = reported_split(&views) {
+        body["split"] = json!(split);
+    }
     body["timeouts"] = json!(timeouts);
     body["fault_tolerance"] = json!(app.node.fault_tolerance());
     Ok(json_response(StatusCode::OK, &body))
+}
+
+/// Returns how long to wait for the members' statuses: at most half of the client's `timeout`, so
+/// that the response arrives in time even if a member is down.
+fn status_wait(timeouts: &Timeouts, timeout: Option<Duration>) -> Duration {
+    let wait_max = CLUSTER_TIMEOUT.max(round_trips(timeouts, CLUSTER_ROUND_TRIPS));
+    timeout.map_or(wait_max, |timeout| (timeout / 2).min(wait_max))
+}
+
+/// Describes the separate clusters that any member has found. `timeout` is the client's.
+pub(super) async fn find_split<S: StateMachine>(
+    app: &App<S>,
+    timeout: Option<Duration>,
+) -> Option<String> {
+    let wait = status_wait(&app.node.timeouts(), timeout);
+    reported_split(&collect_member_views(app, wait).await)
+}
+
+/// Describes the separate clusters in the members' statuses, with a hint.
+fn reported_split(views: &[Value]) -> Option<String> {
+    let parse = |view: &Value| serde_json::from_value(view["status"]["clusters"].clone()).ok();
+    let lists: Vec<Vec<ClusterDescription>> = views.iter().filter_map(parse).collect();
+    let problem = describe_split(&distinct_clusters(lists.iter().flatten()))?;
+    Some(format!("{problem}; {SPLIT_HINT}"))
 }
 
 /// Returns the duration of `count` round trips to the farthest peer.
@@ -243,7 +270,7 @@ fn no_leader_error(status: &Status) -> Problem {
     let detail = format!("member {} is {} and knows no leader", status.node, status.role);
     let hint = match status.role() {
         status::Role::Waiting => {
-            "form the cluster with --bootstrap; if it already exists, add this member to it"
+            "add this member to its cluster; if there is none, restart it with --bootstrap-if-empty"
         }
         status::Role::Stopped => "check this member's log output, fix the cause and restart it",
         _ => "wait for an election, or start the members that are down",
@@ -329,6 +356,7 @@ impl<S: StateMachine> Context<S> {
             timeouts: &node.timeouts(),
             witness: node.witness().as_ref(),
             losses: &losses,
+            other_clusters: own.clusters.len().saturating_sub(1),
             node_metrics: &node.metrics(),
             proposal_latency: &node.proposal_latencies(),
             rejections: &self.gate.rejections(),

@@ -1,6 +1,7 @@
 //! The handlers that work on the whole state: `/v1/snapshot`, which compacts the members' logs,
 //! `/v1/verify` and `/v1/backup`.
 
+use super::monitoring::find_split;
 use crate::http::input::{BodyInput, Query};
 use crate::http::{App, conditions, input};
 use crate::web::response::{Problem, index_header, json_response};
@@ -11,6 +12,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::Error;
 use holm_runtime::StateMachine;
+use holm_runtime::Verdict;
 use holm_runtime::handle::{BackupStream, NodeInternals};
 use hyper::body::{Frame, SizeHint};
 use serde_json::json;
@@ -94,12 +96,27 @@ pub(crate) async fn verify<S: StateMachine>(
 
     let timeout = timeout.map(|timeout| timeout.min(app.node.request_timeout()));
     let node = app.node_with_timeout(timeout);
-    let verification = node.verify().await.map_err(|error| match error {
+    let (verification, split) = tokio::join!(node.verify(), find_split(&app, timeout));
+
+    let mut body = match verification {
+        Ok(verification) => json!(verification),
+        // The missing quorum may be in the other cluster, so a client should not just retry.
+        Err(error) if split.is_some() => {
+            let own = json!({ "node": node.id(), "verdict": Verdict::Unavailable, "hash": null,
+                "reason": error.to_string() });
+            json!({ "index": 0, "members": [own] })
+        }
         // The log entry of a verification changes nothing, so its outcome does not matter.
-        Error::Unknown { waited } => Problem::from_read_error(&Error::Unavailable { waited }),
-        error => Problem::from_read_error(&error),
-    })?;
-    Ok(json_response(StatusCode::OK, &json!(verification)))
+        Err(Error::Unknown { waited }) => {
+            return Err(Problem::from_read_error(&Error::Unavailable { waited }));
+        }
+        Err(error) => return Err(Problem::from_read_error(&error)),
+    };
+
+    if let Some(split) = split {
+        body["split"] = json!(split);
+    }
+    Ok(json_response(StatusCode::OK, &body))
 }
 
 /// Handles `GET /v1/backup`: returns the whole replicated state as a backup file.

@@ -3,7 +3,9 @@
 
 use super::*;
 use holm_runtime::cluster::members::{MemberRole, Members, StorageKind};
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::handle::join::JoinTicket;
+use holm_runtime::testing::wait_until;
 
 /// A change that adds member 4 as a learner. The member is not running.
 const ADD: &str = r#"{"change":"add","incarnation":"00000000000000ff",
@@ -142,4 +144,33 @@ async fn rejected_change_has_hint_and_index() {
     assert_eq!((response.status, response.json()), (409, expected));
     let response = send(&router, "POST", "/v1/members", r#"{"change":"readmit","node":3}"#).await;
     assert_eq!((response.status, &response.json()["error"]), (404, &json!("no such member")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn separate_clusters_are_reported() {
+    // Member 1 forms a cluster by itself, and leaves member 2 without a quorum.
+    let mut cluster = Cluster::<Store>::start(2).await;
+    cluster.stop([1]).await;
+    cluster.wipe(1);
+    cluster.isolate(1);
+    cluster.topology.members.truncate(1);
+    let founder = cluster.builder(1).form_if_new(true).open(Store::default()).await.unwrap();
+    founder.read(|_| ()).await.unwrap();
+    cluster.heal();
+
+    for node in [founder.clone(), cluster[2].clone()] {
+        let is_described =
+            || node.system().clusters().get(1).is_some_and(|other| other.id.is_some());
+        wait_until(async || is_described()).await;
+
+        let router = Dispatcher::new(Arc::default(), node);
+        for (method, path) in [("GET", "/v1/cluster"), ("POST", "/v1/verify")] {
+            let body = send(&router, method, path, "").await.json();
+            let split = body["split"].as_str().unwrap_or_default();
+            assert!(
+                split.contains("of member 1 (") && split.contains("of members 1, 2 ("),
+                "{body}"
+            );
+        }
+    }
 }

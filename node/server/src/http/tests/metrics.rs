@@ -237,6 +237,7 @@ fn render_sample() -> String {
         status: &status(),
         timeouts: &timeouts,
         witness: Some(&witness),
+        other_clusters: 2,
         losses: &[serde_json::from_value(loss).expect("a loss")],
         node_metrics: &node_metrics,
         proposal_latency: &node_metrics.turns,
@@ -271,6 +272,7 @@ fn slow_disk_is_named_with_its_sync_time() {
         ("holm_disk_sync_seconds", 0.8),
         ("holm_commit_wait_seconds", 1.5),
         ("holm_commit_stalled", 0.0),
+        ("holm_other_clusters", 2.0),
     ] {
         assert_eq!(families[name].samples.values().next(), Some(&expected), "{name}");
     }

@@ -46,6 +46,7 @@ export function showCluster() {
   showTimeouts();
 
   const problems = [
+    ...(state.split ? [toSentence(state.split)] : []),
     ...showWitness(members),
     ...showFaultTolerance(),
     ...findProblems(state.memberId, members, links),

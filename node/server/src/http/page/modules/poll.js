@@ -56,6 +56,7 @@ async function updateCluster() {
       timeouts: cluster.timeouts ?? null,
       witness: cluster.witness ?? null,
       faultTolerance: cluster.fault_tolerance ?? null,
+      split: cluster.split ?? null,
       isStale: false,
     });
     showCluster();

@@ -46,6 +46,7 @@ export const state = {
   store: /** @type {StoreUsage | null} */ (null),
   timeouts: /** @type {Timeouts | null} */ (null),
   faultTolerance: /** @type {FaultTolerance | null} */ (null),
+  split: /** @type {string | null} */ (null),
   witness: /** @type {Witness | null} */ (null),
   /** Whether the member has stopped reporting the state of the cluster. */
   isStale: false,

@@ -1,0 +1,84 @@
+//! Finds members that are not one cluster: they have formed several, or none, or have lost the
+//! storage of a quorum.
+
+use super::{Cluster, Problem, Severity, name_members};
+use holm_runtime::cluster::description::{SPLIT_HINT, describe_split, distinct_clusters};
+use holm_runtime::cluster::status::{Role, Status};
+
+impl Cluster<'_> {
+    /// Reports the separate clusters that members have found, or to which the endpoints belong.
+    pub(super) fn find_split(&self) -> Option<Problem> {
+        let statuses = self.survey.views().filter_map(|(_, status)| status.as_ref().ok());
+        let same_name = statuses.filter(|status| status.cluster == self.latest.cluster);
+        let clusters =
+            distinct_clusters(same_name.flat_map(|status| self.survey.clusters_in(status)));
+        Some(Severity::Persistent.problem(describe_split(&clusters)?, SPLIT_HINT))
+    }
+
+    /// Returns whether the member with this `status` is known to belong to a separate cluster.
+    pub(super) fn is_in_other_cluster(&self, status: &Status) -> bool {
+        let theirs = self.survey.clusters_in(status).first();
+        let ours = self.survey.clusters_in(self.latest).first();
+        theirs.zip(ours).is_some_and(|(theirs, ours)| theirs.id != ours.id)
+    }
+
+    /// Reports that no member has a cluster. A waiting member forms none until it restarts.
+    pub(super) fn find_unformed(&self) -> Option<Problem> {
+        if self.latest.formed || self.latest.role() == Role::Repairing {
+            return None;
+        }
+
+        let waiting = self.statuses.values().filter(|status| status.role() == Role::Waiting);
+        let waiting: Vec<u64> = waiting.map(|status| status.node).collect();
+        let hint = if waiting.is_empty() {
+            "a new cluster forms a few seconds after all members of the topology run with \
+             --bootstrap-if-empty; to join an existing one, see `holm members add --help`"
+                .to_owned()
+        } else {
+            let waiting = name_members(&waiting);
+            format!(
+                "if the cluster exists, list its members in the topology file, and add or replace \
+                 {waiting} through one of them; if no member has data, see \
+                 `holm restore --help`, or restart {waiting} with --bootstrap-if-empty to form an \
+                 empty cluster"
+            )
+        };
+
+        // Members that are all ready only listen for an existing cluster before they form one.
+        let is_ready = |id| self.statuses.get(&id).is_some_and(|own| own.role() == Role::Forming);
+        let will_form = self.latest.members.iter().all(|member| is_ready(member.node));
+        let severity = if will_form { Severity::Transient } else { Severity::Persistent };
+
+        let description = "no member that responded belongs to a formed cluster";
+        Some(severity.problem(description, hint))
+    }
+
+    /// Returns whether a member has responded, but has no vote because its storage is empty.
+    fn has_empty_storage(&self, id: u64) -> bool {
+        self.statuses.get(&id).is_some_and(|status| status.role() == Role::Waiting)
+    }
+
+    /// Reports that no quorum is possible, even if all other members are started.
+    pub(super) fn find_wiped_quorum(&self) -> Option<Problem> {
+        let (intact, voters) = self.check_quorum(|id| !self.has_empty_storage(id)).err()?;
+        Some(Severity::Persistent.problem(
+            format!("only {intact} of {voters} voters still have their data, which is no quorum"),
+            "restart the others on their old storage if it exists; otherwise keep the remaining \
+             data, and see `holm recover --help`",
+        ))
+    }
+
+    /// Returns the hint for a member with empty storage. A replacement needs a quorum.
+    pub(super) fn empty_storage_hint(&self, id: u64) -> String {
+        if self.check_running_quorum().is_ok() {
+            format!("if it has lost its disk, run `holm members replace {id}`")
+        } else {
+            "it can be readmitted only when the cluster has a quorum again".into()
+        }
+    }
+
+    /// Checks that a quorum of the voters is running with its data.
+    pub(super) fn check_running_quorum(&self) -> Result<(), (usize, usize)> {
+        self.check_quorum(|id| self.is_up(id) && !self.has_empty_storage(id))
+    }
+}
