@@ -373,6 +373,7 @@ const NODE_EVENTS: &[&str] = &[
     "outdated members refused",
     "rolling upgrades",
     "starts of older builds",
+    "separate clusters reported",
     "effects despite a timeout",
     "effects in a claim's name",
     "effects of late owners refused",

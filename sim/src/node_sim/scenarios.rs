@@ -13,6 +13,7 @@ pub(crate) mod rolling_upgrade;
 pub(crate) mod site_failures;
 pub(crate) mod sleepers;
 pub(crate) mod slow_disks;
+pub(crate) mod split;
 pub(crate) mod stability;
 pub(crate) mod staged_restore;
 pub(crate) mod steady_state;

@@ -250,6 +250,7 @@ impl Schedule for Plan {
         "older_builds",
         "staged_restore",
         "rolling_upgrade",
+        "separate_clusters",
         "relays_lose",
         "relays_duplicate",
         "relays_reorder",

@@ -33,6 +33,8 @@ settings! {
     staged_restore: bool = false;
     /// Whether the run ends with the rolling upgrade of a separate cluster.
     rolling_upgrade: bool = false;
+    /// Whether the run ends with wiped founders and separate restores, on other machines.
+    separate_clusters: bool = false;
     /// The fraction of frames that relays lose, in millionths.
     relays_lose: u64 = 0, Millionths in 0..=1_000_000;
     /// The fraction of frames that relays duplicate, in millionths.

@@ -57,6 +57,7 @@ mod during_run {
     pub(crate) const COURIER_OPERATOR: u64 = 200;
     pub(crate) const COURIER_CLUSTERS: u64 = 202;
     pub(crate) const BOOTSTRAP_IF_EMPTY: u64 = 961;
+    pub(crate) const SEPARATE_CLUSTERS: u64 = 978;
     pub(crate) const PRIORITY_BASE: u64 = 4_300;
     pub(crate) const CLIENT_BASE: u64 = 1_000_000;
     pub(crate) const MIRROR_BASE: u64 = 2_000_000;

@@ -1,11 +1,12 @@
 //! Samples a cluster for its [`Disturbances`]: whether a lasting fault is present, and whether the
 //! members have recovered.
 
-use super::any_node::AnyNode;
+use super::any_node::{AnyNode, with_node};
 use super::host::Host;
 use super::member::{Member, configured};
 use super::network::Net;
 use crate::common::schedule::Mode;
+use crate::node_sim::checkers::split_alarm::Histories;
 use crate::node_sim::context::disturbances::{Disturbances, Health, SAMPLE_INTERVAL};
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, configurations};
@@ -75,6 +76,7 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
     // Runs with faults of hours have long ticks, to stay cheap.
     let interval = SAMPLE_INTERVAL.max(Duration::from_micros(plan.settings.tick));
     let mut previous_configurations = Vec::new();
+    let mut histories = Histories::default();
     loop {
         // A membership change may remove the leader or a relay.
         let in_force = configurations::in_force();
@@ -93,7 +95,18 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
 
         let hosts: Vec<_> = configured(&members).map(|member| &member.host).collect();
         sample(&net, &hosts, AnyNode::status);
+        check_split_alarms(&mut histories, &members);
         sleep(interval).await;
+    }
+}
+
+fn check_split_alarms(histories: &mut Histories, members: &[Member]) {
+    let nodes: Vec<_> = members.iter().filter_map(|member| member.host.state.handle()).collect();
+    for node in &nodes {
+        with_node!(node, node => histories.record(node));
+    }
+    for node in &nodes {
+        with_node!(node, node => histories.check(node));
     }
 }
 
