@@ -68,7 +68,7 @@ pub(crate) enum JoinResponse {
         response: Vec<u8>,
         mac: [u8; 32],
     },
-    /// The encoded access rules, which the witness can neither read nor alter.
+    /// An encoded `Option<ReportedRules>`, which the witness can neither read nor alter.
     AccessRules(Encrypted),
     /// The responding member's cluster, or `None` if its storage is empty.
     Description(Option<ClusterDescription>),

@@ -44,6 +44,16 @@ impl AccessRules {
     }
 }
 
+/// The cluster's rules, as a data member reports them to a member that joins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReportedRules {
+    /// The responding member's rules.
+    pub rules: AccessRules,
+    /// If `rules` has no authentication, the disconnected data members, which may have it.
+    pub unchecked: Vec<u64>,
+}
+
 /// The rules in effect, which the HTTP server updates and the runtime reads. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct SharedAccessRules(Arc<Mutex<Current>>);

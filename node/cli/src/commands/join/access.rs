@@ -10,8 +10,10 @@ use holm_runtime::handle::fetch_access_rules;
 use holm_runtime::join::JoinError;
 use holm_runtime::{Config, Environment};
 use holm_server::terminal::format_warnings;
+use holm_server::web::access::{Grant, Token, TokenRole};
 use std::path::Path;
 use std::time::Duration;
+use zeroize::Zeroizing;
 
 const CERTIFICATE: &str = "tls.pem";
 const PRIVATE_KEY: &str = "tls.key";
@@ -19,9 +21,11 @@ const CLIENT_CAS: &str = "client-ca.pem";
 /// The number of bytes that fill a PEM line of 64 characters.
 const PEM_LINE_BYTES: usize = 48;
 
-const UNKNOWN_RULES: &str = "the members are too old to pass on their access rules, so this member \
-    has no authentication; if they have [[tokens]] or tls_client_ca, copy those into holm.toml \
-    before you start it";
+const TOKENS_HEADER: &str = "\n# Other settings go above the first [[tokens]].\n";
+/// The file with the token that closes a member whose cluster's rules are unknown.
+const LOCAL_TOKEN: &str = "join-admin.token";
+const UNKNOWN_RULES: &str = "the cluster's access rules are unknown, because a member is older \
+    than 0.1.4 or serves no HTTP API";
 
 /// A new member's settings for authentication and TLS.
 #[derive(Default)]
@@ -41,12 +45,44 @@ impl AccessSettings {
         timeout: Duration,
     ) -> Result<Self, Failure> {
         let result = fetch_access_rules(config, env, &args.ticket, &args.member, timeout).await;
-        if let Some(rules) = result.map_err(|error| fetch_error(config.node, error))? {
-            return Ok(Self::from_rules(&rules, &args.dir, &args.http)?);
+        let Some(report) = result.map_err(|error| fetch_error(config.node, error))? else {
+            return Ok(Self::for_unknown_rules(&args.dir, &args.http, args.assume_open)?);
+        };
+
+        let mut settings = Self::from_rules(&report.rules, &args.dir, &args.http)?;
+        for id in report.unchecked {
+            settings.warn(format!(
+                "this member has no authentication, like all connected members, but member {id} \
+                 is not connected; if it has [[tokens]] or tls_client_ca, copy them into holm.toml"
+            ));
+        }
+        Ok(settings)
+    }
+
+    /// Closes the member with a token of its own, unless the operator declares the cluster open.
+    fn for_unknown_rules(dir: &Path, http: &str, assume_open: bool) -> Result<Self, String> {
+        let mut settings = Self::from_rules(&AccessRules::default(), dir, http)?;
+        if assume_open {
+            settings.warn(format!("{UNKNOWN_RULES}; this member has no authentication"));
+            return Ok(settings);
         }
 
-        let mut settings = Self::from_rules(&AccessRules::default(), &args.dir, &args.http)?;
-        settings.warn(UNKNOWN_RULES.into());
+        let token = Token::generate()
+            .map_err(|error| format!("can't get random bytes from the system: {error}"))?;
+        let path = dir.join(LOCAL_TOKEN);
+        replace_file(&path, &Zeroizing::new(format!("{}\n", token.reveal())))?;
+
+        let Ok(grant) = Grant::new(TokenRole::Admin, None, None) else {
+            unreachable!("an admin token needs no limits");
+        };
+        settings.toml += TOKENS_HEADER;
+        settings.toml += &token_entry(&grant.to_file_token("join", token.hash()));
+        settings.warn(format!(
+            "{UNKNOWN_RULES}, so this member accepts only the token in {}; in holm.toml, replace \
+             [[tokens]] with the cluster's rules, or delete it if the cluster has none \
+             (--assume-open omits it)",
+            path.display()
+        ));
         Ok(settings)
     }
 
@@ -64,7 +100,7 @@ impl AccessSettings {
 
         if !rules.tokens.is_empty() {
             let entries: Vec<_> = rules.tokens.iter().map(token_entry).collect();
-            settings.toml += "\n# Other settings go above the first [[tokens]].\n";
+            settings.toml += TOKENS_HEADER;
             settings.toml += &entries.join("\n");
             settings.report += "Clients need one of the cluster's tokens.\n";
         }
@@ -122,6 +158,18 @@ fn certificate_pem(der: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unknown_rules_close_the_member_unless_assumed_open() {
+        for assume_open in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let settings =
+                AccessSettings::for_unknown_rules(dir.path(), "localhost:7680", assume_open);
+
+            assert_eq!(settings.unwrap().toml.contains("hash = "), !assume_open);
+            assert_eq!(dir.path().join(LOCAL_TOKEN).exists(), !assume_open);
+        }
+    }
 
     #[test]
     fn missing_certificate_is_tolerated_only_on_loopback_without_client_cas() {

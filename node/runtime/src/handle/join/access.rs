@@ -6,7 +6,7 @@ use crate::cluster::join_protocol::{
 };
 use crate::compat::join_requests::RefusalCause;
 use crate::config::Config;
-use crate::config::access::AccessRules;
+use crate::config::access::ReportedRules;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
@@ -15,8 +15,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Requests the cluster's access rules, after a data member's [`join`](super::join) with the same
-/// arguments. Returns `None` if all members that respond are too old to report their rules.
-/// Dropping the future has no effect on the cluster.
+/// arguments. Dropping the future has no effect on the cluster.
+///
+/// Returns `None` if the rules are unknown, for example because the members are too old. The
+/// witness can forge that result, so it never means that the cluster is open.
 ///
 /// # Errors
 /// As for `join`.
@@ -26,7 +28,7 @@ pub async fn fetch_access_rules(
     ticket: &JoinTicket,
     addresses: &[String],
     timeout: Duration,
-) -> Result<Option<AccessRules>, JoinError> {
+) -> Result<Option<ReportedRules>, JoinError> {
     let member_id = load_or_create_identity(config, env)?;
     let consumer = consumer_id(member_id, config.security.key_pair().map(KeyPair::public));
     let request = encode(&JoinRequest::AccessRules {
@@ -38,25 +40,24 @@ pub async fn fetch_access_rules(
     let addresses = with_other_members(addresses, config);
     let deadline = deadline_after(timeout);
     let mut last_error = "no address was given".to_owned();
-    let mut has_old_member = false;
-    let mut has_new_member = false;
+    let mut is_unknown = false;
     for round in 0..usize::MAX {
+        let mut unknown_responses = 0;
         for address in &addresses {
             let caller = non_member_identity(config, env, member_id);
             let result = send_request(env, address, caller, &request, round, deadline).await;
             match result.map(|reply| Outcome::decode(&reply.answer, &key)) {
                 Ok(Outcome::Rules(rules)) => return Ok(Some(rules)),
                 Ok(Outcome::Refused(why)) => return Err(JoinError::Refused { why }),
-                Ok(Outcome::TooOld) => has_old_member = true,
-                Ok(Outcome::Later(why)) => {
-                    has_new_member = true;
-                    last_error = why;
-                }
+                Ok(Outcome::Unknown) => unknown_responses += 1,
+                Ok(Outcome::Later(why)) => last_error = why,
                 Err(error) => last_error = error.to_string(),
             }
         }
 
-        if has_old_member && !has_new_member {
+        // Any member that has not responded may know the rules, and gets the whole timeout.
+        is_unknown |= unknown_responses > 0;
+        if is_unknown && unknown_responses == addresses.len() {
             return Ok(None);
         }
         if Instant::now() + RETRY_PAUSE >= deadline {
@@ -65,6 +66,9 @@ pub async fn fetch_access_rules(
         sleep(RETRY_PAUSE).await;
     }
 
+    if is_unknown {
+        return Ok(None);
+    }
     Err(JoinError::Unanswered { waited: timeout, why: last_error })
 }
 
@@ -91,8 +95,8 @@ fn with_other_members(given: &[String], config: &Config) -> Vec<String> {
 
 /// The meaning of one member's response.
 enum Outcome {
-    Rules(AccessRules),
-    TooOld,
+    Rules(ReportedRules),
+    Unknown,
     Refused(String),
     Later(String),
 }
@@ -102,13 +106,17 @@ impl Outcome {
         let invalid = || Self::Later("the response is invalid".into());
         let Some(response) = decode::<JoinResponse>(bytes) else { return invalid() };
         if response.refusal_cause() == Some(RefusalCause::OtherVersion) {
-            return Self::TooOld;
+            return Self::Unknown;
         }
 
         match response {
             JoinResponse::AccessRules(encrypted) => {
-                let rules = key.decrypt(&encrypted).and_then(|plaintext| decode(&plaintext));
-                rules.map_or_else(invalid, Self::Rules)
+                let Some(plaintext) = key.decrypt(&encrypted) else { return invalid() };
+                match decode::<Option<ReportedRules>>(&plaintext) {
+                    Some(Some(report)) => Self::Rules(report),
+                    Some(None) => Self::Unknown,
+                    None => invalid(),
+                }
             }
             JoinResponse::Refused(why) => Self::Refused(why),
             JoinResponse::Later(why) => Self::Later(why),
@@ -120,9 +128,9 @@ impl Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::access::SharedAccessRules;
+    use crate::config::access::{AccessRules, SharedAccessRules};
     use crate::handle::join::join;
-    use crate::testing::{Cluster, Medium, TIMEOUT};
+    use crate::testing::{Cluster, Medium, TIMEOUT, wait_for_links};
     use holm_store::store::Store;
 
     #[tokio::test(start_paused = true)]
@@ -146,17 +154,51 @@ mod tests {
 
         join(&mut cluster.config(4), &env, &ticket, &[cluster.address(1)], TIMEOUT).await.unwrap();
         for contact in 1..=3 {
-            assert_eq!(fetch(&ticket, contact).await.unwrap(), Some(rules.get()), "{contact}");
+            let report = fetch(&ticket, contact).await.unwrap().unwrap();
+            assert_eq!(report.rules, rules.get(), "{contact}");
         }
 
         let witness_ticket = cluster[1].invite_witness(Some(4), TIMEOUT).await.unwrap();
         assert!(matches!(fetch(&witness_ticket, 3).await, Err(JoinError::Refused { .. })));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn cluster_is_open_only_if_all_connected_members_confirm_it() {
+        let mut cluster = Cluster::<Store>::on(Medium::Files, 3).started().await;
+        wait_for_links(&cluster[1]).await;
+        let ticket = cluster[1].invite(Some(4), TIMEOUT).await.unwrap();
+        cluster.add_machine(4, Medium::Files);
+        let env = cluster.env(4);
+        let mut config = cluster.config(4);
+        let contacts = [cluster.address(1)];
+        join(&mut config, &env, &ticket, &contacts, TIMEOUT).await.unwrap();
+        config.topology.members.retain(|member| member.id == 4);
+        let fetch = async |addresses: &[String]| {
+            fetch_access_rules(&config, &env, &ticket, addresses, TIMEOUT).await.unwrap()
+        };
+
+        // Like an old member, one without an HTTP API has no rules in its status.
+        for id in 1..=2 {
+            cluster[id].system.set_access_rules(SharedAccessRules::default());
+            assert_eq!(fetch(&contacts).await, None);
+        }
+
+        // Nothing listens at the second address, so the requests continue until the rules exist.
+        let with_silent = [cluster.address(1), cluster.address(4)];
+        let mut pending = Box::pin(fetch(&with_silent));
+        assert!(tokio::time::timeout(RETRY_PAUSE * 2, &mut pending).await.is_err());
+        cluster[3].system.set_access_rules(SharedAccessRules::default());
+        assert_eq!(pending.await.unwrap().rules, AccessRules::default());
+
+        cluster.stop([3]).await;
+        assert_eq!(fetch(&contacts).await.unwrap().unchecked, [3]);
+    }
+
     #[test]
     fn rules_under_another_key_are_rejected() {
         let key = |secret| ResponseKey::new(&[secret; 32], [0; 32], b"request");
-        let encrypted = key(1).encrypt(&encode(&AccessRules::default()), [1, 2]);
+        let report = ReportedRules { rules: AccessRules::default(), unchecked: Vec::new() };
+        let encrypted = key(1).encrypt(&encode(&Some(report)), [1, 2]);
         let response = encode(&JoinResponse::AccessRules(encrypted));
 
         assert!(matches!(Outcome::decode(&response, &key(1)), Outcome::Rules(_)));

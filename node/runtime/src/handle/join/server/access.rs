@@ -1,11 +1,13 @@
 //! Responds to a new member's request for the access rules.
 //!
 //! A member without authentication passes the request to one that has it. The new member is thus as
-//! closed as its cluster, whichever member it contacts.
+//! closed as its cluster, whichever member it contacts. The cluster counts as open only if every
+//! connected data member confirms that.
 
 use super::{Requester, decrypt_ticket, forward, forward_to, joined_members};
 use crate::StateMachine;
 use crate::cluster::join_protocol::{JoinResponse, ResponseKey, consumer_id, encode};
+use crate::config::access::ReportedRules;
 use crate::handle::join::TicketKind;
 use crate::handle::join::access::rules_context;
 use crate::handle::tickets::Ticket;
@@ -22,9 +24,10 @@ pub(super) async fn respond<S: StateMachine>(
     request: &[u8],
     ticket: &[u8; 16],
 ) -> JoinResponse {
-    let rules = node.system.access_rules().unwrap_or_default();
-    let is_secured = rules.summary().has_authentication() && !node.is_witness();
-    if !is_secured && let Some(target) = find_secured_member(node, peer).await {
+    let rules = node.system.access_rules().filter(|_| !node.is_witness());
+    let is_secured = rules.as_ref().is_some_and(|rules| rules.summary().has_authentication());
+    let survey = if is_secured { Survey::default() } else { survey_members(node, peer).await };
+    if let Some(target) = survey.secured {
         let retry_later = || JoinResponse::Later(format!("member {target} did not respond"));
         return forward_to(node, peer, request, target).await.unwrap_or_else(retry_later);
     }
@@ -38,33 +41,63 @@ pub(super) async fn respond<S: StateMachine>(
         Err(response) => return response,
     };
 
+    // A slow member may have authentication. It will either respond or be disconnected.
+    if let Some(id) = survey.unresponsive {
+        return JoinResponse::Later(format!("member {id} did not report its access rules"));
+    }
+    let rules = rules.filter(|_| !survey.has_unknown_rules);
+    let report = rules.map(|rules| ReportedRules { rules, unchecked: survey.disconnected });
+
     let key = ResponseKey::new(&ticket.name().0, consumer_id(peer.from, peer.key), request);
     let salt = [node.entropy.draw(), node.entropy.draw()];
-    JoinResponse::AccessRules(key.encrypt(&encode(&rules), salt))
+    JoinResponse::AccessRules(key.encrypt(&encode(&report), salt))
 }
 
-/// Returns the first other data member whose status says that it authenticates its clients.
-async fn find_secured_member<S: StateMachine>(node: &Node<S>, peer: &Requester) -> Option<u64> {
+/// What the other data members' statuses say about their authentication.
+#[derive(Default)]
+struct Survey {
+    /// A member that authenticates its clients.
+    secured: Option<u64>,
+    /// A connected member that sent no status.
+    unresponsive: Option<u64>,
+    /// Whether a member is too old to report its rules, or serves no HTTP API yet.
+    has_unknown_rules: bool,
+    disconnected: Vec<u64>,
+}
+
+/// Reads the other data members' statuses, up to the first that has authentication.
+async fn survey_members<S: StateMachine>(node: &Node<S>, peer: &Requester) -> Survey {
     let witness = node.witness().map(|witness| witness.node);
-    let mut ids: Vec<_> = node.status_now().members.iter().map(|member| member.node).collect();
-    ids.retain(|id| *id != node.id() && *id != peer.from.node.0 && Some(*id) != witness);
+    let mut survey = Survey::default();
 
     // The calls run concurrently, so that their timeouts don't add up.
     let mut calls = Vec::new();
-    for id in ids {
+    for member in &node.status_now().members {
+        let id = member.node;
+        if id == node.id() || id == peer.from.node.0 || Some(id) == witness {
+            continue;
+        }
+
         let node = node.clone();
-        calls.push(tokio::task::spawn(async move {
-            let (status, _) = node.remote_status(id, STATUS_TIMEOUT).await.ok()?;
-            status.access?.has_authentication().then_some(id)
-        }));
+        let call = tokio::task::spawn(async move { node.remote_status(id, STATUS_TIMEOUT).await });
+        calls.push((id, member.route().is_connected(), call));
     }
 
-    for call in calls {
-        if let Ok(Some(id)) = call.await {
-            return Some(id);
+    for (id, is_connected, call) in calls {
+        match call.await {
+            Ok(Ok((status, _))) => match status.access {
+                Some(access) if access.has_authentication() => {
+                    survey.secured = Some(id);
+                    break;
+                }
+                Some(_) => {}
+                None => survey.has_unknown_rules = true,
+            },
+            _ if is_connected => survey.unresponsive = Some(id),
+            _ => survey.disconnected.push(id),
         }
     }
-    None
+    survey
 }
 
 /// Decrypts the ticket, if the peer is a member and the ticket is for a data member with its id.
