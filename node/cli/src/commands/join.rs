@@ -37,6 +37,9 @@ tls.key from `holm cert new` into --dir, and pass --http.";
 /// The name of the member's copy of the file with the proxy's credentials.
 const PROXY_CREDENTIALS: &str = "proxy-credentials";
 
+const TOPOLOGY_REMINDER: &str = "Copy this member's entries in topology.toml into the other \
+    members' files, because a restore takes its members from them.\n";
+
 #[derive(Args)]
 pub(super) struct JoinArgs {
     /// Join ticket, as printed by `holm members invite`
@@ -156,7 +159,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let cluster = &args.ticket.cluster;
     let kind = if is_witness { " as the witness" } else { "" };
     let message = format!("member {node} was admitted to cluster {cluster}{kind}; {start_hint}\n");
-    print((message + &describe_data_dir(&config) + &access.report).as_bytes())
+    print((message + &describe_data_dir(&config) + TOPOLOGY_REMINDER + &access.report).as_bytes())
 }
 
 /// Returns a topology that has only the joining member and its island (its network).

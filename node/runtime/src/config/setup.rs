@@ -216,7 +216,7 @@ pub fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
 /// Serializes a topology as the text of a topology file.
 pub fn topology_text(topology: &Topology) -> String {
     let mut text =
-        String::from("# The members of the cluster. This file is the same on all members.\n");
+        String::from("# The members of the cluster. Keep this file the same on all members.\n");
     for Island { name } in &topology.islands {
         push_line(&mut text, format_args!("\n[[islands]]\nname = {}", toml_string(name)));
     }
