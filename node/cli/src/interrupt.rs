@@ -31,7 +31,8 @@ pub(crate) fn install() -> io::Result<()> {
 
     for signal in stop_signals() {
         let is_immediate = Arc::clone(&IS_IMMEDIATE);
-        if is_process_1() {
+        // Windows has no death by signal, and `signal_hook` knows no default action for SIGBREAK.
+        if cfg!(windows) || is_process_1() {
             flag::register_conditional_shutdown(signal, EXIT_SIGNAL_BASE + signal, is_immediate)?;
         } else {
             flag::register_conditional_default(signal, is_immediate)?;
