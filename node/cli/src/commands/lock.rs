@@ -72,7 +72,7 @@ pub(super) struct LockArgs {
         value_parser = |text: &str| parse_duration(text, Duration::ZERO..=TTL_MAX)
     )]
     wait: Option<Duration>,
-    /// Time for processes that outlive the command [default: 3s; no limit after a stop signal]
+    /// Time for processes that outlive the command [default: 3s; 30s more after a stop signal]
     #[arg(
         long,
         value_name = "TIME",

@@ -32,6 +32,9 @@ const KILL_PERCENT: u32 = 75;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The default time between SIGTERM and SIGKILL for processes that outlive the command.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
+/// The default time for which a shutdown may continue after the command's exit. It needs a limit,
+/// because a process that has survived the signal looks like one that is still shutting down.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs `holm lock`, and returns the command's exit code.
 pub(in crate::commands) async fn run(args: &LockArgs) -> Result<u8, Failure> {
@@ -71,6 +74,11 @@ pub(in crate::commands) async fn run(args: &LockArgs) -> Result<u8, Failure> {
         let message = format!("lost the lock `{}` and terminated the command: {cause}", args.name);
         Failure { code: EXIT_LOST, message }
     })
+}
+
+/// Returns whether a shutdown has run out of time, `elapsed` after the command's exit.
+fn is_overdue(elapsed: Duration, grace: Option<Duration>) -> bool {
+    elapsed >= grace.unwrap_or(SHUTDOWN_TIMEOUT)
 }
 
 /// Returns the exit code that a shell would report.
@@ -115,6 +123,7 @@ impl<'a> Lock<'a> {
     /// Waits until the job has exited or must be killed. Returns the command's status, or `None` if
     /// the lock was lost.
     async fn supervise(&self, job: &mut Job) -> Option<ExitStatus> {
+        let mut exited_at = None;
         let mut kill_at = None;
         let mut is_terminated = false;
         let mut is_lost = false;
@@ -139,13 +148,21 @@ impl<'a> Lock<'a> {
                 is_lost = true;
                 kill_at.get_or_insert(self.deadline(KILL_PERCENT));
             }
-            if has_exited && let Some(grace) = self.args.grace {
-                kill_at.get_or_insert(now() + grace);
+
+            let mut has_leftovers = false;
+            if has_exited {
+                let exited_at = *exited_at.get_or_insert_with(now);
+                if let Some(grace) = self.args.grace {
+                    kill_at.get_or_insert(exited_at + grace);
+                }
+
+                let elapsed = now().saturating_sub(exited_at);
+                has_leftovers = !job.is_shutting_down() || is_overdue(elapsed, self.args.grace);
             }
 
             // SIGTERM is sent once: when the lock is lost, or to what the command has left running.
             // A second signal would abort a shutdown that is under way.
-            if !is_terminated && (is_lost || has_exited && !job.is_shutting_down()) {
+            if !is_terminated && (is_lost || has_leftovers) {
                 job.terminate();
                 is_terminated = true;
                 kill_at.get_or_insert(now() + GRACE_PERIOD);
@@ -227,6 +244,13 @@ mod tests {
     use crate::client::mock::Reaction::{Json, Member, Proxy, RetryAfter};
     use crate::commands::{Cli, Command};
     use clap::Parser;
+
+    #[test]
+    fn shutdown_has_a_time_limit_that_grace_replaces() {
+        assert!(!is_overdue(GRACE_PERIOD, None));
+        assert!(is_overdue(SHUTDOWN_TIMEOUT, None));
+        assert!(!is_overdue(SHUTDOWN_TIMEOUT, Some(SHUTDOWN_TIMEOUT * 2)));
+    }
 
     #[tokio::test]
     async fn deadline_counts_from_sending_of_confirmed_renewal() {

@@ -25,7 +25,7 @@ const TREE_SIGNALS: [Signal; 4] = [Signal::INT, Signal::QUIT, Signal::TERM, Sign
 const GROUP_SIGNALS: [Signal; 5] =
     [Signal::HUP, Signal::USR1, Signal::USR2, Signal::ALARM, Signal::WINCH];
 
-/// Processes that are killed at a deadline, or when this value is dropped.
+/// The command's processes. The watchdog kills them at the deadline, or when `channel` closes.
 pub(super) struct Job {
     tree: ProcessTree,
     channel: Channel,
@@ -205,7 +205,7 @@ impl Job {
         }
     }
 
-    /// Returns whether a process is still acting on a forwarded request to shut down.
+    /// Returns whether a process may still be acting on a forwarded request to shut down.
     pub(super) fn is_shutting_down(&self) -> bool {
         match &self.shutdown {
             Shutdown::Listed(processes) => processes.iter().any(Process::is_alive),
