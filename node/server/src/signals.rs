@@ -37,6 +37,8 @@ mod unix {
         interrupt: Stream,
         terminate: Stream,
         hang_up: Stream,
+        /// Only for process 1, which can't die of SIGQUIT. Some images name it as the stop signal.
+        quit: Option<Stream>,
         /// Whether standard error was a terminal when `listen` was called.
         on_terminal: bool,
     }
@@ -44,10 +46,12 @@ mod unix {
     impl Signals {
         /// Installs the handlers.
         pub(super) fn listen() -> io::Result<Self> {
+            let is_process_1 = std::process::id() == 1;
             Ok(Self {
                 interrupt: signal(SignalKind::interrupt())?,
                 terminate: signal(SignalKind::terminate())?,
                 hang_up: signal(SignalKind::hangup())?,
+                quit: if is_process_1 { Some(signal(SignalKind::quit())?) } else { None },
                 on_terminal: io::stderr().is_terminal(),
             })
         }
@@ -55,7 +59,9 @@ mod unix {
         /// Waits for the next signal. SIGHUP normally requests a reload, but requests a stop if the
         /// terminal that the process was started in has closed.
         pub(super) async fn next(&mut self) -> Signal {
+            let quit = async { self.quit.as_mut()?.recv().await };
             tokio::select! {
+                Some(()) = quit => Signal::Stop,
                 _ = self.interrupt.recv() => Signal::Stop,
                 _ = self.terminate.recv() => Signal::Stop,
                 _ = self.hang_up.recv() => match (self.on_terminal, io::stderr().is_terminal()) {

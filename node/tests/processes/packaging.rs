@@ -234,6 +234,25 @@ fn member_under_unit_mounts_has_store_limit() {
 }
 
 #[test]
+#[ignore = "needs user namespaces; run `cargo xtask ignored`"]
+fn member_as_process_1_stops_on_sigquit() {
+    let unshare = || command("unshare", "--map-root-user --pid --kill-child sh -c");
+    let probe = unshare().arg("true").output();
+    let is_supported = probe.as_ref().is_ok_and(|output| output.status.success());
+    assert!(is_supported, "NOT RUN: no namespaces: {probe:?}");
+
+    // The signal is sent when standard input closes.
+    let script = r#"exec 3<&0; (read line <&3; kill -QUIT 1) & exec "$0" serve --dev --http $1"#;
+    let cluster = TestCluster::new(1, "");
+    let address = cluster.endpoint(1).to_string();
+    let mut member = unshare().args([script, PROGRAM, &address]).stdin(Stdio::piped()).background();
+    poll(|| std::net::TcpStream::connect(&address), Result::is_ok).unwrap();
+
+    drop(member.0.stdin.take());
+    assert_eq!(member.wait_for_exit(), Some(0));
+}
+
+#[test]
 fn dev_member_keeps_data_only_in_data_dir() {
     // The cluster supplies only a directory and a port.
     let cluster = TestCluster::new(1, "");

@@ -12,7 +12,6 @@ use holm_server::serve::{Bootstrap, ServeError, check, serve};
 use holm_server::signals::Control;
 use holm_server::terminal::format_warnings;
 use holm_server::{file, limits, log};
-use signal_hook::consts::{SIGINT, SIGTERM};
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -25,6 +24,11 @@ use tracing_subscriber::util::SubscriberInitExt;
 const EXIT_DISK_FAILED: u8 = 3;
 /// The exit code of a member that stopped because it was removed from the cluster.
 const EXIT_REMOVED: u8 = 4;
+
+#[cfg(unix)]
+const RELOAD_SIGNAL: Option<i32> = Some(signal_hook::consts::SIGHUP);
+#[cfg(windows)]
+const RELOAD_SIGNAL: Option<i32> = None;
 
 pub(super) const USAGE: &str = "\
 holm serve [OPTIONS] --config <FILE>
@@ -150,7 +154,7 @@ fn listen_for_signals(args: &ServeArgs, log: &Log) -> Result<Control, Failure> {
     let stdin_eof = args.stop_with_stdin.then(watch_stdin_eof);
     let stop_trigger = async move {
         // A signal may have arrived just before `Control` began to listen.
-        if matches!(interrupt::received(), Some(SIGINT | SIGTERM)) {
+        if interrupt::received().is_some_and(|signal| Some(signal) != RELOAD_SIGNAL) {
             return;
         }
         match stdin_eof {
