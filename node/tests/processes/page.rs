@@ -7,7 +7,7 @@ mod exact_text;
 use crate::browser::Browser;
 use crate::security::member::Member;
 use crate::security::{entry, new_token};
-use crate::support::{Run, TestCluster, admit, holm, poll};
+use crate::support::{PROGRAM, Run, TestCluster, admit, command, poll};
 use rustix::process::{Pid, Signal, kill_process};
 
 const IS_HEALTHY: &str = "document.getElementById('verdict').className === 'well'";
@@ -135,14 +135,17 @@ fn page_login_enforces_token_role() {
 /// Starts the demo, calls `visit` with its address, and checks that the demo exits cleanly.
 fn with_demo(visit: impl FnOnce(&str)) {
     admit();
-    let mut demo = holm("demo --page").background();
+
+    // Tests that a script starts in the background ignore SIGINT, and the demo would inherit that.
+    let flags = if cfg!(target_os = "linux") { "--default-signal=INT" } else { "" };
+    let mut demo = command("env", flags).args([PROGRAM, "demo", "--page"]).background();
     let mut lines = demo.lines();
     let address = lines.find_map(|line| {
         line.strip_prefix("open http://")?.split_once('/').map(|(address, _)| address.to_owned())
     });
     visit(&address.expect("it says where"));
-    kill_process(Pid::from_child(&demo.0), Signal::TERM).unwrap();
-    assert_eq!(demo.wait_for_signal(), Some(Signal::TERM));
+    kill_process(Pid::from_child(&demo.0), Signal::INT).unwrap();
+    assert_eq!(demo.wait_for_signal(), Some(Signal::INT));
     let last = lines.last().unwrap();
     assert!(last.ends_with("increments were acknowledged; everything is cleaned up"), "{last}");
 }
