@@ -35,19 +35,30 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 /// so that its peers notice the mismatch too.
 const MISMATCH_TICKS: u64 = 300;
 
+/// The steps from a staged backup to a cluster, in their order.
+#[derive(Default)]
+enum Phase {
+    /// The member has no backup to restore.
+    #[default]
+    Idle,
+    /// The member announces its backup, and waits for the origin.
+    Staged(StagedBackup),
+    /// The origin is known, and the next tick starts to save it.
+    Agreed { staged: StagedBackup, origin: Origin },
+    /// A job saves the origin and the first snapshot.
+    Saving { fingerprint: Fingerprint, origin: Origin, job: oneshot::Receiver<io::Result<()>> },
+    /// The member belongs to the restored cluster, and tells the other founders its origin.
+    Restored(Origin),
+}
+
 /// A member's part in restoring a cluster.
 #[derive(Default)]
 pub(super) struct Restoration {
-    /// The backup from which this member is forming a cluster. While it is set, the Raft core gets
-    /// no messages, and so writes nothing.
-    staged: Option<StagedBackup>,
+    phase: Phase,
     /// What each peer has last announced.
     announced: BTreeMap<NodeId, Option<Fingerprint>>,
     /// The tick since which a peer has had a backup that this member lacks.
     mismatch_since: Option<u64>,
-    origin: Option<Origin>,
-    /// The result of the job that saves the origin and the first snapshot.
-    saving: Option<oneshot::Receiver<io::Result<()>>>,
     /// A staged backup that is removed once the member durably belongs to a cluster.
     obsolete: Option<Fingerprint>,
     remover: FileWriter,
@@ -74,30 +85,33 @@ impl Restoration {
         if is_unused(storage)? {
             let disk = Arc::clone(&env.disk);
             let staged = run_blocking(move || staged_files::load(&*disk)).await;
-            restoration.staged = staged.map_err(OpenError::Storage)?;
-
-            if let Some(fingerprint) = restoration.fingerprint() {
+            if let Some(staged) = staged.map_err(OpenError::Storage)? {
+                let fingerprint = staged.fingerprint;
                 tracing::info!(node = config.node, %fingerprint, "found a staged backup");
                 config.start = Start::Bootstrap;
+                restoration.phase = Phase::Staged(staged);
             }
             return Ok(restoration);
         }
 
-        restoration.origin = staged_files::load_origin(&*env.disk, me).map_err(failure)?;
+        if let Some(origin) = staged_files::load_origin(&*env.disk, me).map_err(failure)? {
+            restoration.phase = Phase::Restored(origin);
+        }
         if let Progress::Staged(fingerprint) = progress {
             restoration.retire(fingerprint);
         }
         Ok(restoration)
     }
 
-    /// Whether this member is forming a cluster from its staged backup.
+    /// Whether this member is forming a cluster from its staged backup. Meanwhile, the Raft core
+    /// gets no messages, and so writes nothing.
     pub(super) const fn is_staged(&self) -> bool {
-        self.staged.is_some()
+        self.fingerprint().is_some()
     }
 
     /// Whether this member knows its cluster, and is saving the first snapshot.
     pub(super) const fn is_installing(&self) -> bool {
-        self.is_staged() && self.origin.is_some()
+        matches!(self.phase, Phase::Agreed { .. } | Phase::Saving { .. })
     }
 
     /// Whether any member has staged a backup, which rules out forming an empty cluster.
@@ -139,13 +153,15 @@ impl Restoration {
         }
 
         // Only the founders may start from the backup, and only until the next disaster recovery.
-        let applies = |origin: &&Origin| {
+        let applies = |origin: &Origin| {
             let founders = &origin.meta.configuration;
             founders.contains(from) && epoch_of(founders) == epoch_of(configuration)
         };
-        let response = match self.origin.as_ref().filter(applies) {
-            Some(origin) => ControlMessage::Restored(Box::new(origin.clone())),
-            None => ControlMessage::FormedWithoutYou,
+        let response = match &self.phase {
+            Phase::Restored(origin) if applies(origin) => {
+                ControlMessage::Restored(Box::new(origin.clone()))
+            }
+            _ => ControlMessage::FormedWithoutYou,
         };
         cx.send_control(from.node, &response);
     }
@@ -157,7 +173,7 @@ impl Restoration {
         cx: &Context,
         members: Vec<(MemberId, MemberInfo)>,
     ) -> Result<(), Stop> {
-        let Some(staged) = &self.staged else { return Ok(()) };
+        let Phase::Staged(staged) = &self.phase else { return Ok(()) };
         let holders = members.iter().filter(|(id, info)| needs_backup(cx, id.node, info.storage));
         let holders: Vec<NodeId> = holders.map(|(id, _)| id.node).collect();
 
@@ -183,7 +199,8 @@ impl Restoration {
         }
         let meta = first_snapshot_meta(staged.backup.header().meta(), &cx.env, members);
         let meta = meta.map_err(|error| Stop::Refused(error.to_string()))?;
-        self.origin = Some(Origin { fingerprint: staged.fingerprint, meta });
+        let origin = Origin { fingerprint: staged.fingerprint, meta };
+        self.agree_on(origin);
         Ok(())
     }
 
@@ -196,7 +213,7 @@ impl Restoration {
     ) -> Result<(), Stop> {
         let is_valid =
             origin.meta.configuration.is_voter(cx.me) && may_start_epoch(origin.meta.last);
-        if !is_valid || !self.is_staged() || self.is_installing() {
+        if !is_valid || !matches!(self.phase, Phase::Staged(_)) {
             return Ok(());
         }
 
@@ -204,7 +221,7 @@ impl Restoration {
         if !self.matches(origin.fingerprint) {
             return Err(self.mismatch(from, origin.fingerprint));
         }
-        self.origin = Some(origin);
+        self.agree_on(origin);
         Ok(())
     }
 
@@ -227,13 +244,14 @@ impl Restoration {
 
     /// Gives up the staged backup until the next start, because a cluster exists already.
     pub(super) fn abandon(&mut self, cx: &Context) {
-        let Some(staged) = self.staged.take_if(|_| self.origin.is_none()) else { return };
+        let Phase::Staged(StagedBackup { fingerprint, .. }) = self.phase else { return };
         tracing::warn!(
             node = cx.config.node,
             "the staged backup is not used, because the cluster exists; to replace that cluster, \
              stop all members, empty their storage, and stage the backup on each"
         );
-        self.retire(staged.fingerprint);
+        self.retire(fingerprint);
+        self.phase = Phase::Idle;
     }
 
     /// Saves the first snapshot once the origin is known. Returns the snapshot when it has become
@@ -245,11 +263,14 @@ impl Restoration {
     ) -> Result<Option<Snapshot>, Stop> {
         self.remove_obsolete(cx)?;
 
-        let Some(staged) = &self.staged else { return Ok(None) };
-        let Some(origin) = &self.origin else { return Ok(None) };
-        let saving = self.saving.get_or_insert_with(|| save(cx, snapshots, staged, origin));
+        if let Phase::Agreed { staged, origin } = &self.phase {
+            let job = save(cx, snapshots, staged, origin);
+            self.phase =
+                Phase::Saving { fingerprint: staged.fingerprint, origin: origin.clone(), job };
+        }
 
-        let result = match saving.try_recv() {
+        let Phase::Saving { fingerprint, origin, job } = &mut self.phase else { return Ok(None) };
+        let result = match job.try_recv() {
             Ok(result) => result,
             Err(TryRecvError::Empty) => return Ok(None),
             Err(TryRecvError::Closed) => Err(io::Error::other("the disk's thread ended")),
@@ -259,9 +280,17 @@ impl Restoration {
             Stop::Disk(format!("restoring the staged backup failed: {error}; {hint}"))
         })?;
 
-        self.retire(staged.fingerprint);
-        self.staged = None;
+        let fingerprint = *fingerprint;
+        self.phase = Phase::Restored(origin.clone());
+        self.retire(fingerprint);
         Ok(Some(snapshots.adopt_first()))
+    }
+
+    fn agree_on(&mut self, origin: Origin) {
+        self.phase = match std::mem::take(&mut self.phase) {
+            Phase::Staged(staged) => Phase::Agreed { staged, origin },
+            other => other,
+        };
     }
 
     fn retire(&mut self, fingerprint: Fingerprint) {
@@ -281,8 +310,12 @@ impl Restoration {
         })
     }
 
-    fn fingerprint(&self) -> Option<Fingerprint> {
-        self.staged.as_ref().map(|staged| staged.fingerprint)
+    const fn fingerprint(&self) -> Option<Fingerprint> {
+        match &self.phase {
+            Phase::Staged(staged) | Phase::Agreed { staged, .. } => Some(staged.fingerprint),
+            Phase::Saving { fingerprint, .. } => Some(*fingerprint),
+            Phase::Idle | Phase::Restored(_) => None,
+        }
     }
 
     /// Whether this member has staged the backup with the fingerprint `other`.
