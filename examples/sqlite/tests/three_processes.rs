@@ -324,3 +324,20 @@ fn stock_binary_is_the_witness() {
     assert!(contains(&directory.join("db/node1/data"), "INSERT INTO events"));
     assert!(!contains(&directory.join("db/node3/data"), "events"));
 }
+
+#[test]
+fn import_for_all_members_needs_no_formation() {
+    let temporary = tempfile::tempdir().unwrap();
+    let directory = temporary.path();
+    let populate = "CREATE TABLE events (number); INSERT INTO events VALUES (1), (2)";
+    rusqlite::Connection::open(directory.join("shop.db")).unwrap().execute_batch(populate).unwrap();
+
+    init(directory, "db", 1500);
+    assert!(sqlite(directory).args(["import", "shop.db", "db"]).status().unwrap().success());
+
+    // A staged import would wait for member 3.
+    let mut members = ["db/node1", "db/node2"].map(|dir| Member::start(directory, "run", dir));
+    for member in &mut members {
+        assert_eq!(member.retry(COUNT), counted(2));
+    }
+}

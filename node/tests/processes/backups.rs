@@ -50,6 +50,15 @@ fn restore_on_each_machine_forms_one_cluster() {
     cluster.add(1, 100);
     cluster.kill_all();
 
+    // Staging names the file's fingerprint, and the members that a smaller topology omits.
+    let summary = cluster.holm(1, "inspect backup good").ok();
+    let fingerprint = summary.lines().find(|line| line.starts_with("fingerprint ")).unwrap();
+    let smaller = TestCluster::new(2, "");
+    fs::copy(cluster.path("good"), smaller.path("good")).unwrap();
+    let staged = smaller.holm(1, "restore good --stage --config node1/holm.toml").run();
+    assert_contains(&staged.stdout, fingerprint);
+    assert_contains(&staged.stderr, "lacks members of the backup: 3.");
+
     let command = |id| format!("restore good --stage --config node{id}/holm.toml");
     cluster.holm(1, &command(1)).fails(1, "the storage of member 1 is not empty");
     for id in 1..=3 {

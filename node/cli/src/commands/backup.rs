@@ -206,7 +206,14 @@ fn read_error(path: &Path, error: &io::Error) -> String {
 
 /// Runs `holm inspect backup`: verifies the backup file and prints a summary.
 pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
-    print(summary(open_backup(&args.file)?.header()).as_bytes())
+    let file = open_backup(&args.file)?;
+    let mut text = summary(file.header());
+    text += &describe_fingerprint(&file);
+    print(text.as_bytes())
+}
+
+fn describe_fingerprint(file: &BackupFile) -> String {
+    format!("fingerprint {}\n", file.fingerprint_hex())
 }
 
 fn open_backup(path: &Path) -> Result<BackupFile, String> {
@@ -268,13 +275,33 @@ async fn stage(args: &RestoreArgs, config: &Config) -> Result<(), Failure> {
     }
 
     warn_if_clock_unreliable(index, &env);
+    warn_of_unlisted_members(file.header(), config);
+
     let ids = NodeIds(config.topology.members.iter().map(|member| member.id).collect());
     let mut text = format!(
         "staged cluster {source_cluster} up to index {index} for member {node}. {START}\n\
          The new cluster forms once members {ids} run, and have staged the same file.\n"
     );
+    text += &describe_fingerprint(&file);
     text += &describe_data_dir(config);
     print(text.as_bytes())
+}
+
+/// Warns if the topology file lacks members of the backup, such as those that joined later.
+fn warn_of_unlisted_members(backup: &BackupHeader, config: &Config) {
+    let is_unlisted = |id: &u64| config.topology.member(*id).is_none();
+    let unlisted: Vec<u64> = backup.members().filter(is_unlisted).collect();
+    if unlisted.is_empty() {
+        return;
+    }
+
+    // A failure to write to standard error can't be reported anywhere.
+    let _ = writeln!(
+        io::stderr(),
+        "holm: warning: the topology file lacks members of the backup: {}. The new cluster forms \
+         without them, unless you add them to that file on each machine before the start",
+        NodeIds(unlisted)
+    );
 }
 
 /// Warns that a restore has created a whole cluster from only some members of the topology.

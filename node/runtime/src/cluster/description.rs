@@ -101,7 +101,8 @@ pub fn describe_split(clusters: &[ClusterDescription]) -> Option<String> {
         return None;
     }
 
-    let sides: Vec<String> = clusters.iter().map(|cluster| format!("one of {cluster}")).collect();
+    let sides: Vec<String> =
+        clusters.iter().map(|cluster| format!("a cluster with {cluster}")).collect();
     Some(format!(
         "{count} separate clusters have the same name, and share no writes or locks: {}",
         sides.join(", and ")
@@ -127,14 +128,14 @@ mod tests {
         assert_eq!(describe_split(&distinct_clusters([&own, &own])), None);
 
         let text = describe_split(&distinct_clusters([&own, &caller(2), &caller(3)])).unwrap();
-        assert!(text.contains("one of members 2, 3 and perhaps others"), "{text}");
+        assert!(text.contains("a cluster with members 2, 3 and perhaps others"), "{text}");
 
         let clusters = distinct_clusters([&own, &caller(3), &witness, &leader, &witness]);
         assert_eq!(
             describe_split(&clusters).unwrap(),
-            "2 separate clusters have the same name, and share no writes or locks: one of member 1 \
-             (no leader, age 9 s, no write in its log), and one of member 2 (at two\\n:7600, \
-             member 2 leads, age 3 days, last write 5 min ago)"
+            "2 separate clusters have the same name, and share no writes or locks: a cluster with \
+             member 1 (no leader, age 9 s, no write in its log), and a cluster with member 2 (at \
+             two\\n:7600, member 2 leads, age 3 days, last write 5 min ago)"
         );
     }
 }

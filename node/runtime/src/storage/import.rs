@@ -2,6 +2,7 @@
 
 use super::backup::BackupWriter;
 use super::open::{initial_system_state, system_environment};
+use super::recover::NodeIds;
 use super::restore::{RestoreError, Restored, check_storages, restore_members};
 use super::stage::{self, Staged};
 use crate::StateMachine;
@@ -59,7 +60,14 @@ pub async fn import<S: StateMachine>(
     }
 
     let members: Vec<_> = members.iter().map(|(config, env)| (config, env)).collect();
-    stage_state(state, version, &members).await?;
+    let outcomes = stage_state(state, version, &members).await?;
+    if outcomes.contains(&Staged::Ready) {
+        tracing::warn!(
+            "the import is only staged: the cluster forms once members {} run, and have imported \
+             the same data; for a cluster of fewer members, use `import_into` on empty storage",
+            NodeIds(ids.clone())
+        );
+    }
     Ok(Restored { cluster, members: ids, left_out: Vec::new() })
 }
 

@@ -48,6 +48,12 @@ impl BackupFile {
         &self.header
     }
 
+    /// The hash by which members compare their [staged](crate::stage) backups, as errors cite it.
+    #[must_use]
+    pub fn fingerprint_hex(&self) -> String {
+        self.fingerprint.to_string()
+    }
+
     pub(crate) const fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
