@@ -8,6 +8,7 @@ pub(crate) mod identity;
 pub mod import;
 pub mod index_jump;
 pub(crate) mod island;
+pub(crate) mod known_cluster;
 pub(crate) mod links;
 mod marker;
 pub mod open;

@@ -246,7 +246,7 @@ impl<S: StateMachine> Cluster<S> {
     /// Returns a builder for a member with any state machine. The caller keeps the handle.
     pub fn builder<T: StateMachine>(&self, id: u64) -> NodeBuilder<T> {
         let builder = Node::builder(self.config(id)).environment(self.env(id));
-        builder.form_if_new(self.machines[&id].is_founder)
+        if self.machines[&id].is_founder { builder.form_at_once_if_new() } else { builder }
     }
 
     /// Returns the handles of all opened members, including stopped ones, ordered by id.

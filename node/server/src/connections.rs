@@ -451,8 +451,8 @@ mod tests {
         /// Opens a single member. With `Start::Join` the member never has a leader, so writes
         /// block.
         async fn open(start: Start, gate: Gate) -> Self {
-            let builder =
-                Cluster::<Store>::new(1).builder(1).form_if_new(start == Start::Bootstrap);
+            let builder = Cluster::<Store>::new(1).builder(1);
+            let builder = if start == Start::Join { builder.form_if_new(false) } else { builder };
             let node = builder.open(Store::default()).await.expect("it opens");
             Self::serve(node, gate)
         }

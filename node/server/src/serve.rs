@@ -125,8 +125,11 @@ async fn run_member(
     let store_limit = StoreLimit::new(http_options.store_bytes_max, &mut config);
     let bootstrap_if_empty = bootstrap == Bootstrap::IfEmpty;
     let builder = http_options.node_builder(config).store_bytes_max(store_limit.bytes_max);
-    let builder = builder.form_if_new(bootstrap_if_empty || bootstrap == Bootstrap::Development);
-    let builder = builder.join_if_formed(bootstrap_if_empty);
+    let builder = if bootstrap == Bootstrap::Development {
+        builder.form_at_once_if_new()
+    } else {
+        builder.form_if_new(bootstrap_if_empty).join_if_formed(bootstrap_if_empty)
+    };
     let node_or_stopped = open(&thread, builder, &storage, &listener, admin, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     log_addresses(&node, peer_address.as_deref());

@@ -1,9 +1,10 @@
 //! Members that use the options of `--bootstrap-if-empty` at every start form only one cluster.
 
 use holm::status::Role;
+use holm::{Node, Start, Stop};
 use holm_runtime::testing::{Cluster, Counter, readmit, wait_for_status};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Ample time for a formation.
 const FORMATION_TIME: Duration = Duration::from_secs(10);
@@ -66,4 +67,33 @@ async fn stale_announcement_of_survivor_forms_nothing() {
     restart_empty(&mut cluster, 2).await;
     sleep(FORMATION_TIME).await;
     assert_eq!([1, 2].map(|id| cluster[id].status_now().role()), [Role::Forming; 2]);
+}
+
+/// Opens member 1 with a topology that lacks the others, as if they had joined later.
+async fn open_sole_founder(cluster: &Cluster<Counter>, start: Start) -> Node<Counter> {
+    let mut config = cluster.config(1);
+    config.topology.members.retain(|member| member.id == 1);
+    config.start = start;
+
+    let builder = Node::builder(config).environment(cluster.env(1));
+    builder.form_if_new(start == Start::Join).open(Counter::default()).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn wiped_sole_founder_remembers_cluster_until_explicit_bootstrap() {
+    let mut cluster = start().await;
+    cluster.stop([1]).await;
+    cluster.wipe(1);
+    expect_refusal(open_sole_founder(&cluster, Start::Join).await).await;
+
+    cluster.stop([2, 3]).await;
+    expect_refusal(open_sole_founder(&cluster, Start::Join).await).await;
+
+    let founder = open_sole_founder(&cluster, Start::Bootstrap).await;
+    founder.propose(1).await.unwrap();
+}
+
+async fn expect_refusal(node: Node<Counter>) {
+    let stop = timeout(FORMATION_TIME, node.stopped()).await.expect("the member stops");
+    assert!(matches!(stop, Stop::Refused(_)), "{stop}");
 }

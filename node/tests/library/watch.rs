@@ -75,7 +75,7 @@ async fn watch_limit_is_256() {
 #[tokio::test(start_paused = true)]
 async fn raised_watch_limit_serves_every_stream() {
     const WATCHES_MAX: usize = 5_000;
-    let builder = Cluster::<Counter>::new(1).builder(1).form_if_new(true);
+    let builder = Cluster::<Counter>::new(1).builder(1).form_at_once_if_new();
     let node = builder.watches_max(WATCHES_MAX).open(Counter::default()).await.unwrap();
     let watch = || node.watch(|counter: &Counter| (counter.0 > 0).then_some(counter.0));
 

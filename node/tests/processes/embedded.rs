@@ -17,7 +17,7 @@ use std::time::Duration;
 
 fn open(cluster: &TestCluster) -> Node<Counter> {
     let builder = NodeBuilder::from_dir(cluster.path("node1")).unwrap().build_name("counter 7");
-    RUNTIME.block_on(builder.form_if_new(true).open(Counter::default())).unwrap()
+    RUNTIME.block_on(builder.form_at_once_if_new().open(Counter::default())).unwrap()
 }
 
 /// Writes a new token to the file `token`, and returns its entry for the settings.

@@ -4,14 +4,25 @@
 //! later. Those keep dialling this member's address, and their handshakes show that they have a
 //! cluster. A member that may have lost its disk therefore listens before it takes part in a
 //! formation. `split_detector` reports a cluster that calls too late.
+//!
+//! The call of an unlisted member is recorded on disk, because it may not recur after a restart.
+//! A listed member needs no record, since no cluster forms without its announcement.
 
 use super::context::Context;
+use super::file_writer::FileWriter;
 use super::formation::{Formation, founder};
+use super::open::BootstrapPolicy;
 use crate::cluster::description::ClusterDescription;
+use crate::cluster::members::StorageKind;
+use crate::config::Start;
 use crate::config::stop::Stop;
-use holm_raft_core::{NodeId, bug};
+use crate::storage::known_cluster;
+use crate::storage::open::OpenError;
+use holm_raft_core::{Index, NodeId, bug};
 use holm_transport::EpochMismatch;
+use holm_wal::Disk;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The time for which a member listens. A peer dials at least every 2 s: an attempt fails within
 /// 1 s, and the backoff is at most 1 s.
@@ -29,6 +40,10 @@ pub(super) struct ListeningPeriod {
     /// Whether a peer has a cluster. That peer prevents a formation, and responds to announcements.
     has_formed_peer: bool,
     last_call: Option<Call>,
+    policy: BootstrapPolicy,
+    /// The unlisted caller that the marker on disk names, once `writer` is idle.
+    recorded_caller: Option<NodeId>,
+    writer: FileWriter,
 }
 
 /// A connection from a member of a cluster, which did not become a link.
@@ -39,6 +54,24 @@ struct Call {
 }
 
 impl ListeningPeriod {
+    /// Loads the call that an earlier run has recorded. An explicit bootstrap disregards it.
+    pub(super) fn open(
+        disk: &dyn Disk,
+        start: Start,
+        policy: BootstrapPolicy,
+    ) -> Result<Self, OpenError> {
+        let failure =
+            |source| holm_wal::Error::Io { doing: "reading", name: "the storage".into(), source };
+        let recorded_caller = known_cluster::load(disk).map_err(failure)?;
+
+        let mut period = Self { policy, recorded_caller, ..Self::default() };
+        let is_explicit = policy == BootstrapPolicy::AsConfigured && start == Start::Bootstrap;
+        if !is_explicit {
+            period.last_call = recorded_caller.map(|from| Call { from, at_ms: 0 });
+        }
+        Ok(period)
+    }
+
     pub(super) const fn is_active(&self) -> bool {
         self.is_active
     }
@@ -64,6 +97,7 @@ impl ListeningPeriod {
         mismatches: &BTreeMap<NodeId, EpochMismatch>,
     ) -> Result<(), Stop> {
         self.is_active = false;
+        self.update_marker(cx)?;
         if !formation.is_forming() || !cx.raft.configuration().is_empty() {
             return Ok(());
         }
@@ -78,19 +112,77 @@ impl ListeningPeriod {
         }
 
         bug!(FormationIgnoresStrangers => self.last_call = None);
-        let should_listen = match self.last_call {
-            None => formation.may_join() && self.expects_call(cx),
-            Some(Call { from, .. })
-                if formation.may_join() || founder(cx) == Some(cx.config.node) =>
-            {
-                warn_if_unlisted(cx, from);
-                return formation.on_formed_without_us(cx, from);
-            }
-            // The founder may have included this member in that cluster, so it must not stop.
-            Some(Call { at_ms, .. }) => now < at_ms + LISTEN_MS_MAX,
+        let Some(call) = self.last_call else {
+            self.is_active =
+                self.must_listen(cx, formation) && !self.has_formed_peer && self.expects_call(cx);
+            return Ok(());
         };
-        self.is_active = should_listen && !self.has_formed_peer;
-        Ok(())
+
+        // The founder may have included this member in that cluster, so it must not stop.
+        if !formation.may_join() && founder(cx) != Some(cx.config.node) {
+            self.is_active = !self.has_formed_peer && now < call.at_ms + LISTEN_MS_MAX;
+            return Ok(());
+        }
+
+        self.end_formation(cx, formation, call.from)
+    }
+
+    /// Ends the `formation` because `caller` has a cluster.
+    fn end_formation(
+        &mut self,
+        cx: &Context,
+        formation: &mut Formation,
+        caller: NodeId,
+    ) -> Result<(), Stop> {
+        if self.recorded_caller.is_none() && cx.config.topology.member(caller.0).is_none() {
+            self.recorded_caller = Some(caller);
+            self.writer.request();
+        }
+
+        // The member may stop below, so the marker must be durable first.
+        if !self.writer.is_idle() {
+            self.is_active = true;
+            return Ok(());
+        }
+
+        if let Some(recorded) = self.recorded_caller {
+            tracing::warn!(
+                node = cx.config.node,
+                "not forming a second cluster, even after a restart: member {recorded} has called \
+                 from one with this name; list the current members in the topology file, restart \
+                 this member, and readmit it. If that cluster is gone, empty this member's \
+                 storage, stage a new backup, or start once with --bootstrap (`Start::Bootstrap` \
+                 without `form_if_new`)"
+            );
+        }
+        formation.on_formed_without_us(cx, caller)
+    }
+
+    /// Saves a new marker, or removes it once the member durably belongs to a cluster.
+    fn update_marker(&mut self, cx: &Context) -> Result<(), Stop> {
+        if self.recorded_caller.is_some()
+            && !cx.raft.configuration().is_empty()
+            && cx.raft.status().durable > Index(0)
+        {
+            self.recorded_caller = None;
+            self.writer.request();
+        }
+
+        let recorded_caller = self.recorded_caller;
+        self.writer.advance(cx, "cluster-exists-ID", || {
+            let disk = Arc::clone(&cx.env.disk);
+            Box::new(move || match recorded_caller {
+                Some(caller) => known_cluster::save(&*disk, caller),
+                None => known_cluster::clear(&*disk),
+            })
+        })
+    }
+
+    /// Whether the member may have lost its disk, and so listens before a formation.
+    fn must_listen(&self, cx: &Context, formation: &Formation) -> bool {
+        let is_sole_founder_on_disk =
+            cx.config.topology.members.len() == 1 && cx.storage_kind() == StorageKind::Disk;
+        formation.may_join() || (self.policy == BootstrapPolicy::IfNew && is_sole_founder_on_disk)
     }
 
     /// Returns whether the first call of a running cluster may still be to come.
@@ -105,17 +197,5 @@ impl ListeningPeriod {
         let had_handshake = std::mem::replace(&mut self.had_handshake, has_handshake);
         let period_ms = if has_handshake || had_handshake { LISTEN_MS_MAX } else { LISTEN_MS };
         cx.uptime_ms() <= period_ms
-    }
-}
-
-/// Tells the operator that this member can't be readmitted with its topology file.
-fn warn_if_unlisted(cx: &Context, caller: NodeId) {
-    if cx.config.topology.member(caller.0).is_none() {
-        tracing::warn!(
-            node = cx.config.node,
-            "not forming a second cluster: member {caller} belongs to one with this name, but the \
-             topology file lacks it; add the current members to that file, restart this member, \
-             and readmit it"
-        );
     }
 }

@@ -6,6 +6,7 @@ use super::applier::{ApplierHandle, Hold, StateKind};
 use super::context::{Context, ContextParts};
 use super::identity::{History, IdentityCheck, UnknownDatabase};
 use super::link_monitor::LinkMonitor;
+use super::listening::ListeningPeriod;
 use super::log_writer::LogWriter;
 use super::negotiation::Negotiation;
 use super::options::DriverOptions;
@@ -77,12 +78,15 @@ pub(crate) struct DriverHandle {
 }
 
 /// The condition under which a starting member bootstraps a new cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum BootstrapPolicy {
     /// As specified by [`Config::start`].
+    #[default]
     AsConfigured,
     /// Whenever the member's storage does not belong to a cluster yet.
     IfNew,
+    /// Like `IfNew`, but a sole founder does not listen for an existing cluster first.
+    IfNewAtOnce,
 }
 
 /// A factory that combines the application's state machine with the system state into a replica.
@@ -105,8 +109,11 @@ pub(crate) fn start(
         let (stop_sender, stopped) = watch::channel(None);
         let env = Environment { disk: disk.clone(), ..env };
 
+        let listening = ListeningPeriod::open(&*env.disk, config.start, policy)?;
         match open(config, env, policy, progress, options, make_replica, stopped).await {
             Ok((mut driver, handle)) => {
+                driver.listening = listening;
+
                 // A member that has lost its disk may have staged the backup again.
                 if options.join_if_formed || driver.restoration.is_staged() {
                     driver.formation.allow_joining();

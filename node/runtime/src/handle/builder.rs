@@ -44,7 +44,7 @@ const DEFAULT_WATCHES_MAX: usize = 256;
 pub struct NodeBuilder<S: StateMachine> {
     config: Config,
     pub(super) driver_options: DriverOptions,
-    form_if_new: bool,
+    policy: BootstrapPolicy,
     upgrades_automatically: bool,
     state_version: u32,
     watches_max: usize,
@@ -62,7 +62,7 @@ impl<S: StateMachine> Node<S> {
         NodeBuilder {
             config,
             driver_options: DriverOptions::default(),
-            form_if_new: false,
+            policy: BootstrapPolicy::AsConfigured,
             upgrades_automatically: true,
             state_version: S::STATE_VERSION,
             watches_max: DEFAULT_WATCHES_MAX,
@@ -131,8 +131,19 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// member stops with [`Stop::Refused`](crate::Stop::Refused). Open such a member with
     /// [`Start::Join`](crate::Start::Join) and [readmit it](crate::members::Change::Readmit).
     /// If all members of the topology lose their disks, they form a new, empty cluster.
+    ///
+    /// The only member of a topology, if it has a disk and an address, listens for 2.5 s before it
+    /// forms a cluster, so that it learns of members that were added before it lost its disk.
     pub fn form_if_new(self, form_if_new: bool) -> Self {
-        Self { form_if_new, ..self }
+        let policy =
+            if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
+        Self { policy, ..self }
+    }
+
+    /// Like `form_if_new(true)`, but a sole founder does not listen first. For `--dev` and tests.
+    #[doc(hidden)]
+    pub fn form_at_once_if_new(self) -> Self {
+        Self { policy: BootstrapPolicy::IfNewAtOnce, ..self }
     }
 
     /// If `true`, a member that tries to form a cluster that exists already does not stop, but
@@ -234,7 +245,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// # Errors
     /// If the configuration, the storage or the listen address is unusable.
     pub async fn open(mut self, state: S) -> Result<Node<S>, OpenError> {
-        let Self { mut config, form_if_new, env, startup_status, store_bytes_max, .. } = self;
+        let Self { mut config, policy, env, startup_status, store_bytes_max, .. } = self;
 
         // Validate first, so that an invalid configuration creates no data directory.
         config.check().and(self.driver_options.check()).map_err(OpenError::Config)?;
@@ -263,8 +274,6 @@ impl<S: StateMachine> NodeBuilder<S> {
         let cluster = config.cluster.clone();
         let join_server = JoinServer::new(&config);
 
-        let policy =
-            if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
         let make_replica =
             move |system| Box::new(Replica::new(state, system)) as Box<dyn AnyReplica>;
         let DriverHandle {

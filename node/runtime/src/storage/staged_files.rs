@@ -10,7 +10,7 @@
 //! All functions block.
 
 use super::backup::Backup;
-use super::{marker, record_file};
+use super::{known_cluster, marker, record_file};
 use crate::cluster::origin::{Fingerprint, Origin};
 use bytes::Bytes;
 use holm_raft_core::{MemberId, bug};
@@ -68,6 +68,9 @@ pub(super) fn save(
             disk.sync_directory()?;
         }
     }
+
+    // A new backup shows that the operator wants a new cluster.
+    known_cluster::clear(disk)?;
 
     write(&mut SequentialWriter { file: &*file, offset: 0, unsynced_bytes: 0 })?;
     bug!(StagedBackupNotSynced => return disk.rename(UNFINISHED, &staged_name(fingerprint)));

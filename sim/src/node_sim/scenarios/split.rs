@@ -3,7 +3,7 @@
 //! is restored on each machine as a cluster of its own.
 //!
 //! Invariants:
-//! - Wiped founders form no cluster while a survivor can dial one of them.
+//! - Wiped founders form no cluster while a survivor can dial one of them, or has done so.
 //! - Members of separate clusters that are in contact describe all sides correctly.
 //! - That report lasts as long as its cause, and no member reports a cluster without one.
 
@@ -128,6 +128,7 @@ impl Scenario {
             self.restore_separately().await?;
         } else {
             self.wipe_founders().await;
+            self.restart_during_partition().await;
             self.form_during_partition().await?;
         }
         self.expect_reports().await;
@@ -196,18 +197,15 @@ impl Scenario {
             self.machines.host(founder).restart();
         }
 
-        let status = |member| self.node(member).map(|node| node.status_now());
-        let has_formed =
-            wait_for(|| self.founders().filter_map(status).any(|own| own.formed)).await;
-        ensure(!has_formed, ONE_CLUSTER, || "the wiped founders have formed a cluster".to_owned());
+        self.expect_no_formation().await;
 
-        let role = status(reachable).map(|own| own.role());
+        let role = self.node(reachable).map(|node| node.status_now().role());
         ensure(role == Some(Role::Waiting), ONE_CLUSTER, || "the founder does not wait".to_owned());
         self.check_reports();
     }
 
-    /// Restarts the wiped founders while no survivor can dial them, and then heals all links.
-    async fn form_during_partition(&self) -> Result<(), ServiceError> {
+    /// Restarts the wiped founders while no survivor can dial them.
+    async fn restart_during_partition(&self) {
         trace_note(|| "the founders restart during a partition".to_owned());
         let net = self.machines.net();
         for survivor in self.survivors() {
@@ -218,7 +216,25 @@ impl Scenario {
             self.machines.host(founder).restart();
         }
 
+        self.expect_no_formation().await;
+    }
+
+    async fn expect_no_formation(&self) {
+        let is_formed = |member| self.node(member).is_some_and(|node| node.status_now().formed);
+        let has_formed = wait_for(|| self.founders().any(is_formed)).await;
+        ensure(!has_formed, ONE_CLUSTER, || "the wiped founders have formed a cluster".to_owned());
+    }
+
+    /// Wipes the founders again, so that they can't know of the cluster, and then heals all links.
+    async fn form_during_partition(&self) -> Result<(), ServiceError> {
+        trace_note(|| "the founders lose their disks during the partition".to_owned());
+        for founder in self.founders() {
+            self.wipe(founder, ProcessFault::Kill);
+            self.machines.host(founder).restart();
+        }
         self.wait_for_leader(1).await?;
+
+        let net = self.machines.net();
         for survivor in self.survivors() {
             for founder in self.founders() {
                 net.heal_link(survivor, founder);

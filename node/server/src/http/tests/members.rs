@@ -154,7 +154,7 @@ async fn separate_clusters_are_reported() {
     cluster.wipe(1);
     cluster.isolate(1);
     cluster.topology.members.truncate(1);
-    let founder = cluster.builder(1).form_if_new(true).open(Store::default()).await.unwrap();
+    let founder = cluster.builder(1).form_at_once_if_new().open(Store::default()).await.unwrap();
     founder.read(|_| ()).await.unwrap();
     cluster.heal();
 
