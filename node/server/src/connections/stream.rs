@@ -129,11 +129,21 @@ pub(super) struct TimedStream<I> {
     read_timer: Option<(ExpectedInput, Pin<Box<Sleep>>)>,
     /// The timer of a write that is blocked because the client is not reading.
     write_timer: Option<Pin<Box<Sleep>>>,
+    /// The number of bytes of a pending write that `io` has accepted but not yet flushed.
+    unflushed_bytes: usize,
 }
 
 impl<I> TimedStream<I> {
     pub(super) fn new(io: I, state: Arc<Activity>, timeouts: Timeouts) -> Self {
-        Self { io, unread: Bytes::new(), state, timeouts, read_timer: None, write_timer: None }
+        Self {
+            io,
+            unread: Bytes::new(),
+            state,
+            timeouts,
+            read_timer: None,
+            write_timer: None,
+            unflushed_bytes: 0,
+        }
     }
 
     /// Polls the read timer, which restarts whenever the expected input changes. Returns `TimedOut`
@@ -175,6 +185,25 @@ impl<I> TimedStream<I> {
         ready!(timer.as_mut().poll(cx));
         self.state.write_timed_out.store(true, Relaxed);
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+impl<I: AsyncWrite + Unpin> TimedStream<I> {
+    /// Completes `write` only once its bytes have left the TLS buffer. A response thus keeps its
+    /// part of the memory budget while its end is still buffered.
+    ///
+    /// The caller must repeat a pending write with the same leading bytes, as hyper does.
+    fn poll_write_through(
+        &mut self,
+        cx: &mut Context<'_>,
+        write: impl FnOnce(Pin<&mut I>, &mut Context<'_>) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        if self.unflushed_bytes == 0 {
+            self.unflushed_bytes = ready!(write(Pin::new(&mut self.io), cx))?;
+        }
+
+        ready!(Pin::new(&mut self.io).poll_flush(cx))?;
+        Poll::Ready(Ok(std::mem::take(&mut self.unflushed_bytes)))
     }
 }
 
@@ -247,7 +276,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TimedStream<I> {
             return Poll::Ready(Ok(buf.len()));
         }
 
-        let write_result = Pin::new(&mut self.io).poll_write(cx, buf);
+        let write_result = self.poll_write_through(cx, |io, cx| io.poll_write(cx, buf));
         self.poll_write_timeout(cx, write_result)
     }
 
@@ -264,7 +293,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TimedStream<I> {
             return Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()));
         }
 
-        let write_result = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        let write_result = self.poll_write_through(cx, |io, cx| io.poll_write_vectored(cx, bufs));
         self.poll_write_timeout(cx, write_result)
     }
 
@@ -299,6 +328,21 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TimedStream<I> {
 mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test(start_paused = true)]
+    async fn write_waits_for_buffered_bytes() {
+        let (mut client, io) = tokio::io::duplex(2);
+        let long = Duration::from_secs(3600);
+        let timeouts = Timeouts { head: long, idle: long, write: long };
+        let mut stream = TimedStream::new(tokio::io::BufWriter::new(io), Arc::default(), timeouts);
+        stream.state.start_request();
+        let early = tokio::time::timeout(long / 2, stream.write_all(b"body")).await;
+        assert!(early.is_err(), "half of the bytes are still buffered");
+
+        assert_eq!(client.read_u16().await.unwrap().to_be_bytes(), *b"bo");
+        stream.write_all(b"body").await.unwrap();
+        assert_eq!(client.read_u16().await.unwrap().to_be_bytes(), *b"dy");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn read_ahead_does_not_split_body() {
