@@ -1,8 +1,10 @@
 //! The limits that follow from the memory that the process may use: the default of
 //! `store_bytes_max`, and the budget for HTTP bodies. docs/guide/memory.md explains the constants.
 
+mod plan;
 mod pressure;
 
+pub(crate) use plan::MemoryPlan;
 pub(crate) use pressure::MemoryPressure;
 
 use crate::limits::BODIES_BYTES_MAX;
@@ -138,8 +140,14 @@ impl MemoryBound {
         self.bytes.saturating_sub(self.fixed_bytes(cores()))
     }
 
-    /// Returns the size of the largest store that is safe within this bound.
-    fn store_bytes_max(self, config: &Config, cores: u64) -> u64 {
+    /// Returns the part of this bound that a member takes with an empty store and no clients.
+    fn baseline_bytes(self, config: &Config, cores: u64) -> u64 {
+        let log_bytes = if config.storage == Storage::Memory { log_bytes(config) } else { 0 };
+        self.fixed_bytes(cores) + log_bytes
+    }
+
+    /// Returns the peak of the store's memory, in percent of its size.
+    fn store_peak_percent(self, config: &Config) -> u64 {
         // If all keys are overwritten during a snapshot, memory holds two copies of the store, and
         // the allocator rounds each value up by as much as a quarter. The resource limits also
         // count the untouched ends of large allocations, and `RLIMIT_AS` two snapshot files.
@@ -149,16 +157,21 @@ impl MemoryBound {
             Kind::AddressSpace => ADDRESS_SPACE_PEAK_PERCENT,
         };
 
-        let mut fixed_bytes = self.fixed_bytes(cores);
         if config.storage == Storage::Memory {
-            // The log, its spare segments and the snapshots are in memory too.
-            fixed_bytes += log_bytes(config);
+            // The log and the snapshots are in memory too.
             peak_percent += MEMORY_STORAGE_PERCENT;
         }
+        peak_percent
+    }
+
+    /// Returns the size of the largest store that is safe within this bound.
+    fn store_bytes_max(self, config: &Config, cores: u64) -> u64 {
+        let baseline_bytes = self.baseline_bytes(config, cores);
+        let peak_percent = self.store_peak_percent(config);
 
         // Requests in flight, caches and buffers need memory too.
         let reserve_bytes =
-            fixed_bytes + RESERVE_BYTES_MAX.min(self.bytes / 8 * RESERVE_EIGHTHS_MAX);
+            baseline_bytes + RESERVE_BYTES_MAX.min(self.bytes / 8 * RESERVE_EIGHTHS_MAX);
         let limit = self.bytes.saturating_sub(reserve_bytes) / peak_percent * 100;
 
         // With little memory, the reserve could leave nothing for the store.

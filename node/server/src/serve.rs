@@ -111,6 +111,7 @@ async fn run_member(
         .map_err(|error| ServeError::Start(format!("can't start the member thread: {error}")))?;
 
     let peer_address = config.listen.clone();
+    let has_tls = config.serving.tls.is_some();
     let routing = config.serving.points.clone();
     let mut config = config.into_config(bootstrap.start());
     let topology = config.topology.clone();
@@ -122,7 +123,7 @@ async fn run_member(
 
     admin.gate.limits().make_room_for_long_polls(&mut config);
 
-    let store_limit = StoreLimit::new(http_options.store_bytes_max, &mut config);
+    let store_limit = StoreLimit::new(http_options.store_bytes_max, &mut config, has_tls);
     let bootstrap_if_empty = bootstrap == Bootstrap::IfEmpty;
     let builder = http_options.node_builder(config).store_bytes_max(store_limit.bytes_max);
     let builder = if bootstrap == Bootstrap::Development {
@@ -154,7 +155,7 @@ async fn run_member(
         }
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
         never = expiry::monitor(&node, &admin.certificates) => match never {},
-        never = store_limit.enforce(&node) => match never {},
+        never = store_limit.enforce(&node, admin.gate.slots()) => match never {},
         never = reload_on_signal(admin, &node, load_config, &reload_signal) => match never {},
         never = warn_of_unlisted_member(&node, &topology), if bootstrap_if_empty => match never {},
     };

@@ -1,9 +1,11 @@
 //! [`StoreLimit`]: a member's limit on the size of the store, which is the lowest of
-//! `store_bytes_max` and what the member's memory and disk currently allow.
+//! `store_bytes_max` and what the member's memory and disk currently allow. The store shares the
+//! memory with the HTTP connections, so its size limits their number in turn.
 
 mod disk;
 
-use crate::memory::{self, MemoryPressure};
+use crate::limits::Slots;
+use crate::memory::{self, MemoryPlan, MemoryPressure};
 use disk::DiskSpace;
 use holm_runtime::config::Config;
 use holm_runtime::handle::{Node, NodeInternals};
@@ -19,23 +21,28 @@ pub(crate) struct StoreLimit {
     /// `None` if the operator has chosen the limit.
     memory: Option<MemoryPressure>,
     disk: Option<DiskSpace>,
+    plan: MemoryPlan,
+    has_warned_of_connections: bool,
 }
 
 impl StoreLimit {
     /// Determines and logs the limit on the store's size. `configured` is the setting
     /// `store_bytes_max`, which replaces the limits derived from memory. On a small disk, also
     /// lowers the segment size and the snapshot threshold in `config`.
-    pub(crate) fn new(configured: Option<u64>, config: &mut Config) -> Self {
+    pub(crate) fn new(configured: Option<u64>, config: &mut Config, has_tls: bool) -> Self {
         let bytes_max = memory::store_limit(configured, config);
         let memory = MemoryPressure::new().filter(|_| configured.is_none());
-        Self { bytes_max, memory, disk: DiskSpace::new(config, bytes_max) }
+        let disk = DiskSpace::new(config, bytes_max);
+        let plan = MemoryPlan::new(config, has_tls);
+        Self { bytes_max, memory, disk, plan, has_warned_of_connections: false }
     }
 
-    /// Sets the limit of `node` at the first poll, and keeps it up to date.
-    pub(crate) async fn enforce(mut self, node: &Node<Store>) -> Infallible {
+    /// Sets the limits of `node` and `slots` at the first poll, and keeps them up to date.
+    pub(crate) async fn enforce(mut self, node: &Node<Store>, slots: &Slots) -> Infallible {
         while !node.is_witness() {
-            let (bytes, cause) = self.lowest_limit(node);
+            let (bytes, cause) = self.lowest_limit(node, slots);
             node.set_store_bytes_max(bytes, cause);
+            self.limit_connections(slots, node.store_usage().bytes);
 
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             if let Some(disk) = &mut self.disk {
@@ -44,14 +51,31 @@ impl StoreLimit {
         }
 
         // A witness has no store to limit.
+        self.limit_connections(slots, 0);
         std::future::pending().await
+    }
+
+    /// Limits the connections to those that fit beside the store. Warns when they first reach that.
+    fn limit_connections(&mut self, slots: &Slots, store_bytes: u64) {
+        let connections = self.plan.connections_max(store_bytes);
+        let is_reached = slots.set_affordable(connections);
+
+        if is_reached && !self.has_warned_of_connections {
+            self.has_warned_of_connections = true;
+            tracing::warn!(
+                "this member refuses clients below http_connections_max, because its memory holds \
+                 only {connections} connections beside the store; add memory"
+            );
+        }
     }
 
     /// Samples the memory in use. Returns the lowest of the configured limit and of what the disk
     /// and the memory allow, in bytes, with its cause.
-    fn lowest_limit(&mut self, node: &Node<Store>) -> (u64, LimitCause) {
-        let memory_limit =
+    fn lowest_limit(&mut self, node: &Node<Store>, slots: &Slots) -> (u64, LimitCause) {
+        let pressure_limit =
             self.memory.as_mut().and_then(|memory| memory.sample(node.store_usage().bytes));
+        let planned_limit = self.plan.store_bytes_max(slots.connection_count());
+        let memory_limit = pressure_limit.into_iter().chain(planned_limit).min();
         let disk_limit = self.disk.as_ref().and_then(|disk| disk.limit);
 
         let mut bytes = self.bytes_max;

@@ -56,7 +56,7 @@ impl HttpServer {
 
         let (open_guard, mut all_closed) = mpsc::channel(1);
         let mut acceptor = Acceptor {
-            slots: Slots::new(self.gate.limits()),
+            slots: Arc::clone(self.gate.slots()),
             server: self,
             rejections: Arc::new(Semaphore::new(REJECTIONS_MAX)),
             open_guard,

@@ -10,7 +10,7 @@ use super::openapi::document;
 use super::origin::{KnownHosts, check_host_header};
 use super::permissions::authorize;
 use super::store::long_polls::may_long_poll;
-use crate::limits::{HttpLimit, IDLE_TIMEOUT, Limits, RateLimiter};
+use crate::limits::{HttpLimit, IDLE_TIMEOUT, Limits, RateLimiter, Slots};
 use crate::web::access::{
     Denied, ForwardedClient, Grant, RequiredAccess, Role, Tokens, private_idempotency_key,
 };
@@ -21,7 +21,7 @@ use axum::http::header::AUTHORIZATION;
 use holm_runtime::config::access::SharedAccessRules;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -33,6 +33,7 @@ pub struct Gate {
     /// The description of the tokens and the TLS settings for the other members.
     pub(crate) rules: SharedAccessRules,
     limits: Limits,
+    slots: OnceLock<Arc<Slots>>,
     guarded: Guarded,
     /// The host names under which a browser may load this member's own web page.
     known_hosts: KnownHosts,
@@ -130,6 +131,11 @@ impl Gate {
 
     pub(crate) const fn limits(&self) -> &Limits {
         &self.limits
+    }
+
+    /// Returns the accounting of the open connections.
+    pub(crate) fn slots(&self) -> &Arc<Slots> {
+        self.slots.get_or_init(|| Slots::new(&self.limits))
     }
 
     /// Counts one rejection caused by the named limit.

@@ -25,6 +25,8 @@ pub(crate) struct Slots {
 #[derive(Debug)]
 struct Counts {
     total_max: usize,
+    /// The total for which the member currently has memory.
+    affordable: usize,
     per_address_max: usize,
     total: usize,
     by_address: BTreeMap<IpAddr, usize>,
@@ -57,7 +59,13 @@ pub(super) fn long_poll_share(limit: usize) -> usize {
 impl Slots {
     pub(crate) fn new(limits: &Limits) -> Arc<Self> {
         let counts = |total_max, per_address_max| {
-            Mutex::new(Counts { total_max, per_address_max, total: 0, by_address: BTreeMap::new() })
+            Mutex::new(Counts {
+                total_max,
+                affordable: usize::MAX,
+                per_address_max,
+                total: 0,
+                by_address: BTreeMap::new(),
+            })
         };
 
         let total = limits.connections_max;
@@ -67,6 +75,24 @@ impl Slots {
             long_polls: counts(limits.long_polls_max(), long_poll_share(per_address)),
             half_closed: Mutex::default(),
         })
+    }
+
+    /// Returns the number of open connections.
+    pub(crate) fn connection_count(&self) -> usize {
+        lock(&self.connections).total
+    }
+
+    /// Sets the number of connections for which the member has memory. Closes no connection.
+    /// Returns whether that number, and not the configured limit, now keeps clients out.
+    pub(crate) fn set_affordable(&self, connections: usize) -> bool {
+        /// A sixteenth of these connections stays free for writes and health checks.
+        const RESERVED_DIVISOR: usize = 16;
+
+        let long_polls = connections - connections / RESERVED_DIVISOR;
+        lock(&self.connections).affordable = connections;
+        lock(&self.long_polls).affordable = long_polls;
+
+        [&self.connections, &self.long_polls].into_iter().any(|counts| lock(counts).lacks_memory())
     }
 
     /// Acquires a connection permit for `address`, evicting half-closed connections to make room.
@@ -120,9 +146,13 @@ impl Slots {
 }
 
 impl Counts {
+    const fn lacks_memory(&self) -> bool {
+        self.total >= self.affordable && self.total < self.total_max
+    }
+
     /// Counts one more use by `address`, or returns the limit that is reached.
     fn acquire(&mut self, address: IpAddr) -> Result<(), HttpLimit> {
-        if self.total >= self.total_max {
+        if self.total >= self.total_max.min(self.affordable) {
             return Err(HttpLimit::Connections);
         }
 
@@ -206,6 +236,21 @@ mod tests {
 
     fn slots(connections_max: usize, connections_per_address_max: usize) -> Arc<Slots> {
         Slots::new(&Limits { connections_max, connections_per_address_max, ..Limits::default() })
+    }
+
+    #[test]
+    fn memory_limits_long_polls_before_connections() {
+        let slots = slots(100, 100);
+        let acquire = || slots.acquire([10, 0, 0, 1].into(), Descriptor::Plentiful).ok();
+        assert!(!slots.set_affordable(16));
+
+        let open: Vec<_> = std::iter::from_fn(acquire).collect();
+        let polls: Vec<_> = open.iter().filter_map(|slot| slot.acquire_long_poll().ok()).collect();
+        assert_eq!([open.len(), polls.len()], [16, 15]);
+        assert!(slots.set_affordable(16));
+
+        assert!(!slots.set_affordable(17));
+        assert!(acquire().is_some());
     }
 
     #[test]
