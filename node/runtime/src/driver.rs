@@ -596,8 +596,10 @@ impl Driver {
         let has_log = self.cx.raft.status_summary().committed.0 > 0;
         if self.applier.is_database_lost() && has_log {
             let (status, _) = self.status.channels();
-            // The copy must reach the local snapshot, behind which the log may be compacted.
-            let index_min = self.snapshots.index().max(1);
+            // The copy must reach the local snapshot, behind which the log may be compacted, and
+            // the end of a failed replay.
+            let replay_end = self.applier.uncertain_replay_end().map_or(1, |end| end.0);
+            let index_min = self.snapshots.index().max(replay_end);
             self.fetcher.start(&self.cx, status.subscribe(), index_min);
         } else {
             self.fetcher.cancel();
@@ -750,6 +752,12 @@ impl Driver {
             Report::Exported(view) => {
                 let exporter = self.snapshots.exporter.as_ref().expect("an export was started");
                 exporter.save(&self.cx, view);
+                Ok(())
+            }
+            Report::ReceiptMissing => {
+                let node = self.cx.config.node;
+                tracing::warn!(node, "the database depends on a snapshot that is now corrupt");
+                self.applier.on_receipt_missing();
                 Ok(())
             }
             Report::Failed(error) => Err(error.into()),

@@ -61,6 +61,8 @@ pub(super) struct Progress {
 pub(super) struct ApplierHandle {
     state_kind: StateKind,
     hold: Option<Hold>,
+    /// The database's last entry, while the replay up to it may still fail for lack of a receipt.
+    uncertain_replay_end: Option<Index>,
     /// The number of work items that were sent, and that number before the latest snapshot.
     work_count: AtomicU64,
     work_before_restore: Option<u64>,
@@ -113,6 +115,7 @@ impl ApplierHandle {
         Self {
             state_kind,
             hold: None,
+            uncertain_replay_end: None,
             work_count: AtomicU64::new(0),
             work_before_restore: None,
             committed: applied,
@@ -142,6 +145,23 @@ impl ApplierHandle {
             // Reads must wait for the snapshot that replaces the database. Until then, nothing is
             // applied, so any index above 0 holds them back.
             self.read_floor = self.read_floor.max(Index(1));
+        }
+    }
+
+    /// Allows for missing receipts in the replay up to `end`, the database's last entry. Until the
+    /// replay has succeeded, the applier gets no later entries, and no work that needs the state.
+    pub(super) fn expect_missing_receipts(&mut self, end: Index) {
+        self.uncertain_replay_end = Some(end).filter(|end| *end > self.applied);
+    }
+
+    pub(super) const fn uncertain_replay_end(&self) -> Option<Index> {
+        self.uncertain_replay_end
+    }
+
+    /// Treats the database as lost, unless the leader's snapshot is already about to replace it.
+    pub(super) const fn on_receipt_missing(&mut self) {
+        if self.uncertain_replay_end.is_some() {
+            self.hold = Some(Hold::Lost);
         }
     }
 
@@ -221,6 +241,7 @@ impl ApplierHandle {
     pub(super) fn restore(&mut self, snapshot: Snapshot) {
         self.sent = snapshot.meta.last.index;
         self.hold = None;
+        self.uncertain_replay_end = None;
         self.committed = self.committed.max(self.sent);
         self.work_before_restore = Some(self.work_count.load(Ordering::Relaxed));
 
@@ -264,9 +285,10 @@ impl ApplierHandle {
         self.committed
     }
 
-    /// The index of the last entry that was sent to the applier.
+    /// The index of the last entry that was sent to the applier, which any further work will thus
+    /// find applied. It is 0 during a replay that may fail.
     pub(super) const fn sent(&self) -> Index {
-        self.sent
+        if self.uncertain_replay_end.is_some() { Index(0) } else { self.sent }
     }
 
     /// The index of the last applied entry.
@@ -296,6 +318,7 @@ impl ApplierHandle {
         self.bytes_since_snapshot += receipt_bytes;
         self.applied = self.applied.max(to);
         self.in_flight_bytes -= bytes;
+        self.uncertain_replay_end = self.uncertain_replay_end.filter(|end| *end > to);
     }
 
     /// Records that a snapshot could not be saved. Starting the snapshot had reset the count of log
@@ -325,18 +348,19 @@ impl ApplierHandle {
         log: &mut LogWriter,
         pending: &mut PendingRequests,
     ) -> Result<(), Stop> {
-        while self.sent < self.committed
+        let last = self.uncertain_replay_end.map_or(self.committed, |end| end.min(self.committed));
+        while self.sent < last
             && self.hold.is_none()
             && !limit::is_reached(Limit::ApplierBytes, self.in_flight_bytes, IN_FLIGHT_BYTES_MAX)
         {
-            let range = self.sent.next()..=self.committed;
+            let range = self.sent.next()..=last;
             let entries =
                 log.read_entries(range, limit::value(Limit::ApplyBatchBytes, BATCH_BYTES_MAX))?;
 
             // This call advances `self.sent` and adds to `self.in_flight_bytes`.
             self.apply_batch(cx, pending, entries)?;
             log.evict_cached_through(self.sent);
-            limit::is_hit(Limit::ApplyBatchBytes, self.sent < self.committed);
+            limit::is_hit(Limit::ApplyBatchBytes, self.sent < last);
         }
 
         pending.release_reads(self);
@@ -353,8 +377,10 @@ impl ApplierHandle {
         entries: Vec<Entry>,
     ) -> Result<(), Stop> {
         let commands = Vec::with_capacity(entries.len());
+        let may_lack_receipts = self.uncertain_replay_end.is_some();
         // `to` and `time` are placeholders until the loop sets them to those of the last entry.
-        let mut batch = Batch { commands, to: EntryId::ZERO, time: LogTime(0), bytes: 0 };
+        let mut batch =
+            Batch { commands, to: EntryId::ZERO, time: LogTime(0), bytes: 0, may_lack_receipts };
 
         for entry in entries {
             let index = entry.id.index;

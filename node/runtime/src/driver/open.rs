@@ -353,7 +353,21 @@ async fn start_applier(
     if hold.is_some() {
         applier.set_hold(hold);
     }
+
+    // A database overwrites the receipts that a snapshot covers. If that snapshot is lost, another
+    // data member can supply a copy of the database.
+    if let Some(stored) = stored
+        && storage.may_have_lost_snapshot()
+        && !is_only_data_member(storage.wal.identity().member, raft.configuration())
+    {
+        applier.expect_missing_receipts(stored.index);
+    }
     Ok(StateMachineParts { applier, identity })
+}
+
+fn is_only_data_member(me: MemberId, configuration: &Configuration) -> bool {
+    let ids = configuration.members().map(|(member, _)| member.id);
+    ids.filter(|id| !configuration.is_witness(*id)).eq([me])
 }
 
 /// Returns the commit index that was saved to disk (the commit hint) if it is beyond the end of the
@@ -397,9 +411,7 @@ async fn open_replica(
     let history = History::of(raft);
     let recorded = recorded.filter(|record| record.is_established || history != History::Empty);
 
-    let ids = raft.configuration().members().map(|(member, _)| member.id);
-    let is_alone = ids.filter(|id| !raft.configuration().is_witness(*id)).eq([me]);
-    let lost_indexes = storage.lost_since_snapshot().filter(|_| !is_alone);
+    let is_alone = is_only_data_member(me, raft.configuration());
 
     let open = move || {
         let snapshot = snapshot.as_ref();
@@ -411,15 +423,6 @@ async fn open_replica(
         if result.is_ok() && hold == Some(Hold::Lost) {
             result =
                 Err(ReplicaError::Lost("the database lacks the cluster's initial data".into()));
-        }
-
-        // A leader may send the lost entries again, but replaying them needs their receipts, which
-        // the database keeps only as far back as the log reached.
-        if let Ok(Some(stored)) = result
-            && lost_indexes.is_some_and(|lost| lost.contains(&stored.index))
-        {
-            replica.abandon_database()?;
-            result = Err(ReplicaError::Lost("the log that led to the database is lost".into()));
         }
 
         match result {

@@ -302,6 +302,11 @@ impl SnapshotManager {
             cx.drop_in_background(fetched);
         }
 
+        // If the replay fails, there is no state to save.
+        if applier.uncertain_replay_end().is_some() {
+            return Ok(());
+        }
+
         let last = applier.sent();
         if self.exporter.as_ref().is_some_and(|exporter| exporter.is_due(cx, applier)) {
             let meta = self.meta_at(cx, log, last)?;
@@ -510,7 +515,7 @@ impl SnapshotManager {
     }
 
     /// Discards what only a replay from before `snapshot` would need: the log entries, and a
-    /// database's records of them (receipts). Both stay if a follower needs them after
+    /// database's records of them (receipts). The entries stay if a follower needs them after
     /// loading a copy of the database.
     fn compact_through(
         &self,
@@ -525,8 +530,9 @@ impl SnapshotManager {
             |exporter: &Exporter| exporter.needs_entries_through(start.id.index, log_bytes);
         if !self.exporter.as_ref().is_some_and(is_needed) {
             cx.raft.step(Input::Compact(start));
-            applier.release_receipts(start.id.index);
         }
+
+        applier.release_receipts(start.id.index);
     }
 
     /// Handles a failed save, which leaves the older snapshots and the log unchanged. A lack of

@@ -63,6 +63,8 @@ pub(crate) struct Batch {
     pub(crate) time: LogTime,
     /// The total size of the commands, in bytes.
     pub(crate) bytes: u64,
+    /// Whether the database may have overwritten the receipts of these entries.
+    pub(crate) may_lack_receipts: bool,
 }
 
 /// A committed command.
@@ -90,6 +92,8 @@ pub(crate) enum Report {
     Frozen(StateCopy),
     /// The view of a database for a follower.
     Exported(StateCopy),
+    /// A replay can't continue, so the applier skips all batches until it gets a snapshot.
+    ReceiptMissing,
     /// The replica has failed, so the applier has stopped.
     Failed(ReplicaError),
 }
@@ -146,11 +150,6 @@ pub(crate) trait AnyReplica: Send {
         snapshot: Option<&Snapshot>,
     ) -> Result<Option<EntryId>, ReplicaError>;
 
-    /// See [`Replica::abandon_database`].
-    fn abandon_database(&mut self) -> Result<(), ReplicaError> {
-        Ok(())
-    }
-
     /// Spawns the applier task, which takes ownership of the replica. `applied` is the replica's
     /// applied index.
     fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()>;
@@ -175,10 +174,6 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
         Self::open(self, home, snapshot)
     }
 
-    fn abandon_database(&mut self) -> Result<(), ReplicaError> {
-        Self::abandon_database(self)
-    }
-
     fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()> {
         self.publish_size();
 
@@ -187,6 +182,7 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
             applied,
             watchers: Vec::new(),
             uncommitted: Vec::new(),
+            needs_snapshot: false,
             channels,
         };
         tokio::task::spawn(applier.run())
@@ -201,6 +197,8 @@ struct Applier<S: StateMachine> {
     watchers: Vec<(Index, Box<dyn Watcher>)>,
     /// The results that wait for the commit of the database's transaction.
     uncommitted: Vec<(AnyProposer, ProposalResult<S::Reply>)>,
+    /// Whether a replay has ended at a missing receipt.
+    needs_snapshot: bool,
     channels: Channels,
 }
 
@@ -324,6 +322,7 @@ impl<S: StateMachine> Applier<S> {
     /// Performs one work item on the replica.
     fn dispatch(&mut self, work: Work) -> Result<(), ReplicaError> {
         match work {
+            Work::Apply(batch) if batch.may_lack_receipts => self.try_replay(batch),
             Work::Apply(batch) => {
                 let start_time = Instant::now();
                 let result = self.apply(batch);
@@ -372,6 +371,25 @@ impl<S: StateMachine> Applier<S> {
             Work::Preserve(contents) => self.replica.preserve(&self.replica.disk(), contents),
             Work::Restore(snapshot) => self.restore(&snapshot),
         }
+    }
+
+    /// Replays a batch that the database already contains, as far as its receipts exist.
+    fn try_replay(&mut self, batch: Batch) -> Result<(), ReplicaError> {
+        let bytes = batch.bytes;
+        if !self.needs_snapshot {
+            let result = self.apply(batch);
+            if !matches!(result, Err(ReplicaError::MissingReceipt(_))) {
+                return result;
+            }
+
+            self.needs_snapshot = true;
+            self.channels.shared.current_index.store(0, Ordering::Relaxed);
+            self.report(Report::ReceiptMissing);
+        }
+
+        // A skipped batch is no longer in flight either.
+        self.report_applied(bytes);
+        Ok(())
     }
 
     /// Applies a batch of committed commands in order, then polls the watchers and reports the new
@@ -475,6 +493,7 @@ impl<S: StateMachine> Applier<S> {
         let last = snapshot.meta.last.index;
         self.replica.install(&snapshot.data, last, snapshot.meta.time)?;
         self.applied = last;
+        self.needs_snapshot = false;
         self.replica.publish_size();
 
         self.poll_watchers();

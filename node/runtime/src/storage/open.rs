@@ -34,7 +34,6 @@ use holm_wal::{
     Snapshots, Wal,
 };
 use std::io::ErrorKind;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The error of opening a node. Unless the message states otherwise, the storage is unchanged.
@@ -134,12 +133,9 @@ impl OpenedStorage {
         Err(OpenError::State(ReplicaError::unusable_database(&problem).to_string()))
     }
 
-    /// The indexes that corruption has destroyed, if it has left no entry after the snapshot. That
-    /// also happens when a newer snapshot is lost, behind which the log was compacted.
-    pub(crate) fn lost_since_snapshot(&self) -> Option<RangeInclusive<Index>> {
-        let snapshot = self.snapshot.as_ref().map_or(Index(0), |snapshot| snapshot.meta.last.index);
-        let (kept, lost) = self.lost_entries()?;
-        (kept.index == snapshot).then(|| snapshot.next()..=lost.index)
+    /// Whether corruption may have destroyed a snapshot that was newer than the opened one.
+    pub(crate) fn may_have_lost_snapshot(&self) -> bool {
+        !self.snapshots.corrupt_files().is_empty() || self.commit_hint.lost() != EntryId::ZERO
     }
 
     /// If the log still lacks entries that were lost to corruption, returns its current last entry

@@ -75,7 +75,7 @@ async fn lost_databases_are_fetched_from_follower() {
     assert_eq!(calls.open(&cluster, 1).await.state_problem(), None);
 }
 
-/// The leader sends its log from the start, but the database has overwritten the first receipt.
+/// The replay begins with the first entry, but the database has overwritten the first receipt.
 #[tokio::test(start_paused = true)]
 async fn database_is_fetched_after_loss_of_all_snapshots() {
     let cluster = Banks::on(Medium::Files, 3);

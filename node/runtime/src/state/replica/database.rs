@@ -30,8 +30,8 @@ use std::sync::Arc;
 
 pub(super) const VERSION: u8 = 5;
 const HEADER_BYTES: usize = 17;
-/// The file that exists in the member's storage while the database loads an image, or waits for
-/// one. After a crash, the file shows that the database's contents mean nothing.
+/// The file that exists in the member's storage while the database loads an image. After a crash,
+/// the file shows that the database's contents mean nothing.
 pub(super) const LOADING_MARKER: &str = "database-loading";
 
 /// What a replica knows about its database.
@@ -43,19 +43,6 @@ pub(super) struct DatabaseState {
     is_loading: bool,
     /// The size of the receipts since the last call of `take_receipt_bytes`.
     receipt_bytes: u64,
-}
-
-impl DatabaseState {
-    /// Records durably that the database's contents mean nothing until it has loaded an image.
-    fn create_loading_marker(&mut self) -> Result<(), ReplicaError> {
-        if !self.is_loading {
-            self.is_loading = true;
-            self.disk.create(LOADING_MARKER, 0).map_err(storage_error)?;
-        }
-
-        // After a process crash, an existing marker may not be durable yet.
-        self.disk.sync_directory().map_err(storage_error)
-    }
 }
 
 /// The storage of the member to which a database belongs.
@@ -87,9 +74,9 @@ impl<S: StateMachine> Replica<S> {
             (None, Some(_)) => {}
         }
 
-        // The database was abandoned or is partly loaded, and no snapshot had an image for it.
+        // A crash has left the database partly loaded, and no snapshot could repeat the load.
         if self.database.as_ref().is_some_and(|state| state.is_loading) {
-            return Err(ReplicaError::Lost(NEEDS_IMAGE.into()));
+            return Err(ReplicaError::Lost(INTERRUPTED_LOAD.into()));
         }
         Ok(self.database.as_ref().map(|state| state.ledger.stored))
     }
@@ -117,12 +104,6 @@ impl<S: StateMachine> Replica<S> {
             DatabaseState { ledger, disk, is_in_transaction: false, is_loading, receipt_bytes: 0 };
         self.database = Some(Box::new(state));
         Ok(())
-    }
-
-    /// Gives up the database's contents, so that this run and later ones need an image.
-    pub(crate) fn abandon_database(&mut self) -> Result<(), ReplicaError> {
-        let (_, state) = self.database_parts();
-        state.create_loading_marker()
     }
 
     /// Returns whether the database already contains the entry at `index`, which is replayed only
@@ -153,12 +134,7 @@ impl<S: StateMachine> Replica<S> {
             return Ok(());
         };
 
-        let reply = state.ledger.take_reply(index).ok_or_else(|| {
-            ReplicaError::Mismatch(format!(
-                "the database contains entry {index}, but not its receipt (`commit` must keep one \
-                 receipt for each key); move the database aside, and restart"
-            ))
-        })?;
+        let reply = state.ledger.take_reply(index).ok_or(ReplicaError::MissingReceipt(index))?;
         self.store_reply(dedup, now, index, reply.into());
         Ok(())
     }
@@ -309,7 +285,7 @@ impl<S: StateMachine> Replica<S> {
                 self.load(image, u64::from_le_bytes(*length), index, own.system.version)?;
             }
             None if state.is_loading => {
-                return Err(ReplicaError::Lost(NEEDS_IMAGE.into()));
+                return Err(ReplicaError::Lost(INTERRUPTED_LOAD.into()));
             }
             None => {
                 bug!(LostDatabaseAccepted => return Ok(own));
@@ -332,7 +308,14 @@ impl<S: StateMachine> Replica<S> {
         version: u32,
     ) -> Result<(), ReplicaError> {
         let (database, state) = self.database_parts();
-        state.create_loading_marker()?;
+
+        // The marker tells a restart after a crash that the database's contents mean nothing.
+        if !state.is_loading {
+            state.is_loading = true;
+            state.disk.create(LOADING_MARKER, 0).map_err(storage_error)?;
+        }
+        // After a process crash, an existing marker may not be durable yet.
+        state.disk.sync_directory().map_err(storage_error)?;
 
         database.0.set_state_version(version);
         bug!(ImageVersionNotAnnounced => database.0.set_state_version(state.ledger.version));
@@ -391,7 +374,7 @@ impl<S: StateMachine> Replica<S> {
     }
 }
 
-const NEEDS_IMAGE: &str = "the database depends on a snapshot that is now corrupt";
+const INTERRUPTED_LOAD: &str = "a crash interrupted the loading of a snapshot that is now corrupt";
 
 pub(super) fn storage_error(error: io::Error) -> ReplicaError {
     ReplicaError::Mismatch(format!("the storage failed ({error}); check the disk, then restart"))

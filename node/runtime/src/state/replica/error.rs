@@ -38,6 +38,12 @@ pub(crate) enum ReplicaError {
     /// The database lacks data that the storage can't provide. Another member can.
     #[error("{0}; put the database back, or restore a backup")]
     Lost(String),
+    /// The replay of an entry that the database contains has not found the entry's reply.
+    #[error(
+        "the database contains entry {0}, but not its receipt (`commit` must keep one receipt for \
+         each key); move the database aside, and restart"
+    )]
+    MissingReceipt(Index),
     /// The database and the member's storage do not belong together.
     #[error("{0}")]
     Mismatch(String),
@@ -71,6 +77,7 @@ impl From<ReplicaError> for Stop {
             ReplicaError::Database { .. }
             | ReplicaError::Upgrade { .. }
             | ReplicaError::Lost(_)
+            | ReplicaError::MissingReceipt(_)
             | ReplicaError::Mismatch(_) => Self::Disk(message),
             _ => Self::Fault(message),
         }
