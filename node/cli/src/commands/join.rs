@@ -84,9 +84,6 @@ pub(super) struct JoinArgs {
     /// Fail unless the ticket is for a witness, so that this machine can't receive data by mistake
     #[arg(long)]
     witness: bool,
-    /// Require no token if the members can't report their access rules
-    #[arg(long, env = "HOLM_JOIN_ASSUME_OPEN", hide_env_values = true)]
-    assume_open: bool,
     /// Do not relay traffic for other members
     #[arg(long)]
     no_relay: bool,

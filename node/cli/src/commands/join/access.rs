@@ -10,10 +10,8 @@ use holm_runtime::handle::fetch_access_rules;
 use holm_runtime::join::JoinError;
 use holm_runtime::{Config, Environment};
 use holm_server::terminal::format_warnings;
-use holm_server::web::access::{Grant, Token, TokenRole};
 use std::path::Path;
 use std::time::Duration;
-use zeroize::Zeroizing;
 
 const CERTIFICATE: &str = "tls.pem";
 const PRIVATE_KEY: &str = "tls.key";
@@ -22,10 +20,9 @@ const CLIENT_CAS: &str = "client-ca.pem";
 const PEM_LINE_BYTES: usize = 48;
 
 const TOKENS_HEADER: &str = "\n# Other settings go above the first [[tokens]].\n";
-/// The file with the token that closes a member whose cluster's rules are unknown.
-const LOCAL_TOKEN: &str = "join-admin.token";
 const UNKNOWN_RULES: &str = "the cluster's access rules are unknown, because a member is older \
-    than 0.1.4 or serves no HTTP API";
+    than 0.1.4 or serves no HTTP API; if the cluster has [[tokens]] or tls_client_ca, copy them \
+    into holm.toml before you start this member";
 
 /// A new member's settings for authentication and TLS.
 #[derive(Default)]
@@ -46,7 +43,10 @@ impl AccessSettings {
     ) -> Result<Self, Failure> {
         let result = fetch_access_rules(config, env, &args.ticket, &args.member, timeout).await;
         let Some(report) = result.map_err(|error| fetch_error(config.node, error))? else {
-            return Ok(Self::for_unknown_rules(&args.dir, &args.http, args.assume_open)?);
+            // Closing the member would break the scripts that grow an open, older cluster.
+            let mut settings = Self::from_rules(&AccessRules::default(), &args.dir, &args.http)?;
+            settings.warn(UNKNOWN_RULES.into());
+            return Ok(settings);
         };
 
         let mut settings = Self::from_rules(&report.rules, &args.dir, &args.http)?;
@@ -56,33 +56,6 @@ impl AccessSettings {
                  is not connected; if it has [[tokens]] or tls_client_ca, copy them into holm.toml"
             ));
         }
-        Ok(settings)
-    }
-
-    /// Closes the member with a token of its own, unless the operator declares the cluster open.
-    fn for_unknown_rules(dir: &Path, http: &str, assume_open: bool) -> Result<Self, String> {
-        let mut settings = Self::from_rules(&AccessRules::default(), dir, http)?;
-        if assume_open {
-            settings.warn(format!("{UNKNOWN_RULES}; this member has no authentication"));
-            return Ok(settings);
-        }
-
-        let token = Token::generate()
-            .map_err(|error| format!("can't get random bytes from the system: {error}"))?;
-        let path = dir.join(LOCAL_TOKEN);
-        replace_file(&path, &Zeroizing::new(format!("{}\n", token.reveal())))?;
-
-        let Ok(grant) = Grant::new(TokenRole::Admin, None, None) else {
-            unreachable!("an admin token needs no limits");
-        };
-        settings.toml += TOKENS_HEADER;
-        settings.toml += &token_entry(&grant.to_file_token("join", token.hash()));
-        settings.warn(format!(
-            "{UNKNOWN_RULES}, so this member accepts only the token in {}; in holm.toml, replace \
-             [[tokens]] with the cluster's rules, or delete it if the cluster has none \
-             (--assume-open omits it)",
-            path.display()
-        ));
         Ok(settings)
     }
 
@@ -158,18 +131,6 @@ fn certificate_pem(der: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn unknown_rules_close_the_member_unless_assumed_open() {
-        for assume_open in [true, false] {
-            let dir = tempfile::tempdir().unwrap();
-            let settings =
-                AccessSettings::for_unknown_rules(dir.path(), "localhost:7680", assume_open);
-
-            assert_eq!(settings.unwrap().toml.contains("hash = "), !assume_open);
-            assert_eq!(dir.path().join(LOCAL_TOKEN).exists(), !assume_open);
-        }
-    }
 
     #[test]
     fn missing_certificate_is_tolerated_only_on_loopback_without_client_cas() {
