@@ -127,6 +127,7 @@ impl Scenario {
             // The two don't meet, so one must learn the other's build from the third voter.
             self.return_outdated(absent).await;
             self.cluster.stop(member, ProcessFault::Kill);
+            self.cluster.wait_for_true_routes().await;
             self.start(absent);
         } else {
             self.cluster.stop(member, ProcessFault::Kill);

@@ -119,12 +119,16 @@ fn check_sync_time(writes: WriteHealth, actual: Duration) -> Result<(), String> 
 }
 
 fn check_commits(node: &AnyNode, disks: &Disks) -> Result<(), String> {
-    let is_leader = node.status().borrow().role() == Role::Leader;
+    let status = node.status().borrow().clone();
+    let is_leader = status.role() == Role::Leader;
     let is_stalled = is_leader && !disks.has_majority_without(&[]);
+
+    // A leader with a full disk refuses proposals, so it may have no entry to commit.
+    let is_idle = status.disk.state == DiskState::Full && status.commit == status.last;
 
     match write_health(node).commit_stalled {
         true if !is_stalled => Err("stalled commits".into()),
-        false if is_stalled => Err("that its commits make progress".into()),
+        false if is_stalled && !is_idle => Err("that its commits make progress".into()),
         _ => Ok(()),
     }
 }

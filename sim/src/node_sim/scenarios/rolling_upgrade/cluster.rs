@@ -161,10 +161,14 @@ impl Cluster {
     /// Waits until the running members know each other's builds, and which members are down.
     pub(super) async fn settle(&self) {
         self.catch_up().await;
+        self.wait_for_true_routes().await;
+        sleep(SETTLE_TIME).await;
+    }
 
+    /// Waits until the running members are connected, and have noticed which members are down.
+    pub(super) async fn wait_for_true_routes(&self) {
         let is_connected = wait_for(|| self.nodes().all(|node| self.has_true_routes(&node))).await;
         ensure(is_connected, NAME, || "the running members do not all connect".to_owned());
-        sleep(SETTLE_TIME).await;
     }
 
     fn has_true_routes(&self, node: &AnyNode) -> bool {
