@@ -331,6 +331,14 @@ async fn quiet_member_continues_in_small_segment() {
         let name = disk.list().unwrap().into_iter().rfind(|name| name.starts_with("segment-"));
         disk.open(&name.unwrap()).unwrap().len()
     };
-    assert_eq!(active_bytes(), 64 << 10);
+
+    // Snapshots run beside the burst, so it may end in a small segment. It then continues.
+    let mut number = 100;
+    while active_bytes() < 64 << 10 {
+        assert!(number < 200, "the segments stay small under load");
+        propose(&cluster[1], number..number + 1).await;
+        number += 1;
+    }
+
     wait_until(async || active_bytes() <= 32 << 10).await;
 }
