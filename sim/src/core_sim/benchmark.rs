@@ -74,6 +74,7 @@ impl Simulation {
     }
 
     pub(super) fn begin_benchmark(&mut self) {
+        self.network.order_routes();
         self.benchmark.round_began_at = self.now;
         self.enter_stage(Stage::WarmUp);
         self.poll_benchmark();

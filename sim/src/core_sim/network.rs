@@ -44,6 +44,8 @@ pub(crate) struct Network {
     repeats: u64,
     repeat_late: u64,
     reorders: u64,
+    /// The latest arrival for each sender and receiver. Empty until [`Self::order_routes`].
+    route_arrivals: Vec<u64>,
     relaying: bool,
     /// Whether messages without data overtake the data that waits for a thin link.
     has_priorities: bool,
@@ -151,6 +153,7 @@ impl Network {
             repeats: settings.duplicates,
             repeat_late: settings.duplicate_delay,
             reorders: settings.reorders,
+            route_arrivals: Vec::new(),
             relaying: settings.relaying,
             has_priorities: settings.is_wide_area(),
             no_relay: 0,
@@ -199,6 +202,12 @@ impl Network {
         self.relaying = true;
         self.latency = Latency::Uniform;
         self.invalidate_routes();
+    }
+
+    /// Keeps all further messages between two members in order. Otherwise the relays of a
+    /// wide-area network reorder them even without a fault.
+    pub(crate) fn order_routes(&mut self) {
+        self.route_arrivals = vec![0; self.links.len()];
     }
 
     /// Simulates sending a message of `bytes` bytes at the time `now`, hop by hop, and returns the
@@ -286,6 +295,11 @@ impl Network {
             }
             time += RELAY_MICROS;
             current = next;
+        }
+
+        if let Some(previous) = self.route_arrivals.get_mut(from * self.member_count + to) {
+            time = time.max(*previous);
+            *previous = time;
         }
 
         let duplicate_at = duplicate_delay.map(|delay| time + delay);
