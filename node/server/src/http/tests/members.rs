@@ -168,7 +168,7 @@ async fn separate_clusters_are_reported() {
             let body = send(&router, method, path, "").await.json();
             let split = body["split"].as_str().unwrap_or_default();
             assert!(
-                split.contains("of member 1 (") && split.contains("of members 1, 2 ("),
+                split.contains("with member 1 (") && split.contains("with members 1, 2 ("),
                 "{body}"
             );
         }
