@@ -13,8 +13,8 @@ use crate::node_sim::checkers::{outcomes, protocol, witness};
 use crate::node_sim::context::conditions::{is_witness, uses_store};
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{
-    Findings, OperationCounts, count_event, has_violation, record_check, report, report_violation,
-    trace_event,
+    Findings, OperationCounts, count_event, event_count, has_violation, record_check, report,
+    report_violation, trace_event,
 };
 use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
@@ -381,8 +381,18 @@ fn trace_header(plan: &Plan) {
 async fn wait_until_formed(plan: &Plan, members: &[Member]) {
     let members = &members[..usize::try_from(plan.founders()).expect("small value")];
     let timeout = if plan.is_wide_area() { 3 * FORMATION_TIMEOUT } else { FORMATION_TIMEOUT };
-    if !wait_until(timeout, POLL_INTERVAL, || members.iter().all(Member::is_formed)).await {
-        report!("liveness", "no cluster was formed within {timeout:?}");
+
+    // A founder whose database is rightly refused starts again, and so does the formation.
+    loop {
+        let refusals = event_count("databases refused");
+        if wait_until(timeout, POLL_INTERVAL, || members.iter().all(Member::is_formed)).await {
+            return;
+        }
+
+        if event_count("databases refused") == refusals {
+            report!("liveness", "no cluster was formed within {timeout:?}");
+            return;
+        }
     }
 }
 
