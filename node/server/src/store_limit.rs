@@ -33,7 +33,10 @@ impl StoreLimit {
         let bytes_max = memory::store_limit(configured, config);
         let memory = MemoryPressure::new().filter(|_| configured.is_none());
         let disk = DiskSpace::new(config, bytes_max);
-        let plan = MemoryPlan::new(config, has_tls);
+        let plan = match configured {
+            Some(_) => MemoryPlan::UNLIMITED,
+            None => MemoryPlan::new(config, has_tls),
+        };
         Self { bytes_max, memory, disk, plan, has_warned_of_connections: false }
     }
 

@@ -28,6 +28,8 @@ struct Pool {
 }
 
 impl MemoryPlan {
+    pub(crate) const UNLIMITED: Self = Self(Vec::new());
+
     pub(crate) fn new(config: &Config, has_tls: bool) -> Self {
         let pool = |bound| Pool::new(bound, config, cores(), has_tls);
         Self(memory_bounds().into_iter().map(pool).collect())
