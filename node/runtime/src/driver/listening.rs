@@ -151,8 +151,8 @@ impl ListeningPeriod {
                 "not forming a second cluster, even after a restart: member {recorded} has called \
                  from one with this name; list the current members in the topology file, restart \
                  this member, and readmit it. If that cluster is gone, empty this member's \
-                 storage, stage a new backup, or start once with --bootstrap (`Start::Bootstrap` \
-                 without `form_if_new`)"
+                 storage, or start once with --bootstrap (`Start::Bootstrap` without \
+                 `form_if_new`)"
             );
         }
         formation.on_formed_without_us(cx, caller)
