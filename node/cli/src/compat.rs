@@ -4,59 +4,6 @@
 
 pub(crate) mod errors;
 
-pub(crate) mod client {
-    use crate::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint};
-    use std::time::Duration;
-
-    #[doc(hidden)]
-    #[deprecated = "use `ClientRequest`"]
-    pub type Ask = crate::client::ClientRequest;
-
-    #[doc(hidden)]
-    #[deprecated = "use `ClientResponse`"]
-    pub type Answer = crate::client::ClientResponse;
-
-    #[doc(hidden)]
-    #[deprecated = "use `percent_encode`"]
-    #[must_use]
-    pub fn encoded(name: &str) -> String {
-        crate::client::percent_encode(name)
-    }
-
-    impl Client {
-        #[doc(hidden)]
-        #[deprecated = "use `send`"]
-        pub async fn ask(
-            &self,
-            endpoint: &Endpoint,
-            request: &ClientRequest,
-            timeout: Duration,
-        ) -> Result<ClientResponse, ClientError> {
-            self.send(endpoint, request, timeout).await
-        }
-
-        #[doc(hidden)]
-        #[deprecated = "use `send_with_retries`"]
-        pub async fn ask_until_answered(
-            &self,
-            endpoints: &[Endpoint],
-            request: &ClientRequest,
-            timeout: Duration,
-        ) -> Result<ClientResponse, ClientError> {
-            self.send_with_retries(endpoints, request, timeout).await
-        }
-    }
-
-    impl ClientResponse {
-        #[doc(hidden)]
-        #[deprecated = "use `is_retryable`"]
-        #[must_use]
-        pub fn is_undecided(&self) -> bool {
-            self.is_retryable()
-        }
-    }
-}
-
 pub(crate) mod cluster {
     use crate::client::{ClientError, ClientRequest, ClientResponse};
     use crate::cluster::{Cluster, ClusterError, Plan, Proxy, ProxyMode};

@@ -1,10 +1,9 @@
-//! Holm's command line, with its HTTP client, its demonstrations and a launcher of local clusters.
+//! Holm's command line, with its demonstrations and a launcher of local clusters.
 //!
 //! This crate is internal. Depend on `holm`, which re-exports the public API.
 #![forbid(unsafe_code)]
 
 mod bench;
-pub mod client;
 pub mod cluster;
 pub mod commands;
 mod compat;
@@ -15,3 +14,5 @@ mod interrupt;
 #[cfg(unix)]
 mod processes;
 mod progress;
+
+pub use holm_server::client;

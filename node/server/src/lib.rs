@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
+pub mod client;
 mod compat;
 mod connections;
 pub mod encoding;

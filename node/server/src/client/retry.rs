@@ -12,8 +12,8 @@ use super::{
     BodyError, Client, ClientError, ClientRequest, ClientResponse, Endpoint, Head, Sent,
     append_limited, server_timeout, tls_hint,
 };
+use crate::web::response::WITNESS_ERROR;
 use axum::http::StatusCode;
-use holm_server::web::response::WITNESS_ERROR;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
@@ -46,7 +46,7 @@ const WRITE_RETRY_WINDOW: Duration = Duration::from_secs(300);
 
 /// The kind of request, which determines how the timeout applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub enum Mode {
     /// The timeout covers all attempts and the response body.
     Request,
     /// Like `Request`, but an unreachable endpoint is not tried again.
@@ -58,9 +58,10 @@ pub(crate) enum Mode {
 }
 
 /// The attempts to get a final response to one request.
-pub(crate) struct Retry<'a> {
+pub struct Retry<'a> {
     client: &'a Client,
-    pub(crate) request: &'a ClientRequest,
+    /// The request that every attempt sends.
+    pub request: &'a ClientRequest,
     mode: Mode,
     timeout: Duration,
     deadline: Instant,
@@ -114,14 +115,15 @@ struct Attempt<'a> {
 
 impl ClientRequest {
     /// Returns the whole seconds that the body needs on a thin link.
-    pub(crate) fn transmission_time(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn transmission_time(&self) -> Duration {
         Duration::from_secs((self.body.len() / THIN_LINK_BYTES_PER_SECOND) as u64)
     }
 }
 
 impl<'a> Retry<'a> {
     /// Prepares the attempts to send `request` to `endpoints`. The `timeout` starts now.
-    pub(crate) fn new(
+    pub fn new(
         client: &'a Client,
         endpoints: &'a [Endpoint],
         request: &'a ClientRequest,
@@ -154,28 +156,28 @@ impl<'a> Retry<'a> {
     }
 
     /// Starts with the endpoint at `index` instead of the first one.
-    pub(crate) fn starting_at(self, index: usize) -> Self {
+    pub fn starting_at(self, index: usize) -> Self {
         Self { next: index, ..self }
     }
 
     /// Returns the index of the endpoint that gave the result.
-    pub(crate) const fn endpoint_index(&self) -> usize {
+    pub const fn endpoint_index(&self) -> usize {
         self.current
     }
 
     /// Returns whether a write may have taken effect in an attempt that got no final response.
-    pub(crate) const fn is_outcome_unknown(&self) -> bool {
+    pub const fn is_outcome_unknown(&self) -> bool {
         self.is_outcome_unknown
     }
 
     /// Returns the `Retry-After` of the most informative failure.
-    pub(crate) fn retry_after(&self) -> Option<Duration> {
+    pub fn retry_after(&self) -> Option<Duration> {
         self.failure.as_ref()?.retry_after
     }
 
     /// Returns the final response with its body, or the most informative failure if the timeout
     /// expires first.
-    pub(crate) async fn send(&mut self) -> Result<ClientResponse, ClientError> {
+    pub async fn send(&mut self) -> Result<ClientResponse, ClientError> {
         loop {
             let mut body = Vec::new();
             let result = self.fetch(|chunk| append_limited(&mut body, chunk)).await;
@@ -188,7 +190,7 @@ impl<'a> Retry<'a> {
     /// Like [`send`](Self::send), but streams the body of a 200 response to `on_chunk`, whose
     /// errors are final. Returns `None` if the body was interrupted: the caller then discards the
     /// chunks and calls this method again.
-    pub(crate) async fn fetch(
+    pub async fn fetch(
         &mut self,
         on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Option<Result<ClientResponse, ClientError>> {

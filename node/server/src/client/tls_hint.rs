@@ -35,7 +35,7 @@ const HINTS: [(&str, &str); 9] = [
 const CA_AS_SERVER: &str = "the server presents a CA certificate as its own";
 
 /// Returns the hint for a problem, if the problem is a TLS failure.
-pub(crate) fn tls_hint(problem: &str) -> Option<&'static str> {
+pub fn tls_hint(problem: &str) -> Option<&'static str> {
     HINTS.iter().find(|(message, _)| problem.contains(message)).map(|(_, hint)| *hint)
 }
 

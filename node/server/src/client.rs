@@ -3,8 +3,8 @@
 //! responds.
 
 mod endpoint;
-#[cfg(test)]
-pub(crate) mod mock;
+#[cfg(any(test, feature = "testing"))]
+pub mod mock;
 mod retry;
 #[cfg(test)]
 mod tests;
@@ -12,14 +12,14 @@ mod tls_hint;
 
 pub use crate::compat::client::*;
 pub use endpoint::Endpoint;
-pub(crate) use retry::{Mode, Retry};
-pub(crate) use tls_hint::tls_hint;
+pub use retry::{Mode, Retry};
+pub use tls_hint::tls_hint;
 
+use crate::http::{IDEMPOTENCY_HEADER, REVISION_HEADER, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
+use crate::web::access::Token;
 use axum::http::header::{AUTHORIZATION, DATE, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use bytes::Bytes;
-use holm_server::http::{IDEMPOTENCY_HEADER, REVISION_HEADER, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
-use holm_server::web::access::Token;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -82,13 +82,15 @@ pub struct ClientResponse {
 
 /// The JSON body of a member's error response.
 #[derive(Deserialize)]
-pub(crate) struct ErrorBody {
-    pub(crate) error: String,
-    pub(crate) detail: String,
+pub struct ErrorBody {
+    /// The name of the error.
+    pub error: String,
+    /// A description of the problem.
+    pub detail: String,
     /// The advice on how to fix the error. It is read from the legacy JSON field `mend`, which
     /// members of all versions send.
     #[serde(rename = "mend")]
-    pub(crate) hint: String,
+    pub hint: String,
 }
 
 /// The failure of a request that received no complete response.
@@ -144,7 +146,7 @@ impl Client {
 
         let has_tls = tls.is_some();
         let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls.unwrap_or_else(holm_server::tls::untrusting_config))
+            .with_tls_config(tls.unwrap_or_else(crate::tls::untrusting_config))
             .https_or_http()
             .enable_http1()
             .wrap_connector(connector);
@@ -217,7 +219,8 @@ impl Client {
 
     /// Like [`send_with_retries`](Self::send_with_retries) for one endpoint, but fails at once if
     /// the endpoint is unreachable.
-    pub(crate) async fn probe(
+    #[doc(hidden)]
+    pub async fn probe(
         &self,
         endpoint: &Endpoint,
         request: &ClientRequest,
@@ -354,7 +357,8 @@ impl ClientResponse {
     }
 
     /// Returns whether the response is a failure of a member or a proxy that a retry may overcome.
-    pub(crate) fn is_transient(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_transient(&self) -> bool {
         match self.status {
             StatusCode::REQUEST_TIMEOUT
             | StatusCode::TOO_MANY_REQUESTS
@@ -368,7 +372,8 @@ impl ClientResponse {
     }
 
     /// Returns the error that a member reports, or `None` for any other body, such as a proxy's.
-    pub(crate) fn problem(&self) -> Option<ErrorBody> {
+    #[doc(hidden)]
+    pub fn problem(&self) -> Option<ErrorBody> {
         self.json()
     }
 
@@ -378,7 +383,8 @@ impl ClientResponse {
     }
 
     /// Returns the `value` field of a counter response.
-    pub(crate) fn counter(&self) -> Option<i64> {
+    #[doc(hidden)]
+    pub fn counter(&self) -> Option<i64> {
         self.json::<serde_json::Value>()?["value"].as_i64()
     }
 
@@ -402,11 +408,8 @@ impl ClientRequest {
 
     /// Builds a request with a random idempotency key, so that the request takes effect at most
     /// once across retries.
-    pub(crate) fn idempotent(
-        method: Method,
-        path: impl Into<String>,
-        body: impl Into<Bytes>,
-    ) -> Self {
+    #[doc(hidden)]
+    pub fn idempotent(method: Method, path: impl Into<String>, body: impl Into<Bytes>) -> Self {
         Self { method, path: path.into(), key: Some(random_key()), body: body.into() }
     }
 
@@ -477,7 +480,7 @@ fn parse_retry_after(headers: &HeaderMap) -> Option<Duration> {
 
 /// The part of the fuzz target `server_inputs` for `Retry-After`.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn fuzz_retry_after(headers: &HeaderMap) -> bool {
+pub fn fuzz_retry_after(headers: &HeaderMap) -> bool {
     parse_retry_after(headers).inspect(|delay| assert!(*delay <= WAIT_MAX)).is_some()
 }
 

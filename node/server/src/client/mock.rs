@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// The reaction to one request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Reaction {
+pub enum Reaction {
     /// A member's response with this status.
     Member(u16),
     /// A member's 200 response with this body.
@@ -27,16 +27,18 @@ pub(crate) enum Reaction {
 }
 
 /// The body of a member's responses.
-pub(crate) const BODY: &str = r#"{"error":"e","detail":"d","mend":"m"}"#;
+pub const BODY: &str = r#"{"error":"e","detail":"d","mend":"m"}"#;
 
 /// A server that follows a script of reactions, repeats the last one, and records the requests.
-pub(crate) struct MockServer {
-    pub(crate) endpoint: Endpoint,
+pub struct MockServer {
+    /// The server's address.
+    pub endpoint: Endpoint,
     heads: Arc<Mutex<Vec<String>>>,
 }
 
 impl MockServer {
-    pub(crate) async fn start(script: &[Reaction]) -> Self {
+    /// Starts a server on a free loopback port.
+    pub async fn start(script: &[Reaction]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint = Endpoint::parse(&listener.local_addr().expect("bound").to_string());
         let mock = Self { endpoint: endpoint.expect("valid"), heads: Arc::default() };
@@ -52,12 +54,12 @@ impl MockServer {
     }
 
     /// Returns the heads of the requests so far.
-    pub(crate) fn heads(&self) -> Vec<String> {
+    pub fn heads(&self) -> Vec<String> {
         self.heads.lock().expect("not poisoned").clone()
     }
 
     /// Returns the idempotency keys of the requests so far.
-    pub(crate) fn keys(&self) -> Vec<String> {
+    pub fn keys(&self) -> Vec<String> {
         let heads = self.heads().concat();
         let keys = heads.lines().filter_map(|line| line.strip_prefix("idempotency-key: "));
         keys.map(str::to_owned).collect()
@@ -98,7 +100,7 @@ async fn react(stream: TcpStream, heads: Arc<Mutex<Vec<String>>>, script: Vec<Re
 }
 
 /// Returns an endpoint that refuses connections: its port is bound but not listening.
-pub(crate) fn closed_endpoint() -> (TcpSocket, Endpoint) {
+pub fn closed_endpoint() -> (TcpSocket, Endpoint) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
     let address = socket.local_addr().expect("bound").to_string();
