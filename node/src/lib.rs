@@ -130,6 +130,7 @@
 //! - `admin`: the administrative HTTP API for your own state machine, without the command line.
 //!   Requires a C compiler.
 //! - `axum`: the session layer for axum.
+//! - `stream`: [`Watch`] implements the trait `Stream` of `futures`. Included in `admin`.
 //! - `zstd`: faster snapshot compression with zstd's C library. Requires a C compiler.
 #![forbid(unsafe_code)]
 
@@ -148,7 +149,7 @@ pub use holm_raft_core::Index;
 #[doc(inline)]
 pub use holm_runtime::{
     Applied, Client, Config, Consistency, Durable, DurableStateMachine, Error, Leadership, Node,
-    NodeBuilder, OpenError, Position, ProposeOptions, ReadOptions, ReadResult, Since,
+    NodeBuilder, OpenError, Outcome, Position, ProposeOptions, ReadOptions, ReadResult, Since,
     SnapshotReport, StateHasher, StateMachine, StateResult, Stop, Table, TableEntry, Watch,
 };
 #[doc(inline)]

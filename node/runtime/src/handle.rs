@@ -111,7 +111,7 @@ use tokio::time::Instant;
 ///
 /// // With an idempotency key, a retry on any member takes effect only once.
 /// let add = || Command::Add { name: "orders".into(), by: 1 };
-/// let options = ProposeOptions { key: Some("order-17".into()), timeout: None };
+/// let options = ProposeOptions::with_key("order-17");
 /// let first = nodes[0].propose_with(add(), options.clone()).await?;
 /// let retry = nodes[1].propose_with(add(), options).await?;
 /// assert_eq!(retry.index, first.index);
@@ -164,6 +164,21 @@ pub struct ProposeOptions {
     /// The timeout of this proposal. `None` selects
     /// [`request_timeout`](crate::Config::request_timeout).
     pub timeout: Option<Duration>,
+}
+
+impl ProposeOptions {
+    /// Returns the default options with the idempotency [`key`](Self::key), which may be a string,
+    /// bytes, or the value of an HTTP header.
+    #[must_use]
+    pub fn with_key(key: impl AsRef<[u8]>) -> Self {
+        Self { key: Some(Bytes::copy_from_slice(key.as_ref())), timeout: None }
+    }
+
+    /// Sets the timeout.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self }
+    }
 }
 
 impl<S: StateMachine> Clone for Node<S> {

@@ -26,7 +26,7 @@ pub mod testing;
 // The `bug!` macro expects the mutations at `crate::mutation`.
 use holm_state::mutation;
 
-pub use cluster::error::Error;
+pub use cluster::error::{Error, Outcome};
 pub use cluster::fault_tolerance::{FaultTolerance, Loss};
 pub use cluster::problem::StateProblem;
 pub use cluster::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Role, Status};

@@ -19,9 +19,9 @@ pub const TICKET_REFUSALS: [&str; 3] = [
 
 /// The error of a proposal or a read.
 ///
-/// Each variant states whether the command may have taken effect. After [`Unknown`](Self::Unknown)
-/// and [`Stopped`](Self::Stopped), the outcome is unknown. After [`ReplyLost`](Self::ReplyLost),
-/// the command has taken effect. After all other errors, the request had no effect.
+/// [`outcome`](Self::outcome) tells whether the command may have taken effect, and
+/// [`is_retryable`](Self::is_retryable) whether to try again. Both also cover the variants of later
+/// releases, which a `match` can't.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 #[non_exhaustive]
 #[error("{}", self.message())]
@@ -144,7 +144,70 @@ pub enum Error {
     },
 }
 
+/// Whether a failed request has taken effect. Returned by [`Error::outcome`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// The request has not taken effect, and never will.
+    NoEffect,
+    /// The command may have taken effect, or may do so later. Repeat it only with the same
+    /// [idempotency key](crate::ProposeOptions::key), or if applying it twice is harmless.
+    Unknown,
+    /// The command has taken effect, and only its reply is missing.
+    Applied,
+}
+
 impl Error {
+    /// Returns whether the failed call has taken effect. The result says nothing about earlier
+    /// calls with the same idempotency key. A read never has an effect, whatever the result.
+    #[must_use]
+    pub const fn outcome(&self) -> Outcome {
+        match self {
+            Self::Unknown { .. } | Self::Stopped { .. } => Outcome::Unknown,
+            Self::ReplyLost => Outcome::Applied,
+            Self::Unavailable { .. }
+            | Self::KeyReused
+            | Self::KeyEmpty
+            | Self::KeysFull { .. }
+            | Self::SessionExpired
+            | Self::SessionsFull { .. }
+            | Self::ClaimOver
+            | Self::NotLeader { .. }
+            | Self::TooLarge { .. }
+            | Self::Busy { .. }
+            | Self::OldMember { .. }
+            | Self::NotUpgraded { .. }
+            | Self::Write(_)
+            | Self::DiskFull
+            | Self::StoreFull { .. }
+            | Self::Insecure
+            | Self::Witness
+            | Self::Encode(_)
+            | Self::StateUnavailable { .. } => Outcome::NoEffect,
+        }
+    }
+
+    /// Returns whether to repeat the call after a pause: it had no effect, and the cause is
+    /// temporary. Such a retry is safe even without an idempotency key.
+    ///
+    /// Returns `false` for [`Outcome::Unknown`], because only the caller knows whether a retry
+    /// could apply the command twice. Reads and commands with a key can be repeated then too.
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        matches!(
+            self,
+            Self::Unavailable { .. }
+                | Self::Busy { .. }
+                | Self::KeysFull { .. }
+                | Self::SessionExpired
+                | Self::SessionsFull { .. }
+                | Self::OldMember { .. }
+                | Self::NotUpgraded { .. }
+                | Self::DiskFull
+                | Self::StateUnavailable { .. }
+        )
+    }
+
     /// Returns the description of the problem, without the [hint](Self::hint).
     #[must_use]
     pub fn detail(&self) -> String {
@@ -272,6 +335,23 @@ mod tests {
     fn display_joins_detail_and_hint() {
         let error = Error::KeyEmpty;
         assert_eq!(error.to_string(), format!("{}; {}", error.detail(), error.hint().unwrap()));
+    }
+
+    #[test]
+    fn only_temporary_errors_without_effect_are_retryable() {
+        let waited = Duration::ZERO;
+        for (error, outcome, is_retryable) in [
+            (Error::Unavailable { waited }, Outcome::NoEffect, true),
+            (Error::Busy { limit: "a limit" }, Outcome::NoEffect, true),
+            (Error::KeyReused, Outcome::NoEffect, false),
+            (Error::NotLeader { term: 1 }, Outcome::NoEffect, false),
+            (Error::Unknown { waited }, Outcome::Unknown, false),
+            (Error::Stopped { why: String::new() }, Outcome::Unknown, false),
+            (Error::ReplyLost, Outcome::Applied, false),
+        ] {
+            assert_eq!(error.outcome(), outcome, "{error}");
+            assert_eq!(error.is_retryable(), is_retryable, "{error}");
+        }
     }
 
     #[test]

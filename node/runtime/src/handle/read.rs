@@ -15,11 +15,16 @@ use crate::state::reply::{AnyRead, BoxedRead, RequestError, Watcher};
 use holm_raft_core::Index;
 use holm_raft_core::limit::{self, Limit};
 use std::any::Any;
+use std::fmt;
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
 use std::thread;
 use std::time::Duration;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
 /// The value that a read returned, with the applied index at which the read ran.
@@ -336,6 +341,8 @@ fn or_resume_panic<T>(result: thread::Result<T>) -> T {
 }
 
 /// A stream of the results of a closure on a member's state. Created by [`Node::watch`].
+///
+/// With the feature `stream`, a watch implements the trait `Stream` of `futures`.
 pub struct Watch<S: StateMachine, R> {
     /// A weak sender, so that the stream does not keep the member running.
     requests: mpsc::WeakSender<DriverRequest>,
@@ -442,19 +449,61 @@ impl<S: StateMachine, R: Send + 'static> Watch<S, R> {
             let requests = self.requests.upgrade()?;
             let permit = requests.reserve().await.ok()?;
 
-            // There is no `await` until `in_flight` is set, so cancellation cannot lose the
+            // The request is sent without a further `await`, so cancellation cannot lose the
             // closure.
-            let (sender, in_flight) = oneshot::channel();
-            let active = ActiveWatch(Some((self.closure.take()?, sender)));
-            permit.send(DriverRequest::Watch(Box::new(active)));
-            self.in_flight = Some(in_flight);
+            permit.send(self.start_request()?);
         }
 
-        let outcome = self.in_flight.as_mut()?.await;
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    /// Polls for the result of [`next`](Self::next), for use in a hand-written future or stream.
+    ///
+    /// # Panics
+    /// If the closure panics. May also panic outside a tokio runtime.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<R>> {
+        if let Some(requests) = self.requests.upgrade()
+            && let Some(request) = self.start_request()
+            && let Err(TrySendError::Full(request)) = requests.try_send(request)
+        {
+            // If the watch itself waited for room and was not polled again, it would occupy a place
+            // in the inbox and keep the member running. Each watch has at most one such task.
+            tokio::spawn(async move { requests.send(request).await.is_ok() });
+        }
+
+        let Some(in_flight) = &mut self.in_flight else { return Poll::Ready(None) };
+        let outcome = ready!(Pin::new(in_flight).poll(cx));
         self.in_flight = None;
-        let (value, closure) = or_resume_panic(outcome.ok()?);
+
+        // A member that stops drops the request.
+        let Ok(outcome) = outcome else { return Poll::Ready(None) };
+        let (value, closure) = or_resume_panic(outcome);
         self.closure = Some(closure);
-        Some(value)
+        Poll::Ready(Some(value))
+    }
+
+    /// Moves the closure into a request for the state's task. Returns `None` if a request is in
+    /// flight, or if the stream has ended.
+    fn start_request(&mut self) -> Option<DriverRequest> {
+        let closure = self.closure.take()?;
+        let (sender, in_flight) = oneshot::channel();
+        self.in_flight = Some(in_flight);
+        Some(DriverRequest::Watch(Box::new(ActiveWatch(Some((closure, sender))))))
+    }
+}
+
+#[cfg(feature = "stream")]
+impl<S: StateMachine, R: Send + 'static> futures_core::Stream for Watch<S, R> {
+    type Item = R;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<R>> {
+        self.get_mut().poll_next(cx)
+    }
+}
+
+impl<S: StateMachine, R> fmt::Debug for Watch<S, R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watch").finish_non_exhaustive()
     }
 }
 
