@@ -421,6 +421,16 @@ impl<S: StateMachine> Node<S> {
         Ok(self.system.epoch())
     }
 
+    /// Estimates the time until `expiry`, a [log time](crate::Position::time) at which something in
+    /// the state is [due](StateMachine::due). Add the result to the current date to get the date of
+    /// the expiry. The estimate also counts down between log entries. It is at least 1 ms, because
+    /// an item exists until the log entry that expires it is applied.
+    #[must_use]
+    pub fn time_until(&self, expiry: Duration) -> Duration {
+        let now = Duration::from_millis(self.system.capped_now().0);
+        expiry.saturating_sub(now).max(Duration::from_millis(1))
+    }
+
     /// Returns a random number from the member's [`Entropy`] source. In a simulation, the seed
     /// determines the number.
     #[must_use]

@@ -9,7 +9,6 @@ use holm_store::store::edit::Edit;
 use holm_store::store::{Renewal, RenewalReply, Store, Transaction, TransactionReply};
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
-use std::time::Duration;
 
 impl Node<Store> {
     /// Applies a transaction atomically, and waits until this member has applied it. With a
@@ -72,15 +71,6 @@ impl Node<Store> {
         options: ProposeOptions,
     ) -> Result<Applied<u64>, Error> {
         self.propose_edit(Edit::DeleteCounters(prefix.into()), None, options).await
-    }
-
-    /// Estimates the time until `expiry`, a log time from [`Store::expires_at`]. The estimate also
-    /// counts down between log entries. It is at least 1 ms, because a key exists until the log
-    /// entry that expires the key is applied.
-    #[must_use]
-    pub fn time_until(&self, expiry: Duration) -> Duration {
-        let now = Duration::from_millis(self.system.capped_now().0);
-        expiry.saturating_sub(now).max(Duration::from_millis(1))
     }
 
     /// Proposes `edit` once the members have confirmed their support. With a `fence`, the edit is
