@@ -108,6 +108,7 @@
 //! | task | see |
 //! |---|---|
 //! | keep the state in SQLite or another database | [`DurableStateMachine`] |
+//! | publish events from `apply` | [`Outbox`], [`events`] |
 //! | change the commands or the state later | [`StateMachine::STATE_VERSION`], [`Since`] |
 //! | configure storage, addresses and keys | [`config`], [`topology`] |
 //! | add, remove or replace members | [`join`], [`members`] |
@@ -156,6 +157,8 @@ pub use holm_runtime::{
 pub use holm_runtime::{FaultTolerance, Loss, PeerTimeouts, Timeouts, WitnessState, WitnessStatus};
 #[doc(inline)]
 pub use holm_runtime::{courier, join, members, store, topology};
+#[doc(inline)]
+pub use holm_state::Outbox;
 
 // Hooks for Holm's own fuzzer and simulator.
 #[doc(hidden)]
@@ -216,6 +219,25 @@ pub mod env {
     };
     #[doc(inline)]
     pub use holm_transport::{Accept, BoxFuture, Listener, Network, RelayedFrame, Stream, Tcp};
+}
+
+pub mod events {
+    //! Events from `apply`.
+    //!
+    //! A state machine pushes events to an [`Outbox`](crate::Outbox) in its state.
+    //! [`Node::subscribe`](crate::Node::subscribe) streams them on any member, and
+    //! [`Node::deliver`](crate::Node::deliver) passes them to a handler on the leader, at least
+    //! once. The repository's `docs/guide/events.md` has a complete example.
+
+    #[doc(inline)]
+    pub use holm_runtime::handle::Subscription;
+    #[doc(inline)]
+    pub use holm_state::outbox::read::{Batch, Event, Gap, GapCause};
+
+    /// Compiles the guide's example as a doctest.
+    #[cfg(doctest)]
+    #[doc = include_str!("../docs/guide/events.md")]
+    pub struct Guide;
 }
 
 pub mod rpc {

@@ -11,6 +11,7 @@ mod builder;
 mod calls;
 pub mod client;
 pub(crate) mod deadline;
+mod events;
 mod eviction;
 mod internals;
 pub mod join;
@@ -29,6 +30,7 @@ pub use backup::BackupStream;
 pub use builder::NodeBuilder;
 pub use calls::RpcError;
 pub(crate) use deadline::{Deadline, Effect};
+pub use events::Subscription;
 pub use internals::NodeInternals;
 pub use join::access::fetch_access_rules;
 pub use leadership::Leadership;
@@ -86,6 +88,7 @@ use tokio::time::Instant;
 ///   [`propose_batch`](Self::propose_batch), [`client`](Self::client), [`lead`](Self::lead).
 /// - Read: [`read`](Self::read), [`read_lease`](Self::read_lease), [`read_from`](Self::read_from),
 ///   [`read_local`](Self::read_local), [`watch`](Self::watch).
+/// - Events: [`subscribe`](Self::subscribe), [`deliver`](Self::deliver).
 /// - Membership: [`members`](Self::members), [`change_members`](Self::change_members),
 ///   [`invite`](Self::invite), [`transfer`](Self::transfer).
 /// - Operations: [`status`](Self::status), [`metrics`](Self::metrics), [`backup`](Self::backup),

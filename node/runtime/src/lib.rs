@@ -47,6 +47,7 @@ pub use handle::{
 pub use holm_raft_core::Index;
 #[cfg(feature = "mutations")]
 pub use holm_state::mutation::{Mutation, on as mutation_is_on, with as with_mutation};
+pub use holm_state::outbox::Outbox;
 pub use holm_state::{
     Durable, DurableStateMachine, Position, Since, StateHasher, StateMachine, StateResult, Table,
     TableEntry,

@@ -175,10 +175,12 @@ pub trait StateMachine: Send + 'static {
     ///
     /// If the state machine issues numbers that must never repeat, such as versions, continue them
     /// above `floor`. For a [`Table`](crate::collections::table::Table), call
-    /// [`raise_revision`](crate::collections::table::Table::raise_revision). `floor` is below 2⁵³,
-    /// and above every counter that has grown by less than a million per second. Log indexes also
-    /// continue above `floor`, so numbers derived from [`Position::index`] need no adjustment. The
-    /// default does nothing.
+    /// [`raise_revision`](crate::collections::table::Table::raise_revision), and for an
+    /// [`Outbox`](crate::Outbox) its [`on_new_epoch`](crate::Outbox::on_new_epoch).
+    ///
+    /// `floor` is below 2⁵³, and above every counter that has grown by less than a million per
+    /// second. Log indexes also continue above `floor`, so numbers derived from [`Position::index`]
+    /// need no adjustment. The default does nothing.
     #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
     fn on_new_epoch(&mut self, floor: u64) {}
 

@@ -125,6 +125,28 @@ holm_raft_core::mutations! {
     DeposedLeaderForwards,
     /// `Node::lead` returns before the entries of earlier terms are applied.
     LeadsBeforeCatchingUp,
+    /// A subscription returns only the first of the events that are waiting.
+    SubscriptionSkipsBacklog,
+    /// A subscription reports a gap if its member has not reached its position yet.
+    SubscriptionMistakesLagForGap,
+    /// Acknowledged events are no longer available to subscribers.
+    OutboxDropsAcknowledged,
+    /// A consumer is not told that the outbox has dropped its next events.
+    OutboxHidesOverflow,
+    /// A subscriber is not told that a restore has undone events that it has seen.
+    OutboxHidesNewEpoch,
+    /// An outbox continues its positions without a jump after a restore.
+    OutboxReusesPositions,
+    /// An outbox counts as full only beyond its capacity.
+    OutboxFullTooLate,
+    /// A delivery handler is not told of dropped events.
+    DeliveryHidesGap,
+    /// Events are acknowledged before the handler has received them.
+    DeliveryAcknowledgesFirst,
+    /// A batch of events is not repeated after its handler has failed.
+    DeliverySkipsFailedBatch,
+    /// A member that leads for the second time delivers no events.
+    DeliveryEndsWithFirstTerm,
     /// An idle leader records log time only once a minute, so each new leader restarts a TTL.
     MarkOnlyOnceAMinute,
     /// A fence accepts every command.

@@ -19,6 +19,7 @@ mod disaster_recovery;
 mod disk_faults;
 mod disk_rollback;
 mod embedding;
+mod events;
 mod expiry;
 mod failover;
 mod leadership;

@@ -1,0 +1,47 @@
+//! The consumers of an [`Outbox`]: subscriptions on any member, and delivery by the leader. Both
+//! watch the state, and add nothing to the protocol.
+
+mod delivery;
+mod subscription;
+
+pub use subscription::Subscription;
+
+use super::Node;
+use holm_state::outbox::read::has_changed_epoch;
+use holm_state::{Outbox, StateMachine};
+use std::pin::Pin;
+use std::sync::{Arc, Once};
+
+/// Clones the outbox of a state, which takes constant time.
+type Selector<S, E> = Arc<dyn Fn(&S) -> Outbox<E> + Send + Sync>;
+
+type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+impl<S: StateMachine> Node<S> {
+    /// Wraps the application's accessor, and detects an outbox that was not told of a new epoch.
+    fn outbox_selector<E: Clone + 'static>(
+        &self,
+        select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
+    ) -> Selector<S, E> {
+        let system = Arc::clone(&self.system);
+        Arc::new(move |state: &S| {
+            let outbox = select(state);
+            if system.epoch() != 0 && outbox.last_position() > 0 && !has_changed_epoch(outbox) {
+                warn_of_missed_epoch();
+            }
+            outbox.clone()
+        })
+    }
+}
+
+fn warn_of_missed_epoch() {
+    // The mistake is in the program, so one warning covers all its subscriptions.
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| {
+        tracing::warn!(
+            "the cluster was restored, recovered or imported, and an outbox that existed then \
+             may reuse positions; call `Outbox::on_new_epoch` from the state machine's \
+             `on_new_epoch`"
+        );
+    });
+}

@@ -1,0 +1,207 @@
+//! [`Node::deliver`], the loop in which the leader passes an outbox's events to a handler.
+
+use super::{BoxedFuture, Selector};
+use crate::cluster::error::Error;
+use crate::config::stop::Stop;
+use crate::driver::memory_budget::MemoryBudget;
+use crate::handle::{Leadership, Node};
+use holm_raft_core::bug;
+use holm_state::outbox::read::{Batch, Gap, acknowledged, next_batch};
+use holm_state::{Outbox, StateMachine, StateResult};
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+impl<S: StateMachine> Node<S> {
+    /// Passes the events of the [`Outbox`] that `select` returns to `handler`, in order and at
+    /// least once. Spawn the future on every member, once for each outbox. It is active only while
+    /// the member leads, and returns when the member has stopped. Like a `Node`, it keeps the
+    /// member running. Dropping it loses no event.
+    ///
+    /// After `handler` has succeeded, the member proposes the command that `acknowledge` builds
+    /// from the batch's last position. Apply that command with [`Outbox::acknowledge`].
+    ///
+    /// - If `handler` fails or panics, it is called again with the unacknowledged events, after a
+    ///   pause that doubles from 100 ms to 10 s. A call has no timeout.
+    /// - When the leadership ends, the handler's future is dropped. The next leader repeats the
+    ///   unacknowledged events, and may overlap with a deposed one. A receiver detects duplicates
+    ///   by their positions.
+    /// - If the state machine pushes to an outbox that [is full](Outbox::is_full), an event may be
+    ///   lost. The next batch then has a [`gap`](Batch::gap), and the member logs an error.
+    pub fn deliver<E, F>(
+        &self,
+        select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
+        acknowledge: impl Fn(u64) -> S::Command + Send + 'static,
+        mut handler: impl FnMut(Batch<E>) -> F + Send + 'static,
+    ) -> Pin<Box<dyn Future<Output = Stop> + Send>>
+    where
+        E: Clone + Send + Sync + 'static,
+        F: Future<Output = StateResult<()>> + Send + 'static,
+    {
+        let delivery: Delivery<S, E> = Delivery {
+            // With a budget of its own, delivery can't be starved of watches by subscribers.
+            node: Self { watch_budget: MemoryBudget::new(1), ..self.clone() },
+            select: self.outbox_selector(select),
+            acknowledgement: Box::new(acknowledge),
+            handler: Box::new(move |batch| -> HandlerFuture { Box::pin(handler(batch)) }),
+            last_gap: None,
+            has_reported_ignored_command: false,
+        };
+        Box::pin(delivery.run())
+    }
+}
+
+type HandlerFuture = BoxedFuture<StateResult<()>>;
+
+struct Delivery<S: StateMachine, E> {
+    node: Node<S>,
+    select: Selector<S, E>,
+    acknowledgement: Box<dyn Fn(u64) -> S::Command + Send>,
+    handler: Box<dyn FnMut(Batch<E>) -> HandlerFuture + Send>,
+    /// The gap before the previous batch, if it had one.
+    last_gap: Option<Gap>,
+    has_reported_ignored_command: bool,
+}
+
+impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
+    async fn run(mut self) -> Stop {
+        loop {
+            // Only a witness and a stopped member can never lead.
+            let Ok(leadership) = self.node.lead().await else { break };
+            tokio::select! {
+                biased;
+                () = leadership.ended() => {}
+                () = self.deliver_in_term(&leadership) => {}
+            }
+            bug!(DeliveryEndsWithFirstTerm => break);
+        }
+        self.node.stopped().await
+    }
+
+    /// Delivers one batch after another. Returns only if the member is stopping.
+    async fn deliver_in_term(&mut self, leadership: &Leadership<S>) {
+        let mut delivered = 0;
+        let mut backoff = Backoff::new("delivery");
+
+        // A retry reads the outbox again, so that a command can acknowledge an event that the
+        // handler never accepts.
+        while let Some(batch) = self.wait_for_batch(delivered).await {
+            let last = batch.events.last().map_or(delivered, |event| event.position);
+            self.report_gap(batch.gap);
+
+            bug!(DeliveryAcknowledgesFirst => self.acknowledge(leadership, last).await);
+            if let Err(error) = self.call_handler(batch).await {
+                bug!(DeliverySkipsFailedBatch => delivered = last);
+                backoff.pause_after(error).await;
+                continue;
+            }
+            backoff.reset();
+
+            self.acknowledge(leadership, last).await;
+            delivered = last;
+        }
+    }
+
+    /// Waits for unacknowledged events after the position `delivered`.
+    async fn wait_for_batch(&mut self, delivered: u64) -> Option<Batch<E>> {
+        let select = Arc::clone(&self.select);
+        let watch = self.node.watch(move |state| {
+            let outbox = select(state);
+            (outbox.pending() > 0).then_some(outbox)
+        });
+        let mut watch = watch.ok()?;
+
+        loop {
+            let outbox = watch.next().await?;
+            if acknowledged(&outbox) < delivered && !self.has_reported_ignored_command {
+                self.has_reported_ignored_command = true;
+                tracing::error!(
+                    "the acknowledgement of events had no effect, so each leader will repeat \
+                     them; apply its command with `Outbox::acknowledge`"
+                );
+            }
+
+            if let Some(batch) = next_batch(&outbox, delivered) {
+                return Some(batch);
+            }
+        }
+    }
+
+    /// Logs the first of a series of gaps.
+    fn report_gap(&mut self, gap: Option<Gap>) {
+        if self.last_gap.is_none()
+            && let Some(Gap { after, .. }) = gap
+        {
+            tracing::error!(
+                "a full outbox has dropped unacknowledged events after position {after}; reject \
+                 commands while `Outbox::is_full`, or raise the capacity"
+            );
+        }
+        self.last_gap = gap;
+    }
+
+    /// Calls the handler. A panic counts as a failure, because it would otherwise end delivery on a
+    /// member that keeps leading.
+    async fn call_handler(&mut self, batch: Batch<E>) -> Result<(), String> {
+        let mut call = pin!(async move {
+            let future = (self.handler)(batch);
+            future.await.map_err(|error| error.to_string())
+        });
+
+        poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(cx))) {
+            Ok(poll) => poll,
+            Err(_) => Poll::Ready(Err("the handler panicked".to_owned())),
+        })
+        .await
+    }
+
+    /// Proposes an acknowledgement until it is applied. It is idempotent, and so needs no key.
+    async fn acknowledge(&mut self, leadership: &Leadership<S>, position: u64) {
+        let mut backoff = Backoff::new("acknowledgement");
+        loop {
+            let command = (self.acknowledgement)(position);
+            let Err(error) = leadership.propose(command).await else { return backoff.reset() };
+
+            // The end of a leadership is no reason for a warning, and `run` is about to see it.
+            if matches!(error, Error::NotLeader { .. } | Error::Stopped { .. }) {
+                std::future::pending::<()>().await;
+            }
+            backoff.pause_after(error.to_string()).await;
+        }
+    }
+}
+
+/// Spaces out the retries of an operation, and logs when its failures begin and end.
+struct Backoff {
+    operation: &'static str,
+    /// The previous pause, or `None` after a success.
+    pause: Option<Duration>,
+}
+
+impl Backoff {
+    const fn new(operation: &'static str) -> Self {
+        Self { operation, pause: None }
+    }
+
+    async fn pause_after(&mut self, error: String) {
+        if self.pause.is_none() {
+            tracing::warn!("the {} of events has failed, and is retried: {error}", self.operation);
+        }
+
+        let pause = self.pause.map_or(BACKOFF_MIN, |previous| BACKOFF_MAX.min(previous * 2));
+        self.pause = Some(pause);
+        tokio::time::sleep(pause).await;
+    }
+
+    fn reset(&mut self) {
+        if self.pause.take().is_some() {
+            tracing::info!("the {} of events works again", self.operation);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! [`Subscription`], the ordered stream of an outbox's events on any member.
+
+use super::{BoxedFuture, Selector};
+use crate::cluster::error::Error;
+use crate::handle::{Node, RETRY_PAUSE, WeakNode};
+use crate::{StateMachine, Watch};
+use holm_raft_core::bug;
+use holm_state::Outbox;
+use holm_state::outbox::read::{Event, Gap, GapCause, highest_position, next_after};
+use std::fmt;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+/// The events of an [`Outbox`], in order and each once. Created by [`Node::subscribe`]. With the
+/// feature `stream`, a subscription is a `Stream`.
+#[must_use = "a subscription does nothing until it is polled"]
+pub struct Subscription<S: StateMachine, E> {
+    node: WeakNode<S>,
+    select: Selector<S, E>,
+    /// Yields the outbox whenever it has a new event or a new epoch.
+    watch: Watch<S, Outbox<E>>,
+    position: u64,
+    phase: Phase<E>,
+}
+
+enum Phase<E> {
+    /// Waits for the member's outbox to change.
+    Watching,
+    /// Returns the events of a clone of the outbox.
+    Reading(Outbox<E>),
+    /// The position is beyond the member's outbox. A linearizable read shows whether the member
+    /// lags or the position is wrong.
+    CatchingUp(BoxedFuture<Option<Outbox<E>>>),
+    Ended,
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Streams the events after the position `after`, from the [`Outbox`] that `select` returns.
+    /// Pass 0 to start with the first event, or the last position that the consumer has seen on any
+    /// member. If this member has not reached that position, the subscription waits until the
+    /// member has caught up with the leader.
+    ///
+    /// A subscription writes nothing, and never holds up commands. A subscriber that falls behind
+    /// by more than the outbox's capacity receives a [`Gap`].
+    ///
+    /// # Errors
+    /// As for [`watch`](Self::watch), because each subscription is a watch.
+    pub fn subscribe<E: Clone + Send + Sync + 'static>(
+        &self,
+        select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
+        after: u64,
+    ) -> Result<Subscription<S, E>, Error> {
+        let select = self.outbox_selector(select);
+
+        let watched = Arc::clone(&select);
+        let mut seen = None;
+        let watch = self.watch(move |state| {
+            let outbox = watched(state);
+            let highest = highest_position(&outbox);
+            (seen.replace(highest) != Some(highest)).then_some(outbox)
+        })?;
+
+        let node = WeakNode::downgrade(self);
+        Ok(Subscription { node, select, watch, position: after, phase: Phase::Watching })
+    }
+}
+
+impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
+    /// Waits for the next event. Returns `None` once the member has stopped. This method is cancel
+    /// safe: dropping the future loses no event.
+    ///
+    /// # Errors
+    /// A [`Gap`] does not end the subscription, which continues after [`Gap::resumes_after`].
+    ///
+    /// # Panics
+    /// If the closure that selects the outbox panics.
+    pub async fn next(&mut self) -> Option<Result<Event<E>, Gap>> {
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    /// Returns the position after which a new subscription would continue this one.
+    #[must_use]
+    pub const fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Polls for the result of [`next`](Self::next), for use in a hand-written future or stream.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Event<E>, Gap>>> {
+        loop {
+            let is_caught_up = matches!(self.phase, Phase::CatchingUp(_));
+            let outbox = match &mut self.phase {
+                Phase::Watching => ready!(self.watch.poll_next(cx)),
+                Phase::Reading(outbox) => Some(outbox.clone()),
+                Phase::CatchingUp(read) => ready!(read.as_mut().poll(cx)),
+                Phase::Ended => None,
+            };
+            let Some(outbox) = outbox else {
+                self.phase = Phase::Ended;
+                return Poll::Ready(None);
+            };
+
+            match next_after(&outbox, self.position) {
+                None => self.phase = Phase::Watching,
+                Some(Err(gap)) if gap.cause == GapCause::UnknownPosition && !is_caught_up => {
+                    bug!(SubscriptionMistakesLagForGap => return Poll::Ready(Some(Err(gap))));
+                    self.phase = self.catch_up();
+                }
+                Some(item) => {
+                    self.position = match &item {
+                        Ok(event) => event.position,
+                        Err(gap) => gap.resumes_after,
+                    };
+                    bug!(SubscriptionSkipsBacklog => self.position = outbox.last_position());
+                    self.phase = Phase::Reading(outbox);
+                    return Poll::Ready(Some(item));
+                }
+            }
+        }
+    }
+
+    fn catch_up(&self) -> Phase<E> {
+        let Some(node) = self.node.upgrade() else { return Phase::Ended };
+        let read = read_outbox(WeakNode::downgrade(&node), Arc::clone(&self.select));
+        Phase::CatchingUp(Box::pin(read))
+    }
+}
+
+/// Repeats a linearizable read of the outbox until it succeeds or the member stops.
+async fn read_outbox<S: StateMachine, E: Send + Sync + 'static>(
+    node: WeakNode<S>,
+    select: Selector<S, E>,
+) -> Option<Outbox<E>> {
+    loop {
+        let select = Arc::clone(&select);
+        let result = node.upgrade()?.read(move |state| select(state)).await;
+        match result {
+            Ok(outbox) => return Some(outbox),
+            Err(Error::Stopped { .. }) => return None,
+            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+#[cfg(feature = "stream")]
+impl<S: StateMachine, E: Clone + Send + Sync + 'static> futures_core::Stream
+    for Subscription<S, E>
+{
+    type Item = Result<Event<E>, Gap>;
+
+    fn poll_next(self: std::pin::Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_next(cx)
+    }
+}
+
+impl<S: StateMachine, E> fmt::Debug for Subscription<S, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscription").field("position", &self.position).finish_non_exhaustive()
+    }
+}
