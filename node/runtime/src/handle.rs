@@ -25,6 +25,7 @@ mod store_limits;
 pub(crate) mod tickets;
 mod verify;
 mod versions;
+mod whole_state;
 
 pub use backup::BackupStream;
 pub use builder::NodeBuilder;

@@ -386,6 +386,8 @@ holm_raft_core::mutations! {
     FailedSaveIgnored,
     /// A leader whose `save` hangs keeps leading.
     HungSaveIgnored,
+    /// A call on the whole state keeps waiting for a stalled state machine.
+    MaintenanceIgnoresStall,
     /// The timeouts of requests and of a shutdown allow no time for syncs.
     RequestsIgnoreDisks,
     /// A caller gives up on a leadership transfer that still waits for its target's disk.

@@ -56,6 +56,9 @@ impl<S: StateMachine> Node<S> {
     /// The state is copied as for a snapshot and encoded in the background, so memory briefly holds
     /// two copies. A member creates one backup at a time. Dropping the future cancels the backup.
     ///
+    /// The timeout limits the wait for the requested consistency, and for the end of a
+    /// [problem](Self::state_problem) of the state machine. Saving the state may take any time.
+    ///
     /// # Errors
     /// As for [`read`](Self::read). Also [`Error::Busy`] (`backups_max`) while another backup is in
     /// progress, [`Error::Encode`] if the state cannot be encoded, and [`Error::Write`] if a
@@ -157,26 +160,33 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Returns a frozen copy of the state, and a reservation that excludes other backups.
-    async fn copy_state(
-        &self,
-        mut options: ReadOptions,
-    ) -> Result<(StateCopy, Reservation), Error> {
+    async fn copy_state(&self, options: ReadOptions) -> Result<(StateCopy, Reservation), Error> {
         let reservation = self.backups.budget.reserve(1);
         limit::is_hit(Limit::Backups, reservation.is_none());
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::Backups.name() })?;
-        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
 
+        let timeout = options.timeout.unwrap_or_else(|| self.default_timeout());
+        let copy = Box::pin(self.request_copy(options, Deadline::new(timeout)));
+        Ok((self.unless_blocked(timeout, copy).await?, reservation))
+    }
+
+    /// Asks the applier for a frozen copy of the state, however long the copying takes.
+    async fn request_copy(
+        &self,
+        mut options: ReadOptions,
+        read_deadline: Deadline,
+    ) -> Result<StateCopy, Error> {
         bug!(BackupSkipsReadIndex => options.consistency = crate::Consistency::Local);
         // The read waits until the local state satisfies the requested consistency.
         self.read_with(options, |_| ()).await?;
 
         let (reply, response) = oneshot::channel();
         self.send_request(DriverRequest::Copy { reply })?;
-        match deadline.run(response).await {
-            Some(Ok(Some(copy))) => Ok((copy, reservation)),
-            // No copy of the state was made, or the deadline has passed.
-            Some(Ok(None)) | None => Err(deadline.unavailable()),
-            Some(Err(_)) => Err(self.wait_for_stop_error().await),
+        match response.await {
+            Ok(Some(copy)) => Ok(copy),
+            // The cluster has not formed yet.
+            Ok(None) => Err(read_deadline.unavailable()),
+            Err(_) => Err(self.wait_for_stop_error().await),
         }
     }
 }

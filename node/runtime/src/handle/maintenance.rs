@@ -73,8 +73,18 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// [`Error::DiskFull`] if the snapshot does not fit on the disk, [`Error::Encode`] if the state
-    /// cannot be encoded, or [`Error::Stopped`].
+    /// cannot be encoded, or [`Error::Stopped`]. [`Error::StateUnavailable`] if the state machine
+    /// is already stalled, or if a [problem](Self::state_problem) blocks it for the request timeout.
     pub async fn snapshot(&self) -> Result<SnapshotReport, Error> {
+        match self.unless_blocked(self.default_timeout(), Box::pin(self.compact())).await {
+            // A failed `sync` stops the member, which may publish the reason only a moment later.
+            Err(Error::Stopped { .. }) => Err(self.wait_for_stop_error().await),
+            result => result,
+        }
+    }
+
+    /// Replaces this member's snapshots and compacts its log, however long the applier takes.
+    async fn compact(&self) -> Result<SnapshotReport, Error> {
         let _exclusive = self.system.snapshot_lock.lock().await;
         let disk_bytes_before = self.ask_driver(DriverRequest::MeasureDisk).await?;
 

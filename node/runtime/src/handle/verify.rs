@@ -101,9 +101,11 @@ impl<S: StateMachine> Node<S> {
     /// Dropping the future cancels the hashing on all connected members, within 30 s at worst.
     ///
     /// # Errors
-    /// As for [`propose`](Self::propose). A member that is down is [`Verdict::Unavailable`].
+    /// As for [`propose`](Self::propose). Another member that is down or stalled is
+    /// [`Verdict::Unavailable`], and so is a member whose `view` or `hash_state` fails.
     pub async fn verify(&self) -> Result<Verification, Error> {
-        let members = self.members().await?.without_witness().members;
+        let members = self.unless_blocked(self.default_timeout(), Box::pin(self.members())).await?;
+        let members = members.without_witness().members;
         let ids = members.iter().map(|member| member.node).filter(|node| *node != self.id());
         let ids: Vec<u64> = ids.collect();
 
@@ -185,7 +187,8 @@ impl<S: StateMachine> Node<S> {
         let _request = EndOnDrop { views: &self.system.views, marker };
 
         // After a linearizable read, this member has applied the entry, which starts the hashing.
-        let caught_up = self.read(|_| ()).await;
+        let read = Box::pin(self.read(|_| ()));
+        let caught_up = self.unless_blocked(self.default_timeout(), read).await;
         let receiver = self.system.views.take_hash(&marker_key(marker));
         caught_up.map_err(|error| format!("the member has not caught up: {error}"))?;
 

@@ -4,7 +4,7 @@
 use super::*;
 use holm::Error;
 use holm::status::StateProblem;
-use holm_runtime::testing::wait_until;
+use holm_runtime::testing::{TIMEOUT, wait_until};
 use std::time::Duration;
 
 /// Opens three members. The first one leads, and is the only one that reports to `calls`.
@@ -27,6 +27,37 @@ async fn read_problem(member: &Member) -> StateProblem {
     }
 }
 
+async fn assert_whole_state_calls_fail(member: &Member, expected: StateProblem) {
+    let member = member.with_request_timeout(Duration::from_millis(200));
+    let snapshot = tokio::time::timeout(TIMEOUT, member.snapshot()).await.unwrap();
+    let backup = member.backup(ReadOptions::default()).await;
+    let verification = member.verify().await;
+
+    for error in [snapshot.err(), backup.err(), verification.err()] {
+        let Some(Error::StateUnavailable { problem, .. }) = error else { panic!("{error:?}") };
+        assert_eq!(problem, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn whole_state_calls_name_database_error() {
+    let cluster = Banks::on(Medium::Files, 1);
+    let calls = Calls::default();
+    let member = calls.open(&cluster, 1).await;
+    deposit(&member, 5, "first").await;
+
+    calls.fail("save");
+    let backup = member.backup(ReadOptions::default()).await.unwrap_err().to_string();
+    calls.fail("view");
+    let verification = member.verify().await.unwrap().members.remove(0).reason.unwrap();
+    calls.fail("sync");
+    let snapshot = member.snapshot().await.unwrap_err().to_string();
+
+    for message in [backup, verification, snapshot] {
+        assert!(message.contains("out of ink"), "{message}");
+    }
+}
+
 #[tokio::test]
 async fn leader_with_hung_database_transfers_leadership() {
     let (cluster, calls) = (Banks::on(Medium::Files, 3), Calls::default());
@@ -36,6 +67,7 @@ async fn leader_with_hung_database_transfers_leadership() {
     wait_until(async || first.state_problem().is_some()).await;
     wait_until(async || second.status_now().leader > Some(1)).await;
     assert_eq!(read_problem(&first).await, StateProblem::Stalled);
+    assert_whole_state_calls_fail(&first, StateProblem::Stalled).await;
     drop(hang);
     assert_eq!(deposit(&first, 1, "third").await.reply, 7);
     assert_eq!(first.state_problem(), None);
@@ -68,6 +100,7 @@ async fn lost_databases_are_fetched_from_follower() {
     let (first, second) = (calls.open(&cluster, 1).await, calls.open(&cluster, 2).await);
     wait_until(async || first.status_now().commit > applied.index.0).await;
     assert_eq!(read_problem(&first).await, StateProblem::DatabaseLost);
+    assert_whole_state_calls_fail(&first, StateProblem::DatabaseLost).await;
     let third = calls.open(&cluster, 3).await;
     assert_eq!((deposit(&second, 1, "second").await, balance(&first).await), (applied, 6));
     assert!(third.verify().await.unwrap().all_match());

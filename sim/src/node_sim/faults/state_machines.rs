@@ -4,6 +4,7 @@
 //! - A member without its database counts towards the quorum, and gets its data back. (Outages and
 //!   the recovery phase check both.)
 //! - A leader that can't apply entries, or can't save its database for a follower, is replaced.
+//! - A requested snapshot does not wait for a stalled state machine.
 
 use super::Nemesis;
 use super::crash_points::append_entries;
@@ -14,7 +15,9 @@ use crate::node_sim::context::findings::{count_event, now, report, trace_note};
 use crate::node_sim::context::state_faults::{StateFaults, check_problem};
 use crate::node_sim::context::{RunState, cluster, configurations, wait_until};
 use crate::node_sim::schedule::StateFault;
+use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
+use holm_runtime::StateProblem;
 use holm_wal::Snapshots;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -22,6 +25,8 @@ use tokio::time::sleep;
 /// The documented times after which a hang is detected, on the slowest clock.
 const STALL_TIME: Duration = Duration::from_secs(6);
 const SILENT_SAVE_MICROS: u64 = 23_000_000;
+/// The time within which a stalled member must refuse a call on the whole state.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of bursts of entries that a faulty state machine gets to apply.
 const TRIGGER_BURSTS: u64 = 5;
@@ -53,6 +58,7 @@ impl Nemesis {
         }
 
         self.wait_for_replacement(member, fault).await;
+        check_snapshot_ends_if_stalled(member).await;
         StateFaults::with(|faults| faults.active.remove(&(node, fault)));
     }
 
@@ -186,5 +192,29 @@ impl Nemesis {
                 }
             }
         }
+    }
+}
+
+/// Requests a snapshot on a stalled member, and reports a violation if the call keeps waiting.
+async fn check_snapshot_ends_if_stalled(member: &Member) {
+    let is_stalled = || {
+        let is_running = member.status().is_some_and(|status| status.stopped.is_none());
+        is_running && member.state_problem() == Some(StateProblem::Stalled)
+    };
+    let Some(node) = member.any_node().filter(|_| is_stalled()) else { return };
+
+    let snapshot = async move { with_node!(node, node => node.snapshot().await) };
+    let is_waiting = tokio::select! {
+        biased;
+        _ = snapshot => false,
+        has_ended = wait_until(REFUSAL_TIMEOUT, POLL_INTERVAL, || !is_stalled()) => !has_ended,
+    };
+
+    if is_waiting {
+        let node = member.node;
+        report!(
+            "a stalled member refuses maintenance",
+            "a snapshot of member {node} keeps waiting"
+        );
     }
 }
