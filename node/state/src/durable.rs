@@ -95,6 +95,10 @@ pub trait DurableStateMachine: Send + 'static {
     /// Writes the state to `to`, in any format that [`load`](Self::load) reads on another member.
     /// Receipts may be included or left out. Holm buffers, compresses and checksums the bytes, and
     /// calls this method only if a follower or a backup needs the whole state.
+    ///
+    /// During a long step without output, call `to.flush()` regularly. The call is cheap, shows
+    /// that the method is working, and fails once the copy is cancelled. A copy for a follower
+    /// counts as hung after 5 minutes without a write or a flush.
     fn save(view: Self::View, to: &mut dyn Write) -> StateResult<()>;
 
     /// Replaces the whole state with one that [`save`](Self::save) has written, which may have an

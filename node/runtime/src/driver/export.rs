@@ -21,7 +21,9 @@ const RETRY_TICKS: u64 = if cfg!(madsim) { 50 } else { 1_000 };
 /// The time for which a failed export is reported, in milliseconds. A former leader does not retry.
 const FAILURE_MS: u64 = 60_000;
 /// The time without a write after which `save` counts as hung, unless it is known to take longer.
-const SILENCE_MS_MIN: u64 = 20_000;
+/// Many databases copy themselves to a file before the first write. A false alarm costs a change of
+/// leader and a second copy, whereas a late one only delays a member that is already behind.
+const SILENCE_MS_MIN: u64 = if cfg!(madsim) { 20_000 } else { 300_000 };
 /// A `save` counts as hung only if its silence exceeds the longest earlier one by this factor.
 const SILENCE_FACTOR: u64 = 2;
 /// The time for which an export waits for a later index than the last one, in election timeouts.

@@ -44,8 +44,20 @@ struct HashRequest {
 #[derive(Clone, Default)]
 pub(crate) struct JobControl {
     pub(crate) is_cancelled: Arc<AtomicBool>,
-    /// Set by each write.
+    /// Set by each write and each flush.
     pub(crate) has_written: Arc<AtomicBool>,
+}
+
+impl JobControl {
+    /// Records that the job is working. Fails if the job is cancelled.
+    fn record_progress(&self) -> io::Result<()> {
+        if self.is_cancelled.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the caller has gone, or the member is stopping"));
+        }
+
+        self.has_written.store(true, Ordering::Relaxed);
+        Ok(())
+    }
 }
 
 #[derive(Default)]
@@ -63,16 +75,14 @@ pub(crate) struct Cancellable<'a, W>(pub(crate) W, pub(crate) &'a JobControl);
 impl<W: Write> Write for Cancellable<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Self(writer, control) = self;
-        if control.is_cancelled.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the caller has gone, or the member is stopping"));
-        }
-
-        control.has_written.store(true, Ordering::Relaxed);
+        control.record_progress()?;
         writer.write(bytes)
     }
 
+    /// Only reports progress. Nothing reads the bytes before the job ends, and flushing the
+    /// compressor would enlarge them.
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        self.1.record_progress()
     }
 }
 
@@ -177,4 +187,22 @@ impl Views {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flush_reports_progress_until_cancelled() {
+        let guard = CancelOnDrop::default();
+        let control = guard.0.clone();
+        let mut writer = Cancellable(io::sink(), &control);
+
+        writer.flush().unwrap();
+        assert!(control.has_written.load(Ordering::Relaxed));
+
+        drop(guard);
+        assert!(writer.flush().is_err());
+    }
 }

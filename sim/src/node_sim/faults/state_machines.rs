@@ -22,7 +22,7 @@ use holm_wal::Snapshots;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The documented times after which a hang is detected, on the slowest clock.
+/// The times after which a simulated member detects a hang, on the slowest clock.
 const STALL_TIME: Duration = Duration::from_secs(6);
 const SILENT_SAVE_MICROS: u64 = 23_000_000;
 /// The time within which a stalled member must refuse a call on the whole state.
