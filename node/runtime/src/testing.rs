@@ -15,9 +15,11 @@
 //! All functions panic if they fail.
 
 mod admission;
+mod errors;
 mod machine;
 
 pub use admission::{admit, admit_alone};
+pub use errors::every_error;
 pub use holm_transport::memory_network::{MemoryNetwork, Shape};
 pub use machine::{Medium, VirtualClock};
 

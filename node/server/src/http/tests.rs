@@ -218,6 +218,7 @@ async fn node_errors_map_to_statuses() {
         (Error::KeyReused, 422, 422, "key reused"),
         (too_large, 413, 413, "too large"),
         (Error::Encode("odd".into()), 500, 500, "not encoded"),
+        (Error::Write("no space".into()), 503, 503, "save failed"),
     ];
     for (error, write, read, kind) in cases {
         for (problem, status) in
@@ -232,6 +233,17 @@ async fn node_errors_map_to_statuses() {
             }
             let detail = body["detail"].as_str().unwrap_or_default();
             assert!(!detail.is_empty() && error.to_string().starts_with(detail), "{detail}");
+        }
+    }
+}
+
+#[test]
+fn no_node_error_is_reported_as_bug() {
+    for error in holm_runtime::testing::every_error() {
+        for problem in [Problem::from_write_error(&error), Problem::from_read_error(&error)] {
+            let body = json!(problem);
+            assert_eq!(body["detail"], error.detail());
+            assert!(!body.to_string().contains("bug in Holm"), "{body}");
         }
     }
 }

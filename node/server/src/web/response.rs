@@ -22,6 +22,8 @@ pub const INDEX_HEADER: &str = "holm-index";
 pub const REVISION_HEADER: &str = "holm-revision";
 /// The error code of a request that a witness never serves.
 pub const WITNESS_ERROR: &str = "witness";
+/// The error code of a backup for which the member could not save its database.
+pub const SAVE_FAILED_ERROR: &str = "save failed";
 /// The `error` field of the response to an unknown path.
 pub const NO_ROUTE_ERROR: &str = "no such route";
 /// The header with a key's remaining TTL, in milliseconds.
@@ -231,6 +233,18 @@ impl Problem {
         Self::unavailable(detail, hint)
     }
 
+    /// Returns the error for a database that could not be saved. The status is 503, so that clients
+    /// and load balancers try another member.
+    fn save_failed(detail: String) -> Self {
+        let hint = "check this member's database and free disk space, or use another member";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, SAVE_FAILED_ERROR, detail, hint)
+    }
+
+    /// Returns the error for a command, a reply or a state that could not be encoded or stored.
+    fn not_encoded(detail: String, hint: &str) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "not encoded", detail, hint)
+    }
+
     /// Returns a `500` for a library error that has no specific mapping.
     pub(crate) fn unexpected(error: &dyn std::error::Error) -> Self {
         let hint = "report this as a bug in Holm";
@@ -257,14 +271,15 @@ impl Problem {
                 Self::bad_request(detail, "send a non-empty key, or omit the header")
             }
             Error::TooLarge { .. } => Self::too_large(detail, "send less"),
-            // These errors cannot occur here: the store's replies are always encodable, and no HTTP
-            // request changes secrets.
-            Error::Encode(_) | Error::ReplyLost | Error::Insecure => Self::new(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "not encoded",
-                detail,
-                "report this as a bug in Holm",
-            ),
+            Error::Encode(_) => Self::not_encoded(detail, "check the state machine's serde types"),
+            Error::ReplyLost => Self::not_encoded(detail, "read the state instead of retrying"),
+            Error::Write(_) => Self::save_failed(detail),
+            Error::Insecure => {
+                Self::new(StatusCode::CONFLICT, "no secret", detail, "use encrypted links")
+            }
+            Error::NotLeader { .. } | Error::NotUpgraded { .. } => {
+                Self::unavailable(detail, error.hint().unwrap_or_default())
+            }
             Error::KeysFull { .. } | Error::SessionsFull { .. } | Error::SessionExpired => {
                 Self::unavailable(detail, "try again later, or shorten idempotency_retention_s")
             }
