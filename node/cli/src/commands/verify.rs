@@ -70,6 +70,7 @@ fn conclude(verification: &Verification) -> Result<String, String> {
     let index = verification.index;
     let members = &verification.members;
     let matching = members.iter().filter(|member| member.verdict == Verdict::Matches).count();
+    let repair = repair_steps(verification);
 
     match (&verification.differing()[..], matching) {
         ([], _) if verification.all_match() => {
@@ -82,14 +83,26 @@ fn conclude(verification: &Verification) -> Result<String, String> {
         )),
         // A single member is to blame only if there is a matching member to compare it with.
         ([node], 1..) => Err(format!(
-            "the state of member {node} differs at index {index}; stop that member, keep a copy of \
-             its data directory, and replace it"
+            "the state of member {node} differs at index {index}; stop that member, {repair}"
         )),
         (nodes, _) => Err(format!(
             "the states of members {} differ at index {index}; take a backup from each with \
-             `--consistency local` before you replace any",
+             `--consistency local` before you repair any",
             NodeIds(nodes.to_vec())
         )),
+    }
+}
+
+/// Returns the steps that repair a diverged member once it has stopped. A database belongs to the
+/// member's log, so a replaced member would refuse it.
+const fn repair_steps(verification: &Verification) -> &'static str {
+    match verification.has_database {
+        Some(true) => "move only its database aside, keep its log, and start it again",
+        Some(false) => "keep a copy of its data directory, and replace it",
+        None => {
+            "and move only its database aside if it has one; otherwise keep a copy of its data \
+             directory, and replace it"
+        }
     }
 }
 
@@ -102,6 +115,17 @@ mod tests {
         let member = |(node, verdict)| json!({ "node": node, "verdict": verdict });
         let members: Vec<_> = (1..=3).zip(verdicts).map(member).collect();
         serde_json::from_value(json!({ "index": 9, "members": members })).unwrap()
+    }
+
+    #[test]
+    fn repair_depends_on_where_state_is() {
+        let mut verification = verification(["matches", "differs", "matches"]);
+        for has_database in [Some(true), Some(false), None] {
+            verification.has_database = has_database;
+            let error = conclude(&verification).unwrap_err();
+            assert_eq!(error.contains("database aside"), has_database != Some(false), "{error}");
+            assert_eq!(error.contains("replace it"), has_database != Some(true), "{error}");
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ use holm_raft_core::bug;
 use holm_state::hash::StateHash;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The longest wait for another member's hash. The wait ends earlier if the link fails.
@@ -27,6 +28,9 @@ pub struct Verification {
     pub index: u64,
     /// The result for each member except the witness, in the order of their ids.
     pub members: Vec<MemberVerdict>,
+    /// Whether the state is in a [database](crate::DurableStateMachine), which determines how to
+    /// repair a member that differs. `None` in a result from version 0.1.3 or earlier.
+    pub has_database: Option<bool>,
 }
 
 /// One member's part of a [`Verification`].
@@ -123,6 +127,7 @@ impl<S: StateMachine> Node<S> {
         self.collect_hashes(marker, peers.prepared, &mut hashes).await;
 
         let mut verification = compare(hashes);
+        verification.has_database = Some(self.system.has_database.load(Ordering::Relaxed));
         for member in &mut verification.members {
             if peers.outdated.contains(&member.node) {
                 member.verdict = Verdict::NotComparable;
@@ -239,7 +244,7 @@ fn compare(mut hashes: BTreeMap<u64, Hashed>) -> Verification {
         let hash = hashed.as_ref().ok().map(|(_, hash)| format!("{:016x}", hash.exact()));
         MemberVerdict { node: *node, verdict, hash, reason: reason.map(str::to_owned) }
     });
-    Verification { index, members: members.collect() }
+    Verification { index, members: members.collect(), has_database: None }
 }
 
 /// Compares one member's state hash with `all` hashes, which include that hash. Also returns the

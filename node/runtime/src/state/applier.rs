@@ -176,6 +176,7 @@ impl<S: StateMachine> AnyReplica for Replica<S> {
 
     fn start(self: Box<Self>, applied: Index, channels: Channels) -> JoinHandle<()> {
         self.publish_size();
+        self.system.has_database.store(self.is_durable(), Ordering::Relaxed);
 
         let applier = Applier {
             replica: *self,

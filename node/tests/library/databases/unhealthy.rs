@@ -46,6 +46,8 @@ async fn whole_state_calls_name_database_error() {
     let member = calls.open(&cluster, 1).await;
     deposit(&member, 5, "first").await;
 
+    assert_eq!(member.verify().await.unwrap().has_database, Some(true));
+
     calls.fail("save");
     let backup = member.backup(ReadOptions::default()).await.unwrap_err().to_string();
     calls.fail("view");

@@ -19,7 +19,7 @@ use crate::state::system::wrapping::KeyWrapper;
 use crate::state::views::Views;
 use holm_raft_core::{Index, LogTime, bug};
 use holm_transport::{Epoch, KeyRing};
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{
     Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
 };
@@ -81,6 +81,8 @@ pub struct SharedState {
     write_health: Mutex<WriteHealth>,
     /// The time since the applier was last seen idle, in milliseconds.
     pub(crate) applier_busy_ms: AtomicU64,
+    /// Whether the application keeps its state in a database. Set while the member opens.
+    pub(crate) has_database: AtomicBool,
     /// The URL of this member's web page, if the member serves one.
     page_url: OnceLock<String>,
     /// The access rules of this member's HTTP API, if the member serves one.
@@ -135,6 +137,7 @@ impl SharedState {
             error_causes: Mutex::default(),
             write_health: Mutex::default(),
             applier_busy_ms: AtomicU64::new(0),
+            has_database: AtomicBool::new(false),
             page_url: OnceLock::new(),
             access_rules: Mutex::default(),
             build_name: OnceLock::new(),
