@@ -3,6 +3,7 @@
 //! responds.
 
 mod endpoint;
+mod liveness;
 #[cfg(any(test, feature = "testing"))]
 pub mod mock;
 mod retry;
@@ -230,12 +231,12 @@ impl Client {
     }
 
     /// Builds the HTTP request, with the `timeout_ms` parameter, the idempotency key and the bearer
-    /// token.
+    /// token. Without a `server_timeout`, the member uses its own request timeout.
     fn build_request(
         &self,
         endpoint: &Endpoint,
         request: &ClientRequest,
-        server_timeout: Duration,
+        server_timeout: impl Into<Option<Duration>>,
     ) -> Result<Request<Full<Bytes>>, ClientError> {
         let to_error =
             |problem| ClientError { endpoint: endpoint.clone(), problem, sent: Sent::No };
@@ -243,9 +244,12 @@ impl Client {
             return Err(to_error("no trusted CA for https://; specify a CA file with --ca".into()));
         }
 
-        let timeout_ms = server_timeout.as_millis().max(1);
-        let separator = if request.path.contains('?') { '&' } else { '?' };
-        let uri = format!("{}{}{separator}timeout_ms={timeout_ms}", endpoint.url(), request.path);
+        let mut uri = format!("{}{}", endpoint.url(), request.path);
+        if let Some(timeout) = server_timeout.into() {
+            let separator = if request.path.contains('?') { '&' } else { '?' };
+            uri += &format!("{separator}timeout_ms={}", timeout.as_millis().max(1));
+        }
+
         let mut builder = Request::builder().method(request.method.clone()).uri(uri);
 
         if let Some(key) = &request.key {

@@ -1,6 +1,6 @@
 //! `holm backup`, `holm restore` and `holm inspect backup`.
 
-use super::client::consistency_query;
+use super::client::{WHOLE_STATE_TIMEOUT, consistency_query};
 use super::settings::{MemberOverrides, describe_data_dir};
 use super::{ClientArgs, Consistency, Failure, print};
 use crate::client::ClientRequest;
@@ -41,6 +41,7 @@ Examples:
   holm inspect backup harbour.backup";
 
 #[derive(Args)]
+#[command(mut_arg("timeout", |timeout| timeout.default_value(WHOLE_STATE_TIMEOUT)))]
 pub(super) struct BackupArgs {
     /// Backup file to create, which must not exist, or - for standard output
     file: PathBuf,

@@ -6,7 +6,7 @@ use crate::client::{
     Access, Client, ClientError, ClientRequest, ClientResponse, ErrorBody, Mode, Retry,
     percent_encode, random_key, tls_hint,
 };
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use clap::Args;
 use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_server::file::secrets;
@@ -30,6 +30,11 @@ Examples:
   holm counter add orders -5 --key cancel-4711
   holm counter get orders --consistency local --endpoint north:7680,south:7680
   holm counter list orders/ -o json";
+
+/// The default of `--timeout` for a request on the whole state.
+pub(super) const WHOLE_STATE_TIMEOUT: &str = "1h";
+/// The part of that default within which failures are retried. Only work deserves the rest.
+const WHOLE_STATE_RETRY_WINDOW: Duration = Duration::from_secs(10);
 
 /// Runs a `holm counter` command.
 pub(super) async fn counter(
@@ -130,6 +135,19 @@ pub(super) async fn send_request(
     Ok(check_status(client_args.send(request).await?)?)
 }
 
+/// Starts work on the whole state, waits while the member works, and decodes the JSON response.
+pub(super) async fn post_whole_state<T: DeserializeOwned>(
+    client_args: &ClientArgs,
+    path: &str,
+) -> Result<T, Failure> {
+    let request = ClientRequest { method: Method::POST, ..ClientRequest::get(path) };
+    let mut retry = client_args.retry(&request, Mode::WholeState)?;
+    let result = retry.send().await;
+
+    let response = check_status(client_args.conclude(&retry, result, None)?)?;
+    Ok(response.json().ok_or(NOT_HOLM_ERROR)?)
+}
+
 /// A streamed download, which restarts from the beginning if it is interrupted.
 pub(super) struct Download<'a> {
     client_args: &'a ClientArgs,
@@ -141,7 +159,7 @@ impl<'a> Download<'a> {
         client_args: &'a ClientArgs,
         request: &'a ClientRequest,
     ) -> Result<Self, Failure> {
-        Ok(Self { client_args, retry: client_args.retry(request, Mode::Download)? })
+        Ok(Self { client_args, retry: client_args.retry(request, Mode::WholeState)? })
     }
 
     /// Streams the response body to `on_chunk`, whose errors are final. Returns whether the body is
@@ -398,8 +416,14 @@ impl ClientArgs {
 
     /// Prepares the attempts of a request, which start at the endpoint that responded last.
     fn retry<'a>(&'a self, request: &'a ClientRequest, mode: Mode) -> Result<Retry<'a>, Failure> {
-        let timeout = self.timeout_for(request);
-        let retry = Retry::new(self.client()?, self.endpoints(), request, mode, timeout);
+        let client = self.client()?;
+        let within = |timeout| Retry::new(client, self.endpoints(), request, mode, timeout);
+
+        let retry = if mode == Mode::WholeState && self.timeout_source == TimeoutSource::Default {
+            within(parse_timeout(WHOLE_STATE_TIMEOUT)?).retrying_for(WHOLE_STATE_RETRY_WINDOW)
+        } else {
+            within(self.timeout_for(request))
+        };
         Ok(retry.starting_at(self.preferred_endpoint.load(Relaxed)))
     }
 

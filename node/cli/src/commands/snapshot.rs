@@ -1,19 +1,12 @@
 //! `holm snapshot`: compacts the members' logs, and reports the disk space that was freed.
 
-use super::client::{fetch_json, send_request};
+use super::client::{WHOLE_STATE_TIMEOUT, post_whole_state};
 use super::{ClientArgs, Failure, Output, print_output};
-use crate::client::ClientRequest;
-use axum::http::Method;
 use bytesize::ByteSize;
 use clap::Args;
 use holm_runtime::handle::SnapshotReport;
 use holm_server::terminal::escape;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
-
-/// The longest wait for a first response. Only the work itself deserves the long `--timeout`.
-const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -24,7 +17,7 @@ Members also compact by themselves as their logs grow. To save the data to a fil
 `holm backup`.";
 
 #[derive(Args)]
-#[command(mut_arg("timeout", |timeout| timeout.default_value("10m")))]
+#[command(mut_arg("timeout", |timeout| timeout.default_value(WHOLE_STATE_TIMEOUT)))]
 pub(super) struct SnapshotArgs {
     /// Compact only this member [default: all members]
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -52,9 +45,10 @@ struct MemberResult {
 }
 
 /// Runs `holm snapshot`. Fails unless every member has compacted completely.
-pub(super) async fn run(mut args: SnapshotArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: SnapshotArgs) -> Result<(), Failure> {
     let query = args.node.map(|node| format!("?node={node}")).unwrap_or_default();
-    let results: Results = post_slow(&mut args.client_args, format!("/v1/snapshot{query}")).await?;
+    let results: Results =
+        post_whole_state(&args.client_args, &format!("/v1/snapshot{query}")).await?;
     print_output(args.output, &results, || results.members.iter().map(describe).collect())?;
 
     let is_incomplete =
@@ -67,20 +61,6 @@ pub(super) async fn run(mut args: SnapshotArgs) -> Result<(), Failure> {
             Err(format!("{problem}; check `holm status`, and try again").into())
         }
     }
-}
-
-/// Sends a request whose response may take minutes, but fails quickly if no member responds at all.
-pub(super) async fn post_slow<T: DeserializeOwned>(
-    client_args: &mut ClientArgs,
-    path: String,
-) -> Result<T, Failure> {
-    let timeout = client_args.timeout;
-    client_args.timeout = timeout.min(CONTACT_TIMEOUT);
-    send_request(client_args, &ClientRequest::get("/health/live")).await?;
-
-    client_args.timeout = timeout;
-    fetch_json(client_args, &ClientRequest { method: Method::POST, ..ClientRequest::get(path) })
-        .await
 }
 
 /// Returns one line about a member's result.

@@ -1,6 +1,6 @@
 //! `holm verify`: compares the members' states, and names a member that has diverged.
 
-use super::snapshot::post_slow;
+use super::client::{WHOLE_STATE_TIMEOUT, post_whole_state};
 use super::{ClientArgs, Failure, Output, print_output};
 use clap::Args;
 use holm_runtime::{MemberVerdict, NodeIds, Verdict, Verification};
@@ -16,7 +16,7 @@ Each member hashes its state at the same log index, while writes continue. The e
 if all members match.";
 
 #[derive(Args)]
-#[command(mut_arg("timeout", |timeout| timeout.default_value("10m")))]
+#[command(mut_arg("timeout", |timeout| timeout.default_value(WHOLE_STATE_TIMEOUT)))]
 pub(super) struct VerifyArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
@@ -36,8 +36,8 @@ struct Report {
 }
 
 /// Runs `holm verify`. Fails unless there is one cluster, whose members all have the same state.
-pub(super) async fn run(mut args: VerifyArgs) -> Result<(), Failure> {
-    let report: Report = post_slow(&mut args.client_args, "/v1/verify".into()).await?;
+pub(super) async fn run(args: VerifyArgs) -> Result<(), Failure> {
+    let report: Report = post_whole_state(&args.client_args, "/v1/verify").await?;
     let conclusion = match &report.split {
         Some(split) => Err(escape(split).to_string()),
         None => conclude(&report.verification),

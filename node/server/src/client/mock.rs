@@ -18,6 +18,8 @@ pub enum Reaction {
     RetryAfter(&'static str),
     /// A witness's response to a request for data.
     Witness,
+    /// The response of a member that could not save its database.
+    SaveFailed,
     /// Closes the connection without a response.
     Disconnect,
     /// Closes the connection in the middle of a 200 response's body.
@@ -90,6 +92,7 @@ async fn react(stream: TcpStream, heads: Arc<Mutex<Vec<String>>>, script: Vec<Re
         Reaction::Proxy(status) => response(status, "", "<html>"),
         Reaction::RetryAfter(delay) => response(429, &format!("retry-after: {delay}\r\n"), BODY),
         Reaction::Witness => response(503, "", &BODY.replace(r#""e""#, r#""witness""#)),
+        Reaction::SaveFailed => response(503, "", &BODY.replace(r#""e""#, r#""save failed""#)),
         Reaction::Disconnect => String::new(),
         Reaction::Truncate => response(200, "", BODY).trim_end_matches('}').to_owned(),
         Reaction::Freeze => std::future::pending().await,

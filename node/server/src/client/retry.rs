@@ -5,6 +5,8 @@
 //!   tried again after an exponential backoff, or after its `Retry-After`.
 //! - A slow attempt is hedged: it keeps running while another attempt starts, and the first final
 //!   response wins. A timeout could not distinguish a frozen member from a slow link.
+//! - A request on the whole state is too expensive to hedge. Its attempt continues for as long as
+//!   the member responds to liveness probes.
 //!
 //! All attempts carry the same idempotency key, so a write takes effect at most once.
 
@@ -12,7 +14,8 @@ use super::{
     BodyError, Client, ClientError, ClientRequest, ClientResponse, Endpoint, Head, Sent,
     append_limited, server_timeout, tls_hint,
 };
-use crate::web::response::WITNESS_ERROR;
+use crate::http::TIMEOUT_MS_MAX;
+use crate::web::response::{SAVE_FAILED_ERROR, WITNESS_ERROR};
 use axum::http::StatusCode;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -27,8 +30,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const RETRY_TIME_DIVISOR: u32 = 10;
 /// The maximum time before a slow attempt is hedged on another endpoint.
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(3);
-/// The maximum silence before a download is hedged, a response body is abandoned, or an attempt is
-/// hedged on the same endpoint.
+/// The maximum silence before a member counts as frozen, a response body is abandoned, or an
+/// attempt is hedged on the same endpoint.
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// The largest body of a request that is hedged on the same endpoint. Two large uploads would
 /// compete for a slow link.
@@ -53,8 +56,9 @@ pub enum Mode {
     Probe,
     /// The member may hold the request. The timeout starts when an attempt fails or is overdue.
     LongPoll,
-    /// The response may be slow to produce, and its body may take any time while it progresses.
-    Download,
+    /// The member works on its whole state, as for a backup, and changes no data. Only one attempt
+    /// runs at a time. The response body may take any time while it progresses.
+    WholeState,
 }
 
 /// The attempts to get a final response to one request.
@@ -65,6 +69,8 @@ pub struct Retry<'a> {
     mode: Mode,
     timeout: Duration,
     deadline: Instant,
+    /// The part of the timeout within which an endpoint that has failed is tried again.
+    retry_window: Option<Duration>,
     targets: Vec<Target<'a>>,
     /// The index of the target whose turn is next.
     next: usize,
@@ -102,6 +108,8 @@ enum Rank {
     TlsFailure,
     ProxyResponse,
     MemberResponse,
+    /// The response has the error of the application's database.
+    SaveFailed,
     UnknownOutcome,
     UnknownOutcomeFromMember,
 }
@@ -145,6 +153,7 @@ impl<'a> Retry<'a> {
             mode,
             timeout,
             deadline: now + hold_time + timeout,
+            retry_window: None,
             targets: endpoints.iter().map(target).collect(),
             next: 0,
             current: 0,
@@ -158,6 +167,12 @@ impl<'a> Retry<'a> {
     /// Starts with the endpoint at `index` instead of the first one.
     pub fn starting_at(self, index: usize) -> Self {
         Self { next: index, ..self }
+    }
+
+    /// Tries an endpoint again only if it fails within the first `window` of the timeout, so that a
+    /// timeout that allows for long work does not delay an error. Each endpoint still gets a turn.
+    pub fn retrying_for(self, window: Duration) -> Self {
+        Self { retry_window: Some(window), ..self }
     }
 
     /// Returns the index of the endpoint that gave the result.
@@ -199,7 +214,7 @@ impl<'a> Retry<'a> {
 
         let body = head.stream_body(self.stall_timeout(), on_chunk);
         let result = match self.mode {
-            Mode::Download => body.await,
+            Mode::WholeState => body.await,
             _ => (timeout_at(self.deadline, body).await)
                 .unwrap_or_else(|_| Err(BodyError::stalled(self.timeout))),
         };
@@ -209,7 +224,7 @@ impl<'a> Retry<'a> {
             Err(error @ BodyError::Rejected(_)) => Some(Err(error.at(endpoint))),
             Err(error @ BodyError::Interrupted(_)) => {
                 // A long download may have outlasted the deadline, so its restart needs a new one.
-                if self.mode == Mode::Download && self.restarts < DOWNLOAD_RESTARTS_MAX {
+                if self.mode == Mode::WholeState && self.restarts < DOWNLOAD_RESTARTS_MAX {
                     self.restarts += 1;
                     self.deadline = Instant::now() + self.timeout;
                 }
@@ -271,13 +286,16 @@ impl<'a> Retry<'a> {
         in_flight: &[Attempt<'a>],
         hedge_at: Option<Instant>,
     ) -> Option<(usize, Instant)> {
+        if self.mode == Mode::WholeState && !in_flight.is_empty() {
+            return None;
+        }
+
         let now = Instant::now();
         let count = self.targets.len();
 
         // A single endpoint may be a load balancer, which gives a second attempt to another member.
         // That is done only if the request is safe to repeat, and too small to congest the link.
         let may_duplicate = count == 1
-            && self.mode != Mode::Download
             && self.request.body.len() <= HEDGED_BODY_BYTES_MAX
             && (self.request.key.is_some() || !self.request.is_write());
         let attempts_max = if may_duplicate { 2 } else { 1 };
@@ -301,19 +319,35 @@ impl<'a> Retry<'a> {
         self.has_started = true;
 
         // The member is told to respond within `member_timeout`. The client waits somewhat longer,
-        // and then takes the member for frozen, unless it is preparing a download.
+        // and then takes the member for frozen, unless it works on its whole state.
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         let member_timeout = match self.mode {
-            Mode::LongPoll => server_timeout(remaining).min(self.timeout).min(LONG_POLL_MAX),
-            _ => server_timeout(remaining),
+            Mode::LongPoll => Some(server_timeout(remaining).min(self.timeout).min(LONG_POLL_MAX)),
+            // A member without a quorum must fail in time for the next one. A timeout that allows
+            // for long work is no guide to that, so the member then uses its own.
+            Mode::WholeState
+                if self.time_per_endpoint() > Duration::from_millis(TIMEOUT_MS_MAX) =>
+            {
+                None
+            }
+            Mode::WholeState => Some(server_timeout(remaining.min(self.time_per_endpoint()))),
+            _ => Some(server_timeout(remaining)),
         };
-        let timeout = match self.mode {
-            Mode::Download => remaining,
-            _ => remaining.min(member_timeout + STALL_TIMEOUT_MAX),
+        let timeout = match member_timeout {
+            Some(limit) if self.mode != Mode::WholeState => {
+                remaining.min(limit + STALL_TIMEOUT_MAX)
+            }
+            _ => remaining,
         };
 
         let endpoint = self.targets[target].endpoint;
         match self.client.build_request(endpoint, self.request, member_timeout) {
+            Ok(request) if self.mode == Mode::WholeState => {
+                let silence_max = self.time_per_endpoint().min(STALL_TIMEOUT_MAX);
+                let head = self.client.send_head(endpoint, request, timeout);
+                let response_head = Box::pin(self.client.while_alive(endpoint, silence_max, head));
+                Some(Attempt { target, response_head })
+            }
             Ok(request) => {
                 let response_head = Box::pin(self.client.send_head(endpoint, request, timeout));
                 Some(Attempt { target, response_head })
@@ -327,20 +361,23 @@ impl<'a> Retry<'a> {
     }
 
     /// Returns the time after which the attempt that starts now is hedged: another attempt starts
-    /// alongside it. The timeout is divided among the endpoints, so that each gets its turn.
+    /// alongside it.
     pub(super) fn hedge_delay(&self) -> Duration {
-        let count = u32::try_from(self.targets.len()).unwrap_or(u32::MAX);
         match self.mode {
             // Silence is normal for as long as the member may hold the request.
             Mode::LongPoll if !self.has_started => self.timeout.min(LONG_POLL_MAX),
-            Mode::Download => (self.timeout / count.max(2)).min(STALL_TIMEOUT_MAX),
-            _ if count == 1 => self.stall_timeout(),
+            _ if self.targets.len() == 1 => self.stall_timeout(),
             // A hedged write is replicated twice, so a large one first gets time for a thin link.
             _ => {
                 let transmission = self.request.transmission_time().min(self.timeout / 2);
-                (self.timeout / count).min(HEDGE_DELAY_MAX).max(transmission)
+                self.time_per_endpoint().min(HEDGE_DELAY_MAX).max(transmission)
             }
         }
+    }
+
+    /// Divides the timeout among the endpoints, so that each gets its turn.
+    fn time_per_endpoint(&self) -> Duration {
+        self.timeout / u32::try_from(self.targets.len()).unwrap_or(u32::MAX)
     }
 
     /// Returns the silence after which a connection counts as stalled. It leaves at least half of
@@ -355,18 +392,22 @@ impl<'a> Retry<'a> {
         let target = &mut self.targets[index];
         let retry_after = result.as_ref().ok().and_then(|head| head.retry_after);
         let result = result.map(|head| head.response);
-        let rank = rank(self.request, &result);
+        let rank = rank(self.request, self.mode, &result);
 
         // A TLS failure gets a few retries, because a load balancer may choose another member.
         let is_misconfigured = target.backoff == BACKOFF_MAX
             && result.as_ref().is_err_and(|error| tls_hint(&error.problem).is_some());
         let is_unreachable = result.as_ref().is_err_and(|error| error.sent == Sent::No);
 
-        // The witness holds no data, so it would refuse every retry too.
-        let is_excluded =
-            is_misconfigured || self.mode == Mode::Probe && is_unreachable || rank == Rank::Witness;
+        // The witness holds no data, so it would refuse every retry too. A failed `save` is
+        // expensive to repeat, and its cause usually needs an operator.
+        let is_permanent = is_misconfigured || matches!(rank, Rank::Witness | Rank::SaveFailed);
 
         let ready_at = now + retry_after.unwrap_or_default().max(target.backoff);
+        let time_left = self.deadline.saturating_duration_since(ready_at);
+        let is_too_late = self.retry_window.is_some_and(|window| time_left + window < self.timeout);
+
+        let is_excluded = is_permanent || is_too_late || self.mode == Mode::Probe && is_unreachable;
         target.ready_at = target.ready_at.map(|at| at.max(ready_at)).filter(|_| !is_excluded);
         target.backoff = (target.backoff * 2).min(BACKOFF_MAX);
 
@@ -400,10 +441,11 @@ impl<'a> Retry<'a> {
 
 /// Ranks the transient failure of an attempt by how much it tells the user. If all attempts fail,
 /// the failure with the highest rank is reported.
-fn rank(request: &ClientRequest, result: &Result<ClientResponse, ClientError>) -> Rank {
+fn rank(request: &ClientRequest, mode: Mode, result: &Result<ClientResponse, ClientError>) -> Rank {
+    let changes_data = request.is_write() && mode != Mode::WholeState;
     let response = match result {
         Ok(response) => response,
-        Err(error) if request.is_write() && error.sent == Sent::Perhaps => {
+        Err(error) if changes_data && error.sent == Sent::Perhaps => {
             return Rank::UnknownOutcome;
         }
         Err(error) if tls_hint(&error.problem).is_some() => return Rank::TlsFailure,
@@ -411,8 +453,10 @@ fn rank(request: &ClientRequest, result: &Result<ClientResponse, ClientError>) -
     };
 
     let problem = response.problem();
-    if problem.as_ref().is_some_and(|problem| problem.error == WITNESS_ERROR) {
-        return Rank::Witness;
+    match problem.as_ref().map(|problem| problem.error.as_str()) {
+        Some(WITNESS_ERROR) => return Rank::Witness,
+        Some(SAVE_FAILED_ERROR) => return Rank::SaveFailed,
+        _ => {}
     }
 
     let is_from_member = problem.is_some();
@@ -420,7 +464,7 @@ fn rank(request: &ClientRequest, result: &Result<ClientResponse, ClientError>) -
     // forwarded the request.
     let is_rejection = response.status.is_client_error()
         || is_from_member && response.status == StatusCode::SERVICE_UNAVAILABLE;
-    let may_have_taken_effect = request.is_write() && !is_rejection;
+    let may_have_taken_effect = changes_data && !is_rejection;
     match (may_have_taken_effect, is_from_member) {
         (true, true) => Rank::UnknownOutcomeFromMember,
         (true, false) => Rank::UnknownOutcome,

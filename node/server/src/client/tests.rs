@@ -1,6 +1,8 @@
 //! Tests of the client's retries, against scripted servers.
 
-use super::mock::Reaction::{Disconnect, Freeze, Member, Proxy, RetryAfter, Truncate, Witness};
+use super::mock::Reaction::{
+    Disconnect, Freeze, Member, Proxy, RetryAfter, SaveFailed, Truncate, Witness,
+};
 use super::mock::{BODY, MockServer, closed_endpoint};
 use super::*;
 
@@ -70,6 +72,52 @@ async fn frozen_member_is_hedged() {
     let (one, other) = tokio::join!(send(&pair, SHORT * 3), send(&single, SHORT * 3));
     assert_eq!(one.expect("a response").status, 200);
     assert_eq!(other.expect("a response").status, 200);
+}
+
+/// Sends a request on the whole state, and returns the body of the response.
+async fn send_whole_state(mocks: &[&MockServer], timeout: Duration, window: Duration) -> String {
+    let endpoints: Vec<_> = mocks.iter().map(|mock| mock.endpoint.clone()).collect();
+    let client = Client::new();
+    let request = ClientRequest { method: Method::POST, ..ClientRequest::get("/v1/verify") };
+
+    let retry = Retry::new(&client, &endpoints, &request, Mode::WholeState, timeout);
+    let mut retry = retry.retrying_for(window);
+    let response = retry.send().await.expect("a response");
+    assert!(!retry.is_outcome_unknown());
+    String::from_utf8_lossy(&response.body).into_owned()
+}
+
+#[tokio::test]
+async fn whole_state_request_moves_on_only_after_probes_fail() {
+    // The request gets no response. The successful probes outlast the allowed silence.
+    const LIVE_PROBES: usize = 12;
+    let script = [&[Freeze][..], &[Member(200); LIVE_PROBES], &[Freeze]].concat();
+    let working = MockServer::start(&script).await;
+    let spare = MockServer::start(&[Member(200)]).await;
+
+    // Many endpoints shorten the allowed silence, and leave the timeout long.
+    let mut mocks = [&spare; 20];
+    mocks[0] = &working;
+    assert_eq!(send_whole_state(&mocks, SHORT * 30, Duration::ZERO).await, BODY);
+    assert_eq!(working.heads().len(), script.len());
+    assert_eq!(spare.heads().len(), 1);
+}
+
+#[tokio::test]
+async fn failed_save_is_not_repeated() {
+    let full = MockServer::start(&[SaveFailed]).await;
+    let electing = MockServer::start(&[Member(503), Member(503), Member(200)]).await;
+    assert_eq!(send_whole_state(&[&full, &electing], HOUR, HOUR).await, BODY);
+    assert_eq!(full.heads().len(), 1);
+}
+
+#[tokio::test]
+async fn each_endpoint_is_tried_once_after_retry_window() {
+    let full = MockServer::start(&[SaveFailed]).await;
+    let stalled = MockServer::start(&[Member(503), Member(200)]).await;
+    let body = send_whole_state(&[&full, &stalled], HOUR, Duration::ZERO).await;
+    assert!(body.contains("save failed"), "{body}");
+    assert!(stalled.heads()[0].starts_with("POST /v1/verify HTTP"), "the member's timeout applies");
 }
 
 #[tokio::test]
