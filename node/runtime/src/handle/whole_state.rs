@@ -1,4 +1,4 @@
-//! The rule by which snapshots, backups and verifications wait for the state machine. Their duration
+//! How snapshots, backups and verifications wait for the state machine. Their duration
 //! grows with the state, so they have no deadline. A lasting [`StateProblem`] ends them instead.
 
 use crate::StateMachine;
@@ -15,7 +15,7 @@ const EARLIER_STALL_WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl<S: StateMachine> Node<S> {
     /// Runs `work`, which needs the applier. Drops it and fails with [`Error::StateUnavailable`] if
-    /// a problem blocks the state machine for `timeout`, or if the state machine is already stalled.
+    /// a problem blocks the state machine for `timeout`, or if it is already stalled.
     pub(super) async fn unless_blocked<T>(
         &self,
         timeout: Duration,
