@@ -1,10 +1,15 @@
 //! Replicated SQLite. README.md lists the SQL that is refused, and the SQL that makes members
 //! diverge because it is not deterministic, such as `datetime('now')`.
+mod hash;
+mod import;
+mod statement;
+
+pub use statement::run;
+
 use holm::{DurableStateMachine, StateHasher, StateResult};
 use rusqlite::backup::Backup;
 use rusqlite::functions::FunctionFlags;
-use rusqlite::hooks::{AuthAction::*, AuthContext, Authorization, Authorization::*};
-use rusqlite::{Connection, Error, ErrorCode::*, MAIN_DB, OpenFlags, params_from_iter, types};
+use rusqlite::{Connection, Error, ErrorCode::*, MAIN_DB, OpenFlags, types};
 use std::{fs, io, path::Path, time::Duration};
 
 const CREATE_RECEIPTS: &str =
@@ -52,36 +57,6 @@ impl Sqlite {
             db.create_scalar_function(name, arity, flags, move |_| Err::<i64, _>(error()))?;
         }
         Ok(Self(db))
-    }
-
-    /// Copies an existing database into the empty `directory`, for an import. `file` is only read.
-    pub fn copy_of(file: &Path, directory: &Path) -> StateResult<Self> {
-        let source = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        source.execute_batch("BEGIN")?; // The checks and the copy see the same snapshot.
-
-        let format = "SELECT page_size = 4096 AND encoding = 'UTF-8'
-                      FROM pragma_page_size, pragma_encoding";
-        if !source.query_row(format, [], |row| row.get(0))? {
-            Err("the database must have pages of 4096 bytes, and be in UTF-8; see README.md")?;
-        }
-
-        let schema = "SELECT sql FROM sqlite_schema WHERE sql NOT NULL";
-        for sql in source.prepare(schema)?.query_map([], |row| row.get(0))? {
-            let sql: String = sql?;
-            let is_virtual = sql.starts_with("CREATE VIRTUAL");
-            if let Some(word) = refused_word(&sql).or(is_virtual.then_some("VIRTUAL")) {
-                Err(format!("{word} is not allowed in `{sql}`; see README.md"))?;
-            }
-        }
-
-        let mut copy = Self::open(directory)?;
-        Backup::new(&source, &mut copy.0)?.run_to_completion(
-            PAGES_PER_BACKUP_STEP,
-            Duration::ZERO,
-            None,
-        )?;
-        copy.0.execute_batch(CREATE_RECEIPTS)?;
-        Ok(copy)
     }
 }
 
@@ -164,81 +139,8 @@ impl DurableStateMachine for Sqlite {
     }
 
     fn hash_state(view: Connection, hasher: &mut StateHasher) -> StateResult<()> {
-        hasher.declare_canonical(); // A table scan returns the rows in the order of their keys.
-        match user_version(&view)? {
-            0 => {} // A new database must add nothing.
-            version => hasher.add(&version)?,
-        }
-
-        // `*` omits the rowid, and a column may hide any of its three names.
-        let schema = "SELECT sql, (
-                          SELECT format('SELECT %s* FROM \"%w\" NOT INDEXED', (
-                              SELECT column1 || ', ' FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
-                              WHERE NOT wr AND column1 NOT IN
-                                  (SELECT lower(name) FROM pragma_table_xinfo(s.name))
-                          ), s.name) FROM pragma_table_list(s.name) WHERE s.type = 'table'
-                      ) FROM sqlite_schema s WHERE name != 'holm_receipts' ORDER BY type, name";
-        for object in view.prepare(schema)?.query_map([], |row| row.try_into())? {
-            let (definition, select): (Option<String>, Option<String>) = object?;
-            hasher.add(&definition)?;
-
-            if let Some(select) = select {
-                hash_rows(&view, &select, hasher)?;
-            }
-        }
-        Ok(())
+        hash::hash_database(&view, hasher)
     }
-}
-
-/// Adds the type and the content of each value that the query `select` returns.
-fn hash_rows(view: &Connection, select: &str, hasher: &mut StateHasher) -> StateResult<()> {
-    let mut scan = view.prepare(select)?;
-    let columns = scan.column_count();
-
-    let mut rows = scan.raw_query();
-    while let Some(row) = rows.next()? {
-        for value in (0..columns).map(|column| row.get_ref_unwrap(column)) {
-            let bytes = value.as_bytes().ok().map(serde_bytes::Bytes::new);
-            let integer = value.as_i64().ok();
-            let real = value.as_f64().ok();
-            hasher.add(&(value.data_type() as u8, integer, real, bytes))?;
-        }
-    }
-    Ok(())
-}
-
-/// Runs a user's statement, and returns its rows. To query, pass a view as `db`.
-pub fn run(db: &mut Connection, sql: &str, params: &[Value]) -> Result<Vec<Vec<Value>>, Error> {
-    if let Some(word) = refused_word(sql) {
-        return Err(Error::UserFunctionError(format!("{word} is not allowed").into()));
-    }
-
-    db.authorizer(Some(|context: AuthContext| match context.action {
-        Pragma { pragma_name, .. } if pragma_name != "quick_check" => Deny, // ALTER TABLE needs it.
-        Transaction { .. } | Savepoint { .. } | Attach { .. } | Analyze { .. } => Deny,
-        CreateVtable { .. } => Deny,
-        Insert { .. } if context.database_name == Some("temp") => Deny,
-        _ => Allow,
-    }))?;
-
-    let rows = db.prepare(sql).and_then(|mut statement| {
-        let columns = statement.column_count();
-        let params = params.iter().map(|param| &param.0);
-        let read = |row: &rusqlite::Row| (0..columns).map(|at| row.get(at).map(Value)).collect();
-        statement.query_map(params_from_iter(params), read)?.collect()
-    });
-
-    // The authorizer would deny the state machine's own statements, such as COMMIT.
-    db.authorizer(None::<fn(AuthContext) -> Authorization>)?;
-    rows
-}
-
-/// Returns the first word of `sql` that users' statements must not contain.
-fn refused_word(sql: &str) -> Option<&str> {
-    // The first three can make the whole batch fail, and the authorizer does not see them.
-    let refused = ["rollback", "deferred", "autoincrement", "holm_receipts", "dbstat"];
-    let mut words = sql.split(|symbol: char| !symbol.is_alphanumeric() && symbol != '_');
-    words.find(|word| refused.iter().any(|refused| word.eq_ignore_ascii_case(refused)))
 }
 
 fn user_version(db: &Connection) -> Result<i32, Error> {
