@@ -1,5 +1,5 @@
 //! Hashes a database's content, regardless of the layout of its file.
-use crate::user_version;
+use crate::{schema, user_version};
 use holm::{StateHasher, StateResult};
 use rusqlite::Connection;
 
@@ -11,19 +11,13 @@ pub(crate) fn hash_database(view: &Connection, hasher: &mut StateHasher) -> Stat
         version => hasher.add(&version)?,
     }
 
-    // `*` omits the rowid, and a column may hide any of its three names.
-    let schema = "SELECT sql, (
-                          SELECT format('SELECT %s* FROM \"%w\" NOT INDEXED', (
-                              SELECT column1 || ', ' FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
-                              WHERE NOT wr AND column1 NOT IN
-                                  (SELECT lower(name) FROM pragma_table_xinfo(s.name))
-                          ), s.name) FROM pragma_table_list(s.name) WHERE s.type = 'table'
-                      ) FROM sqlite_schema s WHERE name != 'holm_receipts' ORDER BY type, name";
-    for object in view.prepare(schema)?.query_map([], |row| row.try_into())? {
-        let (definition, select): (Option<String>, Option<String>) = object?;
-        hasher.add(&definition)?;
+    for object in schema::objects(view)? {
+        hasher.add(&object.sql)?;
 
-        if let Some(select) = select {
+        if object.is_table {
+            // `*` omits the rowid.
+            let rowid = object.rowid_name(view)?.map_or(String::new(), |name| name + ",");
+            let select = format!("SELECT {rowid} * FROM {} NOT INDEXED", object.quoted_name());
             hash_rows(view, &select, hasher)?;
         }
     }

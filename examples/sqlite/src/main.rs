@@ -2,12 +2,21 @@
 use holm::{Config, Durable, DurableStateMachine, Node, NodeBuilder, ProposeOptions, StateResult};
 use holm::{admin::Admin, backup, env::Environment, members::Change::Readmit, topology::Topology};
 use sqlite::{Sqlite, run};
-use std::{fs::File, io::stdin, path::Path};
+use std::{fs::File, io::stdin, path::Path, process::ExitCode};
 
 #[tokio::main]
-async fn main() -> StateResult<()> {
+async fn main() -> ExitCode {
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
 
+    // Returning the error would print it with `Debug`, which escapes line breaks.
+    if let Err(error) = run_command_line().await {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+async fn run_command_line() -> StateResult<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["init", dir, _, ..] => Config::init(dir, "sqlite", Topology::from_addresses(&args[2..]))?,
@@ -22,7 +31,10 @@ async fn main() -> StateResult<()> {
         ["import", file, dir] => {
             let scratch = tempfile::tempdir_in(dir)?;
             let existing = Sqlite::copy_of(file.as_ref(), scratch.path())?;
-            backup::import(Durable::new(existing), 0, Path::new(dir)).await?;
+            for warning in existing.warnings()? {
+                eprintln!("warning: {warning}");
+            }
+            backup::import(Durable::new(existing), Sqlite::STATE_VERSION, Path::new(dir)).await?;
         }
         [verb @ ("run" | "join"), dir] => {
             let admin = Admin::from_dir(dir)?;
