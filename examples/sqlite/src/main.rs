@@ -94,10 +94,11 @@ async fn respond(node: &Node<Durable<Sqlite>>, line: &str) -> StateResult<String
         }
         _ => {
             // A leading `@KEY` is the statement's idempotency key.
-            let key = first.strip_prefix('@').map(|key| key.to_owned().into());
-            let sql = if key.is_some() { rest } else { line }.to_owned();
-            let options = ProposeOptions { key, timeout: None };
-            format!("{:?}", node.propose_with((sql, Vec::new()), options).await?.reply?)
+            let (sql, options) = match first.strip_prefix('@') {
+                Some(key) => (rest, ProposeOptions::with_key(key)),
+                None => (line, ProposeOptions::default()),
+            };
+            format!("{:?}", node.propose_with((sql.to_owned(), Vec::new()), options).await?.reply?)
         }
     })
 }
