@@ -120,6 +120,7 @@
 //! | assign keys to members, or hold a lease on a key | [`rendezvous`] |
 //! | keep web users logged in on every member | [`session`] |
 //! | exchange data with a cluster across an air gap | [`courier`] |
+//! | test a service through failovers, in virtual time | the module `testing` |
 //! | replace the disk, clock or network in tests | [`env`](mod@env) |
 //!
 //! # Cargo features
@@ -127,11 +128,12 @@
 //! A program that only embeds Holm should set `default-features = false`.
 //!
 //! - `server` (default): the HTTP API, the command line and the `holm` binary. Includes all other
-//!   features.
+//!   features except `testing`.
 //! - `admin`: the administrative HTTP API for your own state machine, without the command line.
 //!   Requires a C compiler.
 //! - `axum`: the session layer for axum.
 //! - `stream`: [`Watch`] implements the trait `Stream` of `futures`. Included in `admin`.
+//! - `testing`: a test cluster in virtual time. Enable it under `[dev-dependencies]`.
 //! - `zstd`: faster snapshot compression with zstd's C library. Requires a C compiler.
 #![forbid(unsafe_code)]
 
@@ -142,6 +144,8 @@ pub mod rendezvous;
 #[cfg(feature = "server")]
 pub mod server;
 pub mod session;
+#[cfg(all(feature = "testing", not(madsim)))]
+pub mod testing;
 
 #[doc(hidden)]
 pub use compat::root::*;

@@ -39,7 +39,7 @@ mod epoch;
 mod fuzz;
 mod keys;
 mod link;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(all(any(test, feature = "testing"), not(madsim)))]
 #[doc(hidden)]
 pub mod memory_network;
 #[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]

@@ -2,6 +2,7 @@
 //! of its links, its metrics, and the reasons for which it stops.
 
 pub mod access;
+pub mod activity;
 pub(crate) mod blocking;
 pub mod environment;
 pub mod metrics;

@@ -30,6 +30,7 @@ mod formation;
 mod forwarding;
 mod health_log;
 mod identity;
+mod idle_ticks;
 mod link_monitor;
 mod listening;
 mod log_space;
@@ -82,6 +83,7 @@ use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Body, Input, MemberId, Message, Outbound, Output, SnapshotMeta, bug};
 use holm_transport::Inbound;
 use identity::IdentityCheck;
+use idle_ticks::{IdleTicks, next_tick};
 use link_monitor::LinkMonitor;
 use listening::ListeningPeriod;
 use log_writer::LogWriter;
@@ -126,6 +128,8 @@ struct Driver {
     state_monitor: StateMonitor,
     fetcher: Fetcher,
     clock_entries: ClockEntries,
+    /// `None` outside a test cluster.
+    idle_ticks: Option<IdleTicks>,
     inbound: mpsc::Receiver<Inbound>,
     requests: mpsc::Receiver<DriverRequest>,
     /// The completion events of disk jobs. At most one job of each kind is in flight, so the
@@ -199,6 +203,7 @@ impl Driver {
 
         Self {
             formation: Formation::new(cx.config.start, cx.raft.configuration()),
+            idle_ticks: cx.env.clock.holm_test_activity().map(IdleTicks::new),
             cx,
             output: Output::default(),
             log,
@@ -284,9 +289,10 @@ impl Driver {
                 tokio::task::yield_now().await;
             }
 
+            let pause = self.prepare_pause();
             let first_input = tokio::select! {
                 biased;
-                _ = ticker.tick() => LoopInput::Tick,
+                () = next_tick(&mut ticker, pause) => LoopInput::Tick,
                 Some(event) = self.disk_events.recv() => LoopInput::Disk(event),
                 report = self.applier.reports().recv() => LoopInput::Report(report),
                 Some(inbound) = self.inbound.recv() => LoopInput::Inbound(inbound),
@@ -349,6 +355,7 @@ impl Driver {
             trace::inbox(&self.cx, inbound);
         }
         self.is_idle &= matches!(input, LoopInput::Tick);
+        self.record_activity(&input);
 
         match input {
             LoopInput::Tick => self.tick(),

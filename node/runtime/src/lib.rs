@@ -20,7 +20,7 @@ mod services;
 pub mod session;
 pub mod state;
 pub mod storage;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(all(any(test, feature = "testing"), not(madsim)))]
 pub mod testing;
 
 // The `bug!` macro expects the mutations at `crate::mutation`.

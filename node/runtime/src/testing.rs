@@ -1,4 +1,4 @@
-//! The in-process cluster of Holm's own tests.
+//! The in-process cluster of Holm's own tests. Applications use it through [`public`].
 //!
 //! Use a [`Cluster`] in a test with `#[tokio::test(start_paused = true)]`. Virtual time advances
 //! only when all tasks are idle and no blocking task or disk job is running. A busy machine
@@ -16,7 +16,9 @@
 
 mod admission;
 mod errors;
+mod idle_network;
 mod machine;
+pub mod public;
 
 pub use admission::{admit, admit_alone};
 pub use errors::every_error;
@@ -82,15 +84,7 @@ impl<S: StateMachine + Default> Cluster<S> {
     /// applied its log.
     pub async fn started(mut self) -> Self {
         self.open_all().await;
-
-        for node in self.nodes() {
-            wait_for_links(node).await;
-            wait_for_status(node, |status| {
-                status.leader.is_some() && status.applied == status.last
-            })
-            .await;
-            wait_until(async || node.is_witness() || node.placement().index().0 > 0).await;
-        }
+        self.wait_until_ready().await;
         self
     }
 
@@ -103,8 +97,7 @@ impl<S: StateMachine + Default> Cluster<S> {
 
     /// Starts a member that is not running, without waiting for its peers.
     pub async fn open(&mut self, id: u64) -> Node<S> {
-        let opened = (self.builder_hook)(id, self.builder(id)).open(S::default()).await;
-        self.nodes.insert(id, opened.expect("the member opens"));
+        self.open_with(id, S::default()).await;
         self[id].clone()
     }
 
@@ -263,18 +256,28 @@ impl<S: StateMachine> Cluster<S> {
 
     /// Waits for a leader that a quorum confirms, and returns its id.
     pub async fn leader(&self) -> u64 {
-        let is_leader = |node: &&Node<S>| node.status().borrow().role() == Role::Leader;
+        self.find_leader(TIMEOUT).await.expect("a leader is elected")
+    }
+
+    /// Waits up to [`TIMEOUT`] for a leader that a quorum confirms within `confirmation_timeout`.
+    async fn find_leader(&self, confirmation_timeout: Duration) -> Option<u64> {
+        let is_leader = |node: &Node<S>| node.status().borrow().role() == Role::Leader;
         let find = async {
             loop {
-                for node in self.nodes().filter(is_leader) {
-                    if node.read(|_| ()).await.is_ok() && is_leader(&node) {
+                for node in self.nodes() {
+                    if !is_leader(node) {
+                        continue;
+                    }
+
+                    let read = timeout(confirmation_timeout, node.read(|_| ())).await;
+                    if matches!(read, Ok(Ok(()))) && is_leader(node) {
                         return node.id();
                     }
                 }
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(TIMEOUT, find).await.expect("a leader is elected")
+        timeout(TIMEOUT, find).await.ok()
     }
 
     /// Returns the ids of the [leader](Self::leader) and then of all other opened members.
@@ -357,6 +360,25 @@ impl<S: StateMachine> Cluster<S> {
     /// Plans a disaster recovery from the stopped member `id`, which keeps `members`.
     pub async fn plan_recovery(&self, id: u64, members: &[u64]) -> Result<Recovery, RecoverError> {
         Recovery::plan(self.config(id), self.env(id), members, RECOVERY_TIMEOUT).await
+    }
+
+    /// Starts a member that is not running, with the initial state `state`.
+    async fn open_with(&mut self, id: u64, state: S) {
+        let opened = (self.builder_hook)(id, self.builder(id)).open(state).await;
+        let node = opened.unwrap_or_else(|error| panic!("member {id} failed to start: {error}"));
+        self.nodes.insert(id, node);
+    }
+
+    /// Waits until each member is connected to all others, knows a leader, and has applied its log.
+    async fn wait_until_ready(&self) {
+        for node in self.nodes() {
+            wait_for_links(node).await;
+            wait_for_status(node, |status| {
+                status.leader.is_some() && status.applied == status.last
+            })
+            .await;
+            wait_until(async || node.is_witness() || node.placement().index().0 > 0).await;
+        }
     }
 
     fn ids(&self) -> Vec<u64> {

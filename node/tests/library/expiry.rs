@@ -9,12 +9,12 @@ use std::time::Duration;
 
 /// The users who are logged in, and the expiry of each login.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Logins {
+pub(crate) struct Logins {
     now: Duration,
     index: u64,
-    ends: BTreeMap<String, Duration>,
+    pub(crate) ends: BTreeMap<String, Duration>,
     /// The index and log time of each login and each expiry.
-    history: Vec<(u64, Duration, String)>,
+    pub(crate) history: Vec<(u64, Duration, String)>,
 }
 
 impl StateMachine for Logins {

@@ -41,6 +41,8 @@ mod shop;
 mod stopping;
 mod storage;
 mod support;
+#[cfg(feature = "testing")]
+mod test_cluster;
 mod tickets;
 mod timeouts;
 mod undecodable;

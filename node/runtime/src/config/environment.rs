@@ -2,6 +2,7 @@
 //! deterministic, so a simulator that supplies its own `Environment` can replay a run from one
 //! seed.
 
+use crate::config::activity::Activity;
 use holm_transport::{Network, Proxy, Tcp};
 use holm_wal::{Disk, MemoryDisk, RealDisk};
 use std::path::Path;
@@ -36,6 +37,12 @@ pub trait Clock: Send + Sync {
     /// part of the log.
     fn wall_time(&self) -> Duration {
         SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+    }
+
+    /// Returns the activity of the test cluster that this clock belongs to. Not a public API.
+    #[doc(hidden)]
+    fn holm_test_activity(&self) -> Option<Activity> {
+        None
     }
 }
 

@@ -9,6 +9,7 @@ use super::log_writer::LogWriter;
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::system::Command;
 use holm_raft_core::{Input, bug};
+use std::time::Duration;
 
 /// The minimum number of ticks between two proposals of system commands.
 const PAUSE_TICKS: u64 = 20;
@@ -28,6 +29,17 @@ impl ClockEntries {
     /// Requests a log entry, whatever its content.
     pub(super) const fn request(&mut self) {
         self.is_requested = true;
+    }
+
+    /// Counts the ticks that an idle test cluster has skipped towards the pause between proposals.
+    pub(super) const fn on_ticks_skipped(&mut self, ticks: u64) {
+        self.next_tick = self.next_tick.saturating_sub(ticks);
+    }
+
+    /// Returns the time until the next clock entry, if this member leads and will need one.
+    pub(super) fn time_until_due(&self, cx: &Context) -> Option<Duration> {
+        let leader_for_ms = cx.env.clock.now().saturating_sub(self.leader_since?);
+        cx.system.ms_until_clock_entry(leader_for_ms).map(Duration::from_millis)
     }
 
     /// If this member is the leader, proposes the housekeeping command that is currently due, if

@@ -94,6 +94,10 @@ impl LinkMonitor {
         }
     }
 
+    pub(super) const fn priority(&self) -> u8 {
+        self.options.priority
+    }
+
     /// Passes the current measurements to the Raft core. Called before each tick of the core.
     pub(super) fn measure(&mut self, cx: &mut Context) {
         let link = |(node, estimate): (NodeId, PathEstimate)| {

@@ -91,6 +91,8 @@ impl Driver {
             DriverRequest::ReleaseSpace(reply) => self.snapshots.request(Index(0), reply),
             DriverRequest::MeasureDisk(reply) => snapshots::measure_disk(&self.cx, reply),
             DriverRequest::Shutdown => self.cx.begin_shutdown(Stop::Shutdown),
+            #[cfg(all(any(test, feature = "testing"), not(madsim)))]
+            DriverRequest::Kill => return Err(Stop::Fault("it was killed by the test".into())),
         }
         Ok(())
     }

@@ -110,6 +110,9 @@ pub(crate) enum DriverRequest {
     /// Sends the response to a call from another member.
     RespondToCall(CallId, Bytes),
     Shutdown,
+    /// Stops the member at once, as a crash would.
+    #[cfg(all(any(test, feature = "testing"), not(madsim)))]
+    Kill,
 }
 
 /// A command that a local caller has submitted for replication.
@@ -299,6 +302,10 @@ impl PendingRequests {
     /// Whether a local caller waits for the outcome of a proposal.
     pub(super) fn has_proposals(&self) -> bool {
         !self.proposals.is_empty()
+    }
+
+    pub(super) fn has_reads(&self) -> bool {
+        !self.reads.is_empty() || !self.confirmed.is_empty()
     }
 
     /// The number of proposals that were submitted since startup.

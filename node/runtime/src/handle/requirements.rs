@@ -126,6 +126,12 @@ impl<S: StateMachine> Node<S> {
 pub(super) async fn upgrade_in_background<S: StateMachine>(weak: WeakNode<S>) {
     loop {
         tokio::time::sleep(UPGRADE_INTERVAL).await;
+
+        // No member's version changes while a test cluster is idle.
+        if let Some(activity) = weak.template.clock.holm_test_activity() {
+            activity.wait_until_active().await;
+        }
+
         let Some(node) = weak.upgrade().filter(|node| node.stopped.borrow().is_none()) else {
             return;
         };

@@ -1,5 +1,7 @@
 //! The disk, clock and entropy source of one member of a test cluster, which survive its restarts.
 
+use super::idle_network::IdleNetwork;
+use crate::config::activity::Activity;
 use crate::config::environment::{Clock, Entropy, Environment};
 use crate::config::time::millis;
 use holm_raft_core::split_mix;
@@ -7,7 +9,7 @@ use holm_transport::Network;
 use holm_wal::{Disk, File, Job, JobCallback, MemoryDisk, RealDisk, SimDisk};
 use std::cell::Cell;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
@@ -61,18 +63,42 @@ impl Machine {
         let serial = MACHINE_COUNT.get() + 1;
         MACHINE_COUNT.set(serial);
 
-        let seed: u64 =
-            std::env::var("TEST_SEED").map_or(0, |text| text.parse().expect("a number"));
-        let entropy = Arc::new(SeededEntropy(Mutex::new(seed << 32 | serial)));
+        let clock = VirtualClock {
+            start: TEST_START.with(|start| *start),
+            offset_ms: AtomicU64::new(0),
+            duration_max: TEST_DURATION_MAX,
+            activity: None,
+        };
+        Self::assemble(medium, serial, default_seed(), clock)
+    }
+
+    /// Returns a founder's machine for an application's test, which may last for any time. It does
+    /// not depend on earlier clusters, so that a loop over seeds can be replayed from any seed.
+    pub(super) fn for_application(id: u64, seed: u64, activity: Option<Activity>) -> Self {
+        let clock = VirtualClock {
+            start: Instant::now(),
+            offset_ms: AtomicU64::new(0),
+            duration_max: Duration::MAX,
+            activity,
+        };
+        Self { is_founder: true, ..Self::assemble(Medium::Simulated, id, seed, clock) }
+    }
+
+    fn assemble(medium: Medium, serial: u64, seed: u64, clock: VirtualClock) -> Self {
+        let entropy = Arc::new(SeededEntropy(Mutex::new(seed.rotate_left(u32::BITS) ^ serial)));
         let disk = SimDisk::new(entropy.draw(), SimDisk::inline_runner());
 
         // The monotonic clocks of two machines are unrelated.
         let offset_ms = AtomicU64::new(entropy.draw() >> (u64::BITS - CLOCK_OFFSET_BITS));
-        let clock = Arc::new(VirtualClock { start: TEST_START.with(|start| *start), offset_ms });
+        let clock = Arc::new(VirtualClock { offset_ms, ..clock });
         Self { serial, is_founder: false, medium, disk, clock, entropy, directory: OnceLock::new() }
     }
 
-    pub(super) fn env(&self, network: Arc<dyn Network>) -> Environment {
+    pub(super) fn env(&self, mut network: Arc<dyn Network>) -> Environment {
+        if let Some(activity) = self.clock.activity.clone() {
+            network = Arc::new(IdleNetwork { network, activity });
+        }
+
         let disk: Arc<dyn Disk> = match self.medium {
             Medium::Simulated => self.disk.attach(),
             Medium::Memory => Arc::new(MemoryDisk::new()),
@@ -90,7 +116,11 @@ impl Machine {
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.directory.get_or_init(|| TempDir::new().expect("a directory")).path().join(name)
+        self.directory().join(name)
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        self.directory.get_or_init(|| TempDir::new().expect("a temporary directory")).path()
     }
 
     pub(super) fn wipe(&mut self) {
@@ -102,10 +132,19 @@ impl Machine {
     }
 }
 
+/// Returns the value of the environment variable `TEST_SEED`, or else 0.
+pub(super) fn default_seed() -> u64 {
+    let Some(text) = std::env::var_os("TEST_SEED") else { return 0 };
+    let seed = text.to_string_lossy().trim().parse();
+    seed.unwrap_or_else(|_| panic!("TEST_SEED is {text:?}; use an unsigned decimal number"))
+}
+
 /// Tokio's clock plus an offset.
 pub struct VirtualClock {
     start: Instant,
     offset_ms: AtomicU64,
+    duration_max: Duration,
+    activity: Option<Activity>,
 }
 
 impl VirtualClock {
@@ -118,12 +157,16 @@ impl VirtualClock {
 impl Clock for VirtualClock {
     fn now(&self) -> u64 {
         let elapsed = self.start.elapsed();
-        assert!(elapsed < TEST_DURATION_MAX, "the test has not ended after {elapsed:?}");
+        assert!(elapsed < self.duration_max, "the test has not ended after {elapsed:?}");
         millis(elapsed) + self.offset_ms.load(Ordering::SeqCst)
     }
 
     fn wall_time(&self) -> Duration {
         WALL_TIME_AT_START + self.start.elapsed()
+    }
+
+    fn holm_test_activity(&self) -> Option<Activity> {
+        self.activity.clone()
     }
 }
 

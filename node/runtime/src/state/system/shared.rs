@@ -381,6 +381,12 @@ impl SharedState {
     /// is the case if an item is due to expire, or if some state depends on log time and the last
     /// entry is older than the clock entry interval.
     fn needs_clock_entry(&self, leader_for_ms: u64) -> bool {
+        self.ms_until_clock_entry(leader_for_ms) == Some(0)
+    }
+
+    /// Returns the time until a clock entry is needed, or `None` if nothing depends on log time.
+    /// The entry may be needed later than that, because the interval grows with `leader_for_ms`.
+    pub(crate) fn ms_until_clock_entry(&self, leader_for_ms: u64) -> Option<u64> {
         let now = self.now();
         let app_expiry = self.app_expiry_ms.load(Ordering::Relaxed);
 
@@ -389,11 +395,24 @@ impl SharedState {
             // The interval depends on the leader's tenure, and on the time from the last entry to
             // the next expiry.
             let interval = clock_entry_interval_ms(leader_for_ms, due.saturating_sub(last.time.0));
-            let is_interval_over = now.0.saturating_sub(last.time.0) >= interval;
+            let until_interval_ends = interval.saturating_sub(now.0.saturating_sub(last.time.0));
+            let until_due = due.saturating_sub(now.0);
 
-            let needs_time = state.needs_time() || app_expiry != NO_EXPIRY_MS;
-            due <= now.0 || (is_interval_over && needs_time)
+            if state.needs_time() || app_expiry != NO_EXPIRY_MS {
+                Some(until_due.min(until_interval_ends))
+            } else {
+                (due != NO_EXPIRY_MS).then_some(until_due)
+            }
         })
+    }
+
+    /// Returns the time until the next item expires, which is close to `u64::MAX` if none will.
+    #[cfg(all(any(test, feature = "testing"), not(madsim)))]
+    pub(crate) fn ms_until_expiry(&self) -> u64 {
+        let app_expiry = self.app_expiry_ms.load(Ordering::Relaxed);
+        let system_expiry = self.with_state(|state, _| state.due());
+        let due = system_expiry.map_or(app_expiry, |due| due.0.min(app_expiry));
+        due.saturating_sub(self.now().0)
     }
 
     /// Waits until `condition` returns `Some`, and returns that value. The condition is checked
