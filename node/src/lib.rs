@@ -237,12 +237,12 @@ pub mod events {
     pub use holm_runtime::handle::Subscription;
     #[doc(inline)]
     pub use holm_state::outbox::read::{Batch, Event, Gap, GapCause};
-
-    /// Compiles the guide's example as a doctest.
-    #[cfg(doctest)]
-    #[doc = include_str!("../docs/guide/events.md")]
-    pub struct Guide;
 }
+
+/// Compiles the example of the guide to events as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guide/events.md")]
+pub struct EventsGuide;
 
 pub mod rpc {
     //! Calls between the applications on two members, over the cluster's own links. See

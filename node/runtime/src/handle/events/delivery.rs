@@ -71,9 +71,8 @@ struct Delivery<S: StateMachine, E> {
 
 impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
     async fn run(mut self) -> Stop {
-        loop {
-            // Only a witness and a stopped member can never lead.
-            let Ok(leadership) = self.node.lead().await else { break };
+        // Only a witness and a stopped member can never lead.
+        while let Ok(leadership) = self.node.lead().await {
             tokio::select! {
                 biased;
                 () = leadership.ended() => {}
