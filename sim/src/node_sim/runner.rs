@@ -19,7 +19,7 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
-    address_change, divergence, first_use, idle_expiry, old_cluster, rolling_upgrade,
+    address_change, divergence, events, first_use, idle_expiry, old_cluster, rolling_upgrade,
     site_failures, slow_disks, split, stability, staged_restore, steady_state,
 };
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
@@ -178,6 +178,9 @@ async fn simulate(plan: &Plan) {
     }
     if plan.settings.staged_restore && is_complete && !has_violation() {
         staged_restore::check(plan.settings.seed).await;
+    }
+    if plan.settings.events && is_complete && !has_violation() {
+        events::check(plan.settings.seed).await;
     }
     if plan.settings.separate_clusters && is_complete && !has_violation() {
         split::check(plan.settings.seed).await;

@@ -3,6 +3,7 @@
 pub(crate) mod address_change;
 mod disk_health;
 pub(crate) mod divergence;
+pub(crate) mod events;
 mod fault_tolerance;
 pub(crate) mod first_use;
 pub(crate) mod idle_expiry;

@@ -249,6 +249,7 @@ impl Schedule for Plan {
         "adversarial_databases",
         "older_builds",
         "staged_restore",
+        "events",
         "rolling_upgrade",
         "separate_clusters",
         "relays_lose",

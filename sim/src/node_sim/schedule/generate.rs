@@ -125,6 +125,7 @@ impl Plan {
         self.settings.rolling_upgrade = random.one_in(3) && !self.is_wide_area();
         self.settings.staged_restore = random.one_in(5) && !self.is_wide_area();
         self.settings.separate_clusters = random.one_in(5) && !self.is_wide_area();
+        self.settings.events = random.one_in(5) && !self.is_wide_area();
         self
     }
 

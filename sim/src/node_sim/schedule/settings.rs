@@ -31,6 +31,8 @@ settings! {
     older_builds: bool = false;
     /// Whether the run ends with a restore machine by machine, on other machines.
     staged_restore: bool = false;
+    /// Whether the run ends with the subscribers and the delivery of an outbox, on other machines.
+    events: bool = false;
     /// Whether the run ends with the rolling upgrade of a separate cluster.
     rolling_upgrade: bool = false;
     /// Whether the run ends with wiped founders and separate restores, on other machines.

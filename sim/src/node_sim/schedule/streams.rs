@@ -43,6 +43,7 @@ mod during_run {
     pub(crate) const RELATED_LIMITS: u64 = 771;
     pub(crate) const ROLLING_UPGRADE: u64 = 772;
     pub(crate) const STAGED_RESTORE: u64 = 782;
+    pub(crate) const EVENTS: u64 = 796;
     pub(crate) const CRASH_POINTS: u64 = 51;
     pub(crate) const OLD_CLUSTER: u64 = 53;
     pub(crate) const DIVERGENCE: u64 = 56;
