@@ -21,6 +21,7 @@ mod capability_table;
 mod clock_entries;
 mod context;
 mod control_dispatch;
+mod deferred_requests;
 mod entry_cache;
 mod export;
 mod fault_tolerance;
@@ -31,6 +32,7 @@ mod forwarding;
 mod health_log;
 mod identity;
 mod idle_ticks;
+mod initial_version;
 mod link_monitor;
 mod listening;
 mod log_space;
@@ -76,6 +78,7 @@ use batching::Batcher;
 use bytes::Bytes;
 use clock_entries::ClockEntries;
 use context::{Context, ContextParts, DiskEvent};
+use deferred_requests::DeferredRequests;
 use fetch::Fetcher;
 use formation::Formation;
 use forwarding::Forwarder;
@@ -84,6 +87,7 @@ use holm_raft_core::{Body, Input, MemberId, Message, Outbound, Output, SnapshotM
 use holm_transport::Inbound;
 use identity::IdentityCheck;
 use idle_ticks::{IdleTicks, next_tick};
+use initial_version::InitialVersion;
 use link_monitor::LinkMonitor;
 use listening::ListeningPeriod;
 use log_writer::LogWriter;
@@ -125,6 +129,8 @@ struct Driver {
     snapshots: SnapshotManager,
     applier: ApplierHandle,
     identity: IdentityCheck,
+    initial_version: InitialVersion,
+    deferred: DeferredRequests,
     state_monitor: StateMonitor,
     fetcher: Fetcher,
     clock_entries: ClockEntries,
@@ -210,6 +216,8 @@ impl Driver {
             snapshots,
             applier,
             identity,
+            initial_version: InitialVersion::default(),
+            deferred: DeferredRequests::default(),
             state_monitor: StateMonitor::default(),
             fetcher: Fetcher::default(),
             clock_entries: ClockEntries::default(),
@@ -436,6 +444,15 @@ impl Driver {
             return Ok(());
         }
 
+        // The initial state version must precede all commands in the log.
+        if self.defers_proposals()
+            && let Body::Propose { data, .. } = &message.body
+        {
+            let command_bytes = data.len();
+            self.deferred.push_proposal(message, command_bytes);
+            return Ok(());
+        }
+
         // These messages can make this member timestamp a log entry, as the leader or on becoming
         // the leader. The core needs the current time for that.
         if let Body::Propose { .. } | Body::Voted(_) | Body::TimeoutNow = message.body {
@@ -486,6 +503,7 @@ impl Driver {
     fn tick(&mut self) -> Result<(), Stop> {
         self.cx.ticks += 1;
         self.batcher.on_tick();
+        self.deferred.remove_abandoned();
         self.log.reset_hint_rate_limit();
         self.log.check()?;
         self.advance_restoration()?;
@@ -521,7 +539,9 @@ impl Driver {
         self.negotiation.advance(&mut self.cx)?;
 
         // On the leader, propose housekeeping entries, such as a timestamp that lets keys expire.
-        self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
+        if !self.initial_version.is_pending() {
+            self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
+        }
 
         // Look for another cluster with this name and secret.
         let mismatches = self.cx.transport.take_epoch_mismatches();
@@ -531,8 +551,9 @@ impl Driver {
         }
 
         // If this member is bootstrapping a new cluster, continue with that.
-        if !self.identity.delays_formation(&self.cx, &self.formation) && !self.listening.is_active()
-        {
+        let is_saving = self.identity.delays_formation(&self.cx, &self.formation)
+            || self.negotiation.delays_formation(&self.cx);
+        if !is_saving && !self.listening.is_active() {
             self.formation.advance(&mut self.cx, &mut self.restoration)?;
         }
 
@@ -593,6 +614,7 @@ impl Driver {
     /// Checks the state machine's identity and health, and replaces a lost database.
     fn monitor_state(&mut self) -> Result<(), Stop> {
         self.identity.advance(&self.cx, &self.applier)?;
+        self.initial_version.save_if_due(&self.cx)?;
 
         // The exporter saves copies of the database for other members.
         let exporter = self.snapshots.exporter.as_mut();
@@ -623,6 +645,11 @@ impl Driver {
         // A new database gets no entries until it was compared with the cluster's initial state.
         if self.identity.check_new_database(&self.cx, &self.formation, &mut self.applier)? {
             self.applier.apply_committed(&self.cx, &mut self.log, &mut self.pending)?;
+        }
+
+        if self.initial_version.is_pending() {
+            self.initial_version.advance(&mut self.cx, &self.applier);
+            self.release_deferred_requests()?;
         }
 
         let mut output = std::mem::take(&mut self.output);

@@ -7,6 +7,7 @@ pub(crate) mod endorsements;
 pub(crate) mod identity;
 pub mod import;
 pub mod index_jump;
+pub(crate) mod initial_version;
 pub(crate) mod island;
 pub(crate) mod known_cluster;
 pub(crate) mod links;

@@ -123,8 +123,9 @@ pub trait StateMachine: Send + 'static {
     /// The newest version of the commands and the state that this build supports. A build must
     /// support all earlier versions too.
     ///
-    /// A cluster has a version of its own, which starts at 0 and rises once
-    /// all members support a higher one. A member whose build is too old for the cluster stops.
+    /// A cluster has a version of its own, which rises once all members support a higher one. By
+    /// default, a new cluster reaches its founders' common version before it serves anything.
+    /// A member whose build is too old for the cluster stops.
     /// From version 1 on, so does a member that leaves bytes of a command or a snapshot undecoded.
     const STATE_VERSION: u32 = 0;
 

@@ -404,6 +404,8 @@ holm_raft_core::mutations! {
     ExistingDataNotCopied,
     /// An import omits the version of its data.
     ImportWithoutVersion,
+    /// A new cluster serves requests before it has its founders' state version.
+    InitialVersionNotAwaited,
     /// A full retry cache keeps its large replies.
     LargeRepliesKept,
     /// A database is not told the version of the image that it loads.

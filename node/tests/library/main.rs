@@ -22,6 +22,7 @@ mod embedding;
 mod events;
 mod expiry;
 mod failover;
+mod first_start;
 mod leadership;
 mod learners;
 mod leases;

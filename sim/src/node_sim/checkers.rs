@@ -4,6 +4,7 @@ pub(crate) mod blocking;
 pub(crate) mod committed_log;
 pub(crate) mod features;
 pub(crate) mod hold_time;
+pub(crate) mod initial_version;
 pub(crate) mod log_time;
 pub(crate) mod outcomes;
 pub(crate) mod protocol;

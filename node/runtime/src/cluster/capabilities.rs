@@ -33,6 +33,8 @@ pub(crate) enum Capability {
     RefusesVoters,
     /// The member decodes the causes of errors in the response to a status call.
     ErrorCauses,
+    /// The system command `SetInitialVersion`, which the member proposes as a first leader.
+    InitialVersion,
 }
 
 /// A set of capabilities. Each field is a level that includes all lower ones. The fields are sent
@@ -56,7 +58,7 @@ impl Capabilities {
         self.combine(other.into(), u8::max, u32::max)
     }
 
-    fn intersection(self, other: Self) -> Self {
+    pub(crate) fn intersection(self, other: Self) -> Self {
         self.combine(other, u8::min, u32::min)
     }
 

@@ -78,7 +78,7 @@ impl From<Capability> for Capabilities {
             | Capability::ReplyEviction
             | Capability::FetchCalls
             | Capability::RefusesVoters => RELEASE_0_1_3,
-            Capability::ErrorCauses => RELEASE_0_1_4,
+            Capability::ErrorCauses | Capability::InitialVersion => RELEASE_0_1_4,
         }
     }
 }

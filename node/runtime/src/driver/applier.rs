@@ -14,8 +14,9 @@ use crate::config::stop::Stop;
 use crate::state::applier::{
     AnyReplica, ApplierShared, Batch, Channels, CommittedCommand, Report, StateCopy, Work,
 };
-use crate::state::envelope::Envelope;
+use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::reply::{BoxedRead, Watcher};
+use crate::state::system::Command;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term};
@@ -78,6 +79,8 @@ pub(super) struct ApplierHandle {
     sent_term: Term,
     /// The index of the last applied entry.
     applied: Index,
+    /// The first entry since the start of the process that calls the state machine.
+    first_use: Option<Index>,
     /// The number of bytes that were sent to the applier and are not applied yet.
     in_flight_bytes: u64,
     /// The number of bytes that were sent to the applier since the newest snapshot was started.
@@ -123,6 +126,7 @@ impl ApplierHandle {
             sent: applied,
             sent_term: Term(0),
             applied,
+            first_use: None,
             in_flight_bytes: 0,
             bytes_since_snapshot: 0,
             work,
@@ -200,6 +204,19 @@ impl ApplierHandle {
     pub(super) fn release_receipts(&self, index: Index) {
         if self.state_kind == StateKind::Database {
             self.send(Work::ReleaseReceipts(index));
+        }
+    }
+
+    /// Whether an entry has called the state machine since the start of the process.
+    pub(super) fn has_used_state(&self) -> bool {
+        self.first_use.is_some_and(|index| index <= self.applied)
+    }
+
+    /// Has the state machine report its next expiry. A state that is still to be loaded or to get
+    /// its first entry does so by itself afterwards.
+    pub(super) fn publish_expiry(&self) {
+        if self.hold.is_none() && self.sent > Index(0) {
+            self.send(Work::PublishExpiry);
         }
     }
 
@@ -421,6 +438,9 @@ impl ApplierHandle {
             Stop::Fault(format!("the command at index {index} is of another format: {reason}"))
         };
         let envelope = Envelope::decode(entry.data).ok_or_else(undecodable)?;
+        if self.first_use.is_none() && calls_state_machine(&envelope) {
+            self.first_use = Some(index);
+        }
 
         // The boot id identifies the process that proposed the command.
         let is_local = envelope.boot == cx.boot_id;
@@ -429,5 +449,15 @@ impl ApplierHandle {
             self.shared.waiting_callers.fetch_add(1, Ordering::Relaxed);
         }
         Ok(CommittedCommand { id: entry.id, time: entry.time, envelope, reply })
+    }
+}
+
+fn calls_state_machine(envelope: &Envelope) -> bool {
+    match &envelope.body {
+        Body::System(encoded) => matches!(
+            Command::decode(encoded),
+            Ok(Command::AdvanceClock | Command::RaiseVersion(_) | Command::SetInitialVersion(_))
+        ),
+        _ => !matches!(envelope.dedup, Dedup::OpensSession { .. }),
     }
 }

@@ -55,6 +55,22 @@ impl CapabilityTable {
         Some(capabilities)
     }
 
+    /// Returns the capabilities that `member` has last confirmed with this state machine.
+    pub(super) fn last_confirmed(&self, member: MemberId) -> Option<Capabilities> {
+        if self.other_state_machine(member.node).is_some() {
+            return None;
+        }
+
+        let remembered = self.confirmations.get(&member).map(|known| known.capabilities);
+        self.of_peer(member.node).or(remembered)
+    }
+
+    /// Returns all confirmations, without their ages.
+    pub(super) fn of_all(&self) -> Vec<AgedConfirmation> {
+        let all = self.confirmations.iter();
+        all.map(|(id, known)| ((id.node.0, id.incarnation.0), known.capabilities, None)).collect()
+    }
+
     /// Returns whether the connected peer `node` has `capability`, if that is known.
     pub(super) fn supports(&self, node: NodeId, capability: Capability) -> Option<bool> {
         bug!(PeersAssumedCurrent => return self.of_peer(node).map(|_| true));
@@ -93,9 +109,15 @@ impl CapabilityTable {
         if let Some(connection) = self.connections.get_mut(&node)
             && connection.since_ms <= sent_ms
         {
-            connection.needs_refresh = !identity.is_established
-                && (identity.initial.is_some() || !identity.machine.matches(&self.machine));
+            let is_other_program = !identity.machine.matches(&self.machine);
+            connection.needs_refresh =
+                !identity.is_established && (identity.initial.is_some() || is_other_program);
             connection.identity = Some(identity);
+
+            // Another program's versions say nothing about the build that will replace it.
+            if is_other_program {
+                self.confirmations.retain(|id, _| id.node != node);
+            }
         }
     }
 

@@ -6,9 +6,8 @@
 
 use super::context::Context;
 use super::log_writer::LogWriter;
-use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::system::Command;
-use holm_raft_core::{Input, bug};
+use holm_raft_core::bug;
 use std::time::Duration;
 
 /// The minimum number of ticks between two proposals of system commands.
@@ -68,10 +67,6 @@ impl ClockEntries {
         bug!(ClockEntriesTooFrequent => self.next_tick -= PAUSE_TICKS / 2; self.request());
         bug!(ClockEntriesTooRare => self.next_tick += PAUSE_TICKS);
 
-        let number = cx.next_request_number();
-        let body = Body::System(command.encode());
-        // The command is idempotent, so it needs no deduplication. No caller waits for its reply.
-        let data = Envelope { boot: cx.boot_id, number, dedup: Dedup::Idempotent, body }.encode();
-        cx.raft.step(Input::Propose { number, data });
+        cx.propose_system(&command);
     }
 }

@@ -15,7 +15,8 @@ use crate::config::metrics::MetricsRecorder;
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
-use crate::state::system::SharedState;
+use crate::state::envelope::{self, Dedup, Envelope};
+use crate::state::system::{Command, SharedState};
 use bytes::Bytes;
 use holm_raft_core::{
     Announcement, Body, Boot, Configuration, EntryId, Index, Input, MemberId, Message, NodeId,
@@ -142,6 +143,15 @@ impl Context {
     pub(super) const fn next_request_number(&mut self) -> RequestNumber {
         self.last_request_number += 1;
         RequestNumber(self.last_request_number)
+    }
+
+    /// Proposes an idempotent system command, for whose reply no caller waits.
+    pub(super) fn propose_system(&mut self, command: &Command) -> RequestNumber {
+        let number = self.next_request_number();
+        let body = envelope::Body::System(command.encode());
+        let data = Envelope { boot: self.boot_id, number, dedup: Dedup::Idempotent, body }.encode();
+        self.raft.step(Input::Propose { number, data });
+        number
     }
 
     /// Returns the newest configuration in the log, committed or not, with its log index.

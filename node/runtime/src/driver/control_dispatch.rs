@@ -28,12 +28,13 @@ impl Driver {
         let call_id = |number| CallId { member: from, number };
         match message {
             // The bootstrap of a new cluster. A peer is ignored unless its state machine and its
-            // initial data are acceptable.
+            // initial data are acceptable, and its state version is known.
             ControlMessage::Ready(_)
             | ControlMessage::Formed(_)
             | ControlMessage::Staged(_)
             | ControlMessage::Restored(_)
-                if !self.identity.may_form_with(&self.cx, from.node) => {}
+                if !self.identity.may_form_with(&self.cx, from.node)
+                    || !negotiation::may_form_with(&self.cx, from.node) => {}
             ControlMessage::Ready(storage) => {
                 self.restoration.on_ready(&self.cx, from.node, storage);
                 self.formation.on_member_ready(&self.cx, from, storage)

@@ -71,7 +71,11 @@ impl Negotiation {
         }
 
         cx.capabilities.forget_former_members(cx.raft.configuration());
-        let voters = cx.capabilities.of_voters(cx.raft.configuration(), None);
+        let voters = if needs_founder_versions(cx) {
+            cx.capabilities.of_all()
+        } else {
+            cx.capabilities.of_voters(cx.raft.configuration(), None)
+        };
         if voters != self.saved {
             self.saved = voters;
             self.writer.request();
@@ -83,6 +87,11 @@ impl Negotiation {
             let me = cx.me;
             Box::new(move || record_file::save(&*disk, FILE, me, &body))
         })
+    }
+
+    /// Whether the versions of the other founders have yet to become durable.
+    pub(super) fn delays_formation(&self, cx: &Context) -> bool {
+        needs_founder_versions(cx) && !self.writer.is_idle()
     }
 
     /// Returns whether `outbound` may be sent. A peer whose build lacks a feature that the cluster
@@ -118,6 +127,18 @@ impl Negotiation {
         }
         false
     }
+}
+
+/// Whether this member may form a cluster whose initial state version depends on its peers.
+fn needs_founder_versions(cx: &Context) -> bool {
+    let is_versioned = !cx.is_witness && cx.capabilities.own.automatic_version > 0;
+    is_versioned && cx.raft.configuration().is_empty()
+}
+
+/// Whether this member knows enough about the build of `peer` to form a cluster with it.
+pub(super) fn may_form_with(cx: &Context, peer: NodeId) -> bool {
+    let is_witness = cx.config.topology.witness().is_some_and(|witness| witness.id == peer.0);
+    !needs_founder_versions(cx) || is_witness || cx.capabilities.of_peer(peer).is_some()
 }
 
 /// Whether a peer can apply the log. The first condition is the common case, and takes no lock.

@@ -5,6 +5,7 @@
 use super::applier::{ApplierHandle, Hold, StateKind};
 use super::context::{Context, ContextParts};
 use super::identity::{History, IdentityCheck, UnknownDatabase};
+use super::initial_version::InitialVersion;
 use super::link_monitor::LinkMonitor;
 use super::listening::ListeningPeriod;
 use super::log_writer::LogWriter;
@@ -152,6 +153,8 @@ pub(super) async fn open(
         restore_core(&config, &env, me, &storage)?;
 
     let system = initial_system_state(&config, &env, raft.configuration());
+    let initial_version =
+        InitialVersion::open(&config, &*env.disk, &storage, &system, options.capabilities)?;
     let replica =
         if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };
     let on_unknown = options.unknown_database;
@@ -161,16 +164,8 @@ pub(super) async fn open(
     state_machine.identity.claim_storage(&config, &*env.disk, me)?;
     probe::emit(|| Probe::Started { raft: &raft, is_witness: config.is_witness() });
 
-    let ((transport, inbound), mut access) = match repair_links {
-        // Reuse the transport that was started for the log repair. Its peers come from the topology
-        // file.
-        Some((transport, inbound)) => {
-            // The repair has consumed the events of these connections.
-            report_connections(&transport, &mut raft);
-            ((transport, inbound), PeerAccess::default())
-        }
-        None => start_transport(&mut config, &env, me, raft.configuration()).await?,
-    };
+    let ((transport, inbound), mut access) =
+        start_transport(&mut config, &env, me, &mut raft, repair_links).await?;
 
     // The log may already hold this member's removal.
     access.last_membership_index = storage.last_membership_index();
@@ -214,6 +209,7 @@ pub(super) async fn open(
         Driver::new(context, log, snapshots, state_machine, access, publisher, inboxes);
     driver.links = LinkMonitor::start(&mut driver.cx, options, timeouts_sender);
     driver.witness = WitnessMonitor::start(&driver.cx, &driver.status, witness_sender);
+    driver.initial_version = initial_version;
     driver.rollbacks = rollbacks;
     driver.restoration = restoration;
     driver.fetcher.requests = Some(handle.requests.downgrade());
@@ -444,8 +440,16 @@ async fn start_transport(
     config: &mut Config,
     env: &Environment,
     me: MemberId,
-    configuration: &Configuration,
+    raft: &mut Raft,
+    repair_links: Option<Links>,
 ) -> Result<(Links, PeerAccess), OpenError> {
+    // Reuse the transport of a log repair, which has consumed the events of its connections.
+    if let Some((transport, inbound)) = repair_links {
+        report_connections(&transport, raft);
+        return Ok(((transport, inbound), PeerAccess::default()));
+    }
+
+    let configuration = raft.configuration();
     let (peers, access) = if configuration.contains(me) {
         (configured_peers(config, configuration)?, PeerAccess::new(configuration.clone()))
     } else {

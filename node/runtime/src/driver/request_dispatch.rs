@@ -15,27 +15,16 @@ use holm_raft_core::{Index, NodeId, bug};
 use holm_transport::KeyRing;
 
 impl Driver {
-    /// Dispatches a request from a node handle. Proposals and reads fail with `Busy` if too many
-    /// callers are already waiting.
+    /// Dispatches a request from a node handle.
     pub(super) fn on_request(&mut self, request: DriverRequest) -> Result<(), Stop> {
-        let queued_callers = self.batcher.len() + self.applier.waiting_callers();
-        let is_at_capacity = self.pending.is_at_limit(&mut self.cx, queued_callers);
+        let Some(request) = self.admit(request) else { return Ok(()) };
 
         // Sending a reply fails only if the caller has stopped waiting.
         match request {
-            DriverRequest::Propose(proposal) if is_at_capacity => {
-                proposal.reply.fail(RequestError::Busy);
-            }
             DriverRequest::Propose(proposal) => self.on_proposal(proposal),
-            DriverRequest::Read { serve, .. } if is_at_capacity => {
-                serve.serve(Err(RequestError::Busy))
-            }
             DriverRequest::Read { mode, deadline, serve } => {
                 bug!(ReadAtTheOwnCommit => self.applier.read(serve); return Ok(()));
                 self.pending.start_read(&mut self.cx, mode, deadline, serve);
-            }
-            DriverRequest::ReadLocal { serve, .. } if is_at_capacity => {
-                serve.serve(Err(RequestError::Busy))
             }
             DriverRequest::ReadLocal { from, deadline, serve } => {
                 self.pending.start_local_read(&mut self.cx, &self.applier, from, deadline, serve);
@@ -93,6 +82,51 @@ impl Driver {
             DriverRequest::Shutdown => self.cx.begin_shutdown(Stop::Shutdown),
             #[cfg(all(any(test, feature = "testing"), not(madsim)))]
             DriverRequest::Kill => return Err(Stop::Fault("it was killed by the test".into())),
+        }
+        Ok(())
+    }
+
+    /// Returns the request if it can be handled now, and otherwise fails or defers it.
+    fn admit(&mut self, request: DriverRequest) -> Option<DriverRequest> {
+        let queued_callers =
+            self.batcher.len() + self.applier.waiting_callers() + self.deferred.read_count();
+        let is_at_capacity = self.pending.is_at_limit(&mut self.cx, queued_callers);
+        if !is_at_capacity && !self.initial_version.is_pending() {
+            return Some(request);
+        }
+
+        // Callers retry after `Refused`, as they do while there is no leader.
+        let error = if is_at_capacity { RequestError::Busy } else { RequestError::Refused };
+        match request {
+            DriverRequest::Propose(proposal) => proposal.reply.fail(error),
+            DriverRequest::Read { serve, .. } => serve.serve(Err(error)),
+            DriverRequest::ReadLocal { serve, .. } if is_at_capacity => serve.serve(Err(error)),
+            DriverRequest::ReadLocal { from, deadline, serve } => {
+                self.deferred.push_read(from, deadline, serve);
+            }
+            DriverRequest::Watch(watcher) if self.initial_version.is_pending() => {
+                self.deferred.push_watcher(watcher);
+            }
+            request => return Some(request),
+        }
+        None
+    }
+
+    /// Whether the followers' proposals must wait for the cluster's initial state version.
+    pub(super) fn defers_proposals(&self) -> bool {
+        self.initial_version.is_pending() && self.cx.is_leader()
+    }
+
+    /// Dispatches the requests that no longer have to wait for the initial state version.
+    pub(super) fn release_deferred_requests(&mut self) -> Result<(), Stop> {
+        if !self.initial_version.is_pending() {
+            self.deferred.release_readers(&mut self.cx, &self.applier, &mut self.pending);
+        }
+
+        if !self.defers_proposals() {
+            for message in self.deferred.take_proposals() {
+                self.on_message(message)?;
+            }
         }
         Ok(())
     }

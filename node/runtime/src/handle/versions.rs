@@ -104,9 +104,10 @@ impl<S: StateMachine> Node<S> {
         Ok(Versions { state_version, members })
     }
 
-    /// Returns the cluster's version of the state, which starts at 0. By default it rises to the
-    /// highest [`STATE_VERSION`](StateMachine::STATE_VERSION) that all members support, about a
-    /// second after the last one was upgraded. It never falls, except by a restore from a backup.
+    /// Returns the cluster's version of the state. By default it rises to the highest
+    /// [`STATE_VERSION`](StateMachine::STATE_VERSION) that all members support: before a new
+    /// cluster serves anything, and otherwise about a second after the last member was upgraded.
+    /// It never falls, except by a restore from a backup.
     ///
     /// # Errors
     /// As for [`read`](Self::read).

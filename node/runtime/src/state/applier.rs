@@ -53,6 +53,8 @@ pub(crate) enum Work {
     Preserve(Contents),
     /// The oldest retained snapshot now ends at this index.
     ReleaseReceipts(Index),
+    /// Ask the state machine for its next expiry.
+    PublishExpiry,
 }
 
 /// A batch of committed commands. The batch advances the applied index to `to`.
@@ -290,7 +292,7 @@ impl<S: StateMachine> Applier<S> {
                     || envelopes().any(Replica::<S>::is_slow)
                     || envelopes().any(expires_many)
             }
-            Work::Read(_) | Work::Watch(..) => self.replica.reads_may_block(),
+            Work::Read(_) | Work::Watch(..) | Work::PublishExpiry => self.replica.reads_may_block(),
         }
     }
 
@@ -370,6 +372,7 @@ impl<S: StateMachine> Applier<S> {
                 Ok(())
             }
             Work::Preserve(contents) => self.replica.preserve(&self.replica.disk(), contents),
+            Work::PublishExpiry => self.replica.publish_expiry(),
             Work::Restore(snapshot) => self.restore(&snapshot),
         }
     }

@@ -71,7 +71,12 @@ impl<S: StateMachine> Replica<S> {
         Ok(())
     }
 
-    fn publish_expiry(&mut self) -> Result<(), ReplicaError> {
+    pub(super) fn publish_expiry(&mut self) -> Result<(), ReplicaError> {
+        // `due` may read a table that `on_upgrade` has yet to create.
+        if self.system.awaits_initial_version.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+
         let due = self.due()?;
         self.system.set_app_expiry(due);
         Ok(())
@@ -321,7 +326,16 @@ impl<S: StateMachine> Replica<S> {
                 self.trace_entry(index, now, &[]);
                 self.advance(Position::of(index, now))?;
             }
-            system::Command::RaiseVersion(version) => self.upgrade(version, index, now)?,
+            system::Command::RaiseVersion(version) => {
+                ReplicaError::check_version(version, S::STATE_VERSION)?;
+                self.advance(Position::of(index, now))?;
+                self.upgrade(version, index)?;
+            }
+            system::Command::SetInitialVersion(version) => {
+                ReplicaError::check_version(version, S::STATE_VERSION)?;
+                self.upgrade(version, index)?;
+                self.advance(Position::of(index, now))?;
+            }
             _ => {}
         }
 
@@ -338,10 +352,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Migrates the state machine through each version up to `target`.
-    fn upgrade(&mut self, target: u32, index: Index, now: LogTime) -> Result<(), ReplicaError> {
-        ReplicaError::check_version(target, S::STATE_VERSION)?;
-        self.advance(Position::of(index, now))?;
-
+    fn upgrade(&mut self, target: u32, index: Index) -> Result<(), ReplicaError> {
         for previous in self.system.version()..target {
             let version = previous + 1;
             match self.transaction()? {

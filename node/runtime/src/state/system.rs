@@ -41,6 +41,8 @@ pub(crate) enum Command {
     RaiseVersion(u32),
     /// Frees space in the retry cache.
     EvictLargeReplies,
+    /// Like `RaiseVersion`, but `on_upgrade` precedes `advance`, which may need its tables.
+    SetInitialVersion(u32),
 }
 
 /// The reply to a system command. Replies are cached for retries.
@@ -136,7 +138,7 @@ impl State {
                 Reply::Revoke(self.epochs.revoke(subject, index, now, retention_ms))
             }
             Command::Claim(command) => Reply::Claim(self.claims.apply(command, index, now)),
-            Command::RaiseVersion(version) => {
+            Command::RaiseVersion(version) | Command::SetInitialVersion(version) => {
                 self.version = self.version.max(version);
                 Reply::VersionRaised
             }

@@ -45,6 +45,7 @@ fn acknowledge(work: Work) -> Report {
         Work::Read(_) | Work::Watch(..) | Work::Copy(..) => {
             unreachable!("the handle of a witness refuses requests for data")
         }
+        Work::PublishExpiry => unreachable!("a witness waits for no state version"),
         Work::Export(_) | Work::Preserve(_) | Work::ReleaseReceipts(_) => {
             unreachable!("a witness has no database")
         }

@@ -141,7 +141,7 @@ fn check_build(member: u64, needed: Build, action: Arguments<'_>) {
 }
 
 /// Returns the oldest build that can apply an entry, or `None` if every build can.
-fn needed_by_entry(entry: &Entry) -> Option<Build> {
+pub(super) fn needed_by_entry(entry: &Entry) -> Option<Build> {
     // The kinds of an envelope's body.
     const SYSTEM: u8 = 1;
     const FENCED: u8 = 2;
@@ -149,6 +149,7 @@ fn needed_by_entry(entry: &Entry) -> Option<Build> {
     // The system commands, which follow a version byte.
     const RAISE_VERSION: u8 = 5;
     const EVICT_REPLIES: u8 = 6;
+    const SET_INITIAL_VERSION: u8 = 7;
 
     if entry.kind != EntryKind::Command {
         return None;
@@ -158,6 +159,9 @@ fn needed_by_entry(entry: &Entry) -> Option<Build> {
         (BATCH, _) => Some(Release::V0_1_2.build()),
         (SYSTEM, &[_, RAISE_VERSION, version]) => Some(Build::with_state_version(version.into())),
         (SYSTEM, [_, EVICT_REPLIES]) => Some(Release::V0_1_3.build()),
+        (SYSTEM, &[_, SET_INITIAL_VERSION, version]) => {
+            Some(Build { release: Release::Current, state_version: version.into() })
+        }
         (SYSTEM, _) => None,
         _ if !Features::with(|features| features.is_store) => None,
         (FENCED, body) => {

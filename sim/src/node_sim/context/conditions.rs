@@ -14,6 +14,7 @@ struct Conditions {
     witness: Option<u64>,
     uses_store: bool,
     uses_databases: bool,
+    upgrades_automatically: bool,
     has_adversarial_databases: bool,
 }
 
@@ -25,6 +26,8 @@ pub(crate) fn choose(plan: &Plan) {
         witness: plan.witness(),
         uses_store: plan.uses_store(),
         uses_databases: plan.uses_databases(),
+        upgrades_automatically: Random::new(plan.settings.seed, streams::AUTOMATIC_UPGRADES)
+            .one_in(3),
         has_adversarial_databases: plan.settings.adversarial_databases,
     };
     Conditions::with(|run| *run = conditions);
@@ -46,6 +49,10 @@ pub(crate) fn uses_store() -> bool {
 /// Returns whether the members keep their registers in databases.
 pub(crate) fn uses_databases() -> bool {
     Conditions::with(|run| run.uses_databases)
+}
+
+pub(crate) fn upgrades_automatically() -> bool {
+    Conditions::with(|run| run.upgrades_automatically)
 }
 
 pub(crate) fn has_adversarial_databases() -> bool {

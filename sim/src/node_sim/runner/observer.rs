@@ -2,8 +2,8 @@
 
 use super::log_line::current_member;
 use crate::node_sim::checkers::{
-    blocking, committed_log, features, hold_time, log_time, protocol, relay_sessions, system_model,
-    witness,
+    blocking, committed_log, features, hold_time, initial_version, log_time, protocol,
+    relay_sessions, system_model, witness,
 };
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::conditions::uses_store;
@@ -58,6 +58,7 @@ pub(super) fn observe(probe: Probe<'_>) {
         | Probe::Synced(_) => protocol::observe(probe),
         Probe::Committed { node, entry } => {
             committed_log::record(node.0, entry);
+            initial_version::check_committed(node.0, entry);
             system_model::record_committed(node.0, entry);
         }
         Probe::Applying { index, time, command, .. } => {

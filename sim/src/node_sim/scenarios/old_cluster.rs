@@ -90,7 +90,10 @@ async fn restore(
     let env = restore_env(plan.settings.seed, WallClock::from_random(0));
     let env = Environment { clock: Arc::<SkewedClock>::clone(&clock), ..env };
     let config = Config { start: Start::Bootstrap, ..single_member_config() };
-    let node = Node::open_with(config, env, state).await?;
+
+    // The backup stays at version 0, so that any build can load it.
+    let builder = Node::builder(config).environment(env).upgrade_automatically(false);
+    let node = builder.open(state).await?;
 
     // Log time follows the leader's clock, so the second entry carries the jump into the log.
     node.propose_no_op().await?;

@@ -10,6 +10,7 @@ use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::compat::targets::CLIENTS;
+use crate::node_sim::checkers::initial_version;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::witness::PADDING_BYTE;
@@ -375,7 +376,10 @@ impl NodeClient {
         let operation = self.begin_operation(&request, OperationKind::Read, Some(method));
 
         let register_id = request.key;
-        let query = move |register: &Register| (register.value(register_id), register.applied());
+        let query = move |register: &Register| {
+            initial_version::check_read(register.version());
+            (register.value(register_id), register.applied())
+        };
         let read = async {
             if is_lease_read { node.read_lease(query).await } else { node.read(query).await }
         };

@@ -5,6 +5,7 @@
 use super::clients::{NodeClient, Observations, tolerate};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
+use crate::node_sim::checkers::initial_version;
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::{
     count_event, ensure, has_violation, report, report_violation,
@@ -147,7 +148,10 @@ impl Mirror {
     /// call.
     async fn poll(&mut self, node: &Node<Register>, member_id: u64, acknowledged: u64) {
         let revision = self.revision;
-        let watch = node.watch(move |register: &Register| Update::since(register, revision));
+        let watch = node.watch(move |register: &Register| {
+            initial_version::check_read(register.version());
+            Update::since(register, revision)
+        });
         let Some(mut watch) = tolerate(member_id, watch) else { return };
 
         match timeout(WATCH_TIMEOUT, watch.next()).await {

@@ -10,9 +10,12 @@ use super::register::Register;
 use super::slow_disk::SlowDisk;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
+use crate::node_sim::checkers::initial_version;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::context::cluster::record_down;
-use crate::node_sim::context::conditions::{is_witness, store_bytes_max, uses_store};
+use crate::node_sim::context::conditions::{
+    is_witness, store_bytes_max, upgrades_automatically, uses_store,
+};
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::{activity, builds, configurations, limits};
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
@@ -509,9 +512,8 @@ impl MemberState {
                 self.database.wipe();
             }
 
-            let is_automatic =
-                Random::new(shared.plan.settings.seed, streams::AUTOMATIC_UPGRADES).one_in(3);
-            let builder = Node::builder(config).upgrade_automatically(is_automatic);
+            initial_version::record_start(*node);
+            let builder = Node::builder(config).upgrade_automatically(upgrades_automatically());
             let builder = builder.priority(shared.plan.priority(*node));
             let builder = builds::configure(builder, *node);
 

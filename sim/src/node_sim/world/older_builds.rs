@@ -9,7 +9,9 @@ use crate::common::schedule::step::Naming;
 use crate::node_sim::checkers::features;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::builds::{self, Build, Declared, Release};
-use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
+use crate::node_sim::context::conditions::{
+    is_witness, upgrades_automatically, uses_databases, uses_store,
+};
 use crate::node_sim::context::findings::{count_event, event_count};
 use crate::node_sim::schedule::{Action, Plan};
 use holm_runtime::members::StorageKind;
@@ -25,10 +27,15 @@ pub(super) fn choose(state: &MemberState) {
         features::expect_store();
     }
 
+    // A restored cluster may choose its version without a founder, and lock out an older one.
+    let is_restored = event_count("clusters with an old log") > 0;
+    let may_be_skipped = is_restored && upgrades_automatically() && !uses_store();
+
     let node = state.node;
     let may_be_older = state.is_founder.load(Ordering::Relaxed)
         && state.storage == StorageKind::Disk
         && !is_witness(node)
+        && !may_be_skipped
         && !may_lose_vote(plan, node);
     if !may_be_older || state.host.random().one_in(3) {
         return builds::declare(node, Build::CURRENT);

@@ -32,7 +32,7 @@ use std::io::{self, Write};
 
 /// The version byte. The value is far from the versions of ordinary snapshots, which use the same
 /// first byte.
-pub(super) const VERSION: u8 = 128;
+pub(crate) const VERSION: u8 = 128;
 /// The size of the header: the version and the base's uncompressed length.
 const HEADER_BYTES: usize = 9;
 /// The size of a record header: index, log time and length.

@@ -1,0 +1,110 @@
+//! Tests of the state version and the state machine's name with which a new cluster begins.
+
+use holm::backup::import_into;
+use holm::{Node, Position, StateMachine};
+use holm_runtime::testing::{Cluster, wait_for_status};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Stands for a database whose tables `on_upgrade` creates.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Schema {
+    version: u32,
+}
+
+impl Schema {
+    fn query(&self) -> u32 {
+        assert_eq!(self.version, Self::STATE_VERSION, "no such table");
+        self.version
+    }
+}
+
+impl StateMachine for Schema {
+    type Command = u8;
+    type Reply = u32;
+    type Snapshot = Self;
+
+    const STATE_VERSION: u32 = 2;
+    const STATE_NAME: &'static str = "schema";
+
+    fn on_upgrade(&mut self, version: u32) {
+        self.version = version;
+    }
+
+    fn apply(&mut self, _: u8) -> u32 {
+        self.query()
+    }
+
+    fn advance(&mut self, _: Position) {
+        self.query();
+    }
+
+    fn due(&self) -> Option<Duration> {
+        self.query();
+        None
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot
+    }
+}
+
+async fn open(cluster: &Cluster<Schema>, id: u64) -> Node<Schema> {
+    cluster.builder(id).open(Schema::default()).await.unwrap()
+}
+
+async fn assert_serves(node: &Node<Schema>) {
+    let mut watch = node.watch(|schema| Some(schema.query())).unwrap();
+    let (watched, local, read, applied) = tokio::join!(
+        watch.next(),
+        node.read_local(Schema::query),
+        node.read(Schema::query),
+        node.propose(0),
+    );
+    let versions = [watched.unwrap(), local.unwrap().value, read.unwrap(), applied.unwrap().reply];
+    assert_eq!(versions, [Schema::STATE_VERSION; 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_requests_follow_the_upgrade() {
+    for (size, cluster) in [(1, Cluster::new(1)), (3, Cluster::new(3).with_witness(3))] {
+        let mut nodes = Vec::new();
+        for id in 1..=size {
+            nodes.push(open(&cluster, id).await);
+        }
+        assert_serves(&nodes[0]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn quorum_of_restarted_founders_upgrades() {
+    let cluster = Cluster::new(3).configure(|config| config.election_ticks = 100);
+    let nodes = [open(&cluster, 1).await, open(&cluster, 2).await, open(&cluster, 3).await];
+    for node in &nodes {
+        assert_eq!(wait_for_status(node, |status| status.formed).await.leader, None);
+    }
+    for node in nodes {
+        node.shutdown().await;
+    }
+
+    let second = open(&cluster, 2).await;
+    let third = open(&cluster, 3).await;
+    tokio::join!(assert_serves(&second), assert_serves(&third));
+}
+
+#[tokio::test(start_paused = true)]
+async fn import_upgrades_without_an_absent_member() {
+    let cluster = Cluster::<Schema>::new(3);
+    let storages = [1, 2, 3].map(|id| (cluster.config(id), cluster.env(id)));
+    import_into(Schema { version: 1 }, 1, &storages).await.unwrap();
+    drop(storages);
+
+    let first = open(&cluster, 1).await;
+    let second = open(&cluster, 2).await;
+    tokio::join!(assert_serves(&first), assert_serves(&second));
+    assert_serves(&open(&cluster, 3).await).await;
+}

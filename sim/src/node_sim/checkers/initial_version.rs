@@ -1,0 +1,58 @@
+//! Checks that the run's cluster begins with its founders' common state version.
+//!
+//! Invariants, if the members upgrade automatically:
+//! - The first committed command raises the state to that version.
+//! - No read sees a lower version, on any member and after any restart.
+
+use super::features::needed_by_entry;
+use crate::node_sim::context::RunState;
+use crate::node_sim::context::builds;
+use crate::node_sim::context::conditions::{is_witness, upgrades_automatically, uses_store};
+use crate::node_sim::context::findings::ensure;
+use holm_raft_core::{Entry, EntryKind};
+
+const NAME: &str = "a new cluster begins with its version";
+
+#[derive(Default)]
+struct Beginning {
+    /// The lowest version with which a data member has started.
+    common_version: Option<u32>,
+    has_command: bool,
+}
+
+impl RunState for Beginning {}
+
+pub(crate) fn record_start(member: u64) {
+    if !upgrades_automatically() || uses_store() || is_witness(member) {
+        return;
+    }
+
+    let version = builds::of(member).state_version;
+    Beginning::with(|run| {
+        run.common_version = Some(run.common_version.unwrap_or(version).min(version));
+    });
+}
+
+pub(crate) fn check_committed(member: u64, entry: &Entry) {
+    if entry.kind != EntryKind::Command || is_witness(member) {
+        return;
+    }
+
+    let is_first = !Beginning::with(|run| std::mem::replace(&mut run.has_command, true));
+    if is_first {
+        let version = needed_by_entry(entry).map_or(0, |build| build.state_version);
+        check("the first command leaves the state at", version);
+    }
+}
+
+/// Checks the version of a state that a client sees.
+pub(crate) fn check_read(version: u32) {
+    check("a read sees", version);
+}
+
+fn check(event: &str, version: u32) {
+    let common = Beginning::with(|run| run.common_version).unwrap_or(0);
+    ensure(version >= common, NAME, || {
+        format!("{event} version {version}, although all founders support version {common}")
+    });
+}
