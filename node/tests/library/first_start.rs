@@ -1,7 +1,8 @@
 //! Tests of the state version and the state machine's name with which a new cluster begins.
 
-use holm::backup::import_into;
-use holm::{Node, Position, StateMachine};
+use holm::backup::{import_into, stage, stage_import};
+use holm::store::Store;
+use holm::{Node, Position, ReadOptions, StateMachine};
 use holm_runtime::testing::{Cluster, wait_for_status};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -107,4 +108,25 @@ async fn import_upgrades_without_an_absent_member() {
     let second = open(&cluster, 2).await;
     tokio::join!(assert_serves(&first), assert_serves(&second));
     assert_serves(&open(&cluster, 3).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn created_storage_refuses_another_state_machine() {
+    let source = Cluster::<Schema>::new(1);
+    let backup = open(&source, 1).await.backup(ReadOptions::default()).await.unwrap();
+
+    let clusters = [(); 4].map(|()| Cluster::<Schema>::new(1));
+    let [restored, staged, imported, staged_import] = &clusters;
+    restored.restore(&backup).await.unwrap();
+    stage(&backup, backup.cluster(), &staged.config(1), &staged.env(1)).await.unwrap();
+    import_into(Schema::default(), 0, &[(imported.config(1), imported.env(1))]).await.unwrap();
+    stage_import(Schema::default(), 0, &staged_import.config(1), &staged_import.env(1))
+        .await
+        .unwrap();
+
+    for cluster in &clusters {
+        let error = cluster.builder(1).open(Store::default()).await.map(drop).unwrap_err();
+        assert!(error.to_string().contains("belongs to the state machine \"schema\""), "{error}");
+        assert_serves(&open(cluster, 1).await).await;
+    }
 }

@@ -161,6 +161,7 @@ pub(super) async fn open(
     let state_machine =
         start_applier(replica, on_unknown, &system, &env, &mut storage, &mut raft, &metrics)
             .await?;
+    restoration.check_machine(&state_machine.identity.own.machine)?;
     state_machine.identity.claim_storage(&config, &*env.disk, me)?;
     probe::emit(|| Probe::Started { raft: &raft, is_witness: config.is_witness() });
 

@@ -13,6 +13,7 @@ use super::context::Context;
 use super::file_writer::FileWriter;
 use super::snapshots::SnapshotManager;
 use crate::cluster::control::ControlMessage;
+use crate::cluster::identity::MachineName;
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::members::StorageKind;
 use crate::cluster::origin::{Fingerprint, Origin};
@@ -20,6 +21,7 @@ use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::stop::Stop;
 use crate::config::{Config, Start};
+use crate::storage::backup::machine_name;
 use crate::storage::index_jump::{clock_warning, may_start_epoch};
 use crate::storage::open::{OpenError, OpenedStorage, is_unused};
 use crate::storage::restore::first_snapshot_meta;
@@ -101,6 +103,18 @@ impl Restoration {
             restoration.retire(fingerprint);
         }
         Ok(restoration)
+    }
+
+    /// Refuses a program that runs another state machine than the staged backup names.
+    pub(super) fn check_machine(&self, own: &MachineName) -> Result<(), OpenError> {
+        let Phase::Staged(staged) = &self.phase else { return Ok(()) };
+        match machine_name::read(staged.backup.header().meta()) {
+            Some(other) if !other.matches(own) => Err(OpenError::State(format!(
+                "the staged data belongs to {other}, but the program runs {own}; start the \
+                 cluster's own program, or stage other data"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Whether this member is forming a cluster from its staged backup. Meanwhile, the Raft core

@@ -16,6 +16,7 @@
 //! the keys and the state machine.
 
 mod file;
+pub(crate) mod machine_name;
 
 pub use file::BackupFile;
 

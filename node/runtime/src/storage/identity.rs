@@ -1,11 +1,12 @@
 //! The record file that names the state machine of a storage: `VERSION`, and the `Identity` in
 //! postcard.
 
-use crate::cluster::identity::Identity;
-use crate::storage::{is_disk_full, record_file};
+use crate::cluster::identity::{Identity, MachineName};
+use crate::storage::{is_disk_full, record_file, run_job};
 use holm_raft_core::MemberId;
 use holm_wal::{Disk, Error};
 use std::io;
+use std::sync::Arc;
 
 pub(crate) const FILE: &str = "state-machine";
 const VERSION: u8 = 1;
@@ -20,6 +21,18 @@ pub(crate) fn load(disk: &dyn Disk, me: MemberId) -> Result<Option<Identity>, Er
 pub(crate) fn save(disk: &dyn Disk, me: MemberId, identity: &Identity) -> io::Result<()> {
     let body = postcard::to_stdvec(&(VERSION, identity)).map_err(io::Error::other)?;
     record_file::save(disk, FILE, me, &body)
+}
+
+/// Records the state machine of a storage that a restore or an import is about to fill.
+pub(super) async fn create(
+    disk: &Arc<dyn Disk>,
+    me: MemberId,
+    machine: MachineName,
+) -> Result<(), Error> {
+    let identity = Identity { machine, ..Identity::default() };
+    let job_disk = Arc::clone(disk);
+    let result = run_job(disk, Box::new(move || save(&*job_disk, me, &identity))).await;
+    result.map_err(|source| Error::Io { doing: "writing", name: FILE.into(), source })
 }
 
 /// Records the identity of a storage that has no commands yet. A full disk only loses the record of

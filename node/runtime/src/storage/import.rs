@@ -1,11 +1,13 @@
 //! Creates a new cluster from a state that no cluster has written, as if it were a backup.
 
-use super::backup::BackupWriter;
+use super::backup::{BackupWriter, machine_name};
 use super::open::{initial_system_state, system_environment};
 use super::recover::NodeIds;
 use super::restore::{RestoreError, Restored, check_storages, restore_members};
 use super::stage::{self, Staged};
 use crate::StateMachine;
+use crate::cluster::identity::MachineName;
+use crate::cluster::member_info::MemberInfo;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::settings::Settings;
@@ -16,7 +18,7 @@ use crate::state::replica::epoch_start::EpochStart;
 use bytes::Bytes;
 use holm_raft_core::quorum::majority;
 use holm_raft_core::{
-    Configuration, EntryId, Incarnation, Index, MemberId, NodeId, SnapshotMeta, Term,
+    Configuration, EntryId, Incarnation, Index, Member, MemberId, NodeId, SnapshotMeta, Term,
 };
 use std::io::Write;
 use std::path::Path;
@@ -82,12 +84,13 @@ pub async fn import_into<S: StateMachine>(
     members: &[(Config, Environment)],
 ) -> Result<Restored, RestoreError> {
     check_storages(members)?;
-    let meta = imported_meta();
 
     // Not even temporary files may reach the disk of a witness.
     let (config, env) =
         members.iter().find(|(config, _)| !config.is_witness()).expect("checked above");
-    let parts = encode(new_replica(state, version, config, env).await?, env).await?;
+    let mut replica = new_replica(state, version, config, env).await?;
+    let meta = imported_meta(config, &replica.machine_name());
+    let parts = encode(replica, env).await?;
 
     // Each member's snapshot is written from the same parts, of which the first has the header.
     let start = || {
@@ -123,6 +126,7 @@ async fn stage_state<S: StateMachine>(
 ) -> Result<Vec<Staged>, RestoreError> {
     let (config, env) = members[0];
     let mut replica = new_replica(state, version, config, env).await?;
+    let meta = imported_meta(config, &replica.machine_name());
     let (fingerprint, replica) = run_blocking(move || (replica.fingerprint(), replica)).await;
     let fingerprint = fingerprint.map_err(RestoreError::State)?;
 
@@ -142,7 +146,7 @@ async fn stage_state<S: StateMachine>(
 
     for (config, env) in recipients {
         let source = MemberId::new(NodeId(config.node), Incarnation(0));
-        let writer = BackupWriter::new(&config.cluster, source, &imported_meta(), data_bytes);
+        let writer = BackupWriter::new(&config.cluster, source, &meta, data_bytes);
         let length = writer.len();
         let parts = parts.clone();
         let write = move |file: &mut dyn Write| {
@@ -154,8 +158,11 @@ async fn stage_state<S: StateMachine>(
 }
 
 /// Describes an imported state as a backup that was taken at the first entry of a log.
-fn imported_meta() -> SnapshotMeta {
-    SnapshotMeta { last: EntryId::new(Term(1), Index(1)), ..SnapshotMeta::default() }
+fn imported_meta(config: &Config, machine: &MachineName) -> SnapshotMeta {
+    let id = MemberId::new(NodeId(config.node), Incarnation(0));
+    let configuration = Configuration::new([Member { id, info: MemberInfo::default().encode() }]);
+    let last = EntryId::new(Term(1), Index(1));
+    machine_name::attach(SnapshotMeta { last, configuration, ..SnapshotMeta::default() }, machine)
 }
 
 /// Combines `state`, which has `version`, with an empty system state.

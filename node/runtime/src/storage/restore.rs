@@ -13,9 +13,9 @@ use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::state::replica::epoch_start::EpochStart;
 use crate::state::witness::SNAPSHOT_DATA;
-use crate::storage::backup::{Backup, BackupFile, BackupHeader};
+use crate::storage::backup::{Backup, BackupFile, BackupHeader, machine_name};
 use crate::storage::index_jump::first_entry_of_epoch;
-use crate::storage::{append_and_sync, save_epoch_start, save_snapshot};
+use crate::storage::{append_and_sync, identity, save_epoch_start, save_snapshot};
 use holm_raft_core::{Configuration, HardState, Incarnation, MemberId, NodeId, SnapshotMeta, bug};
 use holm_state::digest::digest;
 use holm_wal::{Batch, Identity, Options, Snapshot, Snapshots, Wal};
@@ -186,6 +186,11 @@ pub(super) async fn restore_members(
                 source,
             })
         })?;
+
+        // The name comes first, so that no crash leaves the state without it.
+        if let Some(machine) = machine_name::read(backup).filter(|_| !config.is_witness()) {
+            identity::create(&env.disk, member_id, machine).await.map_err(storage_error)?;
+        }
         restore_member(state, &meta, member_id, config, env).await.map_err(storage_error)?;
     }
 

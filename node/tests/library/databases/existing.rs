@@ -29,6 +29,8 @@ async fn populated_founder_is_refused_and_can_be_imported() {
     import_into(calls.database(&cluster, 2), 0, &storages).await.unwrap();
     drop(storages);
     assert_eq!(calls.count("commit"), 0);
+    let read_identity = || fs::read(new.path(3, "log/state-machine")).unwrap();
+    let imported_identity = read_identity();
     write_directly(&new, 3, &[7]);
     let members = calls.open_three(&new).await;
     assert_eq!(deposit(&members[2], 1, "key").await.reply, 101);
@@ -36,7 +38,7 @@ async fn populated_founder_is_refused_and_can_be_imported() {
     assert_eq!((preserved(&new, 1).len(), preserved(&new, 3)), (0, vec!["1 7\n".into()]));
 
     // The replaced data has not become the initial state, so the same data is copied again.
-    wait_until(async || new.path(3, "log/state-machine").exists()).await;
+    wait_until(async || read_identity() != imported_identity).await;
     delete_database(&new, &members[2]).await;
     write_directly(&new, 3, &[7]);
     let saves = calls.count("save");

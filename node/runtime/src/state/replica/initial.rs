@@ -21,14 +21,11 @@ impl<S: StateMachine> Replica<S> {
     /// Returns what members compare before they share a log: the name of the state machine, and the
     /// hash and size of its database if that is new.
     pub(crate) fn identify(&mut self, disk: &Arc<dyn Disk>) -> Result<Identity, ReplicaError> {
-        let database = self.state.holm_database();
-        let machine =
-            MachineName { name: state_name::<S>().into(), is_database: database.is_some() };
-        let mut identity = Identity { machine, ..Identity::default() };
+        let mut identity = Identity { machine: self.machine_name(), ..Identity::default() };
 
         // A database is new if Holm has never committed to it (no receipts), and was not loading a
         // snapshot into it.
-        if let Some(database) = database
+        if let Some(database) = self.state.holm_database()
             && !disk.list().map_err(storage_error)?.iter().any(|name| name == LOADING_MARKER)
             && database.0.receipts().map_err(ReplicaError::database("receipts"))?.is_empty()
         {
@@ -51,6 +48,11 @@ impl<S: StateMachine> Replica<S> {
             }
         }
         Ok(identity)
+    }
+
+    pub(crate) fn machine_name(&mut self) -> MachineName {
+        let is_database = self.state.holm_database().is_some();
+        MachineName { name: state_name::<S>().into(), is_database }
     }
 
     /// Keeps a copy of a new database whose data the cluster may overwrite: writes the output of
