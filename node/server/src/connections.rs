@@ -18,7 +18,7 @@ pub(crate) mod fuzz;
 mod request_body;
 mod stream;
 
-use crate::http::{ClientInfo, Dispatcher, Gate, RepairRoutes, may_long_poll};
+use crate::http::{ClientInfo, Dispatcher, Gate, StartupRoutes, may_long_poll};
 use crate::limits::HttpLimit;
 use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX, Slot};
 use crate::web::response::{LimitReached, Problem};
@@ -82,7 +82,7 @@ pub(crate) struct HttpServer {
 pub(crate) enum Routes {
     Member(Dispatcher),
     Admin(axum::Router),
-    Repairing(RepairRoutes),
+    Startup(StartupRoutes),
 }
 
 impl HttpServer {
@@ -286,7 +286,7 @@ impl HttpServer {
                 let response = tower::ServiceExt::oneshot(router.clone(), request);
                 Box::pin(async move { response.await.unwrap_or_else(|never| match never {}) })
             }
-            Routes::Repairing(http) => Box::pin(std::future::ready(http.respond(&request))),
+            Routes::Startup(http) => Box::pin(std::future::ready(http.respond(&request))),
         };
 
         async move {

@@ -32,7 +32,7 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::MethodRouter;
 pub use cluster::members::MemberList;
-pub(crate) use cluster::monitoring::RepairRoutes;
+pub(crate) use cluster::monitoring::StartupRoutes;
 pub(crate) use dispatch::Dispatcher;
 pub(crate) use gate::ClientInfo;
 pub use gate::{Gate, Guarded};

@@ -11,7 +11,7 @@ pub use preflight::check;
 use crate::admin::{Admin, bind_error};
 use crate::connections::{HttpServer, Routes};
 use crate::file::{HttpOptions, ServeConfig, Storage};
-use crate::http::{Dispatcher, RepairRoutes};
+use crate::http::{Dispatcher, StartupRoutes};
 use crate::member_thread::{MemberThread, ThreadLayout};
 use crate::signals::{ABORT_TIMEOUT, Control, drain_timeout};
 use crate::store_limit::StoreLimit;
@@ -239,7 +239,7 @@ async fn serve_during_repair(
 
     let listener = socket2::SockRef::from(http).try_clone().ok()?;
     let listener = TcpListener::from_std(listener.into()).ok()?;
-    let http = Routes::Repairing(RepairRoutes { gate: Arc::clone(&admin.gate), status });
+    let http = Routes::Startup(StartupRoutes { gate: Arc::clone(&admin.gate), status });
 
     // Report readiness now: the repair needs peers, which an operator may start only after
     // `systemctl start` has returned for this member.

@@ -1,7 +1,7 @@
 //! The monitoring routes: `/v1/status`, `/v1/cluster`, `/health/…`, `/metrics` and `/openapi.json`.
 //!
 //! While a member waits for its peers to repair its corrupt log, its `Node` handle does not exist
-//! yet. [`RepairRoutes`] serves the health and status routes during that time.
+//! yet. [`StartupRoutes`] serves the health and status routes during that time.
 
 use crate::http::input::Query;
 use crate::http::metrics::{MemberMetrics, StateHealth};
@@ -371,12 +371,12 @@ impl<S: StateMachine> Context<S> {
 
 /// Serves the health and status routes during a log repair, without a node.
 #[derive(Clone)]
-pub(crate) struct RepairRoutes {
+pub(crate) struct StartupRoutes {
     pub(crate) gate: Arc<Gate>,
     pub(crate) status: watch::Receiver<Status>,
 }
 
-impl RepairRoutes {
+impl StartupRoutes {
     /// Serves the liveness and status routes, and responds with 503 to every other authorized
     /// request.
     pub(crate) fn respond(&self, request: &Request) -> Response {
