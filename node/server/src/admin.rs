@@ -1,6 +1,8 @@
 //! [`Admin`]: the address, authentication, TLS and limits of a member's HTTP API. Programs that
 //! embed Holm serve the administrative routes with it, and `holm serve` adds those of the store.
 
+mod startup;
+
 use crate::connections::{HttpServer, Routes};
 use crate::file::serving::{client_cas, origins, read_serving};
 use crate::file::{Serving, secrets};

@@ -77,7 +77,7 @@ pub(crate) struct HttpServer {
 }
 
 /// The request handler: the full API of a running member, the administrative API of an embedded
-/// one, or the reduced API of a member that is repairing its log.
+/// one, or the reduced API of a member that is not open yet.
 #[derive(Clone)]
 pub(crate) enum Routes {
     Member(Dispatcher),

@@ -57,6 +57,33 @@ fn served_api_supports_stock_tools() {
 }
 
 #[test]
+fn starting_member_is_live_but_not_ready() {
+    admit_alone();
+    let cluster = TestCluster::new(1, "");
+    let admin = Admin::from_dir(cluster.path("node1")).unwrap();
+    let builder = NodeBuilder::from_dir(cluster.path("node1")).unwrap().form_at_once_if_new();
+
+    // The state is loaded on a blocking thread, so occupying the only one holds up the start.
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.max_blocking_threads(1).enable_all().build().unwrap();
+    let (release, blocked) = channel::<()>();
+    let _blocker = runtime.spawn_blocking(move || blocked.recv());
+    let member = std::thread::spawn(move || {
+        let node = runtime.block_on(admin.open(builder, Counter::default())).unwrap();
+        runtime.block_on(node.shutdown());
+        runtime.block_on(admin.serve(&node)).expect("the address is free again");
+    });
+
+    cluster.wait_for_status(1, |status| status.role == "starting");
+    assert_eq!(cluster.send_once(1, &request("GET /health/live")).0, 200);
+    let (status, problem) = cluster.send_once(1, &request("GET /health/ready"));
+    assert!(status == 503 && problem.contains("is starting"), "{problem}");
+
+    drop(release);
+    member.join().unwrap();
+}
+
+#[test]
 fn stalled_state_machine_is_reported() {
     admit_alone();
     let cluster = TestCluster::new(1, "");

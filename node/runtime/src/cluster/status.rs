@@ -23,7 +23,7 @@ pub struct Status {
     /// epochs refuse each other's connections. `None` until the cluster is formed.
     pub epoch: Option<String>,
     /// The name of the member's [`role`](Self::role): `waiting`, `forming`, `follower`,
-    /// `pre-candidate`, `candidate`, `leader`, `repairing`, `diverged` or `stopped`.
+    /// `pre-candidate`, `candidate`, `leader`, `repairing`, `diverged`, `starting` or `stopped`.
     pub role: String,
     /// The member's current term.
     pub term: u64,
@@ -95,10 +95,13 @@ pub enum Role {
     /// The member's committed log contradicts the leader's, so the member refuses linearizable
     /// reads and proposals.
     Diverged,
+    /// The member is loading its log and its state, and has no `Node` yet.
+    Starting,
 }
 
 impl Role {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
+        Self::Starting,
         Self::Waiting,
         Self::Forming,
         Self::Follower,
@@ -122,6 +125,7 @@ impl Role {
             Self::Leader => "leader",
             Self::Repairing => "repairing",
             Self::Diverged => "diverged",
+            Self::Starting => "starting",
             Self::Stopped => "stopped",
             Self::Unknown => "unknown",
         }

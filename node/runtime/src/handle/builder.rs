@@ -8,7 +8,7 @@ use super::maintenance::spawn_maintenance;
 use super::requirements::upgrade_in_background;
 use super::{Node, WeakNode};
 use crate::StateMachine;
-use crate::cluster::status::Status;
+use crate::cluster::status::{Role, Status};
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::driver::memory_budget::MemoryBudget;
@@ -228,6 +228,18 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// use [`Node::status`] instead.
     pub fn startup_status(self, sender: watch::Sender<Status>) -> Self {
         Self { startup_status: sender, ..self }
+    }
+
+    /// Publishes the role `starting`, and returns the member's status until it is open.
+    #[doc(hidden)]
+    pub fn announce_start(&self) -> watch::Receiver<Status> {
+        self.startup_status.send_replace(Status {
+            cluster: self.config.cluster.clone(),
+            node: self.config.node,
+            role: Role::Starting.name().into(),
+            ..Status::default()
+        });
+        self.startup_status.subscribe()
     }
 
     /// Starts the member. `state` is the initial state, and is replaced if the storage contains a

@@ -365,6 +365,11 @@ impl<'a> Cluster<'a> {
                 "has lost entries to corruption, and waits for a repair".into(),
                 "start all members, since one of them has the lost entries".into(),
             ),
+            Role::Starting => (
+                Transient,
+                "is starting, and loads its log and its state".into(),
+                "wait; a restart would repeat the load".into(),
+            ),
             Role::Stopped => (
                 Persistent,
                 format!("has stopped: {}", status.stopped.as_deref().unwrap_or_default()),
@@ -436,7 +441,8 @@ impl<'a> Cluster<'a> {
         };
 
         let members = self.statuses.values().filter(|status| self.member(status.node).is_some());
-        let members = members.filter(|status| status.role() != Role::Repairing);
+        let members =
+            members.filter(|status| !matches!(status.role(), Role::Repairing | Role::Starting));
         let mut cuts: Vec<_> = members.map(missing).collect();
         cuts.sort_by_key(|(_, peers)| std::cmp::Reverse(peers.len()));
 

@@ -284,8 +284,9 @@ fn quorum_counts_voters_in_both_halves() {
 #[test]
 fn faulty_member_degrades_the_cluster() {
     type Fault = fn(&mut Status);
-    let faults: [(Fault, &str); 10] = [
+    let faults: [(Fault, &str); 11] = [
         (|own| own.role = "diverged".into(), "member 3 has diverged"),
+        (|own| own.role = "starting".into(), "member 3 is starting"),
         (|own| own.role = "repairing".into(), "member 3 has lost entries to corruption"),
         (|own| own.role = "stopped".into(), "member 3 has stopped"),
         (|own| (own.role, own.formed) = ("waiting".into(), false), "member 3 has empty storage"),

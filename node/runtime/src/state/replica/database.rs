@@ -307,6 +307,7 @@ impl<S: StateMachine> Replica<S> {
         index: Index,
         version: u32,
     ) -> Result<(), ReplicaError> {
+        tracing::info!(%index, bytes = length, "loading a snapshot into the database");
         let (database, state) = self.database_parts();
 
         // The marker tells a restart after a crash that the database's contents mean nothing.
@@ -340,7 +341,9 @@ impl<S: StateMachine> Replica<S> {
             self.on_leftover(ReplicaError::Snapshot { reason }, version)?;
         }
 
-        self.finish_load(index, version)
+        self.finish_load(index, version)?;
+        tracing::info!(%index, "loaded the snapshot into the database");
+        Ok(())
     }
 
     /// Durably records in a newly loaded database that it contains the entries up to `index`, and

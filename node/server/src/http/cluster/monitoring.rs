@@ -1,6 +1,6 @@
 //! The monitoring routes: `/v1/status`, `/v1/cluster`, `/health/…`, `/metrics` and `/openapi.json`.
 //!
-//! While a member waits for its peers to repair its corrupt log, its `Node` handle does not exist
+//! While a member loads its state or waits for a log repair, its `Node` handle does not exist
 //! yet. [`StartupRoutes`] serves the health and status routes during that time.
 
 use crate::http::input::Query;
@@ -50,6 +50,12 @@ const STATE_READ_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) fn repairing_error(node: u64) -> Problem {
     let hint = "try another member; start all members, since one of them has the lost entries";
     Problem::unavailable(format!("member {node} is repairing its corrupt log"), hint)
+}
+
+/// Builds the 503 response of a member that is not open yet.
+fn starting_error(node: u64) -> Problem {
+    let detail = format!("member {node} is starting, and loads its log and its state");
+    Problem::unavailable(detail, "wait, or try another member")
 }
 
 /// Builds the 503 response of a member whose log has diverged from the leader's.
@@ -369,7 +375,7 @@ impl<S: StateMachine> Context<S> {
     }
 }
 
-/// Serves the health and status routes during a log repair, without a node.
+/// Serves the health and status routes during startup, without a node.
 #[derive(Clone)]
 pub(crate) struct StartupRoutes {
     pub(crate) gate: Arc<Gate>,
@@ -403,6 +409,9 @@ impl StartupRoutes {
             Some("/v1/cluster") => {
                 let members = [json!({ "node": status.node, "status": *status, "page": null })];
                 json_response(StatusCode::OK, &cluster_body(status.node, &grant, &members))
+            }
+            _ if status.role() == status::Role::Starting => {
+                starting_error(status.node).into_response()
             }
             _ => repairing_error(status.node).into_response(),
         }

@@ -24,7 +24,7 @@ impl Cluster<'_> {
 
     /// Reports that no member has a cluster. A waiting member forms none until it restarts.
     pub(super) fn find_unformed(&self) -> Option<Problem> {
-        if self.latest.formed || self.latest.role() == Role::Repairing {
+        if self.latest.formed || matches!(self.latest.role(), Role::Repairing | Role::Starting) {
             return None;
         }
 
