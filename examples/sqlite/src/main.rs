@@ -36,28 +36,41 @@ async fn run_command_line() -> StateResult<()> {
             }
             backup::import(Durable::new(existing), Sqlite::STATE_VERSION, Path::new(dir)).await?;
         }
-        [verb @ ("run" | "join"), dir] => {
-            let admin = Admin::from_dir(dir)?;
-            let builder = NodeBuilder::from_dir(dir)?.form_if_new(verb == "run");
-            let builder = builder.build_name(concat!("sqlite ", env!("CARGO_PKG_VERSION")));
-            let node = builder.open(Durable::new(Sqlite::open(dir.as_ref())?)).await?;
-
-            let handle = node.clone();
-            tokio::spawn(async move {
-                if let Err(error) = admin.serve(&handle).await {
-                    eprintln!("{error}");
-                }
-            });
-
-            tokio::select! {
-                reason = node.stopped() => Err(format!("the member has stopped: {reason}"))?,
-                result = serve_input(&node) => result?,
-            }
-            node.shutdown().await;
-        }
+        [verb @ ("run" | "join"), dir] => run_member(verb, dir).await?,
         _ => Err("usage: init DIR ADDRESS... | import FILE DIR | run DIR | join DIR | \
                   restore FILE DIR...")?,
     }
+    Ok(())
+}
+
+/// Runs a member until its input ends. Only the verb `run` may form a new cluster.
+async fn run_member(verb: &str, dir: &str) -> StateResult<()> {
+    let admin = Admin::from_dir(dir)?;
+    let database = || Sqlite::open(dir.as_ref()).map(Durable::new);
+    let builder = || -> StateResult<NodeBuilder<Durable<Sqlite>>> {
+        let builder = NodeBuilder::from_dir(dir)?.form_if_new(verb == "run");
+        Ok(builder.build_name(concat!("sqlite ", env!("CARGO_PKG_VERSION"))))
+    };
+
+    // Loading an import can take long, so `admin` serves health checks meanwhile. If its address
+    // is in use, the member runs without the API.
+    let node = match admin.open(builder()?, database()?).await {
+        Err(holm::OpenError::Listen { .. }) => builder()?.open(database()?).await?,
+        result => result?,
+    };
+
+    let handle = node.clone();
+    tokio::spawn(async move {
+        if let Err(error) = admin.serve(&handle).await {
+            eprintln!("{error}");
+        }
+    });
+
+    tokio::select! {
+        reason = node.stopped() => Err(format!("the member has stopped: {reason}"))?,
+        result = serve_input(&node) => result?,
+    }
+    node.shutdown().await;
     Ok(())
 }
 
