@@ -2,6 +2,7 @@
 //! of its links, its metrics, and the reasons for which it stops.
 
 pub mod access;
+pub mod access_settings;
 pub mod activity;
 pub(crate) mod blocking;
 pub mod environment;

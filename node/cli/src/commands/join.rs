@@ -1,24 +1,24 @@
 //! `holm join`: joins a cluster with a ticket, and writes the files that `holm serve` needs. After
 //! an interrupted attempt, running the command again reuses the existing files.
 
-mod access;
-
 use super::init::serve_command;
 use super::settings::{MemberOverrides, describe_data_dir};
 use super::{Failure, parse_member_address, print};
-use access::AccessSettings;
 use clap::Args;
 use holm_runtime::cluster::topology::{Island, Member, Topology, with_port};
+use holm_runtime::config::access_settings::AccessSettings;
 use holm_runtime::config::security::Security;
-use holm_runtime::config::setup::HTTP_PORT;
+use holm_runtime::config::setup::{HTTP_PORT, replace_private_file};
 use holm_runtime::config::{Config, Storage};
-use holm_runtime::handle::join::{JoinTicket, join};
+use holm_runtime::handle::fetch_access_rules;
+use holm_runtime::handle::join::{JoinError, JoinTicket, join};
 use holm_runtime::storage::open::system_environment;
 use holm_server::file::{ProxyOverrides, secrets};
 use holm_server::setup::{
     ENCRYPTED_LINKS_TOML, ListenAddresses, WITNESS_NOTICE, config_text, create_private_directory,
     key_text, toml_string, topology_text, write_new, write_private_file,
 };
+use holm_server::terminal::format_warnings;
 use holm_server::units::parse_timeout;
 use holm_transport::{KeyPair, Proxy};
 use std::path::{Path, PathBuf};
@@ -137,7 +137,9 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
         AccessSettings::default()
     } else {
         let timeout = args.timeout.saturating_sub(started.elapsed());
-        AccessSettings::fetch(args, &config, &env, timeout).await?
+        let rules = fetch_access_rules(&config, &env, &args.ticket, &args.member, timeout).await;
+        let rules = rules.map_err(|error| fetch_error(node, error))?;
+        AccessSettings::create(rules, &args.dir, &args.http)?
     };
 
     let notice = if is_witness { WITNESS_NOTICE } else { "" };
@@ -150,13 +152,26 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
 
     // `holm.toml` is written last, because its presence means that the member has joined. The write
     // is atomic, because a truncated file could be valid and lack the tokens.
-    replace_file(&args.dir.join("topology.toml"), &topology_text(&config.topology))?;
+    replace_private_file(&args.dir.join("topology.toml"), &topology_text(&config.topology))?;
     write_new(&config_path, text.as_bytes())?;
 
     let cluster = &args.ticket.cluster;
     let kind = if is_witness { " as the witness" } else { "" };
     let message = format!("member {node} was admitted to cluster {cluster}{kind}; {start_hint}\n");
-    print((message + &describe_data_dir(&config) + TOPOLOGY_REMINDER + &access.report).as_bytes())
+    let report = access.report + &format_warnings(&access.warnings);
+    print((message + &describe_data_dir(&config) + TOPOLOGY_REMINDER + &report).as_bytes())
+}
+
+/// Describes a failure after the admission, which the error's own text would deny.
+fn fetch_error(node: u64, error: JoinError) -> String {
+    let reason = match error {
+        JoinError::Refused { why } => {
+            format!("{why}; join again with a ticket from `holm members invite --id {node}`")
+        }
+        JoinError::Unanswered { why, .. } => format!("{why}; join again with the same ticket"),
+        other => other.to_string(),
+    };
+    format!("member {node} was admitted, but did not get the cluster's access rules: {reason}")
 }
 
 /// Returns a topology that has only the joining member and its island (its network).
@@ -204,7 +219,7 @@ fn choose_island(args: &JoinArgs, proxy: Option<&Proxy>) -> String {
 /// `holm.toml`.
 fn save_proxy(args: &JoinArgs, credentials: Option<&str>) -> Result<String, Failure> {
     if let Some(text) = credentials {
-        replace_file(&args.dir.join(PROXY_CREDENTIALS), text)?;
+        replace_private_file(&args.dir.join(PROXY_CREDENTIALS), text)?;
     }
 
     let flags = &args.outbound;
@@ -242,13 +257,6 @@ fn prepare_credentials(args: &JoinArgs) -> Result<Security, Failure> {
     }
 
     Ok(secrets::load_security(&secrets_path, &key_path)?)
-}
-
-/// Atomically and durably writes a file of which an interrupted attempt may have left a copy.
-fn replace_file(path: &Path, text: &str) -> Result<(), String> {
-    // If the removal fails, so does the write.
-    let _ = std::fs::remove_file(path);
-    write_new(path, text.as_bytes())
 }
 
 fn write_error(path: &Path, error: &std::io::Error) -> String {

@@ -2,8 +2,8 @@
 
 use super::{Failure, print};
 use clap::{Args, Subcommand};
-use holm_runtime::config::settings::FileToken;
-use holm_server::setup::{toml_string, write_new};
+use holm_runtime::config::access_settings::token_entry;
+use holm_server::setup::write_new;
 use holm_server::web::access::{Grant, InvalidGrant, Token, TokenRole};
 use std::path::PathBuf;
 use zeroize::Zeroizing;
@@ -72,26 +72,6 @@ pub(super) fn run(action: &TokenAction) -> Result<(), Failure> {
         }
         None => print(Zeroizing::new(format!("{}\n{entry}", *token_text)).as_bytes()),
     }
-}
-
-/// Returns the text of a `[[tokens]]` entry.
-pub(super) fn token_entry(
-    FileToken { name, role, prefixes, couriers, hash }: &FileToken,
-) -> String {
-    format!(
-        "[[tokens]]\nname = {}\nrole = \"{role}\"\n{}{}hash = {}\n",
-        toml_string(name),
-        toml_list("prefixes", prefixes.as_deref()),
-        toml_list("couriers", couriers.as_deref()),
-        toml_string(hash)
-    )
-}
-
-/// Returns the TOML line that sets `key` to `values`, or nothing if there are no values.
-fn toml_list(key: &str, values: Option<&[String]>) -> String {
-    let Some(values) = values else { return String::new() };
-    let values: Vec<_> = values.iter().map(|value| toml_string(value)).collect();
-    format!("{key} = [{}]\n", values.join(", "))
 }
 
 /// Rejects a comma. Splitting there could grant more than intended, and not splitting would

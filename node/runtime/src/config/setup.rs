@@ -213,6 +213,25 @@ pub fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Like [`write_private_file`], but atomic, and replaces an existing file.
+pub fn replace_private_file(path: &Path, text: &str) -> Result<(), FileError> {
+    let temporary = path.with_extension("partial");
+    let replace = || {
+        // An interrupted attempt may have left the file. If its removal fails, so does the write.
+        let _ = std::fs::remove_file(&temporary);
+        write_private_file(&temporary, text)?;
+
+        std::fs::rename(&temporary, path)?;
+        sync_directory(parent_directory(path))
+    };
+    replace().map_err(|error| write_error(path, &error))
+}
+
+fn write_error(path: &Path, error: &io::Error) -> FileError {
+    let hint = "fix the cause and try again";
+    FileError::new("", format!("can't be written: {error}"), hint).in_file(path)
+}
+
 /// Serializes a topology as the text of a topology file.
 pub fn topology_text(topology: &Topology) -> String {
     let mut text =

@@ -1,17 +1,11 @@
 //! Turns the cluster's access rules into the settings of a member that has just joined.
 
-use super::{JoinArgs, replace_file};
-use crate::commands::Failure;
-use crate::commands::token::token_entry;
+use crate::cluster::topology::FileError;
+use crate::config::access::{AccessRules, ReportedRules};
+use crate::config::settings::FileToken;
+use crate::config::setup::{is_loopback, replace_private_file, toml_string};
 use base64ct::{Base64, Encoding};
-use holm_runtime::config::access::AccessRules;
-use holm_runtime::config::setup::is_loopback;
-use holm_runtime::handle::fetch_access_rules;
-use holm_runtime::join::JoinError;
-use holm_runtime::{Config, Environment};
-use holm_server::terminal::format_warnings;
 use std::path::Path;
-use std::time::Duration;
 
 const CERTIFICATE: &str = "tls.pem";
 const PRIVATE_KEY: &str = "tls.key";
@@ -26,32 +20,33 @@ const UNKNOWN_RULES: &str = "the cluster's access rules are unknown, because a m
 
 /// A new member's settings for authentication and TLS.
 #[derive(Default)]
-pub(super) struct AccessSettings {
+pub struct AccessSettings {
     /// The end of `holm.toml`. Any later key would belong to the last token.
-    pub(super) toml: String,
-    /// The lines that tell the operator what was configured, and what remains to be done.
-    pub(super) report: String,
+    pub toml: String,
+    /// The lines that tell the operator what was configured.
+    pub report: String,
+    /// What remains to be done.
+    pub warnings: Vec<String>,
 }
 
 impl AccessSettings {
-    /// Fetches the cluster's rules, and writes the files to which the settings refer.
-    pub(super) async fn fetch(
-        args: &JoinArgs,
-        config: &Config,
-        env: &Environment,
-        timeout: Duration,
-    ) -> Result<Self, Failure> {
-        let result = fetch_access_rules(config, env, &args.ticket, &args.member, timeout).await;
-        let Some(report) = result.map_err(|error| fetch_error(config.node, error))? else {
+    /// Converts the cluster's rules, if they are known, and writes the files to which the settings
+    /// refer into `dir`. `http` is the address of the member's HTTP API.
+    pub fn create(
+        report: Option<ReportedRules>,
+        dir: &Path,
+        http: &str,
+    ) -> Result<Self, FileError> {
+        let Some(report) = report else {
             // Closing the member would break the scripts that grow an open, older cluster.
-            let mut settings = Self::from_rules(&AccessRules::default(), &args.dir, &args.http)?;
-            settings.warn(UNKNOWN_RULES.into());
+            let mut settings = Self::from_rules(&AccessRules::default(), dir, http)?;
+            settings.warnings.push(UNKNOWN_RULES.into());
             return Ok(settings);
         };
 
-        let mut settings = Self::from_rules(&report.rules, &args.dir, &args.http)?;
+        let mut settings = Self::from_rules(&report.rules, dir, http)?;
         for id in report.unchecked {
-            settings.warn(format!(
+            settings.warnings.push(format!(
                 "this member has no authentication, like all connected members, but member {id} \
                  is not connected; if it has [[tokens]] or tls_client_ca, copy them into holm.toml"
             ));
@@ -60,13 +55,13 @@ impl AccessSettings {
     }
 
     /// Builds the settings of a member in `dir` that serves HTTP on the address `http`.
-    fn from_rules(rules: &AccessRules, dir: &Path, http: &str) -> Result<Self, String> {
+    fn from_rules(rules: &AccessRules, dir: &Path, http: &str) -> Result<Self, FileError> {
         let mut settings = Self::default();
         settings.add_tls(rules, dir, http);
 
         if !rules.client_cas.is_empty() {
             let text: String = rules.client_cas.iter().map(|der| certificate_pem(der)).collect();
-            replace_file(&dir.join(CLIENT_CAS), &text)?;
+            replace_private_file(&dir.join(CLIENT_CAS), &text)?;
             settings.toml += &format!("tls_client_ca = \"{CLIENT_CAS}\"\n");
             settings.report += "Clients need a certificate, as on the other members.\n";
         }
@@ -97,30 +92,33 @@ impl AccessSettings {
         if has_certificate {
             self.report += &format!("Its endpoint is https://{http}.\n");
         } else if needs_certificate {
-            self.warn(format!("the cluster uses TLS, so this member can't start yet; {hint}"));
+            self.warnings
+                .push(format!("the cluster uses TLS, so this member can't start yet; {hint}"));
         } else if rules.has_tls {
-            self.warn(format!(
+            self.warnings.push(format!(
                 "the cluster uses TLS, but this member serves plain HTTP on loopback; {hint}, and \
                  set http, tls_cert and tls_key in holm.toml"
             ));
         }
     }
-
-    fn warn(&mut self, warning: String) {
-        self.report += &format_warnings(&[warning]);
-    }
 }
 
-/// Describes a failure after the admission, which the error's own text would deny.
-fn fetch_error(node: u64, error: JoinError) -> String {
-    let reason = match error {
-        JoinError::Refused { why } => {
-            format!("{why}; join again with a ticket from `holm members invite --id {node}`")
-        }
-        JoinError::Unanswered { why, .. } => format!("{why}; join again with the same ticket"),
-        other => other.to_string(),
-    };
-    format!("member {node} was admitted, but did not get the cluster's access rules: {reason}")
+/// Returns the text of a `[[tokens]]` entry.
+pub fn token_entry(FileToken { name, role, prefixes, couriers, hash }: &FileToken) -> String {
+    format!(
+        "[[tokens]]\nname = {}\nrole = \"{role}\"\n{}{}hash = {}\n",
+        toml_string(name),
+        toml_list("prefixes", prefixes.as_deref()),
+        toml_list("couriers", couriers.as_deref()),
+        toml_string(hash)
+    )
+}
+
+/// Returns the TOML line that sets `key` to `values`, or nothing if there are no values.
+fn toml_list(key: &str, values: Option<&[String]>) -> String {
+    let Some(values) = values else { return String::new() };
+    let values: Vec<_> = values.iter().map(|value| toml_string(value)).collect();
+    format!("{key} = [{}]\n", values.join(", "))
 }
 
 fn certificate_pem(der: &[u8]) -> String {
