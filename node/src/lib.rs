@@ -93,7 +93,7 @@
 //!
 //! // Pass clones of `node` to your request handlers, then wait.
 //! tokio::select! {
-//!     reason = node.stopped() => return Err(reason.to_string().into()),
+//!     reason = node.stopped() => return Err(reason.into()),
 //!     // A leader transfers its leadership before it stops.
 //!     () = shutdown_signal => drop(node.shutdown().await),
 //! }

@@ -67,6 +67,8 @@ pub use keys::{KEY_BYTES, KeyError, KeyKind, KeyPair, KeyRing, PrivateKey, Publi
 pub use keys::{RingError, Secret, SecretId};
 #[cfg(feature = "mutations")]
 pub use mutation::{Mutation, on as mutation_is_on, with as with_mutation};
+#[doc(hidden)]
+pub use network::cloning::clone_listener;
 pub use network::{Accept, BoxFuture, Listener, Network, RelayedFrame, Stream, Tcp};
 pub use non_member::{
     Caller, NON_MEMBER_REQUEST_BYTES_MAX, NON_MEMBER_RESPONSE_BYTES_MAX, NonMemberError,

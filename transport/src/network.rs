@@ -1,6 +1,7 @@
 //! The network abstraction. A [`Network`] opens connections and listens for them. [`Tcp`] is the
 //! real network, and a simulator substitutes one that injects faults.
 
+pub(crate) mod cloning;
 #[cfg(not(madsim))]
 mod race;
 
@@ -98,6 +99,20 @@ pub trait Accept: fmt::Debug + Send {
     /// Waits for the next connection. The future must be cancel-safe: dropping it loses no
     /// connection.
     fn accept(&mut self) -> BoxFuture<'_, Stream>;
+
+    /// Returns a second listener for the same connections, for a clone of a member's configuration.
+    ///
+    /// # Errors
+    /// By default, fails with [`io::ErrorKind::Unsupported`].
+    fn try_clone_listener(&self) -> io::Result<Listener> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns the reason if this listener only stands in for a clone that has failed.
+    #[doc(hidden)]
+    fn clone_failure(&self) -> Option<&io::Error> {
+        None
+    }
 }
 
 /// A boxed listener that is bound to an address.
@@ -226,6 +241,12 @@ impl Network for Tcp {
 }
 
 impl Accept for TcpListener {
+    #[cfg(not(madsim))]
+    fn try_clone_listener(&self) -> io::Result<Listener> {
+        let socket = socket2::SockRef::from(self).try_clone()?;
+        Ok(Box::new(cloning::SharedSocket::new(socket.into())))
+    }
+
     fn accept(&mut self) -> BoxFuture<'_, Stream> {
         Box::pin(async move {
             let (stream, address) = TcpListener::accept(self).await?;

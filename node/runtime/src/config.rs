@@ -79,7 +79,7 @@ const HEADER_BYTES_MAX: u16 = 4096;
 /// assert_eq!(config.check(), Ok(()));
 /// # }
 /// ```
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Config {
     /// The cluster's name, 1 to 64 bytes long. It must be the same on all members.
     pub cluster: String,
@@ -164,6 +164,17 @@ pub enum Listen {
     Address(String),
     /// Uses a listener that is already bound.
     Bound(Listener),
+}
+
+/// Clones of a bound TCP listener share its socket, which stays open until all are dropped. If a
+/// custom listener can't be cloned, a member that is opened with the clone fails with the reason.
+impl Clone for Listen {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Address(address) => Self::Address(address.clone()),
+            Self::Bound(listener) => Self::Bound(holm_transport::clone_listener(&**listener)),
+        }
+    }
 }
 
 /// The location of a member's log and snapshots.
@@ -253,6 +264,24 @@ impl Config {
             waiting_bytes_max: 64 << 20,
             inbox_requests_max: 4_096,
         }
+    }
+
+    /// Sets [`listen`](Self::listen).
+    #[must_use]
+    pub fn with_listen(self, listen: Listen) -> Self {
+        Self { listen: Some(listen), ..self }
+    }
+
+    /// Sets [`storage`](Self::storage).
+    #[must_use]
+    pub fn with_storage(self, storage: Storage) -> Self {
+        Self { storage, ..self }
+    }
+
+    /// Sets [`start`](Self::start).
+    #[must_use]
+    pub fn with_start(self, start: Start) -> Self {
+        Self { start, ..self }
     }
 
     /// The secrets that encrypt session keys: those set explicitly, or else the cluster secrets.

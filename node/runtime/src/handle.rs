@@ -66,6 +66,7 @@ use holm_raft_core::bug;
 use holm_raft_core::limit::{self, Limit};
 use holm_state::codec;
 use holm_transport::KeyRing;
+use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,6 +156,12 @@ pub struct Node<S: StateMachine> {
     pub(crate) settings: Settings,
     pub(crate) metrics: Arc<MetricsRecorder>,
     state_machine: PhantomData<fn() -> S>,
+}
+
+impl<S: StateMachine> fmt::Debug for Node<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node").field("id", &self.id()).finish_non_exhaustive()
+    }
 }
 
 /// Options for [`Node::propose_with`].

@@ -12,6 +12,7 @@ use holm_runtime::session::{SubjectStamp, TokenOrigin};
 use holm_state::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::fmt;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -31,6 +32,12 @@ impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> SessionDat
 pub struct SessionLayer<S: StateMachine, T> {
     sessions: Sessions<S>,
     state_type: PhantomData<fn() -> T>,
+}
+
+impl<S: StateMachine, T> fmt::Debug for SessionLayer<S, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SessionLayer").finish_non_exhaustive()
+    }
 }
 
 impl<S: StateMachine, T> SessionLayer<S, T> {
@@ -63,6 +70,12 @@ pub struct SessionService<I, S: StateMachine, T> {
     sealer: Sealer,
     opener: Opener<S>,
     state_type: PhantomData<fn() -> T>,
+}
+
+impl<I, S: StateMachine, T> fmt::Debug for SessionService<I, S, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SessionService").finish_non_exhaustive()
+    }
 }
 
 impl<I: Clone, S: StateMachine, T> Clone for SessionService<I, S, T> {
@@ -146,6 +159,12 @@ fn forbid_shared_caching(headers: &mut HeaderMap) {
 pub struct Session<T> {
     sealer: Sealer,
     inner: Arc<Mutex<SessionState<T>>>,
+}
+
+impl<T> fmt::Debug for Session<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session").finish_non_exhaustive()
+    }
 }
 
 impl<T> Clone for Session<T> {

@@ -32,3 +32,16 @@ impl fmt::Display for ErrorMessage {
         Ok(())
     }
 }
+
+/// Implements `Debug` for an error as its message. An error that `?` returns from `main` is printed
+/// with `Debug`, whose derived form lacks the explanation and the hint.
+#[macro_export]
+macro_rules! debug_as_display {
+    ($error:ty) => {
+        impl ::std::fmt::Debug for $error {
+            fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
+                ::std::fmt::Display::fmt(self, f)
+            }
+        }
+    };
+}

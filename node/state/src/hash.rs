@@ -11,6 +11,7 @@ mod serializer;
 use crate::machine::StateResult;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -42,6 +43,12 @@ pub struct StateHasher {
     complexity: u64,
     order: Order,
     is_cancelled: Arc<AtomicBool>,
+}
+
+impl fmt::Debug for StateHasher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StateHasher").finish_non_exhaustive()
+    }
 }
 
 /// What the order of a state's parts means.

@@ -3,6 +3,7 @@
 //! `cargo test -p holm --test library claims`.
 
 mod addresses;
+mod api;
 mod applying;
 mod bank;
 mod batches;

@@ -120,3 +120,19 @@ async fn multi_key_change_is_atomic_and_idempotent() {
     assert_eq!(removed.reply, Changed::Applied { revision: 2 });
     assert_eq!(cluster[3].read(|store| store.key("a").cloned()).await.unwrap(), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn polled_watches_wait_for_room_in_the_inbox() {
+    let cluster = Cluster::<Counter>::start_with(1, |config| config.inbox_requests_max = 4).await;
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    let mut watches = Vec::new();
+    for _ in 0..10 {
+        let mut watch = cluster[1].watch(|counter| Some(counter.0)).unwrap();
+        assert!(watch.poll_next(&mut context).is_pending());
+        watches.push(watch);
+    }
+
+    for mut watch in watches {
+        assert_eq!(watch.next().await, Some(0));
+    }
+}

@@ -248,6 +248,26 @@ pub struct ChangeOptions {
     pub timeout: Option<Duration>,
 }
 
+impl ChangeOptions {
+    /// Sets [`expect`](Self::expect).
+    #[must_use]
+    pub fn with_expect(self, expect: Index) -> Self {
+        Self { expect: Some(expect), ..self }
+    }
+
+    /// Sets [`allow`](Self::allow).
+    #[must_use]
+    pub fn with_allow(self, allow: impl IntoIterator<Item = Risk>) -> Self {
+        Self { allow: allow.into_iter().collect(), ..self }
+    }
+
+    /// Sets [`timeout`](Self::timeout).
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self }
+    }
+}
+
 /// A risk for which a change is refused, unless [`ChangeOptions::allow`] contains it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Risk {

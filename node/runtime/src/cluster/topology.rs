@@ -341,7 +341,7 @@ pub fn with_port(text: &str, port: u16) -> Result<String, String> {
 
 /// An error in a configuration or topology file. It names the file, the line and the key where
 /// these are known, describes the problem, and suggests a fix.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct FileError {
     /// The path of the file, if known.
     pub file: Option<PathBuf>,
@@ -354,6 +354,8 @@ pub struct FileError {
     /// A hint that describes the fix. Empty if `problem` already includes the fix.
     pub mend: String,
 }
+
+holm_state::debug_as_display!(FileError);
 
 impl FileError {
     /// Creates an error for `key`, with a description of the problem and a hint.

@@ -5,6 +5,7 @@
 use crate::config::activity::Activity;
 use holm_transport::{Network, Proxy, Tcp};
 use holm_wal::{Disk, MemoryDisk, RealDisk};
+use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -23,6 +24,12 @@ pub struct Environment {
     pub entropy: Arc<dyn Entropy>,
     /// The network on which the node dials its peers and accepts their connections.
     pub network: Arc<dyn Network>,
+}
+
+impl fmt::Debug for Environment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Environment").finish_non_exhaustive()
+    }
 }
 
 /// A monotonic clock with an arbitrary origin. The clock must keep running while the machine is

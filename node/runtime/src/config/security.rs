@@ -52,7 +52,7 @@ impl Security {
 }
 
 /// A missing or mismatched public key in the topology.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WrongKey {
     /// A member has no public key.
     #[error(
@@ -77,3 +77,5 @@ pub enum WrongKey {
         named: holm_transport::PublicKey,
     },
 }
+
+holm_state::debug_as_display!(WrongKey);

@@ -19,6 +19,7 @@ use crate::state::replica::Replica;
 use crate::storage::open::{OpenError, system_environment};
 use holm_raft_core::limit::{self, Limit};
 use holm_transport::Proxy;
+use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
@@ -54,6 +55,12 @@ pub struct NodeBuilder<S: StateMachine> {
     startup_status: watch::Sender<Status>,
     pub(crate) store_bytes_max: Option<u64>,
     state_machine: PhantomData<fn() -> S>,
+}
+
+impl<S: StateMachine> fmt::Debug for NodeBuilder<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeBuilder").field("config", &self.config).finish_non_exhaustive()
+    }
 }
 
 impl<S: StateMachine> Node<S> {

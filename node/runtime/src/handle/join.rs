@@ -62,7 +62,7 @@ pub struct JoinTicket {
 
 /// The error from parsing a [`JoinTicket`]. The message does not include the input, which may be
 /// secret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParseJoinTicketError {
     /// The text does not have the form `CLUSTER/ID/TICKET`.
     #[error("not a join ticket: expected CLUSTER/ID/TICKET; copy the whole ticket")]
@@ -72,8 +72,10 @@ pub enum ParseJoinTicketError {
     Mistyped(#[from] MistypedTicket),
 }
 
+holm_state::debug_as_display!(ParseJoinTicketError);
+
 /// The error of [`join`]. The call can be repeated with the same storage and ticket.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
     /// The storage or the configuration is unusable.
@@ -106,6 +108,8 @@ pub enum JoinError {
         why: String,
     },
 }
+
+holm_state::debug_as_display!(JoinError);
 
 impl<S: StateMachine> Node<S> {
     /// Issues a one-time ticket that lets one new member join within `ttl` of log time, the

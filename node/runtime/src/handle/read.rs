@@ -62,6 +62,20 @@ pub struct ReadOptions {
     pub timeout: Option<Duration>,
 }
 
+impl ReadOptions {
+    /// Sets [`consistency`](Self::consistency).
+    #[must_use]
+    pub const fn with_consistency(self, consistency: Consistency) -> Self {
+        Self { consistency, ..self }
+    }
+
+    /// Sets [`timeout`](Self::timeout).
+    #[must_use]
+    pub const fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self }
+    }
+}
+
 impl<S: StateMachine> Node<S> {
     /// Runs the closure `read` on the state and returns the result. The read is linearizable on any
     /// member: the closure sees every command that was committed before the call. The leader

@@ -32,6 +32,18 @@ pub struct Tickets<S: StateMachine> {
     purpose: Vec<u8>,
 }
 
+impl<S: StateMachine> Clone for Tickets<S> {
+    fn clone(&self) -> Self {
+        Self { node: self.node.clone(), purpose: self.purpose.clone() }
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for Tickets<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tickets").field("node", &self.node).finish_non_exhaustive()
+    }
+}
+
 /// The error of an operation on [`Tickets`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

@@ -42,7 +42,7 @@ pub enum SealError {
 }
 
 /// The error from setting up sessions or managing their keys.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[error("{}", self.message())]
 pub enum SessionError {
@@ -83,6 +83,8 @@ pub enum SessionError {
     #[error(transparent)]
     Node(#[from] Error),
 }
+
+holm_state::debug_as_display!(SessionError);
 
 impl SessionError {
     /// Returns the description of the problem, without the [hint](Self::hint).

@@ -10,10 +10,23 @@ use crate::state::system::keys;
 use holm_raft_core::limit::{self, Limit};
 use holm_transport::SecretId;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// Manages the keys that session tokens are sealed with. Created by [`Node::session_keys`].
 pub struct Keys<S: StateMachine> {
     node: Node<S>,
+}
+
+impl<S: StateMachine> Clone for Keys<S> {
+    fn clone(&self) -> Self {
+        Self { node: self.node.clone() }
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for Keys<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keys").field("node", &self.node).finish_non_exhaustive()
+    }
 }
 
 /// The metadata of a session key, without the key material.

@@ -10,6 +10,7 @@ use crate::handle::{Node, NodeInternals};
 use crate::state::system::epochs::Subject;
 use holm_raft_core::bug;
 use serde::de::DeserializeOwned;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -19,6 +20,12 @@ pub struct Opener<S: StateMachine> {
     node: Node<S>,
     shared: Arc<SessionShared>,
     catch_ups: Arc<CatchUps>,
+}
+
+impl<S: StateMachine> fmt::Debug for Opener<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Opener").field("node", &self.node).finish_non_exhaustive()
+    }
 }
 
 /// Batches the linearizable reads (catch-ups) that this member performs when it cannot validate a

@@ -47,6 +47,36 @@ impl SessionOptions {
         }
     }
 
+    /// Sets [`purpose`](Self::purpose).
+    #[must_use]
+    pub fn with_purpose(self, purpose: impl Into<String>) -> Self {
+        Self { purpose: purpose.into(), ..self }
+    }
+
+    /// Sets [`life`](Self::life).
+    #[must_use]
+    pub fn with_life(self, life: Duration) -> Self {
+        Self { life, ..self }
+    }
+
+    /// Sets [`rotation`](Self::rotation).
+    #[must_use]
+    pub fn with_rotation(self, rotation: Duration) -> Self {
+        Self { rotation, ..self }
+    }
+
+    /// Sets [`grace`](Self::grace).
+    #[must_use]
+    pub fn with_grace(self, grace: Duration) -> Self {
+        Self { grace, ..self }
+    }
+
+    /// Sets [`domain`](Self::domain).
+    #[must_use]
+    pub fn with_domain(self, domain: impl Into<String>) -> Self {
+        Self { domain: Some(domain.into()), ..self }
+    }
+
     /// Validates the cookie name, the domain and the durations.
     #[doc(hidden)]
     pub fn check(&self) -> Result<(), SessionError> {

@@ -19,6 +19,7 @@ use holm_raft_core::bug;
 use holm_state::digest;
 use orion::hazardous::aead::xchacha20poly1305::SecretKey;
 use serde::Serialize;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -27,6 +28,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Sessions<S: StateMachine> {
     node: Node<S>,
     shared: Arc<SessionShared>,
+}
+
+impl<S: StateMachine> fmt::Debug for Sessions<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sessions").field("node", &self.node).finish_non_exhaustive()
+    }
 }
 
 impl<S: StateMachine> Clone for Sessions<S> {
@@ -114,6 +121,12 @@ fn hash_subject(cluster: &str, subject: &[u8]) -> Subject {
 /// Seals session state into tokens. Created by [`Sessions::sealer`]. Clones share their state.
 #[derive(Clone)]
 pub struct Sealer(pub(crate) Arc<SessionShared>);
+
+impl fmt::Debug for Sealer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sealer").finish_non_exhaustive()
+    }
+}
 
 impl Sealer {
     /// Exposes the shared state to the axum session layer in the `holm` crate.

@@ -27,6 +27,7 @@ use holm_raft_core::{
     Configuration, EntryId, Incarnation, Index, LogTime, MemberId, NodeId, SnapshotMeta, Term,
 };
 use orion::hazardous::hash::blake2::blake2b::Blake2b;
+use std::fmt;
 use std::io::{self, Write};
 use std::ops::Range;
 
@@ -51,15 +52,21 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// [`Node::backup`](crate::Node::backup), store the bytes of [`file`](Self::file), and load them
 /// again with [`read`](Self::read). [`restore`](crate::restore) creates a new cluster from a
 /// backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Backup {
     header: BackupHeader,
     file: Bytes,
     data: Bytes,
 }
 
+impl fmt::Debug for Backup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Backup").field("header", &self.header).finish_non_exhaustive()
+    }
+}
+
 /// The reason why a file is not a valid backup.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// The file does not begin like a Holm backup.
     #[error("not a Holm backup; specify a file that `holm backup` wrote")]
@@ -87,6 +94,8 @@ pub enum BackupError {
     #[error("the backup was altered: its bytes do not match their hash; use another one")]
     Altered,
 }
+
+holm_state::debug_as_display!(BackupError);
 
 /// Writes a backup file around data whose length is known in advance.
 pub(crate) struct BackupWriter {
@@ -260,6 +269,12 @@ pub struct BackupVerifier {
     tail: Vec<u8>,
     hash: Blake2b,
     bytes: u64,
+}
+
+impl fmt::Debug for BackupVerifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupVerifier").field("bytes", &self.bytes).finish_non_exhaustive()
+    }
 }
 
 impl BackupHeader {

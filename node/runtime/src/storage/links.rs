@@ -193,7 +193,12 @@ async fn bind_listener(
 ) -> Result<Option<Listener>, OpenError> {
     let address = match config.listen.take() {
         None => return Ok(None),
-        Some(Listen::Bound(listener)) => return Ok(Some(listener)),
+        Some(Listen::Bound(listener)) => {
+            let Some(reason) = listener.clone_failure() else { return Ok(Some(listener)) };
+            return Err(OpenError::Config(format!(
+                "`listen` could not be cloned ({reason}); give this configuration its own listener"
+            )));
+        }
         Some(Listen::Address(address)) => address,
     };
 

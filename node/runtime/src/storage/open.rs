@@ -37,7 +37,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 /// The error of opening a node. Unless the message states otherwise, the storage is unchanged.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// The configuration is invalid.
@@ -70,6 +70,8 @@ pub enum OpenError {
     #[error("{0}")]
     Corrupt(String),
 }
+
+holm_state::debug_as_display!(OpenError);
 
 /// The hint for a member that cannot bootstrap because its cluster exists. The `holm` binary
 /// replaces this text in error messages with advice for its command line.

@@ -58,6 +58,12 @@ pub struct Recovery {
     summary: RecoverySummary,
 }
 
+impl fmt::Debug for Recovery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Recovery").field("summary", &self.summary).finish_non_exhaustive()
+    }
+}
+
 /// A description of a planned recovery: the members that remain, and the point after which entries
 /// are lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +87,7 @@ pub struct RecoverySummary {
 }
 
 /// The error of a disaster recovery. Unless the variant states otherwise, the storage is unchanged.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoverError {
     /// The storage cannot be opened.
@@ -135,6 +141,8 @@ pub enum RecoverError {
     #[error("the log index is too close to 2^53; copy the data into a new cluster")]
     IndexesExhausted,
 }
+
+holm_state::debug_as_display!(RecoverError);
 
 /// A list of member ids, displayed as `1, 2, 3`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ use std::sync::Arc;
 const MEMBERS_WITH_WITNESS_MIN: usize = 3;
 
 /// The error of restoring a cluster from a backup.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
     /// The backup belongs to a different cluster than expected. Nothing was changed.
@@ -76,6 +76,8 @@ pub enum RestoreError {
         reason: String,
     },
 }
+
+holm_state::debug_as_display!(RestoreError);
 
 /// A description of a restored cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

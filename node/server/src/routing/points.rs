@@ -17,6 +17,7 @@ use holm_runtime::driver::{CallError, Cancellation, IncomingCall};
 use holm_runtime::handle::{Node, RpcError};
 use holm_runtime::rendezvous::{Affinity, Claim, ClaimError, Placement};
 use std::convert::Infallible;
+use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -47,6 +48,12 @@ pub struct Point<S: StateMachine> {
     pub claim: Option<Claim<S>>,
 }
 
+impl<S: StateMachine> fmt::Debug for Point<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Point").finish_non_exhaustive()
+    }
+}
+
 impl<S: StateMachine> Clone for Point<S> {
     fn clone(&self) -> Self {
         Self { key: self.key.clone(), claim: self.claim.clone() }
@@ -75,6 +82,12 @@ impl<S: StateMachine> Clone for Point<S> {
 /// Dropping a request's future cancels the request, unless it was forwarded and its method is not
 /// safe: the other member finishes such a request.
 pub struct Points<S: StateMachine>(Arc<PointsInner<S>>);
+
+impl<S: StateMachine> fmt::Debug for Points<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Points").field("node", &self.0.node).finish_non_exhaustive()
+    }
+}
 
 struct PointsInner<S: StateMachine> {
     node: Node<S>,

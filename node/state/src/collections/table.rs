@@ -160,6 +160,29 @@ impl<K: Ord + Clone + Serialize, V: Clone> Table<K, V> {
         self.change([(key, Some(value))])
     }
 
+    /// Changes a key's value in place, and returns the result of `update`, or `None` if the key
+    /// does not exist. The key gets a new revision even if its value stays the same. Unlike
+    /// [`insert`](Self::insert), this method keeps the key's expiry time.
+    pub fn update<Q: Ord + ?Sized, R>(
+        &mut self,
+        key: &Q,
+        update: impl FnOnce(&mut V) -> R,
+    ) -> Option<R>
+    where
+        K: Borrow<Q>,
+    {
+        let owned_key = self.rows.get_key_value(key)?.0.clone();
+        let row = self.rows.get_mut(key)?;
+        self.revision = self.revision.checked_add(1).expect("revisions never run out");
+
+        // The index lists only a key's latest change.
+        self.changes.remove_present(&(row.revision, Some(owned_key.clone())));
+        self.changes.insert((self.revision, Some(owned_key)), ());
+
+        row.revision = self.revision;
+        Some(update(&mut row.value))
+    }
+
     /// Removes a key. Returns the revision of this change, or `None` if the key does not exist.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<u64>
     where
@@ -673,6 +696,22 @@ mod tests {
                 table.tombstones.evicted_up_to()
             )
         );
+    }
+
+    #[test]
+    fn update_is_an_insert_that_keeps_the_expiry() {
+        let expiry = Duration::from_secs(1);
+        let mut table = Numbers::default();
+        table.insert(1, 10);
+        table.expire_at(&1, expiry);
+
+        let mut expected = table.clone();
+        expected.insert(1, 11);
+        expected.expire_at(&1, expiry);
+
+        assert_eq!(table.update(&1, |value| std::mem::replace(value, 11)), Some(10));
+        assert_eq!(table.update(&2, |_| ()), None);
+        assert_eq!(table, expected);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use holm_state::codec;
 use holm_transport::KeyPair;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io;
 
 /// The files that make up one bundle. Only their headers have been read, so the contents are not
@@ -23,6 +24,12 @@ pub struct Bundle<'a> {
     parts: u16,
     /// The parts present on the medium, by number, with one or more copies of each.
     present_parts: BTreeMap<u16, Vec<PartFile>>,
+}
+
+impl fmt::Debug for Bundle<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Bundle").field("parts", &self.parts).finish_non_exhaustive()
+    }
 }
 
 /// Finds the bundles on a medium by the contents of its files, whatever their names are. A bundle

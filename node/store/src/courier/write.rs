@@ -7,6 +7,7 @@ use super::names::EXTENSION;
 use super::{BundleError, BundleErrorKind, Chunk, Manifest, Payload};
 use holm_state::codec;
 use holm_transport::KeyPair;
+use std::fmt;
 
 /// Writes one bundle to a [`Medium`], with one chunk in memory at a time. Dropping an unfinished
 /// writer removes its temporary files.
@@ -18,6 +19,12 @@ pub struct Writer<'a> {
     /// Set once the first chunk, the manifest, has been written.
     stream: Option<Stream>,
     has_ended: bool,
+}
+
+impl fmt::Debug for Writer<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Writer").finish_non_exhaustive()
+    }
 }
 
 /// The metadata and the encryption state of the bundle that is being written.

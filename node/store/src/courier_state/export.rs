@@ -11,6 +11,7 @@ use holm_state::collections::table::{Listing, Table, TableView, encoded_size};
 use holm_transport::PublicKey;
 use serde::Serialize;
 use std::borrow::{Borrow, Cow};
+use std::fmt;
 use std::iter;
 use std::ops::Bound::Included;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -31,6 +32,12 @@ pub struct Contents<K, V, Q, A> {
     /// `None` unless [`checkpoint`](Self::checkpoint) was called.
     history: Option<History>,
     sender: Option<PublicKey>,
+}
+
+impl<K, V, Q, A> fmt::Debug for Contents<K, V, Q, A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Contents").finish_non_exhaustive()
+    }
 }
 
 /// The frozen keys from which a bundle is exported.
