@@ -1,10 +1,8 @@
-use holm::config::{KeyPair, Listen, Security, Storage};
-use holm::env::Environment;
-use holm::join::{JoinError, JoinTicket, join};
+use holm::join::JoinOptions;
 use holm::topology::Topology;
-use holm::{Client, Config, Node, StateMachine};
+use holm::{Client, Config, Node, NodeBuilder, StateMachine};
 use serde::{Deserialize, Serialize};
-use std::{fs, io::Write, path::Path, time::Duration};
+use std::time::Duration;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -72,50 +70,19 @@ async fn main() -> Result<()> {
             Ok(Config::init(directory, "counter", topology)?)
         }
         ["run", directory] => {
-            let builder = Node::builder(Config::from_dir(directory)?).form_if_new(true);
+            let builder = NodeBuilder::from_dir(directory)?.form_if_new(true);
             serve(builder.open(Counter::default()).await?).await
         }
         ["join", directory, address, peer, ticket] => {
-            serve(join_cluster(Path::new(directory), address, peer, ticket.parse()?).await?).await
+            serve(join(directory, address, peer, ticket).await?).await
         }
         _ => Err("usage: init DIR ADDRESS... | run DIR | join DIR ADDRESS PEER TICKET".into()),
     }
 }
 
 /// Opens a new member that listens at `address`, after the member at `peer` has admitted it.
-async fn join_cluster(
-    directory: &Path,
-    address: &str,
-    peer: &str,
-    ticket: JoinTicket,
-) -> Result<Node<Counter>> {
-    // The member's private key is part of its identity, so generate the key only once.
-    let key_file = directory.join("member.key");
-    if !key_file.exists() {
-        let mut options = fs::File::options();
-        #[cfg(unix)] // Only the owner may read the key.
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let mut file = options.write(true).create_new(true).open(&key_file)?;
-        file.write_all(KeyPair::random().private().reveal().as_bytes())?;
-        file.sync_all()?;
-    }
-    let pair = KeyPair::from_private_key(fs::read_to_string(key_file)?.parse()?);
-    let ring = fs::read_to_string(directory.join("secrets"))?.parse()?;
-
-    // The topology lists only the new member. `join` adds the other members.
-    let mut topology = Topology::from_addresses([address]);
-    topology.members[0].id = ticket.node;
-    topology.members[0].key = Some(pair.public());
-    let security = Security::Sealed { pair, ring };
-    let mut config = Config::new(&ticket.cluster, ticket.node, topology, security);
-    config.listen = Some(Listen::Address(address.to_owned()));
-    config.storage = Storage::Disk(directory.join("data"));
-
-    let env = Environment::in_directory(&directory.join("data"))?;
-    match join(&mut config, &env, &ticket, &[peer.to_owned()], Duration::from_secs(30)).await {
-        // `Formed` means that the member has joined before, and is now restarting.
-        Ok(()) | Err(JoinError::Formed { .. }) => {}
-        Err(error) => return Err(error.into()),
-    }
-    Ok(Node::builder(config).environment(env).open(Counter::default()).await?)
+async fn join(directory: &str, address: &str, peer: &str, ticket: &str) -> Result<Node<Counter>> {
+    let options = JoinOptions::new([peer]).with_address(address);
+    let builder = NodeBuilder::join(directory, &ticket.parse()?, options).await?;
+    Ok(builder.open(Counter::default()).await?)
 }

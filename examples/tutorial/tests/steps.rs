@@ -167,4 +167,9 @@ fn cluster_survives_crash_and_adds_member() {
     terminals.into_iter().for_each(Terminal::close);
     let _founders: Vec<Terminal> = (1..=3).map(|member| project.run(member)).collect();
     project.join(&ticket).wait_for("get", "17");
+
+    // The directory belongs to member 4, and is of no use with another member's ticket.
+    let mut other = project.join(&ticket.replace("/4/", "/5/"));
+    drop(other.process.stdin.take());
+    assert!(!other.process.wait().expect("the program exits").success());
 }

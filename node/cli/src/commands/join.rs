@@ -8,7 +8,7 @@ use clap::Args;
 use holm_runtime::cluster::topology::{Island, Member, Topology, with_port};
 use holm_runtime::config::access_settings::AccessSettings;
 use holm_runtime::config::security::Security;
-use holm_runtime::config::setup::{HTTP_PORT, replace_private_file};
+use holm_runtime::config::setup::{HTTP_PORT, create_credentials, replace_private_file};
 use holm_runtime::config::{Config, Storage};
 use holm_runtime::handle::fetch_access_rules;
 use holm_runtime::handle::join::{JoinError, JoinTicket, join};
@@ -16,11 +16,11 @@ use holm_runtime::storage::open::system_environment;
 use holm_server::file::{ProxyOverrides, secrets};
 use holm_server::setup::{
     ENCRYPTED_LINKS_TOML, ListenAddresses, WITNESS_NOTICE, config_text, create_private_directory,
-    key_text, toml_string, topology_text, write_new, write_private_file,
+    toml_string, topology_text, write_new,
 };
 use holm_server::terminal::format_warnings;
 use holm_server::units::parse_timeout;
-use holm_transport::{KeyPair, Proxy};
+use holm_transport::Proxy;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -137,7 +137,8 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
         AccessSettings::default()
     } else {
         let timeout = args.timeout.saturating_sub(started.elapsed());
-        let rules = fetch_access_rules(&config, &env, &args.ticket, &args.member, timeout).await;
+        let rules =
+            fetch_access_rules(&mut config, &env, &args.ticket, &args.member, timeout).await;
         let rules = rules.map_err(|error| fetch_error(node, error))?;
         AccessSettings::create(rules, &args.dir, &args.http)?
     };
@@ -240,23 +241,9 @@ fn prepare_credentials(args: &JoinArgs) -> Result<Security, Failure> {
     create_private_directory(&args.dir).map_err(|error| write_error(&args.dir, &error))?;
     let Some(secret_file) = &args.secret_file else { return Ok(Security::Insecure) };
 
-    let key_path = args.dir.join("member.key");
-    if !key_path.exists() {
-        let header =
-            format!("# The private key of member {}. Do not share it.\n", args.ticket.node);
-        write_private_file(&key_path, &key_text(&header, &KeyPair::random()))
-            .map_err(|error| write_error(&key_path, &error))?;
-    }
-
-    let secrets_path = args.dir.join("secrets");
-    if !secrets_path.exists() {
-        let hint = "specify the file containing the cluster's shared secrets";
-        let text = secrets::read_private_file("--secret-file", secret_file, hint)?;
-        write_private_file(&secrets_path, &text)
-            .map_err(|error| write_error(&secrets_path, &error))?;
-    }
-
-    Ok(secrets::load_security(&secrets_path, &key_path)?)
+    let hint = "specify the file containing the cluster's shared secrets";
+    let read_secrets = || secrets::read_private_file("--secret-file", secret_file, hint);
+    Ok(create_credentials(&args.dir, args.ticket.node, read_secrets)?)
 }
 
 fn write_error(path: &Path, error: &std::io::Error) -> String {

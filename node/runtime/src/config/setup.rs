@@ -4,6 +4,8 @@
 
 use crate::cluster::topology::{FileError, Island, Link, Member, Topology};
 use crate::config::Config;
+use crate::config::secrets::load_security;
+use crate::config::security::Security;
 pub use holm_state::fs::sync_directory;
 use holm_transport::{KeyPair, PrivateKey, Secret};
 use std::fmt::Write as _;
@@ -18,10 +20,11 @@ pub const HTTP_PORT: u16 = 7680;
 /// The maximum length of a cluster's name, in bytes.
 pub const CLUSTER_BYTES_MAX: usize = 64;
 /// The name of the topology file that all members share.
-const TOPOLOGY: &str = "topology.toml";
+pub(crate) const TOPOLOGY: &str = "topology.toml";
 /// The name of the configuration file in a member's directory.
 pub const CONFIG: &str = "holm.toml";
-const SECRETS: &str = "secrets";
+/// The name of the file with the cluster's secrets in a member's directory.
+pub const SECRETS: &str = "secrets";
 const KEY: &str = "member.key";
 /// The configuration file lines that enable encrypted links.
 pub const ENCRYPTED_LINKS_TOML: &str = "secrets = \"secrets\"\nkey = \"member.key\"";
@@ -176,6 +179,30 @@ pub fn key_text(comment: &str, pair: &KeyPair) -> Zeroizing<String> {
 /// Returns the text of a secrets file: a comment, the secret's id as a comment, and the secret.
 pub fn secret_text(comment: &str, secret: &Secret) -> Zeroizing<String> {
     Zeroizing::new(format!("{comment}# id {}\n{}\n", secret.id(), *secret.reveal()))
+}
+
+/// Creates the directory of the joining member `node`, with its private key and a copy of the
+/// cluster's secrets, which `read_secrets` returns. Reuses the files of an earlier attempt, because
+/// the ticket may already be bound to the key.
+pub fn create_credentials(
+    directory: &Path,
+    node: u64,
+    read_secrets: impl FnOnce() -> Result<Zeroizing<String>, FileError>,
+) -> Result<Security, FileError> {
+    create_private_directory(directory).map_err(|error| write_error(directory, &error))?;
+
+    let key_path = directory.join(KEY);
+    if !key_path.exists() {
+        let header = format!("# The private key of member {node}. Do not share it.\n");
+        replace_private_file(&key_path, &key_text(&header, &KeyPair::random()))?;
+    }
+
+    let secrets_path = directory.join(SECRETS);
+    if !secrets_path.exists() {
+        replace_private_file(&secrets_path, &read_secrets()?)?;
+    }
+
+    load_security(&secrets_path, &key_path)
 }
 
 /// Returns a builder for directories that only their owner can access. On Windows, files and

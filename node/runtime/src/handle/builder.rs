@@ -43,7 +43,7 @@ const DEFAULT_WATCHES_MAX: usize = 256;
 /// ```
 #[must_use = "the member starts only when `open` is called"]
 pub struct NodeBuilder<S: StateMachine> {
-    config: Config,
+    pub(super) config: Config,
     pub(super) driver_options: DriverOptions,
     policy: BootstrapPolicy,
     upgrades_automatically: bool,

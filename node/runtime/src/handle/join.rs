@@ -7,9 +7,11 @@
 //! [`Node::invite_witness`], the new member is the witness.
 
 pub(super) mod access;
+mod directory;
 pub(crate) mod server;
 
 pub use crate::compat::join::*;
+pub use directory::JoinOptions;
 
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capability, Presence};
@@ -18,7 +20,7 @@ use crate::cluster::join_protocol::{
 };
 use crate::cluster::member_info::MemberInfo;
 use crate::cluster::members::Members;
-use crate::cluster::topology::{Island, Member, Topology};
+use crate::cluster::topology::{FileError, Island, Member, Topology};
 use crate::compat::join_requests::{AT_WITNESS, RefusalCause, fallbacks, is_too_old};
 use crate::config::Config;
 use crate::config::environment::Environment;
@@ -107,6 +109,9 @@ pub enum JoinError {
         /// The error of the last attempt.
         why: String,
     },
+    /// An option is invalid, or a file of the member's directory can't be read or written.
+    #[error(transparent)]
+    File(#[from] FileError),
 }
 
 holm_state::debug_as_display!(JoinError);

@@ -23,7 +23,8 @@ use tokio::time::{Instant, sleep};
 /// # Errors
 /// As for `join`.
 pub async fn fetch_access_rules(
-    config: &Config,
+    // A shared reference would keep the future from being `Send`.
+    config: &mut Config,
     env: &Environment,
     ticket: &JoinTicket,
     addresses: &[String],
@@ -148,7 +149,8 @@ mod tests {
             // The new member can dial only its contact.
             let mut config = cluster.config(4);
             config.topology.members.retain(|member| member.id == 4);
-            fetch_access_rules(&config, &env, ticket, &[cluster.address(contact)], TIMEOUT).await
+            fetch_access_rules(&mut config, &env, ticket, &[cluster.address(contact)], TIMEOUT)
+                .await
         };
         assert!(matches!(fetch(&ticket, 2).await, Err(JoinError::Refused { .. })));
 
@@ -174,7 +176,9 @@ mod tests {
         join(&mut config, &env, &ticket, &contacts, TIMEOUT).await.unwrap();
         config.topology.members.retain(|member| member.id == 4);
         let fetch = async |addresses: &[String]| {
-            fetch_access_rules(&config, &env, &ticket, addresses, TIMEOUT).await.unwrap()
+            fetch_access_rules(&mut config.clone(), &env, &ticket, addresses, TIMEOUT)
+                .await
+                .unwrap()
         };
 
         // Like an old member, one without an HTTP API has no rules in its status.

@@ -1,0 +1,187 @@
+//! `NodeBuilder::join`, which joins a cluster and creates the new member's directory.
+
+use super::access::fetch_access_rules;
+use super::{JoinError, JoinTicket, join_as};
+use crate::StateMachine;
+use crate::cluster::topology::{FileError, Island, MEMBER_PORT, Member, Topology, with_port};
+use crate::config::access_settings::AccessSettings;
+use crate::config::secrets::read_private_file;
+use crate::config::setup::{
+    self, CONFIG, ENCRYPTED_LINKS_TOML, ListenAddresses, SECRETS, TOPOLOGY,
+};
+use crate::config::{Config, Storage};
+use crate::handle::{Deadline, NodeBuilder};
+use crate::storage::open::system_environment;
+use holm_transport::KeyPair;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The subdirectory with the member's storage.
+const DATA: &str = "data";
+
+/// Options for [`NodeBuilder::join`]. An address without a port gets the port 7600.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+#[must_use]
+pub struct JoinOptions {
+    members: Vec<String>,
+    address: Option<String>,
+    listen: Option<String>,
+    island: String,
+    secret_file: Option<PathBuf>,
+    timeout: Duration,
+}
+
+impl JoinOptions {
+    /// Joins through the existing members at these peer addresses, which are tried in turn.
+    pub fn new(members: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self {
+            members: members.into_iter().map(Into::into).collect(),
+            address: None,
+            listen: None,
+            island: String::new(),
+            secret_file: None,
+            timeout: DEFAULT_TIMEOUT,
+        }
+    }
+
+    /// Sets the address at which the others reach the new member. By default, it only dials.
+    pub fn with_address(self, address: impl Into<String>) -> Self {
+        Self { address: Some(address.into()), ..self }
+    }
+
+    /// Sets the address to listen on. Default: the member's [address](Self::with_address).
+    pub fn with_listen(self, listen: impl Into<String>) -> Self {
+        Self { listen: Some(listen.into()), ..self }
+    }
+
+    /// Sets the new member's island. Default: that of the member that responds.
+    pub fn with_island(self, island: impl Into<String>) -> Self {
+        Self { island: island.into(), ..self }
+    }
+
+    /// Copies the cluster's secrets from this file, unless the directory has the file `secrets`.
+    pub fn with_secret_file(self, path: impl Into<PathBuf>) -> Self {
+        Self { secret_file: Some(path.into()), ..self }
+    }
+
+    /// Sets the time limit, including retries. Default: 30 s.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Validates all addresses, and appends the default port to those that have none.
+    fn complete_addresses(&mut self) -> Result<(), FileError> {
+        for address in self.members.iter_mut().chain(&mut self.address).chain(&mut self.listen) {
+            let complete = with_port(address, MEMBER_PORT);
+            *address = complete.map_err(|problem| FileError::new("address", problem, ""))?;
+        }
+        Ok(())
+    }
+}
+
+impl<S: StateMachine> NodeBuilder<S> {
+    /// Joins a running cluster with a ticket from [`Node::invite`](crate::Node::invite), and
+    /// returns the builder of the new member. A build that is too old for the cluster is refused.
+    ///
+    /// Like `holm join`, this call fills `directory` with a private key, the topology, the storage
+    /// and a `holm.toml` with the cluster's access rules. The cluster's secret comes from the file
+    /// `secrets` in `directory`, or from [`JoinOptions::with_secret_file`]. For insecure links, a
+    /// proxy or a custom environment, use [`join_as`].
+    ///
+    /// Once the member has joined, the call ignores `options` and acts as
+    /// [`from_dir`](Self::from_dir), so every start can run the same code. After a crash, a timeout
+    /// or a dropped future, repeat the call with the same ticket.
+    ///
+    /// # Errors
+    /// [`JoinError::Formed`] if the directory belongs to another member than the ticket's,
+    /// [`JoinError::File`], or as for [`join_as`].
+    pub async fn join(
+        directory: impl AsRef<Path>,
+        ticket: &JoinTicket,
+        options: JoinOptions,
+    ) -> Result<Self, JoinError> {
+        let directory = directory.as_ref();
+        let config_path = directory.join(CONFIG);
+        if !config_path.exists() {
+            create_member::<S>(directory, ticket, options).await?;
+        }
+
+        let builder = Self::from_dir(directory)?;
+        let config = &builder.config;
+        if config.cluster != ticket.cluster || config.node != ticket.node {
+            return Err(JoinError::Formed { node: config.node });
+        }
+
+        // The cluster has not admitted a new storage, so the member would wait forever.
+        if matches!(&config.storage, Storage::Disk(path) if !path.exists()) {
+            let hint = "move this file aside, and join with a new ticket";
+            let error = FileError::new("data_dir", "does not exist", hint);
+            return Err(error.in_file(&config_path).into());
+        }
+        Ok(builder)
+    }
+}
+
+/// Gets the member admitted, and writes its files.
+async fn create_member<S: StateMachine>(
+    directory: &Path,
+    ticket: &JoinTicket,
+    mut options: JoinOptions,
+) -> Result<(), JoinError> {
+    options.complete_addresses()?;
+    let deadline = Deadline::new(options.timeout);
+    let mut config = initial_config(directory, ticket, &options)?;
+    let env = system_environment(&config.storage)?;
+    join_as::<S>(&mut config, &env, ticket, &options.members, options.timeout).await?;
+
+    let member = Member::new(ticket.node, &options.island, options.address.clone());
+    let addresses = ListenAddresses {
+        listen: options.listen.or(options.address),
+        http: setup::default_http_address(&config.topology, &member),
+    };
+    let files = format!("topology = \"{TOPOLOGY}\"\n{ENCRYPTED_LINKS_TOML}\ndata_dir = \"{DATA}\"");
+    let mut text = setup::config_text(&ticket.cluster, ticket.node, &files, &addresses);
+
+    // Without the cluster's tokens, this member's administrative API would admit every client. The
+    // witness serves no data, and is not trusted with them.
+    if config.is_witness() {
+        text.insert_str(0, setup::WITNESS_NOTICE);
+    } else {
+        let timeout = deadline.remaining();
+        let rules =
+            fetch_access_rules(&mut config, &env, ticket, &options.members, timeout).await?;
+        let access = AccessSettings::create(rules, directory, &addresses.http)?;
+        for warning in &access.warnings {
+            tracing::warn!(node = ticket.node, "{warning}");
+        }
+        text += &access.toml;
+    }
+
+    // `holm.toml` is written last, because its presence means that the member has joined.
+    let topology = setup::topology_text(&config.topology);
+    setup::replace_private_file(&directory.join(TOPOLOGY), &topology)?;
+    setup::replace_private_file(&directory.join(CONFIG), &text)?;
+    Ok(())
+}
+
+/// Creates the member's credentials, and returns a configuration that lists only this member.
+fn initial_config(
+    directory: &Path,
+    ticket: &JoinTicket,
+    options: &JoinOptions,
+) -> Result<Config, FileError> {
+    let secret_file = options.secret_file.clone().unwrap_or_else(|| directory.join(SECRETS));
+    let hint = "copy the file `secrets` of an existing member there";
+    let read_secrets = || read_private_file(SECRETS, &secret_file, hint);
+    let security = setup::create_credentials(directory, ticket.node, read_secrets)?;
+
+    let mut member = Member::new(ticket.node, &options.island, options.address.clone());
+    member.key = security.key_pair().map(KeyPair::public);
+    let islands = vec![Island { name: options.island.clone() }];
+    let topology = Topology { islands, members: vec![member], links: Vec::new() };
+
+    let config = Config::new(&ticket.cluster, ticket.node, topology, security);
+    Ok(config.with_storage(Storage::Disk(directory.join(DATA))))
+}
