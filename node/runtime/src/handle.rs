@@ -13,6 +13,7 @@ pub mod client;
 pub(crate) mod deadline;
 mod events;
 mod eviction;
+mod fingerprint;
 mod internals;
 pub mod join;
 mod leadership;
@@ -69,6 +70,7 @@ use holm_transport::KeyRing;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -153,6 +155,8 @@ pub struct Node<S: StateMachine> {
     backups: Arc<BackupState>,
     /// Limits the number of open [`Watch`](crate::Watch) streams.
     watch_budget: Arc<MemoryBudget>,
+    /// The time on `clock` until which proposals assume that no member is older than 0.1.4.
+    no_old_member_until_ms: Arc<AtomicU64>,
     pub(crate) settings: Settings,
     pub(crate) metrics: Arc<MetricsRecorder>,
     state_machine: PhantomData<fn() -> S>,
@@ -171,6 +175,9 @@ pub struct ProposeOptions {
     /// proposed again with the same key within
     /// [`idempotency_retention`](crate::Config::idempotency_retention), the command is applied only
     /// once and the retry receives the original reply.
+    ///
+    /// The order of hash maps and hash sets does not matter. If the attempts differ otherwise, for
+    /// example in a timestamp, use [`Node::with_fingerprint`].
     pub key: Option<Bytes>,
     /// The timeout of this proposal. `None` selects
     /// [`request_timeout`](crate::Config::request_timeout).
@@ -209,6 +216,7 @@ impl<S: StateMachine> Clone for Node<S> {
             command_budget: Arc::clone(&self.command_budget),
             backups: Arc::clone(&self.backups),
             watch_budget: Arc::clone(&self.watch_budget),
+            no_old_member_until_ms: Arc::clone(&self.no_old_member_until_ms),
             settings: self.settings,
             metrics: Arc::clone(&self.metrics),
             state_machine: PhantomData,
@@ -240,16 +248,14 @@ impl<S: StateMachine> Node<S> {
         options: ProposeOptions,
     ) -> Result<Applied<S::Reply>, Error> {
         // The command may be large and the wait long, so keep only the encoded copy.
-        let encoded = self.encode(&command)?;
+        let body = Body::Command(self.encode(&command)?);
+        let key = self.caller_key(options.key, &command, &body)?;
         let version = S::required_version(&command);
         drop(command);
 
-        let key = options.key.map(|bytes| self.idempotency_key(bytes, &encoded)).transpose()?;
-        let dedup = key.map_or(Dedup::None, Dedup::Keyed);
-
         let deadline = self.proposal_deadline(options.timeout);
         self.require_version(version, &deadline).await?;
-        let output = self.propose_with_retries(Body::Command(encoded), dedup, &deadline).await?;
+        let output = self.propose_under_key(body, key, &deadline).await?;
         Ok(output.into_applied())
     }
 

@@ -6,6 +6,7 @@
 //! digest also ignores the order within sequences and strings, which may have been filled from a
 //! hash map. Only a difference of the unordered digests proves a divergence.
 
+mod probe;
 mod serializer;
 
 use crate::machine::StateResult;
@@ -163,6 +164,26 @@ impl StateHasher {
     }
 }
 
+/// Returns a digest of `value` that ignores the order of its maps and hash sets, or `None` if it
+/// has none whose order may vary. That usual case costs no hashing and no allocation.
+///
+/// Members store the digest with idempotency keys, so it must not change between releases.
+pub fn digest_if_unordered(value: &impl Serialize) -> Option<u64> {
+    if !probe::has_unordered_collection(value) {
+        return None;
+    }
+
+    let digest = StateHasher::new(Arc::default()).digest_of(value).ok()?;
+    Some(digest.exact)
+}
+
+/// Returns whether the name of `T`, without its parameters, ends with `name`. Serde passes sorted
+/// and hashed collections alike, so only the name tells them apart.
+fn is_type_named<T>(name: &str) -> bool {
+    let path = std::any::type_name::<T>().split('<').next();
+    path.is_some_and(|path| path.ends_with(name))
+}
+
 impl Digest {
     /// Adds a field. Both digests depend on the order of fields.
     #[inline]
@@ -256,6 +277,19 @@ mod tests {
             (0..50).map(|key| (key, (0..key).collect())).collect()
         };
         assert_eq!(hash(&state(), 0), hash(&state(), 0));
+    }
+
+    #[test]
+    fn only_unordered_collections_get_a_digest() {
+        let sorted = (BTreeMap::from([(1, "a")]), BTreeSet::from([1]), vec![Some(1)]);
+        assert_eq!(digest_if_unordered(&sorted), None);
+
+        let nested = BTreeMap::from([(1, vec![Some(HashSet::from([1]))])]);
+        assert!(digest_if_unordered(&nested).is_some());
+
+        // The value is stored, and must stay the same.
+        let map = HashMap::from([(1, 2), (3, 4)]);
+        assert_eq!(digest_if_unordered(&map), Some(0xf2b7_2f33_93f7_25c4));
     }
 
     #[test]

@@ -252,6 +252,8 @@ holm_raft_core::mutations! {
     ResealExtendsSession,
     /// Another command under the same idempotency key counts as a retry.
     ReusedKeyAccepted,
+    /// A retry fails if its first attempt used another kind of fingerprint.
+    EarlierFingerprintRejected,
     /// A recovery omits the last entry of the survivor's log from the state.
     RecoveryDropsLastEntry,
     /// After a recovery, the other members keep their incarnations.

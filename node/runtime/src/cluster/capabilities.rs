@@ -35,6 +35,8 @@ pub(crate) enum Capability {
     ErrorCauses,
     /// The system command `SetInitialVersion`, which the member proposes as a first leader.
     InitialVersion,
+    /// The member recognizes a retry whatever the order of its hash maps.
+    UnorderedFingerprints,
 }
 
 /// A set of capabilities. Each field is a level that includes all lower ones. The fields are sent
@@ -124,6 +126,15 @@ impl Survey {
         }
 
         Ok(self.members.iter().map(assumed).reduce(Capabilities::intersection).unwrap_or_default())
+    }
+
+    /// Returns whether a member lacked `capability` at its latest confirmation.
+    pub(crate) fn is_known_to_lack(&self, capability: Capability) -> bool {
+        self.members.iter().any(|member| {
+            let is_known = member.presence == Presence::Confirmed
+                || member.capabilities != Capabilities::default();
+            is_known && !member.capabilities.includes(capability)
+        })
     }
 
     /// Returns the capabilities to assume of `member`. An absent member may return with an older

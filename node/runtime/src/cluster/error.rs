@@ -38,7 +38,9 @@ pub enum Error {
         /// The time for which the request waited.
         waited: Duration,
     },
-    /// The idempotency key is still in use for a different command. The command had no effect.
+    /// A command with this idempotency key has already taken effect, and differs from this one,
+    /// which had no effect. If this was a retry, sending it under another key would apply it twice:
+    /// see [`Node::with_fingerprint`](crate::Node::with_fingerprint).
     KeyReused,
     /// The idempotency key is empty. The command had no effect.
     KeyEmpty,
@@ -234,12 +236,13 @@ impl Error {
             ),
             Self::KeyReused => ErrorMessage::new(
                 "the key was used for another command",
-                "use a new key for each command",
+                "a command with this key has already taken effect, so read the state, and use \
+                 `Node::with_fingerprint` if the attempts of one command can differ",
             ),
             Self::KeyEmpty => ErrorMessage::new("the key is empty", "use 1 to 128 bytes"),
             Self::KeysFull { limit } => ErrorMessage::new(
                 format!("{limit} is reached"),
-                "wait until some idempotency keys expire, or propose without a key",
+                "wait until some idempotency keys expire, and retry with the same key",
             ),
             Self::ReplyLost => ErrorMessage::new(
                 "the command has already taken effect, but its reply could not be stored",

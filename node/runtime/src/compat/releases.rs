@@ -78,7 +78,9 @@ impl From<Capability> for Capabilities {
             | Capability::ReplyEviction
             | Capability::FetchCalls
             | Capability::RefusesVoters => RELEASE_0_1_3,
-            Capability::ErrorCauses | Capability::InitialVersion => RELEASE_0_1_4,
+            Capability::ErrorCauses
+            | Capability::InitialVersion
+            | Capability::UnorderedFingerprints => RELEASE_0_1_4,
         }
     }
 }

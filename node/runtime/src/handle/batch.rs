@@ -3,9 +3,9 @@
 use crate::StateMachine;
 use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
-use crate::handle::{Node, NodeInternals, ProposeOptions, check_size};
+use crate::handle::{Node, ProposeOptions, check_size};
 use crate::state::command_list::CommandListBuilder;
-use crate::state::envelope::{Body, Dedup};
+use crate::state::envelope::Body;
 use crate::state::reply::Applied;
 use holm_state::codec;
 
@@ -61,23 +61,35 @@ impl<S: StateMachine> Node<S> {
         commands: impl IntoIterator<Item = S::Command>,
         options: ProposeOptions,
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
-        let (body, version) = self.encode_batch(commands)?;
-
-        // The prefix keeps the fingerprint apart from that of a command with the same bytes.
-        let bind_key =
-            |key| self.idempotency_key(key, &[b"holm batch ", &body.bytes()[..]].concat());
-        let dedup = options.key.map(bind_key).transpose()?.map_or(Dedup::None, Dedup::Keyed);
+        // Only the fingerprint of a key needs the commands after their encoding.
+        let mut kept = Vec::new();
+        let (body, version) = self.encode_each(commands, |command| {
+            if options.key.is_some() {
+                kept.push(command);
+            }
+        })?;
+        let key = self.caller_key(options.key, &kept, &body)?;
+        drop(kept);
 
         let deadline = self.proposal_deadline(options.timeout);
         self.require(Capability::Batches, &deadline).await?;
         self.require_version(version, &deadline).await?;
-        Ok(self.propose_with_retries(body, dedup, &deadline).await?.into_batch())
+        Ok(self.propose_under_key(body, key, &deadline).await?.into_batch())
     }
 
     /// Encodes and checks a batch. Also returns the highest version that its commands require.
     pub(super) fn encode_batch(
         &self,
         commands: impl IntoIterator<Item = S::Command>,
+    ) -> Result<(Body, u32), Error> {
+        self.encode_each(commands, drop)
+    }
+
+    /// Like `encode_batch`, and passes each command to `on_encoded`.
+    fn encode_each(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+        mut on_encoded: impl FnMut(S::Command),
     ) -> Result<(Body, u32), Error> {
         let mut list = CommandListBuilder::default();
         let mut encoded = Vec::new();
@@ -90,6 +102,7 @@ impl<S: StateMachine> Node<S> {
             // A committed command that cannot be decoded would stop every member.
             (S::HOLM_HOOKS.check_encoded)(&encoded).map_err(Error::Encode)?;
             version = version.max(S::required_version(&command));
+            on_encoded(command);
         }
 
         Ok((Body::Batch(list.finish()), version))

@@ -329,6 +329,7 @@ impl<S: StateMachine> NodeBuilder<S> {
             command_budget,
             backups,
             watch_budget: MemoryBudget::new(watches_max),
+            no_old_member_until_ms: Arc::default(),
             settings,
             metrics,
             state_machine: PhantomData,

@@ -7,6 +7,7 @@ use crate::cluster::error::Error;
 use crate::cluster::timeouts::Timeouts;
 use crate::config::Config;
 use crate::config::time::{millis, saturating_add};
+use crate::state::envelope::Fingerprint;
 use crate::state::reply::RequestError;
 use holm_raft_core::limit::Limit;
 use holm_raft_core::{Term, bug};
@@ -51,6 +52,8 @@ pub(crate) struct Settings {
     pub(crate) command_bytes_max: usize,
     /// If set, proposals succeed only while this member is the leader of this term.
     pub(crate) leader_term: Option<Term>,
+    /// If set, replaces the commands when proposals with one idempotency key are compared.
+    pub(crate) fingerprint: Option<Fingerprint>,
     /// The version to which the member lets the cluster rise without `Node::raise_version`.
     pub(crate) automatic_version: u32,
 }
@@ -66,6 +69,7 @@ impl Settings {
             retention_ms: millis(config.idempotency_retention),
             command_bytes_max: config.command_bytes_max,
             leader_term: None,
+            fingerprint: None,
             automatic_version: 0,
         }
     }

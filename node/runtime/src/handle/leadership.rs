@@ -130,6 +130,12 @@ impl<S: StateMachine> Leadership<S> {
         self.node.propose_with(command, options).await
     }
 
+    /// Returns a handle to the same leadership, as [`Node::with_fingerprint`] does for a member.
+    #[must_use]
+    pub fn with_fingerprint(&self, fingerprint: impl AsRef<[u8]>) -> Self {
+        Self { node: self.node.with_fingerprint(fingerprint), term: self.term }
+    }
+
     /// Like [`Node::propose_batch`], with the restrictions of [`propose`](Self::propose).
     ///
     /// # Errors

@@ -11,8 +11,8 @@ use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::environment::Clock;
 use crate::config::metrics::CredentialKind;
-use crate::handle::{Node, NodeInternals, ProposeOptions};
-use crate::state::envelope::{Body, Dedup};
+use crate::handle::{Node, ProposeOptions};
+use crate::state::envelope::Body;
 use crate::state::reply::Applied;
 use crate::state::system;
 use crate::state::system::claims::{CLAIM_MS_MAX, CLAIMS_MAX, Command, Reply, is_valid_key};
@@ -223,15 +223,13 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<Applied<S::Reply>, ClaimError> {
         check_key(&fence.key)?;
         let version = S::required_version(&command);
-        let command = self.encode(&command)?;
-        let key = options.key.map(|bytes| self.idempotency_key(bytes, &command)).transpose()?;
-        let dedup = key.map_or(Dedup::None, Dedup::Keyed);
+        let body = Body::Fenced(fence, self.encode(&command)?);
+        let key = self.caller_key(options.key, &command, &body)?;
 
         let deadline = self.proposal_deadline(options.timeout);
         self.require_version(version, &deadline).await?;
 
-        let body = Body::Fenced(fence, command);
-        match self.propose_with_retries(body, dedup, &deadline).await {
+        match self.propose_under_key(body, key, &deadline).await {
             Ok(outcome) => Ok(outcome.into_applied()),
             Err(Error::ClaimOver) => {
                 self.metrics.record_refusal(CredentialKind::Claim);

@@ -183,7 +183,13 @@ impl Node<Store> {
     /// fingerprint of `fingerprint_input`, or none if there is no key.
     fn dedup_for_key(&self, key: Option<Bytes>, fingerprint_input: &[u8]) -> Result<Dedup, Error> {
         let Some(key) = key else { return Ok(Dedup::None) };
-        self.idempotency_key(key, fingerprint_input).map(Dedup::Keyed)
+        let Some(supplied) = self.settings.fingerprint else {
+            return self.idempotency_key(key, fingerprint_input).map(Dedup::Keyed);
+        };
+
+        // The command's first byte names its extension, which determines the type of the reply.
+        let input = [&b"holm extension "[..], &fingerprint_input[..1], &supplied[..]].concat();
+        self.idempotency_key(key, &input).map(Dedup::Keyed)
     }
 
     /// Proposes an encoded command of an extension (a numbered group of store commands that older

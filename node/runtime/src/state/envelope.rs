@@ -150,13 +150,16 @@ impl Dedup {
     }
 }
 
+/// A digest that all attempts of one command share.
+pub(crate) type Fingerprint = [u8; FINGERPRINT_BYTES];
+
 /// An idempotency key, which identifies all retries of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
     /// The key that the caller chose: 1 to [`IdempotencyKey::BYTES_MAX`] bytes.
     pub(crate) bytes: Bytes,
     /// A digest of the command, used to reject reuse of the key for a different command.
-    pub(crate) fingerprint: [u8; FINGERPRINT_BYTES],
+    pub(crate) fingerprint: Fingerprint,
     /// The time for which the reply is cached, in milliseconds of log time.
     pub(crate) retention: u64,
 }

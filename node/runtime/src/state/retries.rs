@@ -11,7 +11,7 @@
 //!   opened it, so ids are unique. Each command acknowledges the replies up to some sequence
 //!   number, which are then dropped. A session expires if it is unused for its retention period.
 
-use crate::state::envelope::{Dedup, IdempotencyKey, SessionPosition};
+use crate::state::envelope::{Dedup, Fingerprint, IdempotencyKey, SessionPosition};
 use crate::state::reply::RequestError;
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
@@ -68,7 +68,7 @@ pub(crate) struct CachedReply {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct KeyedReply {
     /// The digest of the command that used this key.
-    fingerprint: [u8; 16],
+    fingerprint: Fingerprint,
     cached: CachedReply,
     /// The log time at which the key expires, in milliseconds.
     expires: u64,
@@ -297,6 +297,11 @@ impl RetryCache {
                 .is_some_and(|session| session.replies.contains_key(&position.number)),
             Dedup::None | Dedup::Idempotent | Dedup::OpensSession { .. } => false,
         }
+    }
+
+    /// Returns the fingerprint of the command that has used this idempotency key.
+    pub(crate) fn fingerprint_of(&self, key: &[u8]) -> Option<Fingerprint> {
+        self.keys.get(key).map(|entry| entry.fingerprint)
     }
 
     /// Returns whether a reply is cached under this idempotency key.

@@ -259,7 +259,8 @@ impl Problem {
                 StatusCode::UNPROCESSABLE_ENTITY,
                 "key reused",
                 detail,
-                "use a new Idempotency-Key for each request, and the same one only to retry it",
+                "a request with this Idempotency-Key has already taken effect or begun: repeat \
+                 that request unchanged to get its response, or read the state",
             ),
             Error::ClaimOver => Self::new(
                 StatusCode::PRECONDITION_FAILED,

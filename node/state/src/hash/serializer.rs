@@ -1,9 +1,8 @@
 //! The serde `Serializer` of a [`StateHasher`]. As in postcard, names, units and the nesting of
 //! structs leave no trace, so two builds with the same encoding get the same hash.
 
-use super::{Digest, ELEMENT_SEED, StateHasher, complexity, mix};
+use super::{Digest, ELEMENT_SEED, StateHasher, complexity, is_type_named, mix};
 use serde::ser::{self, Serialize, Serializer};
-use std::any::type_name;
 use xxhash_rust::xxh64::xxh64;
 
 // The variant numbers of an `Option`, as in postcard.
@@ -165,12 +164,9 @@ impl<'a> Serializer for &'a mut StateHasher {
         Ok(self.collection(Digest::append))
     }
 
-    /// Hashes a sequence in order, or a hash set regardless of its random order. Serde passes both
-    /// alike, so only the name of the type reveals a hash set.
+    /// Hashes a sequence in order, or a hash set regardless of its random order.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Done {
-        let type_path = type_name::<I>().split('<').next();
-        let is_set = type_path.is_some_and(|path| path.ends_with("HashSet"));
-
+        let is_set = is_type_named::<I>("HashSet");
         let mut collection = self.collection(if is_set { Digest::insert } else { Digest::append });
         for element in elements {
             collection.add(&element)?;

@@ -156,6 +156,18 @@ async fn run(random: &mut Random) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Checks that a retry of the first addition is recognized after its caller has started to supply
+/// fingerprints.
+async fn check_other_fingerprints(node: &Node<Store>, keyed: &ProposeOptions) {
+    for handle in [node.with_fingerprint("request"), node.without_fingerprint()] {
+        let command = Command::Add { name: "sum".into(), by: 1 };
+        let retry = handle.propose_with(command, keyed.clone()).await;
+        ensure(retry != Err(Error::KeyReused), NAME, || {
+            "an equal command with a supplied fingerprint does not count as a retry".to_owned()
+        });
+    }
+}
+
 /// Creates sessions, tickets and an idempotency key. Checks that each of them, and the caller's
 /// claim on `key`, is valid one millisecond before its expiry and not afterwards.
 async fn check_items(
@@ -187,6 +199,7 @@ async fn check_items(
     let keyed = ProposeOptions { key: Some("key".into()), timeout: None };
     let add = |by| node.propose_with(Command::Add { name: "sum".into(), by }, keyed.clone());
     let first = add(1).await?;
+    check_other_fingerprints(node, &keyed).await;
 
     let mut expiries = vec![retention, claim, ticket, session, grace, rotation, TICKET_RETRY_MS];
     expiries.sort_unstable();
