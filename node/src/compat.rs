@@ -42,7 +42,8 @@ pub(crate) mod root {
 
     #[doc(hidden)]
     pub use crate::status::{
-        DiskState, DiskStatus, Distribution, LinksStatus, MemberStatus, Role, Status,
+        DiskState, DiskStatus, Distribution, FaultTolerance, LinksStatus, Loss, MemberStatus,
+        PeerTimeouts, Role, SnapshotReport, Status, Timeouts, WitnessState, WitnessStatus,
     };
 
     #[doc(hidden)]

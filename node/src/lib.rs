@@ -11,7 +11,7 @@
 //! Three members of a replicated counter, in one process and with their logs in memory:
 //!
 //! ```
-//! use holm::{Config, Node, NodeBuilder, StateMachine};
+//! use holm::{Config, Node, StateMachine};
 //!
 //! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 //! struct Counter(i64);
@@ -21,7 +21,7 @@
 //!     type Reply = i64;
 //!     type Snapshot = Self;
 //!     fn apply(&mut self, add: i64) -> i64 {
-//!         self.0 += add;
+//!         self.0 = self.0.saturating_add(add);
 //!         self.0
 //!     }
 //!     fn snapshot(&self) -> Self {
@@ -80,16 +80,16 @@
 //! each machine. Every machine then runs the same code on every start, with its own directory:
 //!
 //! ```no_run
-//! use holm::{Config, Node, store::Store};
+//! use holm::{NodeBuilder, store::Store};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let shutdown_signal = std::future::pending::<()>();
 //! // The log is in `cluster/node1/data`, and the member listens on port 7600.
-//! let config = Config::from_dir("cluster/node1")?;
+//! let builder = NodeBuilder::from_dir("cluster/node1")?;
 //! // The first start forms the cluster, and later starts resume from disk. `Store` is the built-in
 //! // key-value store; pass your own state machine instead.
-//! let node = Node::builder(config).form_if_new(true).open(Store::default()).await?;
+//! let node = builder.form_if_new(true).open(Store::default()).await?;
 //!
 //! // Pass clones of `node` to your request handlers, then wait.
 //! tokio::select! {
@@ -155,12 +155,10 @@ pub use holm_raft_core::Index;
 pub use holm_runtime::{
     Applied, Client, Config, Consistency, Durable, DurableStateMachine, Error, Leadership, Node,
     NodeBuilder, OpenError, Outcome, Position, ProposeOptions, ReadOptions, ReadResult, Since,
-    SnapshotReport, StateHasher, StateMachine, StateResult, Stop, Table, TableEntry, Watch,
+    StateHasher, StateMachine, StateResult, Stop, Table, TableEntry, Watch,
 };
 #[doc(inline)]
-pub use holm_runtime::{FaultTolerance, Loss, PeerTimeouts, Timeouts, WitnessState, WitnessStatus};
-#[doc(inline)]
-pub use holm_runtime::{courier, join, members, store, topology};
+pub use holm_runtime::{courier, store, topology};
 #[doc(inline)]
 pub use holm_state::Outbox;
 
@@ -244,6 +242,39 @@ pub mod events {
 #[doc = include_str!("../docs/guide/events.md")]
 pub struct EventsGuide;
 
+pub mod join {
+    //! Adding a member to a running cluster with a ticket.
+    //!
+    //! Call [`Node::invite`](crate::Node::invite) on any member to get a [`JoinTicket`]. The new
+    //! member needs that ticket, the cluster's secret and the address of one member, and calls
+    //! [`NodeBuilder::join`](crate::NodeBuilder::join). It starts as a learner, and is promoted to
+    //! voter once it has caught up. A program that manages its own keys calls [`join_as`] instead.
+
+    #[doc(hidden)]
+    pub use holm_runtime::join::NoJoinTicket;
+    #[doc(inline)]
+    pub use holm_runtime::join::{
+        JoinError, JoinOptions, JoinTicket, ParseJoinTicketError, join, join_as,
+    };
+}
+
+pub mod members {
+    //! Cluster membership, and changes to it while the cluster is running.
+    //!
+    //! [`Members`] lists the current members, a [`Change`] adds, removes or modifies one of them, and a
+    //! [`Refusal`] explains why the leader refused a change. Changes to the set of voters use joint
+    //! consensus. A new member starts as a learner, so it does not count towards a quorum until it has
+    //! caught up.
+
+    #[doc(inline)]
+    pub use holm_runtime::members::{
+        Change, ChangeOptions, IncarnationNumber, Member, MemberRole, Members, MembershipError,
+        NewMember, Promotion, Refusal, Risk, StorageKind,
+    };
+    #[doc(hidden)]
+    pub use holm_runtime::members::{NotChanged, Standing, Votes};
+}
+
 pub mod rpc {
     //! Calls between the applications on two members, over the cluster's own links. See
     //! [`Node::call`](crate::Node::call) and [`Node::serve_calls`](crate::Node::serve_calls).
@@ -267,8 +298,9 @@ pub mod status {
     pub use holm_runtime::handle::{MemberVersion, Versions};
     #[doc(inline)]
     pub use holm_runtime::{
-        DiskState, DiskStatus, Distribution, LinksStatus, MemberStatus, MemberVerdict, Metrics,
-        Role, StateProblem, Status, Verdict, Verification,
+        DiskState, DiskStatus, Distribution, FaultTolerance, LinksStatus, Loss, MemberStatus,
+        MemberVerdict, Metrics, PeerTimeouts, Role, SnapshotReport, StateProblem, Status, Timeouts,
+        Verdict, Verification, WitnessState, WitnessStatus,
     };
 }
 

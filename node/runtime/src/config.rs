@@ -36,7 +36,8 @@ const HEADER_BYTES_MAX: u16 = 4096;
 /// There are three ways to obtain a configuration:
 ///
 /// - [`Config::from_dir`] reads a member directory that [`Config::init`] or `holm init` has
-///   written, with encrypted links and a log on disk. This is the usual way for a deployment.
+///   written, with encrypted links and a log on disk. A deployment usually calls
+///   [`NodeBuilder::from_dir`](crate::NodeBuilder::from_dir), which accepts all settings.
 /// - [`Config::new`] starts from the defaults, with the log in memory.
 /// - [`Config::local_cluster`] returns the configurations of a whole in-memory cluster on the
 ///   loopback interface, for tests.

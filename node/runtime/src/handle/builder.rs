@@ -129,6 +129,13 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
+    /// Changes the configuration, for example after [`from_dir`](Self::from_dir) or
+    /// [`join`](Self::join).
+    pub fn configure(mut self, change: impl FnOnce(&mut Config)) -> Self {
+        change(&mut self.config);
+        self
+    }
+
     /// If `true`, the member decides from its storage how to start, and ignores [`Config::start`].
     /// A member that belongs to no cluster yet forms one with the other members of the topology. A
     /// member that already belongs to a cluster resumes. A service can therefore use the same code

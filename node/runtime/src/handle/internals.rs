@@ -33,6 +33,7 @@ const TAG_BYTES: usize = 16;
 
 /// The operations of a [`Node`] that only Holm's own crates use. The `holm` crate does not export
 /// this trait, so the methods are not part of the public API.
+#[doc(hidden)]
 pub trait NodeInternals<S: StateMachine> {
     /// Returns the member's clock.
     fn clock(&self) -> &dyn Clock;
@@ -121,6 +122,7 @@ pub trait NodeInternals<S: StateMachine> {
     fn decrypt_record(&self, key: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>>;
 }
 
+#[doc(hidden)]
 impl<S: StateMachine> NodeInternals<S> for Node<S> {
     fn clock(&self) -> &dyn Clock {
         &*self.clock
