@@ -261,10 +261,10 @@ pub mod join {
 pub mod members {
     //! Cluster membership, and changes to it while the cluster is running.
     //!
-    //! [`Members`] lists the current members, a [`Change`] adds, removes or modifies one of them, and a
-    //! [`Refusal`] explains why the leader refused a change. Changes to the set of voters use joint
-    //! consensus. A new member starts as a learner, so it does not count towards a quorum until it has
-    //! caught up.
+    //! [`Members`] lists the current members, a [`Change`] adds, removes or modifies one of them,
+    //! and a [`Refusal`] explains why the leader refused a change. Changes to the set of voters use
+    //! joint consensus. A new member starts as a learner, so it does not count towards a quorum
+    //! until it has caught up.
 
     #[doc(inline)]
     pub use holm_runtime::members::{
