@@ -10,6 +10,7 @@ mod batch;
 mod builder;
 mod calls;
 pub mod client;
+mod client_session;
 pub(crate) mod deadline;
 mod events;
 mod eviction;

@@ -170,13 +170,13 @@ impl IdempotencyKey {
 
 /// A command's position in its client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SessionPosition {
-    /// The index of the entry that opened the session.
-    pub(crate) session: Index,
+pub struct SessionPosition<Id = Index> {
+    /// The session's id. In the log, it is the index of the entry that opened the session.
+    pub session: Id,
     /// The command's sequence number in the session, counted from 1.
-    pub(crate) number: u64,
+    pub number: u64,
     /// The client has received, or stopped waiting for, all replies up to this sequence number.
-    pub(crate) acknowledged: u64,
+    pub acknowledged: u64,
 }
 
 impl<B: Borrow<Body>> Envelope<B> {
