@@ -14,6 +14,7 @@ mod client_session;
 pub(crate) mod deadline;
 mod events;
 mod eviction;
+pub mod failover;
 mod fingerprint;
 mod internals;
 pub mod join;

@@ -13,14 +13,16 @@ mod tls_hint;
 
 pub use crate::compat::client::*;
 pub use endpoint::Endpoint;
-pub use retry::{Mode, Retry};
+pub use holm_runtime::handle::failover::Mode;
+pub use retry::Retry;
 pub use tls_hint::tls_hint;
 
-use crate::http::{IDEMPOTENCY_HEADER, REVISION_HEADER, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
+use crate::http::{IDEMPOTENCY_HEADER, REVISION_HEADER, VALUE_BYTES_MAX};
 use crate::web::access::Token;
 use axum::http::header::{AUTHORIZATION, DATE, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use bytes::Bytes;
+use holm_runtime::handle::failover::{WAIT_MAX, server_timeout};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -34,14 +36,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The maximum size of a response body that is buffered in memory, in bytes.
 const RESPONSE_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
-/// The bounds of the margin by which the timeout sent to the server is shorter than the client's
-/// own. The margin covers the handshakes and a round trip.
-const TIMEOUT_MARGIN_MIN: Duration = Duration::from_millis(200);
-const TIMEOUT_MARGIN_MAX: Duration = Duration::from_secs(3);
-/// Within those bounds, the margin is the timeout divided by this number.
-const TIMEOUT_MARGIN_DIVISOR: u32 = 5;
-/// The longest timeout and the longest `Retry-After`.
-const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The number of random bytes in a generated idempotency key.
 const KEY_RANDOM_BYTES: usize = 16;
 /// The first of the non-standard statuses with which proxies report a failed upstream.
@@ -455,16 +449,6 @@ pub fn percent_encode(name: &str) -> String {
     const ESCAPED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~').remove(b'.');
     utf8_percent_encode(name, ESCAPED).to_string()
-}
-
-/// Returns the timeout to send to the server. It is shorter than the client's `timeout`, so that
-/// the server's timeout response still arrives in time. The server gets at least half of a short
-/// timeout.
-fn server_timeout(timeout: Duration) -> Duration {
-    let margin = (timeout / TIMEOUT_MARGIN_DIVISOR)
-        .clamp(TIMEOUT_MARGIN_MIN, TIMEOUT_MARGIN_MAX)
-        .min(timeout / 2);
-    (timeout - margin).min(Duration::from_millis(TIMEOUT_MS_MAX))
 }
 
 /// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110, section 10.2.3). A date

@@ -59,7 +59,7 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 /// The name of the header that gives a retried write exactly-once semantics.
 pub const IDEMPOTENCY_HEADER: &str = "idempotency-key";
 /// The maximum value of the `timeout_ms` parameter.
-pub const TIMEOUT_MS_MAX: u64 = 60_000;
+pub const TIMEOUT_MS_MAX: u64 = holm_runtime::handle::failover::TIMEOUT_MS_MAX;
 
 /// Returns the HTTP API of `node` as an axum router, without authentication. The router does not
 /// open a socket.

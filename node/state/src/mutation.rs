@@ -40,6 +40,8 @@ holm_raft_core::mutations! {
     TimeoutMeansNoEffect,
     /// A retry that finds a full queue is reported as `Busy`, despite an earlier unknown outcome.
     BusyAfterUnknownOutcome,
+    /// A remote client reports a refusal while another attempt of the command is in flight.
+    AbandonedAttemptIgnored,
     /// Only the first command of a batch is applied.
     BatchAppliedInPart,
     /// The driver does not send the core's reports.

@@ -155,7 +155,7 @@ async fn long_poll_is_short_at_any_timeout() {
     let endpoints = [Endpoint::parse(&format!("{}/holm/", mock.endpoint)).expect("valid")];
     let (client, request) = (Client::new(), ClientRequest::get("/v1/kv"));
     let mut retry = Retry::new(&client, &endpoints, &request, Mode::LongPoll, HOUR);
-    assert_eq!(retry.hedge_delay(), Duration::from_secs(10));
+    assert_eq!(retry.failover.hedge_delay(), Duration::from_secs(10));
     retry.send().await.expect("a response");
     let head = mock.heads().remove(0);
     assert!(head.starts_with("GET /holm/v1/kv?timeout_ms=10000 "), "{head}");
@@ -166,7 +166,7 @@ fn large_request_is_hedged_later() {
     let endpoints = ["a", "b"].map(|host| Endpoint::parse(host).expect("valid"));
     let delay = |bytes| {
         let request = ClientRequest { body: vec![0; bytes].into(), ..ClientRequest::get("/") };
-        Retry::new(&Client::new(), &endpoints, &request, Mode::Request, HOUR).hedge_delay()
+        Retry::new(&Client::new(), &endpoints, &request, Mode::Request, HOUR).failover.hedge_delay()
     };
     assert_eq!([1_000, 320_000].map(|bytes| delay(bytes).as_secs()), [3, 20]);
 }
