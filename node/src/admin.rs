@@ -4,9 +4,14 @@
 //! The repository's `docs/guide/administration.md` has a complete service.
 
 #[doc(inline)]
-pub use holm_server::admin::{Admin, metrics};
+pub use holm_server::admin::{Admin, CommandApi, metrics};
 
 /// Compiles the guide's service as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guide/administration.md")]
 pub struct Guide;
+
+/// Compiles the guide to remote clients as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guide/remote.md")]
+pub struct RemoteGuide;

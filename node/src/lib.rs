@@ -114,6 +114,7 @@
 //! | add, remove or replace members | [`join`], [`members`] |
 //! | monitor a member, or detect a divergence | [`status`] |
 //! | use the `holm` command, the web page and Prometheus | the module `admin` |
+//! | propose and query from a program that is not a member | `Remote`, [`Queryable`] |
 //! | call the application on another member | [`rpc`] |
 //! | back up, restore, or recover from a lost quorum | [`backup`] |
 //! | use a ready-made map or key-value store | [`Table`], [`store`] |
@@ -159,8 +160,11 @@ pub use holm_runtime::{
 };
 #[doc(inline)]
 pub use holm_runtime::{courier, store, topology};
+#[cfg(feature = "admin")]
 #[doc(inline)]
-pub use holm_state::Outbox;
+pub use holm_server::client::Remote;
+#[doc(inline)]
+pub use holm_state::{Outbox, Queryable};
 
 // Hooks for Holm's own fuzzer and simulator.
 #[doc(hidden)]

@@ -417,6 +417,7 @@ const NODE_EVENTS: &[&str] = &[
     "recoveries from long faults",
     "relayed frames taken",
     "relays that died",
+    "remote commands",
     "removals followed",
     "restart: corrupt log",
     "revoked sessions refused",

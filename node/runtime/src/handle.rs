@@ -22,6 +22,7 @@ mod leadership;
 mod maintenance;
 pub(crate) mod membership;
 pub mod read;
+pub mod remote;
 mod requirements;
 mod settings;
 mod store_limits;

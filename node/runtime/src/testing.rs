@@ -458,6 +458,15 @@ pub fn key_ring() -> KeyRing {
 #[derive(Debug, Default)]
 pub struct Counter(pub i64);
 
+impl holm_state::Queryable for Counter {
+    type Query = ();
+    type Answer = i64;
+
+    fn query(&self, (): ()) -> i64 {
+        self.0
+    }
+}
+
 impl StateMachine for Counter {
     type Command = i64;
     type Reply = i64;

@@ -3,6 +3,10 @@
 
 mod startup;
 
+mod commands;
+
+pub use commands::CommandApi;
+
 use crate::connections::{HttpServer, Routes};
 use crate::file::serving::{client_cas, origins, read_serving};
 use crate::file::{Serving, secrets};
@@ -97,8 +101,17 @@ impl Admin {
     /// If the address cannot be bound.
     pub async fn serve<S: StateMachine>(&self, node: &Node<S>) -> io::Result<Stop> {
         let listener = self.bind().await?;
-        self.announce(node, &listener);
         let routes = Routes::Admin(http::admin_router(Arc::clone(&self.gate), node));
+        Ok(self.serve_routes(node, listener, routes).await)
+    }
+
+    async fn serve_routes<S: StateMachine>(
+        &self,
+        node: &Node<S>,
+        listener: TcpListener,
+        routes: Routes,
+    ) -> Stop {
+        self.announce(node, &listener);
 
         let (stop_sender, stop) = watch::channel(false);
         let stopped = async {
@@ -111,7 +124,7 @@ impl Admin {
         };
         let server = self.server(routes, stop, DRAIN_TIMEOUT);
         let (reason, ()) = tokio::join!(stopped, server.serve(listener));
-        Ok(reason)
+        reason
     }
 
     /// Returns the routes for your own axum server. Mount them with
@@ -123,6 +136,11 @@ impl Admin {
     /// Holm can't tell who reaches your server, so the settings must have `[[tokens]]` or
     /// `auth = "off"`. They must not have `tls_client_ca`, which the routes can't enforce.
     pub fn router<S: StateMachine>(&self, node: &Node<S>) -> Result<Router, FileError> {
+        self.mountable(|| http::admin_router(Arc::clone(&self.gate), node))
+    }
+
+    /// Builds `routes` for another server, unless the settings would be unsafe there.
+    fn mountable(&self, routes: impl FnOnce() -> Router) -> Result<Router, FileError> {
         if self.guarded != Guarded::No {
             let hint = "use `Admin::serve`, or remove it and check the certificates in your server";
             return Err(FileError::new("tls_client_ca", "a router can't enforce it", hint));
@@ -135,8 +153,7 @@ impl Admin {
             return Err(FileError::new("auth", problem, hint));
         }
 
-        let routes = http::admin_router(Arc::clone(&self.gate), node);
-        Ok(Router::new().fallback_service(routes.map_request(|mut request: Request| {
+        Ok(Router::new().fallback_service(routes().map_request(|mut request: Request| {
             // axum would add the outer router's prefix to the route that selects the role.
             request.extensions_mut().clear();
             request

@@ -6,6 +6,7 @@ mod endpoint;
 mod liveness;
 #[cfg(any(test, feature = "testing"))]
 pub mod mock;
+mod remote;
 mod retry;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ mod tls_hint;
 pub use crate::compat::client::*;
 pub use endpoint::Endpoint;
 pub use holm_runtime::handle::failover::Mode;
+pub use remote::Remote;
 pub use retry::Retry;
 pub use tls_hint::tls_hint;
 

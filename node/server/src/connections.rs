@@ -18,6 +18,7 @@ pub(crate) mod fuzz;
 mod request_body;
 mod stream;
 
+use crate::http::commands::FastCommands;
 use crate::http::{ClientInfo, Dispatcher, Gate, StartupRoutes, may_long_poll};
 use crate::limits::HttpLimit;
 use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX, Slot};
@@ -82,6 +83,11 @@ pub(crate) struct HttpServer {
 pub(crate) enum Routes {
     Member(Dispatcher),
     Admin(axum::Router),
+    /// Like `Admin`, with the embedder's commands and queries.
+    Commands {
+        router: axum::Router,
+        fast: Arc<dyn FastCommands>,
+    },
     Startup(StartupRoutes),
 }
 
@@ -282,7 +288,7 @@ impl HttpServer {
         let stop = self.stop.clone();
         let mut handler = match &self.http {
             Routes::Member(http) => http.dispatch(request),
-            Routes::Admin(router) => {
+            Routes::Admin(router) | Routes::Commands { router, .. } => {
                 let response = tower::ServiceExt::oneshot(router.clone(), request);
                 Box::pin(async move { response.await.unwrap_or_else(|never| match never {}) })
             }

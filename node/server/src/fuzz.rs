@@ -18,6 +18,8 @@ pub fn fuzz_inputs(data: &[u8]) -> bool {
     let text = &*String::from_utf8_lossy(data);
     match kind {
         b'b' => http::fuzz::parse_bundle_frames(data),
+        b'c' => http::fuzz::parse_command(data),
+        b's' => http::fuzz::parse_session(text),
         b'f' => round_trip(text, ForwardedClient::parse),
         b'h' => http::fuzz::parse_headers(data),
         b'q' => http::fuzz::parse_query(text),

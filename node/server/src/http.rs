@@ -4,6 +4,7 @@
 mod body;
 mod budget;
 mod cluster;
+pub(crate) mod commands;
 mod conditions;
 mod dispatch;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -91,6 +92,8 @@ pub(crate) struct Context<S: StateMachine = Store> {
     node: Arc<Node<S>>,
     /// `None` if only the administrative routes are served.
     store: Option<Arc<dyn cluster::StoreMonitor>>,
+    /// The routes for an embedder's commands and queries that are served.
+    command_paths: Vec<&'static str>,
     metrics: Arc<HttpMetrics>,
     gate: Arc<Gate>,
     claims: Arc<ClaimCache<S>>,
@@ -147,6 +150,7 @@ impl<S: StateMachine> Context<S> {
         Self {
             node: Arc::new(node),
             store: None,
+            command_paths: Vec::new(),
             metrics: Arc::default(),
             gate,
             claims: Arc::default(),

@@ -2,4 +2,5 @@
 //! responses and errors.
 
 pub mod access;
+pub(crate) mod commands;
 pub mod response;

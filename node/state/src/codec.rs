@@ -4,8 +4,10 @@
 //! proposed.
 
 mod stream;
+mod untrusted;
 
 pub use stream::read;
+pub use untrusted::decode_untrusted;
 
 use bytes::Bytes;
 use serde::Serialize;

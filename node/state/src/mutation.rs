@@ -42,6 +42,8 @@ holm_raft_core::mutations! {
     BusyAfterUnknownOutcome,
     /// A remote client reports a refusal while another attempt of the command is in flight.
     AbandonedAttemptIgnored,
+    /// A remote client acts on a refusal, although an earlier attempt had an unknown outcome.
+    RemoteTrustsLastRefusal,
     /// Only the first command of a batch is applied.
     BatchAppliedInPart,
     /// The driver does not send the core's reports.

@@ -11,6 +11,7 @@ pub(crate) mod load;
 pub(crate) mod operations;
 mod proposals;
 mod recoveries;
+mod remote;
 mod rpc;
 mod server_calls;
 pub(crate) mod snapshots;
@@ -68,11 +69,12 @@ impl NodeClient {
     async fn perform_call(&self, number: u64, call: Call) {
         match call.kind {
             CallKind::Propose => self.propose_once(number, call).await,
-            CallKind::ProposeMany
-            | CallKind::ProposeAndDrop
-            | CallKind::Pipeline
-            | CallKind::ProposeOverloaded => {
+            CallKind::ProposeMany | CallKind::ProposeAndDrop | CallKind::ProposeOverloaded => {
                 self.propose_many(number, call).await;
+            }
+            CallKind::Pipeline => {
+                let remote = Box::pin(self.propose_remotely(number, call));
+                tokio::join!(biased; self.propose_many(number, call), remote);
             }
             CallKind::ProposeBatch => self.propose_batch(number, call).await,
             CallKind::Watch => self.watch_with_cancellation(call).await,

@@ -144,6 +144,23 @@ pub enum Error {
         /// The cause.
         problem: StateProblem,
     },
+    /// No endpoint of a `Remote` could serve the request before the timeout. The request had no
+    /// effect, and is safe to retry.
+    #[non_exhaustive]
+    NoMemberAvailable {
+        /// The most informative failure, with its endpoint.
+        reason: String,
+    },
+    /// The request of a `Remote` can't succeed until the request, the client's settings or the
+    /// members change. The request had no effect.
+    #[non_exhaustive]
+    Rejected {
+        /// An error code of the HTTP API, such as `unauthorized`; or `invalid setting`, `tls` or
+        /// `proxy`.
+        code: String,
+        /// A description of the problem.
+        reason: String,
+    },
 }
 
 /// Whether a failed request has taken effect. Returned by [`Error::outcome`].
@@ -185,6 +202,8 @@ impl Error {
             | Self::Insecure
             | Self::Witness
             | Self::Encode(_)
+            | Self::NoMemberAvailable { .. }
+            | Self::Rejected { .. }
             | Self::StateUnavailable { .. } => Outcome::NoEffect,
         }
     }
@@ -206,6 +225,7 @@ impl Error {
                 | Self::OldMember { .. }
                 | Self::NotUpgraded { .. }
                 | Self::DiskFull
+                | Self::NoMemberAvailable { .. }
                 | Self::StateUnavailable { .. }
         )
     }
@@ -293,6 +313,10 @@ impl Error {
             Self::Encode(reason) => plain(format!("the command cannot be encoded: {reason}")),
             Self::Stopped { why } => plain(format!("the node has stopped: {why}")),
             Self::StateUnavailable { problem } => problem.message(),
+            Self::NoMemberAvailable { reason } => {
+                plain(format!("no member is available: {reason}"))
+            }
+            Self::Rejected { reason, .. } => plain(reason.clone()),
         }
     }
 }

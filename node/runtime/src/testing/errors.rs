@@ -41,6 +41,8 @@ fn next_variant(error: &Error) -> Option<Error> {
         Error::Witness => Error::Encode(reason),
         Error::Encode(_) => Error::Stopped { why: reason },
         Error::Stopped { .. } => Error::StateUnavailable { problem: StateProblem::Stalled },
-        Error::StateUnavailable { .. } => return None,
+        Error::StateUnavailable { .. } => Error::NoMemberAvailable { reason },
+        Error::NoMemberAvailable { .. } => Error::Rejected { code: "tls".to_owned(), reason },
+        Error::Rejected { .. } => return None,
     })
 }

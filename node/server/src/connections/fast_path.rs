@@ -1,6 +1,6 @@
 //! The HTTP fast path. It serves a connection without hyper as long as the requests are *simple*: a
-//! fully received HTTP/1.1 read or write of one key or counter. For such requests, hyper's overhead
-//! would exceed the cost of the request itself.
+//! fully received HTTP/1.1 read or write of one key or counter, or an embedder's command or query.
+//! For such requests, hyper's overhead would exceed the cost of the request itself.
 //!
 //! The fast path never rejects a request. The first request that is not simple, and all later ones,
 //! are passed to hyper unchanged.
@@ -15,6 +15,8 @@ use axum::extract::Request;
 use axum::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING, UPGRADE};
 use axum::http::response::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::Response;
+use futures_util::future::Either;
 use http_body_util::BodyExt;
 use std::mem::MaybeUninit;
 use std::pin::pin;
@@ -42,8 +44,10 @@ impl HttpServer {
         caller: ClientInfo,
         slot: &Arc<Slot>,
     ) -> Option<Vec<u8>> {
-        // Only the store's routes have a fast path. Without them, hyper takes over at once.
-        let Routes::Member(http) = &self.http else { return Some(Vec::new()) };
+        // Only the store and commands have a fast path. Without them, hyper takes over at once.
+        if matches!(self.http, Routes::Admin(_) | Routes::Repairing(_)) {
+            return Some(Vec::new());
+        }
 
         let mut input = Vec::with_capacity(BYTES_MAX);
         let mut encoder = ResponseEncoder::default();
@@ -80,7 +84,7 @@ impl HttpServer {
             let method = request.method().clone();
             let (mut response, mut is_last) = {
                 // Pin the future here, because `select!` would otherwise move (copy) it.
-                let handler = pin!(http.dispatch_fast(&mut request, body));
+                let handler = pin!(self.http.dispatch_fast(&mut request, body));
                 // `None`: the request needs the router or another member, so hyper takes over.
                 let Some(handler) = handler.as_pin_mut() else { return Some(input) };
                 input.drain(..request_bytes);
@@ -113,6 +117,21 @@ impl HttpServer {
             if stream.flush().await.is_err() || is_last {
                 return None;
             }
+        }
+    }
+}
+
+impl Routes {
+    /// Serves a request whose body has been read, unless the request needs hyper.
+    fn dispatch_fast<'a>(
+        &'a self,
+        request: &'a mut Request,
+        body: Bytes,
+    ) -> Option<impl Future<Output = Response>> {
+        match self {
+            Self::Member(http) => http.dispatch_fast(request, body).map(Either::Left),
+            Self::Commands { fast, .. } => fast.dispatch_fast(request, body).map(Either::Right),
+            Self::Admin(_) | Self::Repairing(_) => None,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The parts of the fuzz target `server_inputs` that parse query strings, headers and bodies.
 
+use super::commands::format;
 use super::conditions::Conditions;
 use super::idempotency::IdempotencyKey;
 use super::input::{Query, TTL_MS_MAX};
@@ -8,12 +9,14 @@ use super::store::couriers::bundles::{decode_frame, encode_frame};
 use super::store::transactions;
 use super::{KEY_BYTES_MAX, TIMEOUT_MS_MAX, permissions};
 use crate::web::access::parse_bearer;
+use crate::web::commands::decode_response;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{AUTHORIZATION, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use base64ct::{Base64, Encoding};
 use bytes::{Bytes, BytesMut};
+use holm_runtime::handle::remote::SessionId;
 use holm_runtime::store::Change;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, json};
@@ -23,6 +26,36 @@ const PARAMS: [&str; 20] = [
     "add", "after", "all", "allow", "at_least", "claim", "consistency", "expect", "island", "key",
     "member", "of", "prefix", "since", "time_ms", "timeout_ms", "to", "token", "ttl_ms", "ttl_s",
 ];
+
+/// A recursive command, with a list whose elements take no bytes.
+#[derive(Debug, PartialEq, serde::Deserialize)]
+enum Expression {
+    Text(String),
+    Not(Box<Expression>),
+    All(Vec<Expression>),
+    Units(Vec<()>),
+}
+
+/// Parses a body of the command routes: as a command in each encoding, and as a response.
+pub(crate) fn parse_command(data: &[u8]) -> bool {
+    if let Ok(command) = format::Encoding::Postcard.decode::<Expression>("command", data) {
+        assert_eq!(holm_state::codec::decode::<Expression>(data), Ok(command));
+        return true;
+    }
+    format::Encoding::Json.decode::<Expression>("command", data).is_ok()
+        || decode_response(&Bytes::copy_from_slice(data)).is_some()
+}
+
+/// Parses the parameters of a command in a session.
+pub(crate) fn parse_session(text: &str) -> bool {
+    let params = Query::parse(Some(text), &["session", "sequence", "acknowledged"]);
+    let Ok(params) = params else { return false };
+    let Ok(Some(position)) = format::session_position(&params) else { return false };
+
+    assert!(position.acknowledged < position.number);
+    assert_eq!(SessionId::parse(&position.session.to_string()), Some(position.session));
+    true
+}
 
 /// Parses a query string, and reads each parameter. Checks that the values are within their limits,
 /// that a fully percent-encoded query has the same values, and that the permission check decodes a

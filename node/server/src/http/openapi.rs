@@ -11,8 +11,9 @@ use std::sync::LazyLock;
 /// The document's skeleton, with the components shared by all operations.
 const BASE: &str = include_str!("openapi/base.json");
 /// One fragment per group of routes. Each fragment has `paths`, and may have `schemas`.
-const PARTS: [&str; 8] = [
+const PARTS: [&str; 9] = [
     include_str!("openapi/backup.json"),
+    include_str!("openapi/commands.json"),
     include_str!("openapi/counters.json"),
     include_str!("openapi/couriers.json"),
     include_str!("openapi/keys.json"),
@@ -36,6 +37,8 @@ const METHODS: [&str; 7] = ["get", "head", "post", "put", "delete", "patch", "op
 /// The assembled OpenAPI document, and the role that each operation requires.
 pub(super) struct Document {
     text: String,
+    /// The routes for an embedder's commands, which `text` omits because they are opt-in.
+    pub(super) command_paths: Map<String, Value>,
     /// The required role, by route pattern and then by method.
     required_roles: BTreeMap<String, BTreeMap<String, RequiredAccess>>,
 }
@@ -113,8 +116,12 @@ impl Document {
         let required_roles =
             paths.iter().map(|(path, operations)| (path.clone(), roles_by_method(operations)));
         let required_roles = required_roles.collect();
+
+        let is_command = |path: &str| crate::web::commands::PATHS.contains(&path);
+        let (command_paths, paths): (Map<_, _>, Map<_, _>) =
+            paths.into_iter().partition(|(path, _)| is_command(path));
         document["paths"] = Value::Object(paths);
-        Self { text: format!("{document:#}\n"), required_roles }
+        Self { text: format!("{document:#}\n"), command_paths, required_roles }
     }
 }
 

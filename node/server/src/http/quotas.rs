@@ -8,6 +8,7 @@ use super::idempotency::IdempotencyKey;
 use super::{App, ClientInfo};
 use crate::limits::accounting_address;
 use crate::web::access::parse_bearer;
+use crate::web::commands::COMMANDS_PATH;
 use crate::web::response::{Problem, retry_after_seconds};
 use axum::extract::Request;
 use axum::http::header::{AUTHORIZATION, RETRY_AFTER};
@@ -183,13 +184,13 @@ struct KeyedRequest {
 }
 
 impl KeyedRequest {
-    /// Returns `None` unless the request is a key or counter write with an idempotency key,
+    /// Returns `None` unless the request is a command or a store write with an idempotency key,
     /// received directly from a client.
     fn from_request(app: &App<impl StateMachine>, request: &Request) -> Option<Self> {
         let path = request.uri().path();
         let is_store = ["/v1/kv/", "/v1/counters/"].iter().any(|prefix| path.starts_with(prefix));
-        let is_store = is_store || path == "/v1/kv";
-        if request.method().is_safe() || !is_store {
+        let has_quota = is_store || ["/v1/kv", COMMANDS_PATH].contains(&path);
+        if request.method().is_safe() || !has_quota {
             return None;
         }
 

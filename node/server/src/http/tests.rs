@@ -3,6 +3,7 @@
 
 mod budget;
 mod claims;
+mod commands;
 mod conditions;
 mod couriers;
 mod cursors;

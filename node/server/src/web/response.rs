@@ -25,7 +25,7 @@ pub const WITNESS_ERROR: &str = "witness";
 /// The error code of a backup for which the member could not save its database.
 pub const SAVE_FAILED_ERROR: &str = "save failed";
 /// The `error` field of the response to an unknown path.
-pub const NO_ROUTE_ERROR: &str = "no such route";
+pub const NO_ROUTE_ERROR: &str = holm_runtime::handle::remote::NO_ROUTE;
 /// The header with a key's remaining TTL, in milliseconds.
 const TTL_HEADER: &str = "holm-ttl-ms";
 
@@ -305,6 +305,8 @@ impl Problem {
             Error::Stopped { .. } => Self::unavailable(detail, "use another member"),
             Error::StateUnavailable { problem, .. } => Self::from_state_problem(problem),
             Error::Witness => Self::witness(),
+            Error::NoMemberAvailable { .. } => Self::unavailable(detail, "try again"),
+            Error::Rejected { .. } => Self::bad_request(detail, "correct the request"),
             Error::Unavailable { .. } | Error::Unknown { .. } => Self::unavailable(
                 detail,
                 "nothing was changed: try again, or use another member; GET /v1/status shows \

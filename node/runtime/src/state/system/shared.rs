@@ -264,6 +264,11 @@ impl SharedState {
         (millis != NO_WRITE_MS).then_some(LogTime(millis))
     }
 
+    /// Returns the cluster's name and its internal epoch.
+    pub(crate) fn name_and_epoch(&self) -> (&str, Epoch) {
+        (&self.name, Epoch(self.epoch.load(Ordering::Relaxed)))
+    }
+
     /// Returns the cluster's id, which is final once this member has applied an entry.
     pub(crate) fn cluster(&self) -> ClusterId {
         ClusterId::new(&self.name, Epoch(self.epoch.load(Ordering::Relaxed)))

@@ -236,6 +236,9 @@ pub(crate) async fn openapi<S: StateMachine>(
         let mut body: Value = serde_json::from_str(document().text()).expect("it is JSON");
         let paths = body["paths"].as_object_mut().expect("the document has paths");
         paths.retain(|path, _| !store::owns_path(path));
+        for &path in &app.command_paths {
+            paths.insert(path.to_owned(), document().command_paths[path].clone());
+        }
         return Ok(json_response(StatusCode::OK, &body));
     }
 

@@ -1,0 +1,181 @@
+//! [`RemoteClient`], which decides what to retry, where, and what the caller may conclude.
+
+use super::{
+    Fault, HistoryId, NO_ROUTE, OTHER_CLUSTER, OTHER_STATE_MACHINE, Request, Served, SessionId,
+    Transport, no_member_available, rejected,
+};
+use crate::cluster::error::{Error, Outcome};
+use crate::handle::Deadline;
+use crate::handle::client_session::ClientSession;
+use crate::handle::failover::{Attempt, Failover, Failure, Mode, Profile, Rank, Retries};
+use bytes::Bytes;
+use holm_raft_core::bug;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// The codes of endpoints that are no members of the client's service, and say nothing about it.
+const UNSUITABLE: [&str; 3] = [NO_ROUTE, OTHER_CLUSTER, OTHER_STATE_MACHINE];
+
+/// The state of a client that is not a member.
+#[derive(Default)]
+pub struct RemoteClient {
+    session: ClientSession<SessionId>,
+    /// The cluster that responded first, as of its latest known restore or recovery.
+    history: Mutex<Option<HistoryId>>,
+    /// The endpoint that served the latest request, and gets the first attempt of the next.
+    preferred: AtomicUsize,
+}
+
+impl RemoteClient {
+    /// Proposes an encoded command, which takes effect at most once.
+    pub async fn propose(
+        &self,
+        transport: &impl Transport,
+        command: Bytes,
+        timeout: Duration,
+    ) -> Result<Served, Error> {
+        let deadline = Deadline::new(timeout);
+        let open = || self.open_session(transport, &deadline);
+        let send = |position| {
+            let request = Request::Command { position, command: command.clone() };
+            self.send(transport, request, &deadline)
+        };
+        self.session.propose(&deadline, open, send).await
+    }
+
+    /// Sends an encoded query.
+    pub async fn query(
+        &self,
+        transport: &impl Transport,
+        query: Bytes,
+        timeout: Duration,
+    ) -> Result<Served, Error> {
+        let request = Request::Query { history: self.history(), query };
+        let served = self.send(transport, request, &Deadline::new(timeout)).await?;
+        self.bind_to(served.history)?;
+        Ok(served)
+    }
+
+    async fn open_session(
+        &self,
+        transport: &impl Transport,
+        deadline: &Deadline,
+    ) -> Result<SessionId, Error> {
+        let request = Request::OpenSession { history: self.history() };
+        let served = self.send(transport, request, deadline).await?;
+        self.bind_to(served.history)?;
+        Ok(SessionId { history: served.history, index: served.index })
+    }
+
+    /// Sends a request to one endpoint after another. An error covers all of the attempts.
+    async fn send(
+        &self,
+        transport: &impl Transport,
+        request: Request,
+        deadline: &Deadline,
+    ) -> Result<Served, Error> {
+        // An attempt without any time could only make the outcome unknown.
+        let timeout = deadline.remaining();
+        if timeout.is_zero() {
+            return Err(deadline.unavailable());
+        }
+
+        let profile = Profile {
+            mode: Mode::Request,
+            is_write: request.is_write(),
+            is_repeatable: true,
+            body_bytes: request.body().len(),
+        };
+        let mut failover = Failover::new(transport.endpoint_count(), profile, timeout);
+        failover.start_at(self.preferred.load(Ordering::Relaxed));
+
+        let error = match failover.run(|attempt| send_once(transport, &request, attempt)).await {
+            Some(Ok(served)) => {
+                self.preferred.store(failover.endpoint_index(), Ordering::Relaxed);
+                return Ok(served);
+            }
+            Some(Err(error)) => error,
+            None => failover.best_failure().map_or(deadline.unavailable(), |it| it.error.clone()),
+        };
+
+        // A refusal concerns only its own attempt. Reporting an expired session here would even
+        // repeat the command in a new session.
+        bug!(RemoteTrustsLastRefusal => return Err(error));
+        if failover.is_outcome_unknown() && error.outcome() != Outcome::Applied {
+            tracing::debug!(%error, "the outcome of a remote command is unknown");
+            return Err(Error::Unknown { waited: deadline.started_at.elapsed() });
+        }
+        Err(error)
+    }
+
+    fn history(&self) -> Option<HistoryId> {
+        *self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the history of a response. Members refuse a client of another cluster, so this fails
+    /// only if the client's first requests were concurrent, and reached different clusters.
+    fn bind_to(&self, history: HistoryId) -> Result<(), Error> {
+        let mut bound = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        match *bound {
+            Some(known) if known.continues(history) => {}
+            Some(known) if !history.continues(known) => {
+                return Err(rejected(OTHER_CLUSTER, "the endpoints belong to different clusters"));
+            }
+            _ => *bound = Some(history),
+        }
+        Ok(())
+    }
+}
+
+/// Makes one attempt. Returns its final result, or a failure that another attempt may overcome.
+async fn send_once(
+    transport: &impl Transport,
+    request: &Request,
+    attempt: Attempt,
+) -> Result<Result<Served, Error>, Failure<Error>> {
+    match transport.send(request, attempt).await {
+        Ok(served) => Ok(Ok(served)),
+        Err(Fault::Response { error, .. }) if is_final(&error) => Ok(Err(error)),
+        Err(fault) => Err(classify(request, fault)),
+    }
+}
+
+/// Returns whether every member would respond with this error.
+const fn is_final(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::SessionExpired
+            | Error::ReplyLost
+            | Error::NotUpgraded { .. }
+            | Error::TooLarge { .. }
+    )
+}
+
+/// Decides what a fault says about the request, and whether to try its endpoint again.
+fn classify(request: &Request, fault: Fault) -> Failure<Error> {
+    match fault {
+        Fault::NoResponse(reason) if request.is_write() => {
+            Failure::new(no_member_available(reason), Rank::UnknownOutcome, Retries::UntilTimeout)
+        }
+        Fault::NoResponse(reason) | Fault::NotSent(reason) => {
+            Failure::new(no_member_available(reason), Rank::NoResponse, Retries::UntilTimeout)
+        }
+        Fault::Tls(reason) => Failure::new(rejected("tls", reason), Rank::TlsFailure, Retries::Few),
+        Fault::Response { error, .. } if error.outcome() == Outcome::Unknown => {
+            classify(request, Fault::NoResponse(error.detail()))
+        }
+        Fault::Response { error, retry_after } => {
+            let (rank, retries) = match &error {
+                Error::Witness => (Rank::Unsuitable, Retries::Never),
+                Error::Rejected { code, .. } if UNSUITABLE.contains(&code.as_str()) => {
+                    (Rank::Unsuitable, Retries::Never)
+                }
+                _ if error.is_retryable() => (Rank::MemberResponse, Retries::UntilTimeout),
+                // During a rollout, another member may already know the token or the command.
+                _ => (Rank::Rejection, Retries::Never),
+            };
+            Failure { error, rank, retries, retry_after, is_response: true }
+        }
+    }
+}

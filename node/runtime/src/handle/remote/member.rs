@@ -1,0 +1,104 @@
+//! Serves the requests of remote clients on a member. A `timeout` of `None` is the node's own.
+
+use super::{
+    HistoryId, OTHER_CLUSTER, OTHER_STATE_MACHINE, Served, SessionId, SessionPosition, rejected,
+    state_name,
+};
+use crate::StateMachine;
+use crate::cluster::error::Error;
+use crate::cluster::identity::MachineName;
+use crate::handle::read::ReadOptions;
+use crate::handle::{Deadline, Node};
+use crate::state::envelope::{Body, Dedup};
+use std::time::Duration;
+
+/// Fails unless a client of the state machine `name` may use this member. As between members, the
+/// empty name matches all but the built-in store's.
+pub fn check_state_name<S: StateMachine>(name: &str) -> Result<(), Error> {
+    let own_name = state_name::<S>();
+    let named = |name: &str| MachineName { name: name.to_owned(), ..MachineName::default() };
+    if own_name == name || named(own_name).matches(&named(name)) {
+        return Ok(());
+    }
+
+    let reason = format!("this member's state machine is named {own_name:?}, not {name:?}");
+    Err(rejected(OTHER_STATE_MACHINE, reason))
+}
+
+/// Opens a session, if this member continues the `expected` history.
+pub async fn open_session<S: StateMachine>(
+    node: &Node<S>,
+    expected: Option<HistoryId>,
+    timeout: Option<Duration>,
+) -> Result<Served<()>, Error> {
+    let deadline = node.proposal_deadline(timeout);
+    let history = check_history(node, expected, &deadline).await?;
+    let index = node.open_client_session(&deadline).await?;
+    Ok(Served { history, index, value: () })
+}
+
+/// Proposes a command at its position in a session.
+pub async fn propose<S: StateMachine>(
+    node: &Node<S>,
+    position: SessionPosition<SessionId>,
+    command: S::Command,
+    timeout: Option<Duration>,
+) -> Result<Served<S::Reply>, Error> {
+    // The log gets this build's own encoding, never the client's bytes.
+    let body = Body::Command(node.encode(&command)?);
+    let version = S::required_version(&command);
+    drop(command);
+
+    // A restore or a recovery may have lost a session's replies, so it ends the session.
+    let SessionPosition { session, number, acknowledged } = position;
+    let deadline = node.proposal_deadline(timeout);
+    let history = check_history(node, Some(session.history), &deadline).await?;
+    if history != session.history {
+        return Err(Error::SessionExpired);
+    }
+
+    node.require_version(version, &deadline).await?;
+    let dedup = Dedup::InSession(SessionPosition { session: session.index, number, acknowledged });
+    let applied = node.propose_with_retries(body, dedup, &deadline).await?.into_applied();
+    Ok(Served { history, index: applied.index, value: applied.reply })
+}
+
+/// Performs a linearizable read, if this member continues the `expected` history.
+pub async fn query<S: StateMachine, R: Send + 'static>(
+    node: &Node<S>,
+    expected: Option<HistoryId>,
+    timeout: Option<Duration>,
+    read: impl FnOnce(&S) -> R + Send + 'static,
+) -> Result<Served<R>, Error> {
+    let result = node.read_with(ReadOptions { timeout, ..ReadOptions::default() }, read).await?;
+    let history = require_continuation(own_history(node), expected)?;
+    Ok(Served { history, index: result.index, value: result.value })
+}
+
+/// Returns this member's history, which is final once the member has applied an entry.
+pub fn own_history<S: StateMachine>(node: &Node<S>) -> HistoryId {
+    let (name, epoch) = node.system.name_and_epoch();
+    HistoryId::new(name, epoch.0)
+}
+
+/// Returns this member's history, or fails if it does not continue the `expected` one.
+async fn check_history<S: StateMachine>(
+    node: &Node<S>,
+    expected: Option<HistoryId>,
+    deadline: &Deadline,
+) -> Result<HistoryId, Error> {
+    // A new member may not know its history yet, and learns it by catching up.
+    if expected != Some(own_history(node)) {
+        let caught_up = Box::pin(node.read_within(deadline.remaining(), |_| ())).await;
+        caught_up.map_err(|error| deadline.not_proposed(error))?;
+    }
+    require_continuation(own_history(node), expected)
+}
+
+fn require_continuation(own: HistoryId, expected: Option<HistoryId>) -> Result<HistoryId, Error> {
+    if expected.is_some_and(|expected| !own.continues(expected)) {
+        let reason = "this member is not in the cluster that the client has used so far";
+        return Err(rejected(OTHER_CLUSTER, reason));
+    }
+    Ok(own)
+}

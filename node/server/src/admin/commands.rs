@@ -1,0 +1,74 @@
+//! [`CommandApi`]: the administrative API together with an embedder's commands and queries.
+
+use super::Admin;
+use crate::connections::Routes;
+use crate::http::commands::{self, CommandRoutes, Route};
+use axum::Router;
+use holm_runtime::cluster::topology::FileError;
+use holm_runtime::{Node, StateMachine, Stop};
+use holm_state::Queryable;
+use std::sync::Arc;
+use std::{fmt, io};
+
+/// An [`Admin`] that also serves the state machine to `Remote` and to JSON clients. Created by
+/// [`Admin::with_commands`]. It shares that `Admin`'s settings, so [`Admin::reload`] applies to it.
+pub struct CommandApi<S: StateMachine> {
+    admin: Admin,
+    routes: fn() -> Vec<Route<S>>,
+}
+
+impl Admin {
+    /// Adds routes for the state machine's commands and queries, with the same tokens, TLS and
+    /// limits. The role `write` can propose **any** command, and the role `read` can send any
+    /// query. Tokens with prefixes and couriers are refused.
+    #[must_use]
+    pub fn with_commands<S: StateMachine + Queryable>(&self) -> CommandApi<S> {
+        CommandApi { admin: self.clone(), routes: commands::with_queries::<S> }
+    }
+
+    /// Like [`with_commands`](Self::with_commands), without queries.
+    #[must_use]
+    pub fn with_commands_only<S: StateMachine>(&self) -> CommandApi<S> {
+        CommandApi { admin: self.clone(), routes: commands::without_queries::<S> }
+    }
+}
+
+impl<S: StateMachine> CommandApi<S> {
+    /// Like [`Admin::serve`].
+    ///
+    /// # Errors
+    /// If the address cannot be bound.
+    pub async fn serve(&self, node: &Node<S>) -> io::Result<Stop> {
+        let listener = self.admin.bind().await?;
+        Ok(self.admin.serve_routes(node, listener, self.connection_routes(node)).await)
+    }
+
+    /// Like [`Admin::router`].
+    ///
+    /// # Errors
+    /// As for [`Admin::router`].
+    pub fn router(&self, node: &Node<S>) -> Result<Router, FileError> {
+        self.admin.mountable(|| self.routes_of(node).router())
+    }
+
+    fn connection_routes(&self, node: &Node<S>) -> Routes {
+        let routes = self.routes_of(node);
+        Routes::Commands { router: routes.router(), fast: Arc::new(routes) }
+    }
+
+    fn routes_of(&self, node: &Node<S>) -> CommandRoutes<S> {
+        CommandRoutes::new(Arc::clone(&self.admin.gate), node, (self.routes)())
+    }
+}
+
+impl<S: StateMachine> Clone for CommandApi<S> {
+    fn clone(&self) -> Self {
+        Self { admin: self.admin.clone(), routes: self.routes }
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for CommandApi<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CommandApi").field("admin", &self.admin).finish_non_exhaustive()
+    }
+}

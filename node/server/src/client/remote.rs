@@ -1,0 +1,222 @@
+//! [`Remote`], the typed client of an embedder's commands and queries.
+
+#[cfg(test)]
+mod tests;
+mod transport;
+
+use super::{Access, Client, Endpoint};
+use crate::http::VALUE_BYTES_MAX;
+use crate::tls::{self, FileLabels};
+use crate::web::access::Token;
+use crate::web::commands::QUERY_FAILED;
+use bytes::Bytes;
+use holm_runtime::cluster::topology::FileError;
+use holm_runtime::handle::remote::{RemoteClient, rejected, state_name};
+use holm_runtime::{Applied, Error, StateMachine};
+use holm_state::{Queryable, codec};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::fmt;
+use std::marker::PhantomData;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use transport::HttpTransport;
+
+/// Enough to pass over two frozen members and to wait for an election.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The error code for an invalid endpoint or token.
+const INVALID_SETTING: &str = "invalid setting";
+const TLS_LABELS: FileLabels = FileLabels { cert: "certificate", key: "key", ca: "ca" };
+
+/// A client of the state machine `S` in a program that is not a member. The members serve it with
+/// [`Admin::with_commands`](crate::admin::Admin::with_commands).
+///
+/// It fails over between the members and retries in a client session, so a command takes effect at
+/// most once. Clones share the session and the connections. A session has up to 256 commands in
+/// flight, and further ones wait.
+///
+/// ```no_run
+/// # use {holm_runtime::{Error, StateMachine}, holm_server::client::Remote};
+/// # async fn run<Counter: StateMachine<Command = i64>>(token: &str) -> Result<(), Error> {
+/// let counter = Remote::<Counter>::new(["a:8000/holm", "b:8000/holm"]).token(token);
+/// let sum = counter.propose(2).await?.reply;
+/// # Ok(())
+/// # }
+/// ```
+pub struct Remote<S> {
+    client: Arc<RemoteClient>,
+    transport: Arc<HttpTransport>,
+    access: Arc<Access>,
+    timeout: Duration,
+    /// The problem with the endpoints or the token, which every call reports.
+    invalid_setting: Option<String>,
+    state_machine: PhantomData<fn() -> S>,
+}
+
+impl<S: StateMachine> Remote<S> {
+    /// Creates a client, which connects when it is first used. An endpoint has the form
+    /// `[http://|https://]HOST[:PORT][/PATH]`, where the path is that of a nested router. If an
+    /// endpoint is invalid or there is none, every call fails at once with [`Error::Rejected`].
+    #[must_use]
+    pub fn new(endpoints: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        let parsed = parse_endpoints(endpoints);
+        let invalid_setting = parsed.as_ref().err().cloned();
+        let transport = HttpTransport {
+            client: Client::new(),
+            endpoints: parsed.unwrap_or_default(),
+            encoded_state_name: super::percent_encode(state_name::<S>()),
+        };
+
+        Self {
+            client: Arc::default(),
+            transport: Arc::new(transport),
+            access: Arc::default(),
+            timeout: DEFAULT_TIMEOUT,
+            invalid_setting,
+            state_machine: PhantomData,
+        }
+    }
+
+    /// Sets the bearer token, ignoring whitespace around it. If the text is not a token, every call
+    /// fails at once with [`Error::Rejected`].
+    #[must_use]
+    pub fn token(self, token: impl AsRef<str>) -> Self {
+        const BYTE_ORDER_MARK: char = '\u{feff}';
+
+        match token.as_ref().trim_start_matches(BYTE_ORDER_MARK).trim().parse::<Token>() {
+            Ok(token) => self.change_access(|access| access.token = Some(token)),
+            Err(problem) => Self { invalid_setting: Some(problem), ..self },
+        }
+    }
+
+    /// Trusts the CAs in a PEM file, and no others, for `https://` endpoints.
+    ///
+    /// # Errors
+    /// If the file is unreadable or invalid.
+    pub fn tls(self, ca: impl AsRef<Path>) -> Result<Self, FileError> {
+        let config = tls::client_config(&TLS_LABELS, ca.as_ref(), None)?.config;
+        Ok(self.change_access(|access| access.tls = Some(config)))
+    }
+
+    /// Like [`tls`](Self::tls), and presents a client certificate.
+    ///
+    /// # Errors
+    /// If one of the PEM files is unreadable or invalid.
+    pub fn mutual_tls(
+        self,
+        ca: impl AsRef<Path>,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, FileError> {
+        let identity = Some((certificate.as_ref(), key.as_ref()));
+        let config = tls::client_config(&TLS_LABELS, ca.as_ref(), identity)?.config;
+        Ok(self.change_access(|access| access.tls = Some(config)))
+    }
+
+    /// Sets the time for all attempts of one call. The default is 15 seconds.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Proposes a command, and waits until a member has applied it. If the future is dropped, the
+    /// command may still take effect, at most once.
+    ///
+    /// # Errors
+    /// After [`Error::Unknown`], the command may or may not take effect. After
+    /// [`Error::ReplyLost`], it has taken effect. After any other error, it never takes effect.
+    pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
+        self.check_settings()?;
+        let command = encode("a command", command)?;
+        let served = self.client.propose(&*self.transport, command, self.timeout).await?;
+
+        let reply = codec::decode_untrusted(&served.value).map_err(|cause| {
+            tracing::warn!("a reply can't be decoded: {cause}; use the members' `Reply` type");
+            Error::ReplyLost
+        })?;
+        Ok(Applied { reply, index: served.index })
+    }
+
+    /// Sends a linearizable query: it sees every command that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// If no member answers in time, or the members reject the query.
+    pub async fn query(&self, query: S::Query) -> Result<S::Answer, Error>
+    where
+        S: Queryable,
+    {
+        self.check_settings()?;
+        let query = encode("a query", query)?;
+        let served = self.client.query(&*self.transport, query, self.timeout).await?;
+
+        codec::decode_untrusted(&served.value).map_err(|cause| {
+            let hint = "use the members' `Answer` type";
+            rejected(QUERY_FAILED, format!("the answer can't be decoded: {cause}; {hint}"))
+        })
+    }
+
+    fn check_settings(&self) -> Result<(), Error> {
+        match &self.invalid_setting {
+            Some(problem) => Err(rejected(INVALID_SETTING, problem)),
+            None => Ok(()),
+        }
+    }
+
+    /// Changes the credentials of this handle, which then needs its own connections.
+    fn change_access(mut self, change: impl FnOnce(&mut Access)) -> Self {
+        change(Arc::make_mut(&mut self.access));
+        Arc::make_mut(&mut self.transport).client = Client::with(Access::clone(&self.access));
+        self
+    }
+}
+
+fn parse_endpoints(
+    texts: impl IntoIterator<Item = impl AsRef<str>>,
+) -> Result<Vec<Endpoint>, String> {
+    let mut endpoints = Vec::new();
+    for text in texts {
+        let number = endpoints.len() + 1;
+        let invalid = |problem| format!("endpoint {number} is invalid: {problem}");
+        endpoints.push(Endpoint::parse(text.as_ref()).map_err(invalid)?);
+    }
+
+    if endpoints.is_empty() {
+        return Err("there is no endpoint; list the members' HTTP addresses".to_owned());
+    }
+    Ok(endpoints)
+}
+
+/// Encodes a request's body, and fails at once if no member could accept it.
+fn encode<T: Serialize + DeserializeOwned>(what: &'static str, value: T) -> Result<Bytes, Error> {
+    let encoded = codec::to_bytes(&value).map_err(Error::Encode)?;
+    if encoded.len() > VALUE_BYTES_MAX {
+        return Err(Error::TooLarge { what, bytes: encoded.len(), limit: VALUE_BYTES_MAX });
+    }
+
+    codec::check::<T>(&encoded).map_err(Error::Encode)?;
+    Ok(encoded)
+}
+
+impl<S> Clone for Remote<S> {
+    fn clone(&self) -> Self {
+        Self {
+            client: Arc::clone(&self.client),
+            transport: Arc::clone(&self.transport),
+            access: Arc::clone(&self.access),
+            timeout: self.timeout,
+            invalid_setting: self.invalid_setting.clone(),
+            state_machine: PhantomData,
+        }
+    }
+}
+
+impl<S> fmt::Debug for Remote<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let endpoints: Vec<_> = self.transport.endpoints.iter().map(Endpoint::url).collect();
+        f.debug_struct("Remote")
+            .field("endpoints", &endpoints)
+            .field("timeout", &self.timeout)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,174 @@
+//! Tests of `Remote` over HTTP. The node simulator checks its retries under faults.
+
+use super::*;
+use crate::admin::Admin;
+use crate::client::mock::{MockServer, Reaction, closed_endpoint};
+use axum::Router;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use axum::serve::ListenerExt;
+use holm_runtime::store::{Command, Store};
+use holm_runtime::testing::{Cluster, Counter, admit_alone};
+use holm_runtime::{Node, ReadOptions};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use tokio::net::TcpListener;
+use tower::ServiceExt;
+
+fn routes(node: &Node<Counter>) -> Router {
+    Admin::from_toml("auth = 'off'").unwrap().with_commands().router(node).unwrap()
+}
+
+/// An application's server, with replaceable routes under `/holm`.
+struct Server {
+    endpoint: String,
+    routes: Arc<Mutex<Router>>,
+    connections: Arc<AtomicUsize>,
+}
+
+impl Server {
+    async fn start(routes: Router) -> Self {
+        let routes = Arc::new(Mutex::new(routes));
+        let current = Arc::clone(&routes);
+        let forward = tower::service_fn(move |request: Request| {
+            let routes: Router = current.lock().unwrap().clone();
+            routes.oneshot(request)
+        });
+        let app: Router = Router::new().nest_service("/holm", forward);
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("{}/holm/", listener.local_addr().unwrap());
+        let connections = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&connections);
+        let listener = listener.tap_io(move |_| {
+            counter.fetch_add(1, Relaxed);
+        });
+
+        tokio::spawn(axum::serve(listener, app).into_future());
+        Self { endpoint, routes, connections }
+    }
+
+    fn replace(&self, routes: Router) {
+        *self.routes.lock().unwrap() = routes;
+    }
+}
+
+fn code_of(error: Error) -> String {
+    match error {
+        Error::Rejected { code, .. } => code,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn remote_passes_over_unsuitable_endpoints() {
+    let (_socket, closed) = closed_endpoint();
+    let mut endpoints = vec![closed.to_string()];
+    for reaction in
+        [Reaction::Witness, Reaction::Proxy(200), Reaction::Member(404), Reaction::Freeze]
+    {
+        endpoints.push(MockServer::start(&[reaction]).await.endpoint.to_string());
+    }
+    let cluster = Cluster::<Counter>::start(1).await;
+    endpoints.push(Server::start(routes(&cluster[1])).await.endpoint);
+
+    let remote = Remote::<Counter>::new(endpoints);
+    assert_eq!(remote.propose(2).await.unwrap().reply, 2);
+    assert_eq!(remote.query(()).await, Ok(2));
+}
+
+#[tokio::test]
+async fn clones_share_connections() {
+    const TASKS: u8 = 16;
+    const COMMANDS_PER_TASK: i64 = 30;
+    admit_alone();
+    let cluster = Cluster::<Counter>::start(1).await;
+    let server = Server::start(routes(&cluster[1])).await;
+    let remote = Remote::<Counter>::new([&server.endpoint]);
+
+    let mut tasks = tokio::task::JoinSet::new();
+    for _ in 0..TASKS {
+        let remote = remote.clone();
+        tasks.spawn(async move {
+            for _ in 0..COMMANDS_PER_TASK {
+                remote.propose(1).await.unwrap();
+            }
+        });
+    }
+    tasks.join_all().await;
+
+    // A task may start its next request just before its connection has returned to the pool.
+    assert!(server.connections.load(Relaxed) <= 3 * usize::from(TASKS));
+    assert_eq!(remote.query(()).await, Ok(i64::from(TASKS) * COMMANDS_PER_TASK));
+}
+
+#[tokio::test]
+async fn refusal_after_lost_response_is_unknown() {
+    let cluster = Cluster::<Counter>::start(1).await;
+    for (status, code) in
+        [(StatusCode::GONE, "session expired"), (StatusCode::UNAUTHORIZED, "unauthorized")]
+    {
+        let server = Server::start(routes(&cluster[1])).await;
+        let remote = Remote::<Counter>::new([&server.endpoint]);
+        remote.propose(1).await.unwrap();
+
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&requests);
+        server.replace(Router::new().fallback(move |_: Bytes| {
+            let refusal = format!(r#"{{"error":"{code}","detail":"","mend":""}}"#);
+            std::future::ready(match counter.fetch_add(1, Relaxed) {
+                0 => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+                _ => (status, refusal).into_response(),
+            })
+        }));
+
+        assert!(matches!(remote.propose(1).await, Err(Error::Unknown { .. })), "{code}");
+        assert_eq!(requests.load(Relaxed), 2, "no session is opened");
+    }
+}
+
+#[tokio::test]
+async fn remote_follows_restore_but_no_other_cluster() {
+    let cluster = Cluster::<Counter>::start(1).await;
+    let server = Server::start(routes(&cluster[1])).await;
+    let remote = Remote::<Counter>::new([&server.endpoint]);
+    remote.propose(1).await.unwrap();
+    let backup = cluster[1].backup(ReadOptions::default()).await.unwrap();
+    remote.propose(10).await.unwrap();
+
+    let other = Cluster::<Counter>::start(1).await;
+    server.replace(routes(&other[1]));
+    assert_eq!(code_of(remote.propose(1).await.unwrap_err()), "other cluster");
+    assert_eq!(code_of(remote.query(()).await.unwrap_err()), "other cluster");
+
+    let restored = Cluster::<Counter>::new(1);
+    restored.restore(&backup).await.unwrap();
+    let restored = restored.started().await;
+    server.replace(routes(&restored[1]));
+    assert_eq!(remote.propose(1).await.unwrap().reply, 2);
+
+    server.replace(routes(&cluster[1]));
+    assert_eq!(code_of(remote.query(()).await.unwrap_err()), "other cluster");
+}
+
+#[tokio::test]
+async fn mistakes_are_named() {
+    let cluster = Cluster::<Counter>::start(1).await;
+    let server = Server::start(routes(&cluster[1])).await;
+    let endpoint = server.endpoint.as_str();
+
+    let command = Command::Add { name: "n".into(), by: 1 };
+    let error = Remote::<Store>::new([endpoint]).propose(command).await.unwrap_err();
+    assert_eq!(code_of(error), "other state machine");
+
+    for (remote, code) in [
+        (Remote::<Counter>::new([format!("{endpoint}typo")]), "no such route"),
+        (Remote::new([format!("https://{endpoint}")]), INVALID_SETTING),
+        (Remote::new([endpoint, ""]), INVALID_SETTING),
+        (Remote::new([endpoint; 0]), INVALID_SETTING),
+        (Remote::new([endpoint]).token("typo"), INVALID_SETTING),
+    ] {
+        assert_eq!(code_of(remote.propose(1).await.unwrap_err()), code, "{remote:?}");
+    }
+}

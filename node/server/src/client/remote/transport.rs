@@ -1,0 +1,182 @@
+//! [`HttpTransport`], which translates one attempt of a `Remote` to HTTP and back.
+
+use super::INVALID_SETTING;
+use crate::client::{Client, ClientError, ClientRequest, ClientResponse, Endpoint, Head, Sent};
+use crate::client::{no_response, tls_hint};
+use crate::web::commands::{
+    COMMANDS_PATH, NOT_UPGRADED, QUERIES_PATH, QUERY_FAILED, REPLY_LOST, RESPONSE_BYTES_MAX,
+    SESSION_EXPIRED, SESSIONS_PATH, decode_response,
+};
+use crate::web::response::WITNESS_ERROR;
+use axum::http::{Method, StatusCode};
+use holm_runtime::Error;
+use holm_runtime::handle::failover::Attempt;
+use holm_runtime::handle::remote::{
+    Fault, HistoryId, NO_ROUTE, Request, Sending, Served, SessionPosition, Transport,
+    no_member_available, not_upgraded, rejected,
+};
+use http_body_util::{BodyExt, Limited};
+use serde::Deserialize;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+#[derive(Clone)]
+pub(super) struct HttpTransport {
+    pub(super) client: Client,
+    pub(super) endpoints: Vec<Endpoint>,
+    /// The state machine's name, percent-encoded.
+    pub(super) encoded_state_name: String,
+}
+
+/// The fields of the error `not upgraded`.
+#[derive(Deserialize)]
+struct Versions {
+    needed: u32,
+    version: u32,
+    member: u64,
+}
+
+/// The fields of the error for a command beyond `command_bytes_max`.
+#[derive(Deserialize)]
+struct Sizes {
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Transport for HttpTransport {
+    fn endpoint_count(&self) -> usize {
+        self.endpoints.len()
+    }
+
+    fn send<'a>(&'a self, request: &'a Request, attempt: Attempt) -> Sending<'a> {
+        Box::pin(self.exchange(request, attempt))
+    }
+}
+
+impl HttpTransport {
+    async fn exchange(&self, request: &Request, attempt: Attempt) -> Result<Served, Fault> {
+        let endpoint = &self.endpoints[attempt.endpoint];
+        let deadline = Instant::now() + attempt.timeout;
+
+        let path = self.path(request);
+        let outgoing =
+            ClientRequest { method: Method::POST, path, key: None, body: request.body() };
+        let outgoing = self.client.build_request(endpoint, &outgoing, attempt.member_timeout);
+        let outgoing = outgoing.map_err(|error| rejected(INVALID_SETTING, describe(&error)))?;
+
+        let head = self.client.send_head(endpoint, outgoing, attempt.timeout).await;
+        let Head { response, retry_after, stream, .. } =
+            head.map_err(|error| connection_fault(request, &error))?;
+        let Some(stream) = stream else {
+            return Err(response_fault(endpoint, &response, retry_after));
+        };
+
+        let lost = |cause: String| Fault::NoResponse(format!("{endpoint}: {cause}"));
+        let body = timeout_at(deadline, Limited::new(stream, RESPONSE_BYTES_MAX).collect()).await;
+        let body = body.map_err(|_| lost(no_response(attempt.timeout)))?;
+        let body = body.map_err(|error| lost(error.to_string()))?.to_bytes();
+
+        // A proxy may have replaced the response to a command that it has forwarded.
+        match decode_response(&body) {
+            Some(served) => Ok(served),
+            None if request.is_write() => Err(lost("the response is not a member's".to_owned())),
+            None => Err(no_route(endpoint, response.status).into()),
+        }
+    }
+
+    /// Returns the path and the parameters of a request.
+    fn path(&self, request: &Request) -> String {
+        let cluster = |history: Option<HistoryId>| match history {
+            Some(history) => format!("&cluster={history}"),
+            None => String::new(),
+        };
+        let (route, params) = match request {
+            Request::OpenSession { history } => (SESSIONS_PATH, cluster(*history)),
+            Request::Query { history, .. } => (QUERIES_PATH, cluster(*history)),
+            Request::Command { position, .. } => {
+                let SessionPosition { session, number, acknowledged } = position;
+                let params =
+                    format!("&session={session}&sequence={number}&acknowledged={acknowledged}");
+                (COMMANDS_PATH, params)
+            }
+        };
+        [route, "?encoding=postcard&state=", &self.encoded_state_name, &params].concat()
+    }
+}
+
+/// Describes an error, with the methods of `Remote` in place of the command line's flags.
+fn describe(error: &ClientError) -> String {
+    error
+        .to_string()
+        .replace(" --cert and --cert-key", " `Remote::mutual_tls`")
+        .replace(" --ca", " `Remote::tls`")
+        .replace(" --endpoint", " the endpoint")
+}
+
+fn connection_fault(request: &Request, error: &ClientError) -> Fault {
+    // In TLS 1.3, a client learns that its certificate was refused only after it has sent data.
+    let may_take_effect = request.is_write() && error.sent == Sent::Perhaps;
+    if !may_take_effect && tls_hint(&error.problem).is_some() {
+        return Fault::Tls(describe(error));
+    }
+
+    match error.sent {
+        Sent::No => Fault::NotSent(describe(error)),
+        Sent::Perhaps => Fault::NoResponse(describe(error)),
+    }
+}
+
+/// Converts a response whose status is not 200.
+fn response_fault(
+    endpoint: &Endpoint,
+    response: &ClientResponse,
+    retry_after: Option<Duration>,
+) -> Fault {
+    let status = response.status;
+    let problem = response.problem();
+    let code = problem.as_ref().map(|problem| problem.error.as_str());
+    let reason = match &problem {
+        Some(problem) => format!("{endpoint}: {}; {}", problem.detail, problem.hint),
+        None => format!("{endpoint} responded with {status}"),
+    };
+
+    // Of the server errors, only these two from a member prove that nothing was changed. A proxy
+    // may send 503 after it has forwarded the request.
+    let is_member_refusal = code.is_some()
+        && matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::INSUFFICIENT_STORAGE);
+    let is_refusal = status.is_client_error() || is_member_refusal;
+    let lacks_route = status.is_redirection()
+        || matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED);
+
+    let error = match code.and_then(|code| typed_error(code, response)) {
+        Some(error) => error,
+        None if lacks_route => no_route(endpoint, status),
+        None if !is_refusal && code != Some(QUERY_FAILED) => return Fault::NoResponse(reason),
+        None if response.is_transient() => no_member_available(reason),
+        None => rejected(code.unwrap_or("proxy"), reason),
+    };
+    Fault::Response { error, retry_after }
+}
+
+/// Restores the errors of a member that a client acts on.
+fn typed_error(code: &str, response: &ClientResponse) -> Option<Error> {
+    match code {
+        WITNESS_ERROR => Some(Error::Witness),
+        SESSION_EXPIRED => Some(Error::SessionExpired),
+        REPLY_LOST => Some(Error::ReplyLost),
+        NOT_UPGRADED => {
+            let Versions { needed, version, member } = response.json::<Versions>()?;
+            Some(not_upgraded(needed, version, member))
+        }
+        _ if response.status == StatusCode::PAYLOAD_TOO_LARGE => {
+            let Sizes { bytes, bytes_max } = response.json::<Sizes>()?;
+            Some(Error::TooLarge { what: "a command", bytes, limit: bytes_max })
+        }
+        _ => None,
+    }
+}
+
+fn no_route(endpoint: &Endpoint, status: StatusCode) -> Error {
+    let hint = "check the endpoint's path, and that the member calls `Admin::with_commands`";
+    rejected(NO_ROUTE, format!("{endpoint} does not serve this request ({status}); {hint}"))
+}

@@ -1,0 +1,227 @@
+//! The routes for an embedder's own commands and queries. `holm serve` does not offer them, and
+//! they refuse restricted tokens, because Holm can't tell which keys a command touches.
+
+mod errors;
+pub(super) mod format;
+
+use super::guard::{Admitted, guarded};
+use super::idempotency::IdempotencyKey;
+use super::input::{BodyInput, Query, read_body};
+use super::{App, Context, Gate, assemble_router, cluster, history};
+use crate::web::commands::{COMMANDS_PATH, QUERIES_PATH, SESSIONS_PATH};
+use crate::web::response::{Problem, json_response};
+use axum::Router;
+use axum::extract::{RawQuery, Request, State};
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use bytes::Bytes;
+use format::Encoding;
+use holm_runtime::handle::NodeInternals;
+use holm_runtime::handle::remote::{Served, SessionId, member};
+use holm_runtime::{Node, ProposeOptions, StateMachine};
+use holm_state::Queryable;
+use serde_json::json;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Instant;
+
+const COMMAND_PARAMS: &[&str] =
+    &["session", "sequence", "acknowledged", "state", "encoding", "timeout_ms"];
+const SESSION_AND_QUERY_PARAMS: &[&str] = &["cluster", "state", "encoding", "timeout_ms"];
+
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+type Handler<S> = fn(App<S>, Input) -> BoxFuture<'static, Result<Response, Problem>>;
+
+/// A request that has passed the access checks.
+struct Input {
+    query: Option<String>,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+/// A path and the handler of its `POST` requests.
+pub(crate) struct Route<S: StateMachine> {
+    path: &'static str,
+    handler: Handler<S>,
+}
+
+/// Returns the routes for sessions and commands.
+pub(crate) fn without_queries<S: StateMachine>() -> Vec<Route<S>> {
+    vec![
+        Route {
+            path: SESSIONS_PATH,
+            handler: |app, input| Box::pin(open_session::<S>(app, input)),
+        },
+        Route { path: COMMANDS_PATH, handler: |app, input| Box::pin(propose::<S>(app, input)) },
+    ]
+}
+
+/// Returns the routes for sessions, commands and queries.
+pub(crate) fn with_queries<S: StateMachine + Queryable>() -> Vec<Route<S>> {
+    let mut routes = without_queries::<S>();
+    routes
+        .push(Route { path: QUERIES_PATH, handler: |app, input| Box::pin(query::<S>(app, input)) });
+    routes
+}
+
+/// The administrative routes and the command routes of one member.
+pub(crate) struct CommandRoutes<S: StateMachine> {
+    app: App<S>,
+    routes: Vec<Route<S>>,
+}
+
+impl<S: StateMachine> CommandRoutes<S> {
+    /// Also starts sampling for the web page's charts.
+    pub(crate) fn new(gate: Arc<Gate>, node: &Node<S>, routes: Vec<Route<S>>) -> Self {
+        let mut context = Context::without_store(gate, node.clone());
+        context.command_paths = routes.iter().map(|route| route.path).collect();
+
+        let app = Arc::new(context);
+        history::start_recording(&app);
+        Self { app, routes }
+    }
+
+    pub(crate) fn router(&self) -> Router {
+        let mut table = cluster::routes::<S>();
+        for route in &self.routes {
+            let handler = route.handler;
+            let extract = move |State(app): State<App<S>>,
+                                RawQuery(query): RawQuery,
+                                headers: HeaderMap,
+                                body: BodyInput| async move {
+                let body = read_body(body)?;
+                handler(app, Input { query, headers, body }).await
+            };
+            table.push((route.path, post(extract)));
+        }
+        assemble_router(Arc::clone(&self.app), table)
+    }
+}
+
+/// [`CommandRoutes`] on a connection's fast path, which does not know the state machine's type.
+pub(crate) trait FastCommands: Send + Sync {
+    /// Serves a request whose body has been read. Returns `None` if the request needs the router.
+    fn dispatch_fast<'a>(
+        &'a self,
+        request: &'a mut Request,
+        body: Bytes,
+    ) -> Option<BoxFuture<'a, Response>>;
+}
+
+impl<S: StateMachine> FastCommands for CommandRoutes<S> {
+    fn dispatch_fast<'a>(
+        &'a self,
+        request: &'a mut Request,
+        body: Bytes,
+    ) -> Option<BoxFuture<'a, Response>> {
+        let route = self.routes.iter().find(|route| route.path == request.uri().path())?;
+        if request.method() != Method::POST {
+            return None;
+        }
+        Some(Box::pin(route.serve(&self.app, request, body)))
+    }
+}
+
+impl<S: StateMachine> Route<S> {
+    /// Does the work of the router: checks access, calls the handler and records the metrics.
+    async fn serve(&self, app: &App<S>, request: &mut Request, body: Bytes) -> Response {
+        let started = Instant::now();
+        let handler = |admitted| self.call(app, admitted);
+        let mut response =
+            guarded(app, request, Some(self.path), Some(body), handler).await.into_response();
+
+        app.record_response(self.path, &Method::POST, &mut response, started.elapsed());
+        response
+    }
+
+    async fn call(&self, app: &App<S>, admitted: Admitted<'_>) -> Result<Response, Problem> {
+        let query = admitted.request.uri().query().map(str::to_owned);
+        let headers = std::mem::take(admitted.request.headers_mut());
+        (self.handler)(Arc::clone(app), Input { query, headers, body: admitted.body }).await
+    }
+}
+
+/// Parses the parameters, and checks the name of the client's state machine if they have one.
+fn parse_params<S: StateMachine>(input: &Input, allowed: &[&str]) -> Result<Query, Problem> {
+    let params = Query::parse(input.query.as_deref(), allowed)?;
+    if let Some(name) = params.get("state") {
+        member::check_state_name::<S>(name).map_err(errors::from_read)?;
+    }
+    Ok(params)
+}
+
+/// Handles `POST /v1/client-sessions`.
+async fn open_session<S: StateMachine>(app: App<S>, input: Input) -> Result<Response, Problem> {
+    let params = parse_params::<S>(&input, SESSION_AND_QUERY_PARAMS)?;
+    let encoding = Encoding::parse(&params)?;
+    let history = format::history(&params)?;
+    let timeout = params.timeout()?;
+
+    // An unused session is harmless, so the client can retry as it would a read.
+    let opened = member::open_session::<S>(&app.node, history, timeout).await;
+    let opened = opened.map_err(errors::from_read)?;
+    if encoding == Encoding::Postcard {
+        return Ok(encoding.respond("session", &opened).expect("numbers are always encodable"));
+    }
+
+    let session = SessionId { history: opened.history, index: opened.index };
+    let body = json!({
+        "session": session.to_string(),
+        "cluster": opened.history.to_string(),
+        "retention_ms": app.node.retention_ms(),
+    });
+    Ok(json_response(StatusCode::OK, &body))
+}
+
+/// Handles `POST /v1/commands`.
+async fn propose<S: StateMachine>(app: App<S>, input: Input) -> Result<Response, Problem> {
+    let params = parse_params::<S>(&input, COMMAND_PARAMS)?;
+    let encoding = Encoding::parse(&params)?;
+    let timeout = params.timeout()?;
+    let position = format::session_position(&params)?;
+    let key = IdempotencyKey::from_headers(&input.headers)?.map(IdempotencyKey::into_bare);
+    if position.is_some() && key.is_some() {
+        let detail = "the request has both a session and an Idempotency-Key";
+        return Err(Problem::bad_request(detail, "use only one of them"));
+    }
+
+    let command: S::Command = encoding.decode("command", &input.body)?;
+    let node: &Node<S> = &app.node;
+    let result = match position {
+        Some(position) => member::propose(node, position, command, timeout).await,
+        None => node.propose_with(command, ProposeOptions { key, timeout }).await.map(|applied| {
+            Served {
+                history: member::own_history(node),
+                index: applied.index,
+                value: applied.reply,
+            }
+        }),
+    };
+
+    let served = result.map_err(errors::from_write)?;
+    encoding.respond("reply", &served).map_err(|cause| errors::reply_lost(&cause))
+}
+
+/// Handles `POST /v1/queries`.
+async fn query<S: StateMachine + Queryable>(
+    app: App<S>,
+    input: Input,
+) -> Result<Response, Problem> {
+    let params = parse_params::<S>(&input, SESSION_AND_QUERY_PARAMS)?;
+    let encoding = Encoding::parse(&params)?;
+    let history = format::history(&params)?;
+    let timeout = params.timeout()?;
+    let query: S::Query = encoding.decode("query", &input.body)?;
+
+    // A panic would close the connection, and the client would retry until its timeout.
+    let read = move |state: &S| catch_unwind(AssertUnwindSafe(|| state.query(query))).ok();
+    let node: &Node<S> = &app.node;
+    let served = member::query(node, history, timeout, read).await.map_err(errors::from_read)?;
+    let answer = served.value.ok_or_else(|| errors::query_failed("`Queryable::query` panicked"))?;
+
+    let served = Served { history: served.history, index: served.index, value: answer };
+    let response = encoding.respond("answer", &served);
+    app.gate.budget.admit(response.map_err(|cause| errors::query_failed(&cause))?)
+}

@@ -1,0 +1,62 @@
+//! The error responses that only the command routes have.
+
+use crate::web::commands::{NOT_UPGRADED, QUERY_FAILED, REPLY_LOST, SESSION_EXPIRED};
+use crate::web::response::Problem;
+use axum::http::StatusCode;
+use holm_runtime::Error;
+use holm_runtime::handle::remote::{OTHER_CLUSTER, OTHER_STATE_MACHINE};
+
+/// Converts the error of a request that is always safe to repeat.
+pub(super) fn from_read(error: Error) -> Problem {
+    specific(&error).unwrap_or_else(|| Problem::from_read_error(&error))
+}
+
+/// Converts the error of a command.
+pub(super) fn from_write(error: Error) -> Problem {
+    specific(&error).unwrap_or_else(|| Problem::from_write_error(&error))
+}
+
+/// Converts the errors that the store's routes never meet, or explain in the store's terms.
+fn specific(error: &Error) -> Option<Problem> {
+    let conflict =
+        |code, hint: &str| Problem::new(StatusCode::CONFLICT, code, error.detail(), hint);
+    Some(match error {
+        Error::Rejected { code, .. } if code == OTHER_CLUSTER => conflict(
+            OTHER_CLUSTER,
+            "check the endpoints; if the cluster was formed again, start a new client",
+        ),
+        Error::Rejected { code, .. } if code == OTHER_STATE_MACHINE => {
+            conflict(OTHER_STATE_MACHINE, "check the endpoints")
+        }
+        Error::NotUpgraded { needed, version, node, .. } => {
+            conflict(NOT_UPGRADED, "start or upgrade that member, and try again")
+                .with_field("needed", *needed)
+                .with_field("version", *version)
+                .with_field("member", *node)
+        }
+        Error::SessionExpired => {
+            let hint = "open a new session; repeat the command there only if no earlier attempt \
+                        had an unknown outcome";
+            Problem::new(StatusCode::GONE, SESSION_EXPIRED, error.detail(), hint)
+        }
+        Error::TooLarge { bytes, limit, .. } => Problem::too_large(error.detail(), "send less")
+            .with_field("bytes", *bytes)
+            .with_field("bytes_max", *limit),
+        Error::Encode(_) => Problem::bad_request(error.detail(), "change the command's type"),
+        Error::ReplyLost => reply_lost("it is no longer stored"),
+        _ => return None,
+    })
+}
+
+/// The status is 500, because a 4xx status promises that nothing was changed.
+pub(super) fn reply_lost(cause: &str) -> Problem {
+    let detail = format!("the command has taken effect, but its reply can't be sent: {cause}");
+    let hint = "don't repeat the command; read the state";
+    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, REPLY_LOST, detail, hint)
+}
+
+pub(super) fn query_failed(cause: &str) -> Problem {
+    let detail = format!("the query has no answer: {cause}");
+    let hint = "change the query, or fix the program that serves it";
+    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, QUERY_FAILED, detail, hint)
+}

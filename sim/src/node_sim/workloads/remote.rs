@@ -1,0 +1,227 @@
+//! The workload for clients that are not members. It runs the sessions, the failover and the
+//! member's side of `Remote` over a transport that loses, delays, repeats and refuses requests.
+//!
+//! Invariants:
+//! - A command takes effect at most once. (`Register` checks this.)
+//! - Each result is true of all of a command's attempts. (`outcomes` checks this.)
+//! - A query sees every command that was applied before the query started.
+
+use super::clients::NodeClient;
+use crate::common::random::Random;
+use crate::node_sim::checkers::outcomes::{count_up_to, track};
+use crate::node_sim::context::findings::{count_event, ensure};
+use crate::node_sim::schedule::call::{Call, REPETITIONS_MAX};
+use crate::node_sim::world::register::{Change, Command, Register};
+use bytes::Bytes;
+use holm_runtime::handle::failover::Attempt;
+use holm_runtime::handle::remote::{
+    Fault, RemoteClient, Request, Sending, Served, Transport, member, rejected,
+};
+use holm_runtime::{Applied, Error, Node};
+use std::ops::Range;
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+/// The register to which only this workload writes.
+const REGISTER: u64 = 990;
+/// The number of members that a client knows.
+const ENDPOINTS: u64 = 3;
+/// The number of commands that each of a client's two tasks proposes.
+const COMMANDS_PER_TASK: u64 = 3;
+/// The timeout of a call. An attempt is hedged after a third of it.
+const TIMEOUT: Duration = Duration::from_millis(600);
+/// The longest delay of a late request or response, which outlasts its call.
+const DELAY_MS_MAX: u64 = 800;
+
+/// A fault of one attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Injected {
+    LostRequest,
+    LateRequest,
+    LostResponse,
+    LateResponse,
+    /// The response is lost, and a copy of the request arrives later.
+    RepeatedRequest,
+    ExpiredSession,
+    RevokedToken,
+}
+
+const FAULTS: [Injected; 7] = [
+    Injected::LostRequest,
+    Injected::LateRequest,
+    Injected::LostResponse,
+    Injected::LateResponse,
+    Injected::RepeatedRequest,
+    Injected::ExpiredSession,
+    Injected::RevokedToken,
+];
+
+struct FaultyTransport {
+    /// The member behind each endpoint, if it was running when the client started.
+    nodes: Vec<Option<Node<Register>>>,
+    random: Mutex<Random>,
+    /// Each request in transit holds a clone, so the channel closes after the last one.
+    in_transit: mpsc::Sender<()>,
+}
+
+impl NodeClient {
+    /// Runs a remote client with two concurrent tasks. Its commands are numbered after the call's.
+    pub(super) async fn propose_remotely(&self, number: u64, call: Call) {
+        if call.count + 2 * COMMANDS_PER_TASK > REPETITIONS_MAX {
+            return;
+        }
+
+        let nodes = (0..ENDPOINTS).map(|offset| self.member_after(call.at, offset).running());
+        let random = Mutex::new(Random::new(self.next_random(), number));
+        let (in_transit, mut all_arrived) = mpsc::channel(1);
+        let transport = FaultyTransport { nodes: nodes.collect(), random, in_transit };
+
+        let client = RemoteClient::default();
+        let task = |first: u64| {
+            self.run_remote_task(&client, &transport, call.at, first..first + COMMANDS_PER_TASK)
+        };
+        let first = number * REPETITIONS_MAX + call.count;
+        tokio::join!(biased; task(first), task(first + COMMANDS_PER_TASK));
+
+        // A late request must not arrive during the final checks.
+        drop(transport);
+        all_arrived.recv().await;
+    }
+
+    /// Proposes the commands with these `numbers` in turn, and then sends a query.
+    async fn run_remote_task(
+        &self,
+        client: &RemoteClient,
+        transport: &FaultyTransport,
+        first_member: u64,
+        numbers: Range<u64>,
+    ) {
+        for number in numbers.take_while(|_| self.should_continue()) {
+            let command = Command::new(self.id(), number, REGISTER, Change::Put(number));
+            let encoded = postcard::to_stdvec(&command).expect("commands are encodable");
+            let proposal = async {
+                let result = client.propose(transport, encoded.into(), TIMEOUT).await;
+                result.map(|served| Applied { reply: value_of(&served), index: served.index })
+            };
+            if track(first_member, command.id(), proposal).await.is_ok() {
+                count_event("remote commands");
+            }
+        }
+
+        let required = count_up_to(u64::MAX);
+        if let Ok(served) = client.query(transport, Bytes::new(), TIMEOUT).await {
+            let applied = value_of(&served);
+            ensure(applied >= required, "linearizability", || {
+                format!("a remote query sees {applied} of {required} earlier commands")
+            });
+        }
+    }
+}
+
+impl Transport for FaultyTransport {
+    fn endpoint_count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    fn send<'a>(&'a self, request: &'a Request, attempt: Attempt) -> Sending<'a> {
+        let mut random = self.random.lock().expect("not poisoned");
+        let fault = random.one_in(2).then(|| random.pick(&FAULTS));
+        let delay = Duration::from_millis(random.below(DELAY_MS_MAX));
+
+        Box::pin(async move {
+            let exchange = self.exchange(request, attempt, fault, delay);
+            timeout(attempt.timeout, exchange).await.unwrap_or_else(|_| Err(no_response()))
+        })
+    }
+}
+
+impl FaultyTransport {
+    async fn exchange(
+        &self,
+        request: &Request,
+        attempt: Attempt,
+        fault: Option<Injected>,
+        delay: Duration,
+    ) -> Result<Served, Fault> {
+        let Some(node) = &self.nodes[attempt.endpoint] else {
+            return Err(Fault::NotSent("the member is down".to_owned()));
+        };
+
+        let request_delay = match fault {
+            Some(Injected::LostRequest) => return Err(no_response()),
+            Some(Injected::RevokedToken) => {
+                return Err(rejected("unauthorized", "the token is unknown").into());
+            }
+            Some(Injected::ExpiredSession) if request.is_write() => {
+                return Err(Error::SessionExpired.into());
+            }
+            Some(Injected::LateRequest) => delay,
+            _ => Duration::ZERO,
+        };
+        let response = self.deliver(node, request, attempt, request_delay).await;
+
+        match fault {
+            Some(Injected::LostResponse) => return Err(no_response()),
+            Some(Injected::RepeatedRequest) => {
+                let _lost_response = self.deliver(node, request, attempt, delay);
+                return Err(no_response());
+            }
+            Some(Injected::LateResponse) => sleep(delay).await,
+            _ => {}
+        }
+        response.map_err(|_| no_response())?.map_err(Fault::from)
+    }
+
+    /// Passes a request to `node` after `delay`, even if the client has abandoned it by then.
+    fn deliver(
+        &self,
+        node: &Node<Register>,
+        request: &Request,
+        attempt: Attempt,
+        delay: Duration,
+    ) -> oneshot::Receiver<Result<Served, Error>> {
+        let (respond, response) = oneshot::channel();
+        let node = node.clone();
+        let request = request.clone();
+        let in_transit = self.in_transit.clone();
+
+        madsim::task::spawn_local(async move {
+            sleep(delay).await;
+            let _ = respond.send(serve(&node, request, attempt.member_timeout).await);
+            drop(in_transit);
+        });
+        response
+    }
+}
+
+/// Serves a request as the HTTP routes do. The only query is for the number of applied commands.
+async fn serve(
+    node: &Node<Register>,
+    request: Request,
+    limit: Option<Duration>,
+) -> Result<Served, Error> {
+    let Served { history, index, value } = match request {
+        Request::OpenSession { history } => {
+            let opened = member::open_session(node, history, limit).await?;
+            Served { history: opened.history, index: opened.index, value: 0_u64 }
+        }
+        Request::Command { position, command } => {
+            let command: Command = postcard::from_bytes(&command).expect("the client encoded it");
+            member::propose(node, position, command, limit).await?
+        }
+        Request::Query { history, .. } => {
+            member::query(node, history, limit, Register::applied).await?
+        }
+    };
+    Ok(Served { history, index, value: Bytes::copy_from_slice(&value.to_le_bytes()) })
+}
+
+fn value_of(served: &Served) -> u64 {
+    u64::from_le_bytes(served.value[..].try_into().expect("`serve` encoded a number"))
+}
+
+fn no_response() -> Fault {
+    Fault::NoResponse("no response".to_owned())
+}
