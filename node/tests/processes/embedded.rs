@@ -9,7 +9,7 @@ use axum::Router;
 use holm::admin::Admin;
 use holm::server::access::Token;
 use holm::server::cluster::Cluster;
-use holm::{Node, NodeBuilder};
+use holm::{Error, Node, NodeBuilder, Remote};
 use holm_runtime::testing::Counter;
 use std::net::TcpStream;
 use std::sync::mpsc::channel;
@@ -130,4 +130,33 @@ fn mounted_routes_keep_their_roles() {
         cluster.holm(1, &format!("backup saved {flags}")).fails(1, "requires admin");
     }
     server.abort();
+}
+
+#[test]
+fn remote_presents_token_and_certificate() {
+    admit_alone();
+    let cluster = crate::security::tls::create("tls_client_ca = '../clients.pem'\n");
+    cluster.configure(1, &(cluster.config(1) + &new_token(&cluster, "write")));
+    let token = std::fs::read_to_string(cluster.path("token")).unwrap();
+
+    let node = open(&cluster);
+    let served = node.clone();
+    let api = Admin::from_dir(cluster.path("node1")).unwrap().with_commands::<Counter>();
+    RUNTIME.spawn(async move { api.serve(&served).await });
+
+    let ca = cluster.path("authority.pem");
+    let plain = Remote::<Counter>::new([format!("https://{}", cluster.endpoint(1))]);
+    let anonymous = plain.mutual_tls(ca, cluster.path("client.pem"), cluster.path("client.key"));
+    let anonymous = anonymous.unwrap();
+    let remote = anonymous.clone().token(format!("{token}\n"));
+    assert_eq!(RUNTIME.block_on(remote.propose(2)).unwrap().reply, 2);
+    assert_eq!(RUNTIME.block_on(remote.query(())), Ok(2));
+    assert!(!format!("{remote:?}").contains(&token));
+
+    let distrusting = remote.tls(cluster.path("untrusted.pem")).unwrap();
+    for (client, expected) in [(anonymous, "unauthorized"), (distrusting, "tls")] {
+        let error = RUNTIME.block_on(client.propose(1)).unwrap_err();
+        assert!(matches!(&error, Error::Rejected { code, .. } if code == expected), "{error:?}");
+    }
+    RUNTIME.block_on(node.shutdown());
 }

@@ -17,7 +17,7 @@ pub(super) const CLIENT: &str = "--ca authority.pem --cert client.pem --cert-key
 pub(super) const FOREIGN: &str = "--ca authority.pem --cert foreign.pem --cert-key foreign.key";
 
 /// Returns a stopped member with TLS, whose cluster's directory has all test certificates.
-fn create(settings: &str) -> TestCluster {
+pub(crate) fn create(settings: &str) -> TestCluster {
     let settings = format!("tls_cert = '../member.pem'\ntls_key = '../member.key'\n{settings}");
     let cluster = TestCluster::new(1, &settings);
     copy_certificates(&cluster);
