@@ -69,13 +69,13 @@ impl NodeClient {
     async fn perform_call(&self, number: u64, call: Call) {
         match call.kind {
             CallKind::Propose => self.propose_once(number, call).await,
-            CallKind::ProposeMany | CallKind::ProposeAndDrop | CallKind::ProposeOverloaded => {
+            CallKind::ProposeMany
+            | CallKind::ProposeAndDrop
+            | CallKind::Pipeline
+            | CallKind::ProposeOverloaded => {
                 self.propose_many(number, call).await;
             }
-            CallKind::Pipeline => {
-                let remote = Box::pin(self.propose_remotely(number, call));
-                tokio::join!(biased; self.propose_many(number, call), remote);
-            }
+            CallKind::ProposeRemotely => Box::pin(self.propose_remotely(number, call)).await,
             CallKind::ProposeBatch => self.propose_batch(number, call).await,
             CallKind::Watch => self.watch_with_cancellation(call).await,
             CallKind::Inspect => self.inspect(call).await,

@@ -133,6 +133,8 @@ actions! {
     Client "pipeline" Pipeline { client, timeout as "timeout" in Millis, count, at } [Scripted]
     /// Makes `count` overlapping proposals with idempotency keys, whose retries find a full inbox.
     Client "propose-overloaded" ProposeOverloaded { client, count, at } [Scripted]
+    /// Proposes `count` commands as a remote client, whose requests and responses meet faults.
+    Client "propose-remotely" ProposeRemotely { client, count, at } [Scripted]
     /// Proposes a batch of `count` commands.
     Client "propose-batch" ProposeBatch { client, api: BatchApi, count, at } [Scripted]
     /// Calls `Watch::next` `count` times on one watch, and cancels some of the calls.

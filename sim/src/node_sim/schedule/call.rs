@@ -42,6 +42,7 @@ call_kinds! {
     "propose-and-drop" ProposeAndDrop,
     "pipeline" Pipeline,
     "propose-overloaded" ProposeOverloaded,
+    "propose-remotely" ProposeRemotely,
     "propose-batch" ProposeBatch,
     "watch" Watch,
     "inspect" Inspect,

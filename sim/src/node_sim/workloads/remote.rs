@@ -28,8 +28,6 @@ use tokio::time::{sleep, timeout};
 const REGISTER: u64 = 990;
 /// The number of members that a client knows.
 const ENDPOINTS: u64 = 3;
-/// The number of commands that each of a client's two tasks proposes.
-const COMMANDS_PER_TASK: u64 = 3;
 /// The timeout of a call. An attempt is hedged after a third of it.
 const TIMEOUT: Duration = Duration::from_millis(600);
 /// The longest delay of a late request or response, which outlasts its call.
@@ -67,23 +65,20 @@ struct FaultyTransport {
 }
 
 impl NodeClient {
-    /// Runs a remote client with two concurrent tasks. Its commands are numbered after the call's.
+    /// Runs a remote client whose two concurrent tasks propose `call.count` commands in total.
     pub(super) async fn propose_remotely(&self, number: u64, call: Call) {
-        if call.count + 2 * COMMANDS_PER_TASK > REPETITIONS_MAX {
-            return;
-        }
-
+        let operation = self.trace_call(call);
         let nodes = (0..ENDPOINTS).map(|offset| self.member_after(call.at, offset).running());
         let random = Mutex::new(Random::new(self.next_random(), number));
         let (in_transit, mut all_arrived) = mpsc::channel(1);
         let transport = FaultyTransport { nodes: nodes.collect(), random, in_transit };
 
         let client = RemoteClient::default();
-        let task = |first: u64| {
-            self.run_remote_task(&client, &transport, call.at, first..first + COMMANDS_PER_TASK)
-        };
-        let first = number * REPETITIONS_MAX + call.count;
-        tokio::join!(biased; task(first), task(first + COMMANDS_PER_TASK));
+        let task = |numbers| self.run_remote_task(&client, &transport, call.at, numbers);
+        let first = number * REPETITIONS_MAX;
+        let middle = first + call.count / 2;
+        tokio::join!(biased; task(first..middle), task(middle..first + call.count));
+        self.trace_response(operation, call.count);
 
         // A late request must not arrive during the final checks.
         drop(transport);

@@ -43,6 +43,8 @@ impl Plan {
         const SHUTDOWNS_MAX: u64 = 3;
         const BATCHES_MAX: u64 = 8;
         const OVERLOADED_PROPOSALS: u64 = 4;
+        const REMOTE_CALLS_MAX: u64 = 3;
+        const REMOTE_COMMANDS: u64 = 6;
 
         let mut generator = Generator {
             random: Random::new(self.settings.seed, streams::CALLS),
@@ -79,6 +81,14 @@ impl Plan {
                 count: OVERLOADED_PROPOSALS,
                 ..Call::new(CallKind::ProposeOverloaded)
             });
+        }
+        if !uses_store && generator.random.one_in(4) {
+            let remote = |_: &mut Random| Call {
+                count: REMOTE_COMMANDS,
+                ..Call::new(CallKind::ProposeRemotely)
+            };
+            generator.repeat(REMOTE_CALLS_MAX, remote);
+            generator.accompany_faults(self, remote);
         }
 
         self.extend(generator.added);
