@@ -1,0 +1,61 @@
+//! One member of the cluster. It serves the queue over HTTP, and delivers events while it leads.
+
+use holm::{NodeBuilder, StateResult, admin::Admin, events::Batch};
+use jobs::{Command, Event, Queue};
+use std::io;
+use tokio::io::AsyncWriteExt;
+
+/// Runs the member in `directory` until it fails or a signal stops it.
+pub async fn serve(directory: &str) -> StateResult<()> {
+    let admin = Admin::from_dir(directory)?;
+    let builder = NodeBuilder::from_dir(directory)?
+        .build_name(concat!("jobs ", env!("CARGO_PKG_VERSION")))
+        .form_if_new(true)
+        .join_if_formed(true);
+    let node = admin.open(builder, Queue::default()).await?;
+
+    tokio::spawn(node.deliver(Queue::outbox, Command::Delivered, print_events));
+
+    let api = admin.with_commands();
+    tokio::select! {
+        reason = api.serve(&node) => return Err(reason?.into()),
+        signal = shutdown_signal() => signal?,
+    }
+
+    // A leader transfers its leadership first, so clients need not wait for an election timeout.
+    node.shutdown().await;
+    Ok(())
+}
+
+/// Prints each event as a line of JSON, where a real service might call a webhook. An error or a
+/// failover repeats the batch, and the receiver recognizes duplicates by their positions.
+async fn print_events(batch: Batch<Event>) -> StateResult<()> {
+    let mut lines = Vec::new();
+    for event in batch.events {
+        serde_json::to_writer(&mut lines, &event)?;
+        lines.push(b'\n');
+    }
+
+    // Returning `Ok` acknowledges the events, so they must have left the process by then.
+    let mut stdout = tokio::io::stdout();
+    stdout.write_all(&lines).await?;
+    stdout.flush().await?;
+    Ok(())
+}
+
+/// Waits for Ctrl-C, or for the SIGTERM of a service manager.
+#[cfg(unix)]
+async fn shutdown_signal() -> io::Result<()> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        result = tokio::signal::ctrl_c() => result,
+    }
+}
+
+#[cfg(not(unix))]
+async fn shutdown_signal() -> io::Result<()> {
+    tokio::signal::ctrl_c().await
+}
