@@ -36,13 +36,13 @@ macro_rules! call_kinds {
     };
 }
 
+// The released `Plan` stores a kind by its position, so new kinds go last.
 call_kinds! {
     "propose" Propose,
     "propose-many" ProposeMany,
     "propose-and-drop" ProposeAndDrop,
     "pipeline" Pipeline,
     "propose-overloaded" ProposeOverloaded,
-    "propose-remotely" ProposeRemotely,
     "propose-batch" ProposeBatch,
     "watch" Watch,
     "inspect" Inspect,
@@ -63,6 +63,7 @@ call_kinds! {
     "store-read" StoreRead,
     "store-list" StoreList,
     "store-watch" StoreWatch,
+    "propose-remotely" ProposeRemotely,
 }
 
 /// The maximum number of proposals, watch results or RPCs of one call.
@@ -75,9 +76,9 @@ impl CallKind {
     }
 
     /// Returns whether the request needs members that replicate the built-in store.
-    /// Those kinds are declared last, starting with `StorePut`.
+    /// Those kinds are declared together, from `StorePut` to `StoreWatch`.
     pub(crate) const fn needs_store(self) -> bool {
-        self as usize >= Self::StorePut as usize
+        self as usize >= Self::StorePut as usize && self as usize <= Self::StoreWatch as usize
     }
 }
 
