@@ -33,14 +33,20 @@ impl fmt::Display for ErrorMessage {
     }
 }
 
-/// Implements `Debug` for an error as its message. An error that `?` returns from `main` is printed
-/// with `Debug`, whose derived form lacks the explanation and the hint.
+/// Implements `Debug` for an error enum as the variant's name and the message. An error that `?`
+/// returns from `main` is printed with `Debug`, whose derived form lacks the explanation and the
+/// hint. The variants after `wrappers` print the `Debug` output of the error that they contain.
 #[macro_export]
-macro_rules! debug_as_display {
-    ($error:ty) => {
+macro_rules! debug_with_message {
+    ($error:ident: $($variant:ident),+ $(; wrappers: $($wrapper:ident),+)?) => {
         impl ::std::fmt::Debug for $error {
             fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
-                ::std::fmt::Display::fmt(self, f)
+                match self {
+                    $(Self::$variant { .. } => write!(f, "{}: {}", stringify!($variant), self),)+
+                    $($(Self::$wrapper(inner) => {
+                        f.debug_tuple(stringify!($wrapper)).field(inner).finish()
+                    })+)?
+                }
             }
         }
     };

@@ -2,10 +2,13 @@
 
 use holm::config::{KeyPair, KeyRing, Secret, Security};
 use holm::env::Environment;
+use holm::join::JoinError;
 use holm::rendezvous::Claim;
 use holm::session::{Keys, Opener, Sealer, Sessions, Tickets};
 use holm::topology::Topology;
-use holm::{Client, Config, Error, Leadership, Node, NodeBuilder, StateMachine, Stop, Watch};
+use holm::{
+    Client, Config, Error, Leadership, Node, NodeBuilder, OpenError, StateMachine, Stop, Watch,
+};
 use holm_runtime::testing::Counter;
 use std::fmt::Debug;
 
@@ -60,11 +63,11 @@ fn debug_output_has_no_secrets() {
 #[test]
 fn error_returned_from_main_shows_its_message() {
     let empty = tempfile::tempdir().unwrap();
-    let errors: [Box<dyn std::error::Error>; 2] =
-        [Config::from_dir(empty.path()).unwrap_err().into(), Error::KeyReused.into()];
-    for error in errors {
-        assert!(format!("{error:?}").ends_with(&error.to_string()), "{error:?}");
-    }
+    let error = Config::from_dir(empty.path()).unwrap_err();
+    assert_eq!(format!("{error:?}"), format!("FileError: {error}"));
+
+    let error = JoinError::Open(OpenError::Storage("full".into()));
+    assert_eq!(format!("{error:?}"), format!("Open(Storage: {error})"));
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ pub const TICKET_REFUSALS: [&str; 3] = [
 /// [`outcome`](Self::outcome) tells whether the command may have taken effect, and
 /// [`is_retryable`](Self::is_retryable) whether to try again. Both also cover the variants of later
 /// releases, which a `match` can't.
-#[derive(Clone, thiserror::Error, PartialEq, Eq)]
+#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 #[non_exhaustive]
 #[error("{}", self.message())]
 pub enum Error {
@@ -318,37 +318,6 @@ impl Error {
             }
             Self::Rejected { reason, .. } => plain(reason.clone()),
         }
-    }
-}
-
-/// Prints the variant and the message, because `unwrap` and a `?` in `main` show this form.
-impl fmt::Debug for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let variant = match self {
-            Self::Unavailable { .. } => "Unavailable",
-            Self::Unknown { .. } => "Unknown",
-            Self::KeyReused => "KeyReused",
-            Self::KeyEmpty => "KeyEmpty",
-            Self::KeysFull { .. } => "KeysFull",
-            Self::ReplyLost => "ReplyLost",
-            Self::SessionExpired => "SessionExpired",
-            Self::SessionsFull { .. } => "SessionsFull",
-            Self::ClaimOver => "ClaimOver",
-            Self::NotLeader { .. } => "NotLeader",
-            Self::TooLarge { .. } => "TooLarge",
-            Self::Busy { .. } => "Busy",
-            Self::OldMember { .. } => "OldMember",
-            Self::NotUpgraded { .. } => "NotUpgraded",
-            Self::Write(_) => "Write",
-            Self::DiskFull => "DiskFull",
-            Self::StoreFull { .. } => "StoreFull",
-            Self::Insecure => "Insecure",
-            Self::Witness => "Witness",
-            Self::Encode(_) => "Encode",
-            Self::Stopped { .. } => "Stopped",
-            Self::StateUnavailable { .. } => "StateUnavailable",
-        };
-        write!(f, "{variant}: {self}")
     }
 }
 

@@ -355,7 +355,12 @@ pub struct FileError {
     pub mend: String,
 }
 
-holm_state::debug_as_display!(FileError);
+/// Prints the message, because `unwrap` and a `?` in `main` show this form.
+impl fmt::Debug for FileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "FileError: {self}")
+    }
+}
 
 impl FileError {
     /// Creates an error for `key`, with a description of the problem and a hint.

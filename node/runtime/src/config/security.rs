@@ -78,4 +78,4 @@ pub enum WrongKey {
     },
 }
 
-holm_state::debug_as_display!(WrongKey);
+holm_state::debug_with_message!(WrongKey: Missing, Other);

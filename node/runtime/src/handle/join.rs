@@ -74,7 +74,7 @@ pub enum ParseJoinTicketError {
     Mistyped(#[from] MistypedTicket),
 }
 
-holm_state::debug_as_display!(ParseJoinTicketError);
+holm_state::debug_with_message!(ParseJoinTicketError: Parts, Mistyped);
 
 /// The error of [`join`]. The call can be repeated with the same storage and ticket.
 #[derive(thiserror::Error)]
@@ -114,7 +114,7 @@ pub enum JoinError {
     File(#[from] FileError),
 }
 
-holm_state::debug_as_display!(JoinError);
+holm_state::debug_with_message!(JoinError: Formed, Refused, Unanswered; wrappers: Open, File);
 
 impl<S: StateMachine> Node<S> {
     /// Issues a one-time ticket that lets one new member join within `ttl` of log time, the

@@ -84,7 +84,9 @@ pub enum SessionError {
     Node(#[from] Error),
 }
 
-holm_state::debug_as_display!(SessionError);
+holm_state::debug_with_message!(
+    SessionError: NoSecret, Name, Domain, Time, SubjectsFull, UnknownKey; wrappers: Node
+);
 
 impl SessionError {
     /// Returns the description of the problem, without the [hint](Self::hint).

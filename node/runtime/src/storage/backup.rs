@@ -95,7 +95,7 @@ pub enum BackupError {
     Altered,
 }
 
-holm_state::debug_as_display!(BackupError);
+holm_state::debug_with_message!(BackupError: Other, Version, Length, Altered);
 
 /// Writes a backup file around data whose length is known in advance.
 pub(crate) struct BackupWriter {

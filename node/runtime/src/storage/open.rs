@@ -71,7 +71,9 @@ pub enum OpenError {
     Corrupt(String),
 }
 
-holm_state::debug_as_display!(OpenError);
+holm_state::debug_with_message!(
+    OpenError: Config, Log, Storage, State, Listen, Transport, Corrupt
+);
 
 /// The hint for a member that cannot bootstrap because its cluster exists. The `holm` binary
 /// replaces this text in error messages with advice for its command line.

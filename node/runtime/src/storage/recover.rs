@@ -142,7 +142,10 @@ pub enum RecoverError {
     IndexesExhausted,
 }
 
-holm_state::debug_as_display!(RecoverError);
+holm_state::debug_with_message!(
+    RecoverError: Empty, Witness, NoSuchMember, WithoutItself, Quorum, Write, IndexesExhausted;
+    wrappers: Open
+);
 
 /// A list of member ids, displayed as `1, 2, 3`.
 #[derive(Clone, Debug, PartialEq, Eq)]

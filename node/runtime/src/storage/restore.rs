@@ -77,7 +77,9 @@ pub enum RestoreError {
     },
 }
 
-holm_state::debug_as_display!(RestoreError);
+holm_state::debug_with_message!(
+    RestoreError: Cluster, Members, NotEmpty, Storage, IndexesExhausted, State, Staging
+);
 
 /// A description of a restored cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
