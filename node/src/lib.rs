@@ -155,8 +155,8 @@ pub use holm_raft_core::Index;
 #[doc(inline)]
 pub use holm_runtime::{
     Applied, Client, Config, Consistency, Durable, DurableStateMachine, Error, Leadership, Node,
-    NodeBuilder, OpenError, Outcome, Position, ProposeOptions, ReadOptions, ReadResult, Since,
-    StateHasher, StateMachine, StateResult, Stop, Table, TableEntry, Watch,
+    NodeBuilder, OpenError, Position, ProposeOptions, ReadOptions, ReadResult, Since, StateHasher,
+    StateMachine, StateResult, Stop, Table, TableEntry, Watch,
 };
 #[doc(inline)]
 pub use holm_runtime::{courier, store, topology};
@@ -225,6 +225,14 @@ pub mod env {
     };
     #[doc(inline)]
     pub use holm_transport::{Accept, BoxFuture, Listener, Network, RelayedFrame, Stream, Tcp};
+}
+
+pub mod error {
+    //! The classification of an [`Error`](crate::Error).
+
+    // At the root, this name would be ambiguous with `courier::Outcome` in glob imports.
+    #[doc(inline)]
+    pub use holm_runtime::Outcome;
 }
 
 pub mod events {

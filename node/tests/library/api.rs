@@ -81,3 +81,12 @@ async fn cloned_configurations_share_their_listeners() {
     let node = nodes[0].with_request_timeout(std::time::Duration::from_secs(60));
     assert_eq!(node.propose(1).await.unwrap().reply, 1);
 }
+
+#[test]
+fn root_does_not_shadow_released_names() {
+    use holm::courier::*;
+    use holm::*;
+
+    assert_movable::<Outcome>();
+    assert_movable::<Consistency>();
+}
