@@ -75,6 +75,7 @@ impl<S: StateMachine> Node<S> {
     /// [`Error::DiskFull`] if the snapshot does not fit on the disk, [`Error::Encode`] if the state
     /// cannot be encoded, or [`Error::Stopped`]. [`Error::StateUnavailable`] if the state machine
     /// is already stalled, or a [problem](Self::state_problem) blocks it for the request timeout.
+    /// The snapshot's own copy or `sync` gets at least 10 minutes.
     pub async fn snapshot(&self) -> Result<SnapshotReport, Error> {
         match self.unless_blocked(self.default_timeout(), Box::pin(self.compact())).await {
             // A failed `sync` stops the member, which may publish the reason only a moment later.

@@ -192,7 +192,7 @@ impl<S: StateMachine> Node<S> {
         let _request = EndOnDrop { views: &self.system.views, marker };
 
         // After a linearizable read, this member has applied the entry, which starts the hashing.
-        let read = Box::pin(self.read(|_| ()));
+        let read = Box::pin(self.read_after_slow_step());
         let caught_up = self.unless_blocked(self.default_timeout(), read).await;
         let receiver = self.system.views.take_hash(&marker_key(marker));
         caught_up.map_err(|error| format!("the member has not caught up: {error}"))?;

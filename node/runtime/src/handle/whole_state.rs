@@ -6,6 +6,7 @@ use crate::cluster::error::Error;
 use crate::cluster::problem::StateProblem;
 use crate::handle::Node;
 use holm_raft_core::bug;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The interval at which a waiting call looks for a problem of the state machine.
@@ -31,21 +32,48 @@ impl<S: StateMachine> Node<S> {
 
     /// Waits until a problem has blocked the state machine for too long, and returns the problem.
     async fn lasting_problem(&self, timeout: Duration) -> StateProblem {
-        // The call's own `sync` or `view` may be slow enough to count as a stall, and deserves the
-        // whole timeout. An earlier stall gets only the time to report that it has just ended.
-        let mut remaining = match self.state_problem() {
-            Some(StateProblem::Stalled) => timeout.min(EARLIER_STALL_WAIT_MAX),
-            _ => timeout,
-        };
+        // A stall that began before the call gets only the time to report that it has just ended.
+        let mut is_earlier_stall = self.state_problem() == Some(StateProblem::Stalled);
+        let mut limit =
+            if is_earlier_stall { timeout.min(EARLIER_STALL_WAIT_MAX) } else { timeout };
+        let mut blocked_for = Duration::ZERO;
 
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            match self.state_problem().filter(StateProblem::blocks_requests) {
-                Some(problem) if remaining <= POLL_INTERVAL => return problem,
-                Some(_) => remaining -= POLL_INTERVAL,
-                None => remaining = timeout,
+            let Some(problem) = self.state_problem().filter(StateProblem::blocks_requests) else {
+                is_earlier_stall = false;
+                limit = timeout;
+                blocked_for = Duration::ZERO;
+                continue;
+            };
+
+            // The call's own `sync` or `view` may be slow enough to count as a stall. The higher
+            // limit outlasts that step, because a busy member reports the stall for a while longer.
+            if !is_earlier_stall {
+                limit = limit.max(self.slow_step_limit());
+            }
+
+            blocked_for += POLL_INTERVAL;
+            if blocked_for >= limit {
+                return problem;
             }
         }
+    }
+
+    /// Performs a linearizable read, and repeats it if it times out behind a `sync` or `view`.
+    pub(super) async fn read_after_slow_step(&self) -> Result<(), Error> {
+        loop {
+            match self.read(|_| ()).await {
+                Err(Error::StateUnavailable { .. }) if !self.slow_step_limit().is_zero() => {}
+                result => return result,
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the time that the applier's current step on the whole state may take, or zero.
+    fn slow_step_limit(&self) -> Duration {
+        Duration::from_millis(self.system.slow_step_ms_max.load(Ordering::Relaxed))
     }
 }
 
@@ -78,6 +106,25 @@ mod tests {
                 Ok(())
             };
             assert_eq!(node.unless_blocked(TIMEOUT, work).await, expected, "{duration:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_step_has_its_own_limit() {
+        let cluster = Cluster::<Counter>::start(1).await;
+        let node = &cluster[1];
+
+        for (seconds, succeeds) in [(15, true), (25, false)] {
+            let work = async {
+                sleep(POLL_INTERVAL).await;
+                node.system.slow_step_ms_max.store(20_000, Ordering::Relaxed);
+                *node.system.problem() = Some(StateProblem::Stalled);
+                sleep(Duration::from_secs(seconds)).await;
+                *node.system.problem() = None;
+                Ok(())
+            };
+            let result = node.unless_blocked(Duration::from_secs(2), work).await;
+            assert_eq!(result.is_ok(), succeeds, "{seconds} s");
         }
     }
 }

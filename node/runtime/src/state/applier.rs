@@ -32,6 +32,10 @@ use tokio::time::Instant;
 const SLOW_MS: u64 = 2;
 /// The number of commands whose memory the state machine may prefetch at a time.
 const PREFETCH_COMMANDS: usize = 32;
+/// The time for which callers wait for the copy or `sync` of a snapshot, in milliseconds.
+const FREEZE_MS_MAX: u64 = 600_000;
+/// The same for the copy or `view` of a backup or a hash. Another member can often step in.
+const VIEW_MS_MAX: u64 = 60_000;
 
 /// A work item that the driver sends to the applier.
 pub(crate) enum Work {
@@ -349,7 +353,7 @@ impl<S: StateMachine> Applier<S> {
 
             // Copy the state for a snapshot. The copy is encoded later, outside this task.
             Work::Freeze(meta) => {
-                let encode = self.replica.copy_for_compaction()?;
+                let encode = self.slow_step(FREEZE_MS_MAX, Replica::copy_for_compaction)?;
                 self.report(Report::Frozen(StateCopy { meta, encode }));
                 Ok(())
             }
@@ -367,14 +371,24 @@ impl<S: StateMachine> Applier<S> {
             // Copy the state for a backup.
             Work::Copy(mut meta, reply) => {
                 bug!(BackupOfAnotherIndex => meta.last.index = meta.last.index.next());
+                let encode = self.slow_step(VIEW_MS_MAX, Replica::copy_whole);
                 // Sending fails only if the caller has stopped waiting.
-                let _ = reply.send(Some(StateCopy { meta, encode: self.replica.copy_whole() }));
+                let _ = reply.send(Some(StateCopy { meta, encode }));
                 Ok(())
             }
             Work::Preserve(contents) => self.replica.preserve(&self.replica.disk(), contents),
             Work::PublishExpiry => self.replica.publish_expiry(),
             Work::Restore(snapshot) => self.restore(&snapshot),
         }
+    }
+
+    /// Runs a step whose duration grows with the state, and which can't report progress. Calls on
+    /// the whole state wait `ms_max` for it, even if it counts as a stall.
+    fn slow_step<T>(&mut self, ms_max: u64, step: impl FnOnce(&mut Replica<S>) -> T) -> T {
+        self.replica.system.slow_step_ms_max.store(ms_max, Ordering::Relaxed);
+        let result = step(&mut self.replica);
+        self.replica.system.slow_step_ms_max.store(0, Ordering::Relaxed);
+        result
     }
 
     /// Replays a batch that the database already contains, as far as its receipts exist.
@@ -476,7 +490,7 @@ impl<S: StateMachine> Applier<S> {
             // A database can only be hashed while no transaction is open.
             self.end_batch(id, time)?;
 
-            let job = self.replica.hash_job(control);
+            let job = self.slow_step(VIEW_MS_MAX, |replica| replica.hash_job(control));
             let hash_and_send = move || {
                 // Sending fails if the verification has been abandoned.
                 let _ = sender.send(job().map(|hash| (id.index, hash)));

@@ -81,6 +81,8 @@ pub struct SharedState {
     write_health: Mutex<WriteHealth>,
     /// The time since the applier was last seen idle, in milliseconds.
     pub(crate) applier_busy_ms: AtomicU64,
+    /// The time that the applier's current step on the whole state may take, in milliseconds, or 0.
+    pub(crate) slow_step_ms_max: AtomicU64,
     /// Whether the state may still lack a new cluster's initial version.
     pub(crate) awaits_initial_version: AtomicBool,
     /// Whether the application keeps its state in a database. Set while the member opens.
@@ -139,6 +141,7 @@ impl SharedState {
             error_causes: Mutex::default(),
             write_health: Mutex::default(),
             applier_busy_ms: AtomicU64::new(0),
+            slow_step_ms_max: AtomicU64::new(0),
             awaits_initial_version: AtomicBool::new(false),
             has_database: AtomicBool::new(false),
             page_url: OnceLock::new(),
