@@ -8,7 +8,9 @@ use clap::Args;
 use holm_runtime::cluster::topology::{Island, Member, Topology, with_port};
 use holm_runtime::config::access_settings::AccessSettings;
 use holm_runtime::config::security::Security;
-use holm_runtime::config::setup::{HTTP_PORT, create_credentials, replace_private_file};
+use holm_runtime::config::setup::{
+    HTTP_PORT, choose_island, create_credentials, replace_private_file,
+};
 use holm_runtime::config::{Config, Storage};
 use holm_runtime::handle::fetch_access_rules;
 use holm_runtime::handle::join::{JoinError, JoinTicket, join};
@@ -33,9 +35,6 @@ Examples:
 
 The new member gets the cluster's tokens and client CAs. To serve HTTPS, first put tls.pem and
 tls.key from `holm cert new` into --dir, and pass --http.";
-
-/// The name of the member's copy of the file with the proxy's credentials.
-const PROXY_CREDENTIALS: &str = "proxy-credentials";
 
 const TOPOLOGY_REMINDER: &str = "Copy this member's entries in topology.toml into the other \
     members' files, because a restore takes its members from them.\n";
@@ -147,7 +146,7 @@ pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let mut text = format!("{notice}{}", render_config(args, &storage_line));
     // `proxy_login` is `Some` if there is a proxy, which may or may not need credentials.
     if let Some(credentials) = proxy_login {
-        text += &save_proxy(args, credentials.as_ref().map(|text| text.as_str()))?;
+        text += &args.outbound.save(&args.dir, credentials.as_ref())?;
     }
     text += &access.toml;
 
@@ -177,7 +176,7 @@ fn fetch_error(node: u64, error: JoinError) -> String {
 
 /// Returns a topology that has only the joining member and its island (its network).
 fn initial_topology(args: &JoinArgs, security: &Security, proxy: Option<&Proxy>) -> Topology {
-    let island = choose_island(args, proxy);
+    let island = choose_island(&args.island, args.ticket.node, &args.member, proxy);
     let mut member = Member::new(args.ticket.node, &island, args.address.clone());
     member.relay = !args.no_relay;
     if args.witness {
@@ -204,35 +203,6 @@ fn choose_storage(args: &JoinArgs) -> Result<(Storage, String), Failure> {
     let path = overrides.data_dir.map_or_else(|| Ok("data".into()), std::path::absolute)?;
     let text = path.to_str().ok_or("--data-dir is not UTF-8; choose another directory")?;
     Ok((Storage::Disk(args.dir.join(&path)), format!("data_dir = {}", toml_string(text))))
-}
-
-/// Returns the new member's island, where an empty name selects that of the contacted member. That
-/// default would not work behind a proxy, because members of one island dial each other directly.
-fn choose_island(args: &JoinArgs, proxy: Option<&Proxy>) -> String {
-    let is_proxied = |address: &String| proxy.is_some_and(|proxy| proxy.applies_to(address));
-    if args.island.is_empty() && args.member.iter().any(is_proxied) {
-        return format!("island-{}", args.ticket.node);
-    }
-    args.island.clone()
-}
-
-/// Copies the proxy's credentials into the member's directory, and returns the proxy's lines of
-/// `holm.toml`.
-fn save_proxy(args: &JoinArgs, credentials: Option<&str>) -> Result<String, Failure> {
-    if let Some(text) = credentials {
-        replace_private_file(&args.dir.join(PROXY_CREDENTIALS), text)?;
-    }
-
-    let flags = &args.outbound;
-    let settings = [
-        ("proxy", flags.proxy.as_deref().map(str::trim)),
-        ("proxy_credentials", credentials.map(|_| PROXY_CREDENTIALS)),
-        ("no_proxy", flags.no_proxy.as_deref()),
-    ];
-    let lines = settings
-        .into_iter()
-        .filter_map(|(key, value)| Some(format!("{key} = {}\n", toml_string(value?))));
-    Ok(lines.collect())
 }
 
 /// Creates the member's directory, private key and copy of the shared secrets, reusing files that

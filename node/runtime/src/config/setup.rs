@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::config::secrets::load_security;
 use crate::config::security::Security;
 pub use holm_state::fs::sync_directory;
-use holm_transport::{KeyPair, PrivateKey, Secret};
+use holm_transport::{KeyPair, PrivateKey, Proxy, Secret};
 use std::fmt::Write as _;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write as _};
@@ -179,6 +179,18 @@ pub fn key_text(comment: &str, pair: &KeyPair) -> Zeroizing<String> {
 /// Returns the text of a secrets file: a comment, the secret's id as a comment, and the secret.
 pub fn secret_text(comment: &str, secret: &Secret) -> Zeroizing<String> {
     Zeroizing::new(format!("{comment}# id {}\n{}\n", secret.id(), *secret.reveal()))
+}
+
+/// Returns the island of the joining member `node`, where an empty name selects that of the
+/// contacted member. That default would not work behind a proxy, because members of one island dial
+/// each other directly.
+#[must_use]
+pub fn choose_island(name: &str, node: u64, contacts: &[String], proxy: Option<&Proxy>) -> String {
+    let is_proxied = |address: &String| proxy.is_some_and(|proxy| proxy.applies_to(address));
+    if name.is_empty() && contacts.iter().any(is_proxied) {
+        return format!("island-{node}");
+    }
+    name.to_owned()
 }
 
 /// Creates the directory of the joining member `node`, with its private key and a copy of the

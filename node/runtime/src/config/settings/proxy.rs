@@ -3,11 +3,15 @@
 use super::{ProxyOverrides, Settings};
 use crate::cluster::topology::FileError;
 use crate::config::secrets::read_private_file;
+use crate::config::setup::{replace_private_file, toml_string};
 use holm_transport::Proxy;
 use serde::{Deserialize, Deserializer};
+use std::path::Path;
 use zeroize::Zeroizing;
 
 const CREDENTIALS_HINT: &str = "specify a file with the single line USER:PASSWORD";
+/// The name of a joined member's copy of the file with the proxy's credentials.
+const CREDENTIALS_FILE: &str = "proxy-credentials";
 
 type FileText = Zeroizing<String>;
 
@@ -36,6 +40,28 @@ impl ProxyOverrides {
         };
         let proxy = proxy.credentials(user, password).map_err(invalid("proxy_credentials"))?;
         Ok(Some((proxy, Some(text))))
+    }
+
+    /// Copies the proxy's credentials into a member's directory, and returns the proxy's lines of
+    /// `holm.toml`.
+    pub fn save(
+        &self,
+        directory: &Path,
+        credentials: Option<&FileText>,
+    ) -> Result<String, FileError> {
+        if let Some(text) = credentials {
+            replace_private_file(&directory.join(CREDENTIALS_FILE), text)?;
+        }
+
+        let settings = [
+            ("proxy", self.proxy.as_deref().map(str::trim)),
+            ("proxy_credentials", credentials.map(|_| CREDENTIALS_FILE)),
+            ("no_proxy", self.no_proxy.as_deref()),
+        ];
+        let lines = settings
+            .into_iter()
+            .filter_map(|(key, value)| Some(format!("{key} = {}\n", toml_string(value?))));
+        Ok(lines.collect())
     }
 }
 

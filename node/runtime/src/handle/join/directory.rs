@@ -6,6 +6,7 @@ use crate::StateMachine;
 use crate::cluster::topology::{FileError, Island, MEMBER_PORT, Member, Topology, with_port};
 use crate::config::access_settings::AccessSettings;
 use crate::config::secrets::read_private_file;
+use crate::config::settings::ProxyOverrides;
 use crate::config::setup::{
     self, CONFIG, ENCRYPTED_LINKS_TOML, ListenAddresses, SECRETS, TOPOLOGY,
 };
@@ -13,6 +14,7 @@ use crate::config::{Config, Storage};
 use crate::handle::{Deadline, NodeBuilder};
 use crate::storage::open::system_environment;
 use holm_transport::KeyPair;
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,7 +23,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const DATA: &str = "data";
 
 /// Options for [`NodeBuilder::join`]. An address without a port gets the port 7600.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 #[must_use]
 pub struct JoinOptions {
@@ -30,7 +32,18 @@ pub struct JoinOptions {
     listen: Option<String>,
     island: String,
     secret_file: Option<PathBuf>,
+    outbound: ProxyOverrides,
     timeout: Duration,
+}
+
+/// Omits the proxy, whose URL may contain a password.
+impl fmt::Debug for JoinOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JoinOptions")
+            .field("members", &self.members)
+            .field("address", &self.address)
+            .finish_non_exhaustive()
+    }
 }
 
 impl JoinOptions {
@@ -42,6 +55,7 @@ impl JoinOptions {
             listen: None,
             island: String::new(),
             secret_file: None,
+            outbound: ProxyOverrides::default(),
             timeout: DEFAULT_TIMEOUT,
         }
     }
@@ -56,7 +70,8 @@ impl JoinOptions {
         Self { listen: Some(listen.into()), ..self }
     }
 
-    /// Sets the new member's island. Default: that of the member that responds.
+    /// Sets the new member's island. Default: that of the member that responds, or `island-ID`
+    /// behind a proxy.
     pub fn with_island(self, island: impl Into<String>) -> Self {
         Self { island: island.into(), ..self }
     }
@@ -64,6 +79,24 @@ impl JoinOptions {
     /// Copies the cluster's secrets from this file, unless the directory has the file `secrets`.
     pub fn with_secret_file(self, path: impl Into<PathBuf>) -> Self {
         Self { secret_file: Some(path.into()), ..self }
+    }
+
+    /// Dials other islands through the HTTP or SOCKS5 proxy at `url`, now and after every start.
+    pub fn with_proxy(mut self, url: impl Into<String>) -> Self {
+        self.outbound.proxy = Some(url.into());
+        self
+    }
+
+    /// Copies the proxy's credentials from this private file, which has the line `USER:PASSWORD`.
+    pub fn with_proxy_credentials(mut self, path: impl Into<PathBuf>) -> Self {
+        self.outbound.proxy_credentials = Some(path.into());
+        self
+    }
+
+    /// Sets the comma-separated domains, addresses and CIDR ranges to dial without the proxy.
+    pub fn with_no_proxy(mut self, exceptions: impl Into<String>) -> Self {
+        self.outbound.no_proxy = Some(exceptions.into());
+        self
     }
 
     /// Sets the time limit, including retries. Default: 30 s.
@@ -87,8 +120,8 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// Like `holm join`, this call fills `directory` with a private key, the topology, the storage
     /// and a `holm.toml` with the cluster's access rules. The cluster's secret comes from the file
-    /// `secrets` in `directory`, or from [`JoinOptions::with_secret_file`]. For insecure links, a
-    /// proxy or a custom environment, use [`join_as`].
+    /// `secrets` in `directory`, or from [`JoinOptions::with_secret_file`]. For insecure links or a
+    /// custom environment, use [`join_as`].
     ///
     /// Once the member has joined, the call ignores `options` and acts as
     /// [`from_dir`](Self::from_dir), so every start can run the same code. After a crash, a timeout
@@ -132,8 +165,15 @@ async fn create_member<S: StateMachine>(
 ) -> Result<(), JoinError> {
     options.complete_addresses()?;
     let deadline = Deadline::new(options.timeout);
+    let (proxy, proxy_login) = options.outbound.load()?.unzip();
+    options.island =
+        setup::choose_island(&options.island, ticket.node, &options.members, proxy.as_ref());
+
     let mut config = initial_config(directory, ticket, &options)?;
-    let env = system_environment(&config.storage)?;
+    let mut env = system_environment(&config.storage)?;
+    if let Some(proxy) = proxy {
+        env = env.with_proxy(proxy);
+    }
     join_as::<S>(&mut config, &env, ticket, &options.members, options.timeout).await?;
 
     let member = Member::new(ticket.node, &options.island, options.address.clone());
@@ -143,6 +183,11 @@ async fn create_member<S: StateMachine>(
     };
     let files = format!("topology = \"{TOPOLOGY}\"\n{ENCRYPTED_LINKS_TOML}\ndata_dir = \"{DATA}\"");
     let mut text = setup::config_text(&ticket.cluster, ticket.node, &files, &addresses);
+
+    // `proxy_login` is `Some` if there is a proxy, which may or may not need credentials.
+    if let Some(credentials) = proxy_login {
+        text += &options.outbound.save(directory, credentials.as_ref())?;
+    }
 
     // Without the cluster's tokens, this member's administrative API would admit every client. The
     // witness serves no data, and is not trusted with them.
