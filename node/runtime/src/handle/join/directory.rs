@@ -4,7 +4,9 @@ use super::access::fetch_access_rules;
 use super::{JoinError, JoinTicket, join_as};
 use crate::StateMachine;
 use crate::cluster::topology::{FileError, Island, MEMBER_PORT, Member, Topology, with_port};
+use crate::config::access::ReportedRules;
 use crate::config::access_settings::AccessSettings;
+use crate::config::environment::Environment;
 use crate::config::secrets::read_private_file;
 use crate::config::settings::ProxyOverrides;
 use crate::config::setup::{
@@ -19,6 +21,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The wait for silent members, if those that respond know no access rules.
+const SILENT_MEMBER_WAIT: Duration = Duration::from_secs(5);
 /// The subdirectory with the member's storage.
 const DATA: &str = "data";
 
@@ -194,9 +198,7 @@ async fn create_member<S: StateMachine>(
     if config.is_witness() {
         text.insert_str(0, setup::WITNESS_NOTICE);
     } else {
-        let timeout = deadline.remaining();
-        let rules =
-            fetch_access_rules(&mut config, &env, ticket, &options.members, timeout).await?;
+        let rules = fetch_rules(&mut config, &env, ticket, &options.members, &deadline).await?;
         let access = AccessSettings::create(rules, directory, &addresses.http)?;
         for warning in &access.warnings {
             tracing::warn!(node = ticket.node, "{warning}");
@@ -209,6 +211,24 @@ async fn create_member<S: StateMachine>(
     setup::replace_private_file(&directory.join(TOPOLOGY), &topology)?;
     setup::replace_private_file(&directory.join(CONFIG), &text)?;
     Ok(())
+}
+
+/// Fetches the cluster's access rules. Programs without an HTTP API have none, so a member that is
+/// down must not cost the whole timeout when the others have responded.
+async fn fetch_rules(
+    config: &mut Config,
+    env: &Environment,
+    ticket: &JoinTicket,
+    contacts: &[String],
+    deadline: &Deadline,
+) -> Result<Option<ReportedRules>, JoinError> {
+    let short_wait = deadline.remaining().min(SILENT_MEMBER_WAIT);
+    let result = fetch_access_rules(config, env, ticket, contacts, short_wait).await;
+    if !matches!(result, Err(JoinError::Unanswered { .. })) {
+        return result;
+    }
+
+    fetch_access_rules(config, env, ticket, contacts, deadline.remaining()).await
 }
 
 /// Creates the member's credentials, and returns a configuration that lists only this member.
