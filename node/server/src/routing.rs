@@ -57,6 +57,56 @@ pub struct Options {
     pub timeout: Duration,
 }
 
+impl Options {
+    /// Sets [`keys`](Self::keys).
+    #[must_use]
+    pub fn with_keys(self, keys: impl IntoIterator<Item = KeyFrom>) -> Self {
+        Self { keys: keys.into_iter().collect(), ..self }
+    }
+
+    /// Sets [`hosts`](Self::hosts).
+    #[must_use]
+    pub fn with_hosts(self, hosts: Hosts) -> Self {
+        Self { hosts: Some(hosts), ..self }
+    }
+
+    /// Sets [`redirect`](Self::redirect).
+    #[must_use]
+    pub fn with_redirect(self, redirect: Redirect) -> Self {
+        Self { redirect: Some(redirect), ..self }
+    }
+
+    /// Sets [`claim`](Self::claim).
+    #[must_use]
+    pub fn with_claim(self, claim: Option<Duration>) -> Self {
+        Self { claim, ..self }
+    }
+
+    /// Sets [`kept`](Self::kept).
+    #[must_use]
+    pub fn with_kept(self, kept: Duration) -> Self {
+        Self { kept, ..self }
+    }
+
+    /// Sets [`prefer`](Self::prefer).
+    #[must_use]
+    pub fn with_prefer(self, prefer: Prefer) -> Self {
+        Self { prefer, ..self }
+    }
+
+    /// Sets [`body_bytes_max`](Self::body_bytes_max).
+    #[must_use]
+    pub fn with_body_bytes_max(self, body_bytes_max: usize) -> Self {
+        Self { body_bytes_max, ..self }
+    }
+
+    /// Sets [`timeout`](Self::timeout).
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+}
+
 /// The scheme and port of the URLs that clients are redirected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redirect {
