@@ -87,6 +87,6 @@ fn root_does_not_shadow_released_names() {
     use holm::courier::*;
     use holm::*;
 
-    assert_movable::<Outcome>();
+    assert_movable::<Outcome<u8>>();
     assert_movable::<Consistency>();
 }
