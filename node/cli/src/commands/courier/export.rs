@@ -23,7 +23,11 @@ use holm_server::units::parse_size;
 use holm_transport::{KeyPair, PublicKey};
 use std::path::PathBuf;
 
+const TIMEOUT_NOTE: &str =
+    "Without --timeout, the member gets 1h to prepare the bundle; the other steps get 10s.";
+
 #[derive(clap::Args)]
+#[command(after_help = TIMEOUT_NOTE)]
 pub(in crate::commands) struct ExportArgs {
     /// Courier name
     name: String,
