@@ -599,8 +599,12 @@ impl Driver {
     fn remove_expired(&mut self, now: u64) {
         self.pending.expire_requests(&mut self.cx, now);
         self.rpc.expire_calls(&self.cx, now);
-        self.cx.system.views.expire_hashes(EXPIRY_TICKS * millis(self.cx.config.tick));
         self.snapshots.release_sent_snapshots(&self.cx, &self.log);
+
+        // A caller can't claim its hash while it waits behind a slow `view`.
+        if self.cx.system.slow_step_limit().is_zero() {
+            self.cx.system.views.expire_hashes(EXPIRY_TICKS * millis(self.cx.config.tick));
+        }
     }
 
     /// Whether this tick publishes the status. A large or idle cluster publishes less often.

@@ -6,7 +6,6 @@ use crate::cluster::error::Error;
 use crate::cluster::problem::StateProblem;
 use crate::handle::Node;
 use holm_raft_core::bug;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The interval at which a waiting call looks for a problem of the state machine.
@@ -50,7 +49,7 @@ impl<S: StateMachine> Node<S> {
             // The call's own `sync` or `view` may be slow enough to count as a stall. The higher
             // limit outlasts that step, because a busy member reports the stall for a while longer.
             if !is_earlier_stall {
-                limit = limit.max(self.slow_step_limit());
+                limit = limit.max(self.system.slow_step_limit());
             }
 
             blocked_for += POLL_INTERVAL;
@@ -64,16 +63,12 @@ impl<S: StateMachine> Node<S> {
     pub(super) async fn read_after_slow_step(&self) -> Result<(), Error> {
         loop {
             match self.read(|_| ()).await {
-                Err(Error::StateUnavailable { .. }) if !self.slow_step_limit().is_zero() => {}
+                Err(Error::StateUnavailable { .. }) if !self.system.slow_step_limit().is_zero() => {
+                }
                 result => return result,
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Returns the time that the applier's current step on the whole state may take, or zero.
-    fn slow_step_limit(&self) -> Duration {
-        Duration::from_millis(self.system.slow_step_ms_max.load(Ordering::Relaxed))
     }
 }
 
@@ -81,6 +76,7 @@ impl<S: StateMachine> Node<S> {
 mod tests {
     use super::*;
     use crate::testing::{Cluster, Counter};
+    use std::sync::atomic::Ordering;
     use tokio::time::sleep;
 
     #[tokio::test(start_paused = true)]

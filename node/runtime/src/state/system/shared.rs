@@ -498,6 +498,11 @@ impl SharedState {
     fn write(&self) -> RwLockWriteGuard<'_, AppliedState> {
         self.current.write().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Returns the time that the applier's current step on the whole state may take, or zero.
+    pub(crate) fn slow_step_limit(&self) -> Duration {
+        Duration::from_millis(self.slow_step_ms_max.load(Ordering::Relaxed))
+    }
 }
 
 /// Returns the interval, in milliseconds, at which an idle leader appends clock entries to advance
