@@ -1,7 +1,7 @@
 //! Checks that the run's cluster begins with its founders' common state version.
 //!
 //! Invariants, if the members upgrade automatically:
-//! - The first committed command raises the state to that version.
+//! - The first committed command raises the state to that version, unless its data has it.
 //! - No read sees a lower version, on any member and after any restart.
 
 use super::features::needed_by_entry;
@@ -17,6 +17,8 @@ const NAME: &str = "a new cluster begins with its version";
 struct Beginning {
     /// The lowest version with which a data member has started.
     common_version: Option<u32>,
+    /// The version of the imported or restored data.
+    data_version: u32,
     has_command: bool,
 }
 
@@ -33,6 +35,16 @@ pub(crate) fn record_start(member: u64) {
     });
 }
 
+pub(crate) fn record_data(version: u32) {
+    Beginning::with(|run| run.data_version = version);
+}
+
+/// Whether the cluster has yet to choose its version, which it does without a founder that it has
+/// never seen.
+pub(crate) fn is_undecided() -> bool {
+    upgrades_automatically() && !uses_store() && !Beginning::with(|run| run.has_command)
+}
+
 pub(crate) fn check_committed(member: u64, entry: &Entry) {
     if entry.kind != EntryKind::Command || is_witness(member) {
         return;
@@ -41,7 +53,8 @@ pub(crate) fn check_committed(member: u64, entry: &Entry) {
     let is_first = !Beginning::with(|run| std::mem::replace(&mut run.has_command, true));
     if is_first {
         let version = needed_by_entry(entry).map_or(0, |build| build.state_version);
-        check("the first command leaves the state at", version);
+        let data_version = Beginning::with(|run| run.data_version);
+        check("the first command leaves the state at", version.max(data_version));
     }
 }
 

@@ -5,6 +5,7 @@
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
+use crate::node_sim::checkers::initial_version;
 use crate::node_sim::context::findings::{count_event, ensure, event_count, report};
 use crate::node_sim::schedule::{Plan, streams};
 use crate::node_sim::workloads::backups::{WallClock, restore_env, single_member_config};
@@ -54,6 +55,7 @@ pub(crate) async fn prepare(plan: &Plan, members: &[Member]) {
     } else if random.one_in(3) {
         count_event("states imported");
         let state = Files::default().open().populated(IMPORTED);
+        initial_version::record_data(state.version());
         holm_runtime::import_into(state, 1, &storages).await.map(drop).map_err(Into::into)
     } else {
         restore(plan, &storages, log_millis, Files::default().open()).await
@@ -91,8 +93,9 @@ async fn restore(
     let env = Environment { clock: Arc::<SkewedClock>::clone(&clock), ..env };
     let config = Config { start: Start::Bootstrap, ..single_member_config() };
 
-    // The backup stays at version 0, so that any build can load it.
-    let builder = Node::builder(config).environment(env).upgrade_automatically(false);
+    // A backup at version 0 leaves the upgrades to the run, and older builds can load it.
+    let is_upgraded = !plan.settings.older_builds && plan.settings.seed.is_multiple_of(2);
+    let builder = Node::builder(config).environment(env).upgrade_automatically(is_upgraded);
     let node = builder.open(state).await?;
 
     // Log time follows the leader's clock, so the second entry carries the jump into the log.
@@ -101,6 +104,7 @@ async fn restore(
     node.propose_no_op().await?;
     assert!(node.system().now().0 >= log_millis, "log time follows the clock");
 
+    initial_version::record_data(node.version().await?);
     let backup = node.backup(ReadOptions::default()).await?;
     node.shutdown().await;
     holm_runtime::restore(&backup, backup.cluster(), storages).await?;

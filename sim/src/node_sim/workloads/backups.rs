@@ -243,9 +243,7 @@ pub(super) async fn open_epoch(
     } else {
         // A database keeps the commands that its log has lost to corruption.
         let expected = outcomes::count_up_to(index).max(database.open().applied());
-        // An upgrade would change the state that is to be compared.
-        let builder = Node::builder(config).environment(env).upgrade_automatically(false);
-        let node = builder.open(database.open()).await?;
+        let node = Node::open_with(config, env, database.open()).await?;
         let state = node.read(Register::clone).await?;
         if state.applied() != expected {
             return Err(format!("{} commands are applied, not {expected}", state.applied()).into());

@@ -6,16 +6,19 @@
 
 use super::member::{Member, MemberState};
 use crate::common::schedule::step::Naming;
-use crate::node_sim::checkers::features;
+use crate::node_sim::checkers::{features, initial_version};
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::builds::{self, Build, Declared, Release};
-use crate::node_sim::context::conditions::{
-    is_witness, upgrades_automatically, uses_databases, uses_store,
-};
+use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
 use crate::node_sim::context::findings::{count_event, event_count};
 use crate::node_sim::schedule::{Action, Plan};
 use holm_runtime::members::StorageKind;
 use std::sync::atomic::Ordering;
+
+#[derive(Default)]
+struct CommonBuild(Option<Build>);
+
+impl RunState for CommonBuild {}
 
 /// Chooses the build of the process that is about to start.
 pub(super) fn choose(state: &MemberState) {
@@ -27,22 +30,21 @@ pub(super) fn choose(state: &MemberState) {
         features::expect_store();
     }
 
-    // A restored cluster may choose its version without a founder, and lock out an older one.
-    let is_restored = event_count("clusters with an old log") > 0;
-    let may_be_skipped = is_restored && upgrades_automatically() && !uses_store();
-
     let node = state.node;
     let may_be_older = state.is_founder.load(Ordering::Relaxed)
         && state.storage == StorageKind::Disk
         && !is_witness(node)
-        && !may_be_skipped
         && !may_lose_vote(plan, node);
-    if !may_be_older || state.host.random().one_in(3) {
-        return builds::declare(node, Build::CURRENT);
-    }
-
+    let is_restored = event_count("clusters with an old log") > 0;
     let previous = Declared::with(|Declared(builds)| builds.get(&node).copied());
-    let build = previous.unwrap_or_else(|| oldest_build(plan)).or_newer(&mut state.host.random());
+
+    let build = if may_be_older && is_restored && initial_version::is_undecided() {
+        previous.unwrap_or_else(|| common_build(state))
+    } else if may_be_older && !state.host.random().one_in(3) {
+        previous.unwrap_or_else(|| oldest_build(plan)).or_newer(&mut state.host.random())
+    } else {
+        Build::CURRENT
+    };
     if build != Build::CURRENT {
         count_event("starts of older builds");
     }
@@ -60,6 +62,18 @@ pub(crate) fn upgrade_all(members: &[Member]) {
             member.host.restart();
         }
     }
+}
+
+/// Returns the build that a restored cluster's founders share until its first command. Any quorum
+/// of them may choose the version, and would lock out an older founder that it has never seen.
+fn common_build(state: &MemberState) -> Build {
+    let plan = state.plan();
+    if (1..=plan.founders()).any(|founder| may_lose_vote(plan, founder)) {
+        return Build::CURRENT;
+    }
+
+    let drawn = oldest_build(plan).or_newer(&mut state.host.random());
+    CommonBuild::with(|CommonBuild(build)| *build.get_or_insert(drawn))
 }
 
 /// Returns the oldest build that has what the run needs from its start.

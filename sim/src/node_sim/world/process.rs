@@ -14,11 +14,10 @@ use crate::common::random::Random;
 use crate::common::restart_states::Found;
 use crate::common::schedule::Mode;
 use crate::compat::targets::PROCESS;
-use crate::node_sim::checkers::committed_log;
+use crate::node_sim::checkers::{committed_log, initial_version};
+use crate::node_sim::context::builds::{self, Build};
 use crate::node_sim::context::cluster::record_down;
-use crate::node_sim::context::conditions::{
-    is_witness, upgrades_automatically, uses_databases, uses_store,
-};
+use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
 use crate::node_sim::context::findings::{
     action_count, count_event, ensure, event_count, now, report, report_violation, trace_note,
 };
@@ -126,7 +125,8 @@ impl MemberState {
         }
 
         // A new cluster chooses its version without such a founder, and may lock out its build.
-        let may_be_locked_out = settings.older_builds && upgrades_automatically();
+        let may_be_locked_out =
+            initial_version::is_undecided() && builds::of(self.node) != Build::CURRENT;
         if random.one_in(4) && !may_be_locked_out {
             return self.run_another_program(env).await;
         }

@@ -82,13 +82,7 @@ impl Cluster {
 
         let members = 1..=random.pick(&[VOTERS, LEARNER]);
         for member in members.clone() {
-            let mut build = program.draw_build(random);
-
-            // With only current founders, the first command would rule out all older releases.
-            if member == 1 && program == (Program::Registers { upgrades_automatically: true }) {
-                build.release = build.release.min(Release::V0_1_3);
-            }
-            builds::declare(member, build);
+            builds::declare(member, program.draw_build(random));
         }
 
         let topology = Topology::from_addresses(members.map(address));
