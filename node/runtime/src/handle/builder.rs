@@ -176,6 +176,9 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// higher one. Afterwards no member can return to an older build. To keep that option while you
     /// try a new build, pass `false` on any member, and call [`Node::raise_version`] later.
     /// Default: `true`.
+    ///
+    /// With `false`, a new cluster also serves at version 0 until that call. Give each command that
+    /// relies on `on_upgrade` a [`required_version`](StateMachine::required_version).
     pub fn upgrade_automatically(self, upgrades_automatically: bool) -> Self {
         Self { upgrades_automatically, ..self }
     }
