@@ -19,12 +19,13 @@ pub use remote::Remote;
 pub use retry::Retry;
 pub use tls_hint::tls_hint;
 
-use crate::http::{IDEMPOTENCY_HEADER, REVISION_HEADER, VALUE_BYTES_MAX};
+use crate::http::{BACKUP_FORMAT_HEADER, IDEMPOTENCY_HEADER, REVISION_HEADER, VALUE_BYTES_MAX};
 use crate::web::access::Token;
 use axum::http::header::{AUTHORIZATION, DATE, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use bytes::Bytes;
 use holm_runtime::handle::failover::{WAIT_MAX, server_timeout};
+use holm_runtime::storage::backup::NAMED_VERSION;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -250,6 +251,9 @@ impl Client {
 
         if let Some(key) = &request.key {
             builder = builder.header(IDEMPOTENCY_HEADER, key);
+        }
+        if request.path.starts_with("/v1/backup") {
+            builder = builder.header(BACKUP_FORMAT_HEADER, NAMED_VERSION);
         }
         if let Some(token) = &self.token {
             let bearer = HeaderValue::try_from(format!("Bearer {}", token.reveal()));

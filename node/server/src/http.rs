@@ -59,6 +59,9 @@ pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 /// The name of the header that gives a retried write exactly-once semantics.
 pub const IDEMPOTENCY_HEADER: &str = "idempotency-key";
+/// The name of the header with the newest backup format that a client reads. Older members ignore
+/// it, whereas they would refuse a query parameter.
+pub(crate) const BACKUP_FORMAT_HEADER: &str = "holm-backup-format";
 /// The maximum value of the `timeout_ms` parameter.
 pub const TIMEOUT_MS_MAX: u64 = holm_runtime::handle::failover::TIMEOUT_MS_MAX;
 

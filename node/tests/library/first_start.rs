@@ -3,6 +3,7 @@
 use holm::backup::{import_into, stage, stage_import};
 use holm::store::Store;
 use holm::{Node, Position, ReadOptions, StateMachine};
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::testing::{Cluster, wait_for_status};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -128,5 +129,16 @@ async fn created_storage_refuses_another_state_machine() {
         let error = cluster.builder(1).open(Store::default()).await.map(drop).unwrap_err();
         assert!(error.to_string().contains("belongs to the state machine \"schema\""), "{error}");
         assert_serves(&open(cluster, 1).await).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn streamed_backup_has_a_format_that_its_reader_supports() {
+    let cluster = Cluster::<Schema>::new(1);
+    let node = open(&cluster, 1).await;
+
+    for (format_max, prefix) in [(1, b"HOLMBACK\x01"), (2, b"HOLMBACK\x02"), (3, b"HOLMBACK\x02")] {
+        let mut stream = node.stream_backup(ReadOptions::default(), format_max).await.unwrap();
+        assert!(stream.chunks.recv().await.unwrap().starts_with(prefix), "{format_max}");
     }
 }

@@ -21,7 +21,6 @@ use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::stop::Stop;
 use crate::config::{Config, Start};
-use crate::storage::backup::machine_name;
 use crate::storage::index_jump::{clock_warning, may_start_epoch};
 use crate::storage::open::{OpenError, OpenedStorage, is_unused};
 use crate::storage::restore::first_snapshot_meta;
@@ -108,7 +107,7 @@ impl Restoration {
     /// Refuses a program that runs another state machine than the staged backup names.
     pub(super) fn check_machine(&self, own: &MachineName) -> Result<(), OpenError> {
         let Phase::Staged(staged) = &self.phase else { return Ok(()) };
-        match machine_name::read(staged.backup.header().meta()) {
+        match staged.backup.header().machine() {
             Some(other) if !other.matches(own) => Err(OpenError::State(format!(
                 "the staged data belongs to {other}, but the program runs {own}; start the \
                  cluster's own program, or stage other data"

@@ -17,7 +17,6 @@ use crate::state::replica::epoch_start::EpochStart;
 use crate::state::replica::frozen::{EncodeFn, Encoded, uncompressed_bytes};
 use crate::state::views::JobControl;
 use crate::state::witness;
-use crate::storage::backup::machine_name;
 use crate::storage::epoch_start_job;
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
@@ -429,8 +428,7 @@ impl SnapshotManager {
             return Ok(());
         }
 
-        let meta = machine_name::attach(self.meta_at(cx, log, last)?, &cx.capabilities.machine);
-        applier.copy(meta, reply);
+        applier.copy(self.meta_at(cx, log, last)?, reply);
         Ok(())
     }
 

@@ -103,7 +103,9 @@ fn read_backup(content: &[u8], chunk_bytes: usize) -> bool {
     let incarnation = u64::from_le_bytes(*incarnation);
     let source = MemberId::new(NodeId(backup.header().source_node()), Incarnation(incarnation));
     let meta = backup.header().meta().clone();
-    assert_eq!(Backup::new(backup.cluster().to_owned(), source, meta, backup.data()), backup);
+    let machine = backup.header().machine().cloned();
+    let encoded = Backup::encode(backup.cluster().to_owned(), machine, source, meta, backup.data());
+    assert_eq!(encoded, backup);
 
     file[content.len() - 1 - chunk_bytes % content.len()] ^= 1;
     assert!(Backup::read(file.into()).is_err(), "a flipped bit is detected");

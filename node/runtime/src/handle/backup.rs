@@ -3,6 +3,8 @@
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
+use crate::cluster::identity::MachineName;
+use crate::compat::state_name;
 use crate::config::blocking::run_blocking;
 use crate::driver::DriverRequest;
 use crate::driver::memory_budget::{MemoryBudget, Reservation};
@@ -12,12 +14,14 @@ use crate::state::applier::StateCopy;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::Encoded;
 use crate::state::views::CancelOnDrop;
-use crate::storage::backup::{Backup, BackupWriter};
+use crate::storage::backup::{Backup, BackupWriter, NAMED_VERSION};
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Index, MemberId, bug};
+use holm_state::machine::STORE_NAME;
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot};
 
 /// The size up to which a [`BackupStream`] is encoded in one pass and buffered, in bytes.
@@ -69,12 +73,14 @@ impl<S: StateMachine> Node<S> {
         let control = cancel_on_drop.0.clone();
 
         let backups = Arc::clone(&self.backups);
+        let machine = self.machine_in_backups();
         #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
         let encoded = tokio::task::spawn_blocking(move || {
             let _reservation = reservation;
             // `u64::MAX` lets the encoder buffer a state of any size in memory.
             let data = encode(u64::MAX, &control).map_err(|error| encode_error(&error))?;
-            Ok(Backup::new(backups.cluster.clone(), backups.member, meta, &data.into_bytes()))
+            let cluster = backups.cluster.clone();
+            Ok(Backup::encode(cluster, machine, backups.member, meta, &data.into_bytes()))
         });
         encoded.await.map_err(|_| panic_error())?
     }
@@ -98,12 +104,14 @@ impl<S: StateMachine> Node<S> {
         let control = cancel_on_drop.0.clone();
 
         let backups = Arc::clone(&self.backups);
+        let machine = self.machine_in_backups();
         let write = move || {
             let _reservation = reservation;
             let data =
                 encode(BUFFERED_BYTES_MAX, &control).map_err(|error| encode_error(&error))?;
 
-            let file = BackupWriter::new(&backups.cluster, backups.member, &meta, data.len());
+            let BackupState { cluster, member, .. } = &*backups;
+            let file = BackupWriter::new(cluster, machine.as_ref(), *member, &meta, data.len());
             let result = file.write(&mut writer, |writer| data.write(writer));
             result
                 .and_then(|()| writer.flush())
@@ -118,12 +126,14 @@ impl<S: StateMachine> Node<S> {
     pub(super) async fn start_backup_stream(
         &self,
         options: ReadOptions,
+        format_max: u32,
     ) -> Result<BackupStream, Error> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
         let cancel_on_drop = CancelOnDrop::default();
         let control = cancel_on_drop.0.clone();
 
         let backups = Arc::clone(&self.backups);
+        let machine = self.machine_in_backups().filter(|_| format_max >= NAMED_VERSION);
         let (reply, response) = oneshot::channel();
         #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
         tokio::task::spawn_blocking(move || {
@@ -144,7 +154,8 @@ impl<S: StateMachine> Node<S> {
             };
 
             let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
-            let file = BackupWriter::new(&backups.cluster, backups.member, &meta, data.len());
+            let BackupState { cluster, member, .. } = &*backups;
+            let file = BackupWriter::new(cluster, machine.as_ref(), *member, &meta, data.len());
             let stream = BackupStream { index: meta.last.index, length: file.len(), chunks };
 
             // Both calls fail if the reader is gone.
@@ -157,6 +168,18 @@ impl<S: StateMachine> Node<S> {
         });
 
         response.await.map_err(|_| panic_error())?
+    }
+
+    /// Returns the state machine that backups name. Those of the built-in store and of an unnamed
+    /// state machine name none, so that every release can read them.
+    fn machine_in_backups(&self) -> Option<MachineName> {
+        let name = state_name::<S>();
+        if name.is_empty() || name == STORE_NAME {
+            return None;
+        }
+
+        let is_database = self.system.has_database.load(Ordering::Relaxed);
+        Some(MachineName { name: name.into(), is_database })
     }
 
     /// Returns a frozen copy of the state, and a reservation that excludes other backups.

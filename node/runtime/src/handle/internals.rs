@@ -93,10 +93,12 @@ pub trait NodeInternals<S: StateMachine> {
     /// a message for operators.
     fn snapshot_on(&self, to: u64) -> impl Future<Output = Result<SnapshotReport, String>> + Send;
 
-    /// Like [`backup`](Node::backup), but encodes the file while it is read.
+    /// Like [`backup`](Node::backup), but encodes the file while it is read. `format_max` is the
+    /// newest format version that the reader supports.
     fn stream_backup(
         &self,
         options: ReadOptions,
+        format_max: u32,
     ) -> impl Future<Output = Result<BackupStream, Error>> + Send;
 
     /// Stores `value` as a record (a replicated write-once value) under `name`, unless a record
@@ -220,8 +222,12 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         self.request_snapshot(to).await
     }
 
-    async fn stream_backup(&self, options: ReadOptions) -> Result<BackupStream, Error> {
-        self.start_backup_stream(options).await
+    async fn stream_backup(
+        &self,
+        options: ReadOptions,
+        format_max: u32,
+    ) -> Result<BackupStream, Error> {
+        self.start_backup_stream(options, format_max).await
     }
 
     async fn put_record_if_absent(&self, name: &[&[u8]], value: &[u8]) -> Result<Vec<u8>, Error> {

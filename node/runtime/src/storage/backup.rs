@@ -7,19 +7,20 @@
 //!  0            8         12       16
 //! ┌────────────┬─────────┬────────┬──────┬──────┬─────────────────────┐
 //! │ "HOLMBACK" │ version │ length │ head │ data │ BLAKE2b-256 of all  │
-//! │            │ u32 = 1 │ u32    │      │      │ before it, 32 bytes │
+//! │            │ u32     │ u32    │      │      │ before it, 32 bytes │
 //! └────────────┴─────────┴────────┴──────┴──────┴─────────────────────┘
 //! head  index u64 │ term u64 │ log time u64 │ node u64 │ incarnation u64 │ data's length u64
-//!       │ length u8, cluster's name │ configuration, to the end
+//!       │ length u8, cluster's name │ state machine (version 2) │ configuration, to the end
 //! ```
 //! Integers are little-endian. The data has the format of a snapshot, and contains the sessions,
 //! the keys and the state machine.
 
 mod file;
-pub(crate) mod machine_name;
+mod machine_name;
 
 pub use file::BackupFile;
 
+use crate::cluster::identity::MachineName;
 use crate::cluster::origin::Fingerprint;
 use crate::state::replica::epoch_start::EpochStart;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -32,14 +33,19 @@ use std::io::{self, Write};
 use std::ops::Range;
 
 const MAGIC: &[u8; 8] = b"HOLMBACK";
-const VERSION: u32 = 1;
+/// The format version that every release reads.
+pub const UNNAMED_VERSION: u32 = 1;
+/// The format version that also names the state machine.
+pub const NAMED_VERSION: u32 = 2;
 /// The length of the magic bytes, the version and the header length field.
 const PREFIX_BYTES: usize = 16;
+/// The position of the format version in the prefix.
+const VERSION_FIELD: Range<usize> = 8..12;
 /// The position of the header's length in the prefix.
 const HEADER_LENGTH_FIELD: Range<usize> = 12..PREFIX_BYTES;
 /// The position of the data's length in the header, where it is the sixth `u64`.
 const DATA_LENGTH_FIELD: Range<usize> = 40..48;
-/// The length of the header without the cluster name and the configuration.
+/// The length of the header without the names and the configuration.
 const HEADER_BYTES: usize = 49;
 /// The length of the hash at the end of the file.
 const DIGEST_BYTES: usize = 32;
@@ -73,7 +79,8 @@ pub enum BackupError {
     Other,
     /// The file has an unsupported format version.
     #[error(
-        "the backup has format {found}, this build reads {VERSION}; use the build that wrote it"
+        "the backup has format {found}, this build reads up to {NAMED_VERSION}; use the build \
+         that wrote it"
     )]
     Version {
         /// The format version of the file.
@@ -108,16 +115,19 @@ impl BackupWriter {
     /// Encodes the header. `source` is the member that takes the backup.
     pub(crate) fn new(
         cluster: &str,
+        machine: Option<&MachineName>,
         source: MemberId,
         meta: &SnapshotMeta,
         data_bytes: u64,
     ) -> Self {
+        let version = if machine.is_some() { NAMED_VERSION } else { UNNAMED_VERSION };
+        let machine = machine.map(machine_name::encode).unwrap_or_default();
         let configuration = meta.configuration.encode();
-        let header_length = HEADER_BYTES + cluster.len() + configuration.len();
+        let header_length = HEADER_BYTES + cluster.len() + machine.len() + configuration.len();
         let mut header = BytesMut::with_capacity(PREFIX_BYTES + header_length);
 
         header.put_slice(MAGIC);
-        header.put_u32_le(VERSION);
+        header.put_u32_le(version);
         header.put_u32_le(u32::try_from(header_length).expect("a configuration is short"));
 
         header.put_u64_le(meta.last.index.0);
@@ -129,6 +139,7 @@ impl BackupWriter {
 
         header.put_u8(u8::try_from(cluster.len()).expect("64 bytes at most"));
         header.put_slice(cluster.as_bytes());
+        header.put_slice(&machine);
         header.put_slice(&configuration);
         Self { header, data_bytes }
     }
@@ -177,14 +188,26 @@ impl Backup {
     #[doc(hidden)]
     #[must_use]
     pub fn new(cluster: String, source: MemberId, meta: SnapshotMeta, data: &[u8]) -> Self {
-        let writer = BackupWriter::new(&cluster, source, &meta, data.len() as u64);
+        Self::encode(cluster, None, source, meta, data)
+    }
+
+    /// Like [`new`](Self::new), but may name the state machine.
+    pub(crate) fn encode(
+        cluster: String,
+        machine: Option<MachineName>,
+        source: MemberId,
+        meta: SnapshotMeta,
+        data: &[u8],
+    ) -> Self {
+        let writer =
+            BackupWriter::new(&cluster, machine.as_ref(), source, &meta, data.len() as u64);
         let data_start = writer.header.len();
         let mut file = Vec::with_capacity(data_start + data.len() + DIGEST_BYTES);
         writer.write(&mut file, |file| file.write_all(data)).expect("a vector accepts all bytes");
 
         let file = Bytes::from(file);
         let data = file.slice(data_start..file.len() - DIGEST_BYTES);
-        let header = BackupHeader::new(cluster, source, meta, file.len() as u64);
+        let header = BackupHeader { cluster, machine, source, meta, bytes: file.len() as u64 };
         Self { header, file, data }
     }
 
@@ -253,6 +276,7 @@ const HEADER_BYTES_MAX: usize = 4 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupHeader {
     cluster: String,
+    machine: Option<MachineName>,
     source: MemberId,
     meta: SnapshotMeta,
     bytes: u64,
@@ -311,12 +335,13 @@ impl BackupHeader {
         &self.meta
     }
 
-    const fn new(cluster: String, source: MemberId, meta: SnapshotMeta, bytes: u64) -> Self {
-        Self { cluster, source, meta, bytes }
+    /// The state machine that wrote the data. A file of version 1 names none.
+    pub(crate) const fn machine(&self) -> Option<&MachineName> {
+        self.machine.as_ref()
     }
 
     /// Parses the header of a backup file whose total length is `bytes`.
-    fn decode(header: &[u8], bytes: u64) -> Option<Self> {
+    fn decode(header: &[u8], version: u32, bytes: u64) -> Option<Self> {
         let mut rest = Bytes::copy_from_slice(header);
         let index = Index(rest.try_get_u64_le().ok()?);
         let last = EntryId::new(Term(rest.try_get_u64_le().ok()?), index);
@@ -332,10 +357,15 @@ impl BackupHeader {
         }
         let cluster = String::from_utf8(rest.split_to(name_length).to_vec()).ok()?;
 
+        let machine = match version {
+            UNNAMED_VERSION => None,
+            _ => Some(machine_name::decode(&mut rest)?),
+        };
+
         let configuration = Configuration::decode(rest).ok()?;
         // The file does not store the configuration's own index, so use the backup's index.
         let meta = SnapshotMeta { last, time, configuration, configuration_index: index };
-        Some(Self { cluster, source, meta, bytes })
+        Some(Self { cluster, machine, source, meta, bytes })
     }
 }
 
@@ -414,7 +444,8 @@ impl BackupVerifier {
         }
 
         // The hash matches, so the header was written by a build with this format version.
-        BackupHeader::decode(&self.header_buffer[PREFIX_BYTES..], found).ok_or(BackupError::Altered)
+        let header = &self.header_buffer[PREFIX_BYTES..];
+        BackupHeader::decode(header, self.version(), found).ok_or(BackupError::Altered)
     }
 
     /// Returns the number of bytes of the prefix and the header that are still missing, or `None`
@@ -426,11 +457,11 @@ impl BackupVerifier {
         }
 
         // After the magic bytes, the prefix holds the format version and the header length.
-        let Some(mut fields) = self.header_buffer.get(MAGIC.len()..PREFIX_BYTES) else {
+        if self.header_buffer.len() < PREFIX_BYTES {
             return Ok(Some(PREFIX_BYTES - self.header_buffer.len()));
-        };
-        let found = fields.get_u32_le();
-        if found != VERSION {
+        }
+        let found = self.version();
+        if !(UNNAMED_VERSION..=NAMED_VERSION).contains(&found) {
             return Err(BackupError::Version { found });
         }
 
@@ -440,6 +471,12 @@ impl BackupVerifier {
         }
         let remaining = PREFIX_BYTES + length - self.header_buffer.len();
         Ok((remaining > 0).then_some(remaining))
+    }
+
+    /// The format version, as stated in the prefix.
+    fn version(&self) -> u32 {
+        let mut bytes = &self.header_buffer[VERSION_FIELD];
+        bytes.get_u32_le()
     }
 
     /// The length of the header, as stated in the prefix.
@@ -509,9 +546,9 @@ pub(crate) mod tests {
     #[test]
     fn newer_format_version_is_rejected() {
         let mut file = backup().file().to_vec();
-        // The format version, currently 1, is a little-endian u32 after the 8 magic bytes.
-        file[8] = 2;
-        assert_eq!(Backup::read(file.into()), Err(BackupError::Version { found: 2 }));
+        // The format version is a little-endian u32 after the 8 magic bytes.
+        file[8] = 3;
+        assert_eq!(Backup::read(file.into()), Err(BackupError::Version { found: 3 }));
     }
 
     /// The streaming verifier accepts a valid backup in chunks of any size, from one byte to more

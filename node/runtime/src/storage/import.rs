@@ -1,13 +1,11 @@
 //! Creates a new cluster from a state that no cluster has written, as if it were a backup.
 
-use super::backup::{BackupWriter, machine_name};
+use super::backup::BackupWriter;
 use super::open::{initial_system_state, system_environment};
 use super::recover::NodeIds;
 use super::restore::{RestoreError, Restored, check_storages, restore_members};
 use super::stage::{self, Staged};
 use crate::StateMachine;
-use crate::cluster::identity::MachineName;
-use crate::cluster::member_info::MemberInfo;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::settings::Settings;
@@ -18,7 +16,7 @@ use crate::state::replica::epoch_start::EpochStart;
 use bytes::Bytes;
 use holm_raft_core::quorum::majority;
 use holm_raft_core::{
-    Configuration, EntryId, Incarnation, Index, Member, MemberId, NodeId, SnapshotMeta, Term,
+    Configuration, EntryId, Incarnation, Index, MemberId, NodeId, SnapshotMeta, Term,
 };
 use std::io::Write;
 use std::path::Path;
@@ -89,7 +87,8 @@ pub async fn import_into<S: StateMachine>(
     let (config, env) =
         members.iter().find(|(config, _)| !config.is_witness()).expect("checked above");
     let mut replica = new_replica(state, version, config, env).await?;
-    let meta = imported_meta(config, &replica.machine_name());
+    let machine = replica.machine_name();
+    let meta = imported_meta();
     let parts = encode(replica, env).await?;
 
     // Each member's snapshot is written from the same parts, of which the first has the header.
@@ -100,7 +99,7 @@ pub async fn import_into<S: StateMachine>(
         let start = EpochStart::new(Some((&meta, &parts[0])), Vec::new());
         Ok(start.with_base_rest(length, Box::new(write)))
     };
-    restore_members(&meta, &start, members).await
+    restore_members(&meta, Some(&machine), &start, members).await
 }
 
 /// Like [`stage`](crate::stage), but stages `state` as for [`import`]. The members compare their
@@ -126,7 +125,8 @@ async fn stage_state<S: StateMachine>(
 ) -> Result<Vec<Staged>, RestoreError> {
     let (config, env) = members[0];
     let mut replica = new_replica(state, version, config, env).await?;
-    let meta = imported_meta(config, &replica.machine_name());
+    let machine = replica.machine_name();
+    let meta = imported_meta();
     let (fingerprint, replica) = run_blocking(move || (replica.fingerprint(), replica)).await;
     let fingerprint = fingerprint.map_err(RestoreError::State)?;
 
@@ -146,7 +146,7 @@ async fn stage_state<S: StateMachine>(
 
     for (config, env) in recipients {
         let source = MemberId::new(NodeId(config.node), Incarnation(0));
-        let writer = BackupWriter::new(&config.cluster, source, &meta, data_bytes);
+        let writer = BackupWriter::new(&config.cluster, Some(&machine), source, &meta, data_bytes);
         let length = writer.len();
         let parts = parts.clone();
         let write = move |file: &mut dyn Write| {
@@ -158,11 +158,8 @@ async fn stage_state<S: StateMachine>(
 }
 
 /// Describes an imported state as a backup that was taken at the first entry of a log.
-fn imported_meta(config: &Config, machine: &MachineName) -> SnapshotMeta {
-    let id = MemberId::new(NodeId(config.node), Incarnation(0));
-    let configuration = Configuration::new([Member { id, info: MemberInfo::default().encode() }]);
-    let last = EntryId::new(Term(1), Index(1));
-    machine_name::attach(SnapshotMeta { last, configuration, ..SnapshotMeta::default() }, machine)
+fn imported_meta() -> SnapshotMeta {
+    SnapshotMeta { last: EntryId::new(Term(1), Index(1)), ..SnapshotMeta::default() }
 }
 
 /// Combines `state`, which has `version`, with an empty system state.

@@ -6,6 +6,7 @@
 //! or fencing token is ever repeated.
 
 use crate::cluster::fault_tolerance::Layout;
+use crate::cluster::identity::MachineName;
 use crate::cluster::member_info::{MemberInfo, epoch_of, mark_witness, next_epoch};
 use crate::cluster::members::StorageKind;
 use crate::cluster::topology::Member;
@@ -13,7 +14,7 @@ use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::state::replica::epoch_start::EpochStart;
 use crate::state::witness::SNAPSHOT_DATA;
-use crate::storage::backup::{Backup, BackupFile, BackupHeader, machine_name};
+use crate::storage::backup::{Backup, BackupFile, BackupHeader};
 use crate::storage::index_jump::first_entry_of_epoch;
 use crate::storage::{append_and_sync, identity, save_epoch_start, save_snapshot};
 use holm_raft_core::{Configuration, HardState, Incarnation, MemberId, NodeId, SnapshotMeta, bug};
@@ -114,8 +115,8 @@ pub async fn restore(
     source_cluster: &str,
     members: &[(Config, Environment)],
 ) -> Result<Restored, RestoreError> {
-    let state = || Ok(backup.epoch_start());
-    restore_members(check_source(backup.header(), source_cluster)?, &state, members).await
+    let meta = check_source(backup.header(), source_cluster)?;
+    restore_members(meta, backup.header().machine(), &|| Ok(backup.epoch_start()), members).await
 }
 
 /// Like [`restore`], but copies the backup from its file, so that it need not fit into memory. If
@@ -129,7 +130,7 @@ pub async fn restore_from(
     members: &[(Config, Environment)],
 ) -> Result<Restored, RestoreError> {
     let meta = check_source(backup.header(), source_cluster)?;
-    restore_members(meta, &|| backup.epoch_start(), members).await
+    restore_members(meta, backup.header().machine(), &|| backup.epoch_start(), members).await
 }
 
 /// Returns the backup's metadata if the backup belongs to the cluster named `source_cluster`.
@@ -162,6 +163,7 @@ pub(super) fn check_storages(members: &[(Config, Environment)]) -> Result<&Confi
 /// the cluster starts, and `state` provides that state once for each member that stores data.
 pub(super) async fn restore_members(
     backup: &SnapshotMeta,
+    machine: Option<&MachineName>,
     state: &(dyn Fn() -> io::Result<EpochStart> + Sync),
     members: &[(Config, Environment)],
 ) -> Result<Restored, RestoreError> {
@@ -192,8 +194,8 @@ pub(super) async fn restore_members(
         })?;
 
         // The name comes first, so that no crash leaves the state without it.
-        if let Some(machine) = machine_name::read(backup).filter(|_| !config.is_witness()) {
-            identity::create(&env.disk, member_id, machine).await.map_err(storage_error)?;
+        if let Some(machine) = machine.filter(|_| !config.is_witness()) {
+            identity::create(&env.disk, member_id, machine.clone()).await.map_err(storage_error)?;
         }
         restore_member(state, &meta, member_id, config, env).await.map_err(storage_error)?;
     }

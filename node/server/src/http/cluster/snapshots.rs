@@ -3,7 +3,7 @@
 
 use super::monitoring::find_split;
 use crate::http::input::{BodyInput, Query};
-use crate::http::{App, conditions, input};
+use crate::http::{App, BACKUP_FORMAT_HEADER, conditions, input};
 use crate::web::response::{Problem, index_header, json_response};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{RawQuery, State};
@@ -14,6 +14,7 @@ use holm_runtime::Error;
 use holm_runtime::StateMachine;
 use holm_runtime::Verdict;
 use holm_runtime::handle::{BackupStream, NodeInternals};
+use holm_runtime::storage::backup::UNNAMED_VERSION;
 use hyper::body::{Frame, SizeHint};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -123,17 +124,30 @@ pub(crate) async fn verify<S: StateMachine>(
 pub(crate) async fn backup<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
+    headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
+    let format_max = newest_accepted_format(&headers)?;
 
     let reservation = app.gate.budget.reserve_download().await?;
-    let stream = app.node.stream_backup(options).await;
+    let stream = app.node.stream_backup(options, format_max).await;
     let stream =
         stream.map_err(|error| Problem::from_read_error_at(&error, options.consistency))?;
 
     let content_type = (CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     let headers = [content_type, index_header(stream.index)];
     Ok(reservation.attach((headers, Body::new(BackupBody(stream))).into_response()))
+}
+
+/// Returns the newest backup format that the client reads. Clients up to 0.1.3 state none.
+fn newest_accepted_format(headers: &HeaderMap) -> Result<u32, Problem> {
+    let Some(value) = headers.get(BACKUP_FORMAT_HEADER) else { return Ok(UNNAMED_VERSION) };
+
+    let version = value.to_str().ok().and_then(|text| text.parse::<u32>().ok());
+    version.filter(|version| *version >= UNNAMED_VERSION).ok_or_else(|| {
+        let detail = "Holm-Backup-Format is not a positive integer";
+        Problem::bad_request(detail, "send 2, or omit the header")
+    })
 }
 
 /// The body of a backup. The stream's `length` counts the bytes that are still to come.

@@ -132,9 +132,10 @@ export async function request(method, path, field, options = {}) {
 /**
  * Downloads a binary file. Throws `ApiError` or `NoResponse`.
  * @param {string} path
+ * @param {Record<string, string>} headers
  */
-export async function download(path) {
-  const { response, content } = await send("GET", path, { timeoutMs: 600000 });
+export async function download(path, headers) {
+  const { response, content } = await send("GET", path, { headers, timeoutMs: 600000 });
   if (content.type !== "application/octet-stream") throw new NoResponse("GET", response);
   return content;
 }

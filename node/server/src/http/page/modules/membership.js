@@ -130,7 +130,8 @@ export function backup() {
       {
         name: "Save the file",
         run: async () => {
-          const link = element("a", { href: URL.createObjectURL(await download("v1/backup")) });
+          const file = await download("v1/backup", { "Holm-Backup-Format": "2" });
+          const link = element("a", { href: URL.createObjectURL(file) });
           const time = new Date().toISOString().slice(0, 16);
           link.download = `${byId("cluster").textContent}-${time}.backup`;
           link.click();
