@@ -71,6 +71,20 @@ async fn subscription_on_lagging_member_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn waiting_subscription_does_not_keep_member_running() {
+    let mut cluster = Cluster::<Feed>::start(3).await;
+    cluster.isolate(1);
+    let status = cluster[1].status();
+
+    let mut events = cluster[1].subscribe(|feed| &feed.0, 1).unwrap();
+    assert!(timeout(cluster[1].request_timeout() / 2, events.next()).await.is_err());
+
+    drop(cluster.take(1));
+    wait_until(async || status.borrow().stopped.is_some()).await;
+    assert_eq!(events.next().await, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn subscription_after_unknown_position_reports_gap() {
     let cluster = Cluster::<Feed>::start(1).await;
     publish(&cluster[1], "a").await;

@@ -9,13 +9,10 @@ pub use subscription::Subscription;
 use super::Node;
 use holm_state::outbox::read::has_changed_epoch;
 use holm_state::{Outbox, StateMachine};
-use std::pin::Pin;
 use std::sync::{Arc, Once};
 
 /// Clones the outbox of a state, which takes constant time.
 type Selector<S, E> = Arc<dyn Fn(&S) -> Outbox<E> + Send + Sync>;
-
-type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 impl<S: StateMachine> Node<S> {
     /// Wraps the application's accessor, and detects an outbox that was not told of a new epoch.

@@ -1,6 +1,6 @@
 //! [`Node::deliver`], the loop in which the leader passes an outbox's events to a handler.
 
-use super::{BoxedFuture, Selector};
+use super::Selector;
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::driver::memory_budget::MemoryBudget;
@@ -57,7 +57,7 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
-type HandlerFuture = BoxedFuture<StateResult<()>>;
+type HandlerFuture = Pin<Box<dyn Future<Output = StateResult<()>> + Send>>;
 
 struct Delivery<S: StateMachine, E> {
     node: Node<S>,

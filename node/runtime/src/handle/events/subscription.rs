@@ -1,6 +1,6 @@
 //! [`Subscription`], the ordered stream of an outbox's events on any member.
 
-use super::{BoxedFuture, Selector};
+use super::Selector;
 use crate::cluster::error::Error;
 use crate::handle::{Node, RETRY_PAUSE, WeakNode};
 use crate::{StateMachine, Watch};
@@ -9,11 +9,13 @@ use holm_state::Outbox;
 use holm_state::outbox::read::{Event, Gap, GapCause, highest_position, next_after};
 use std::fmt;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use tokio::sync::oneshot;
 
 /// The events of an [`Outbox`], in order and each once. Created by [`Node::subscribe`]. With the
-/// feature `stream`, a subscription is a `Stream`.
+/// feature `stream`, a subscription is a `Stream`. It does not keep the member running.
 #[must_use = "a subscription does nothing until it is polled"]
 pub struct Subscription<S: StateMachine, E> {
     node: WeakNode<S>,
@@ -31,7 +33,7 @@ enum Phase<E> {
     Reading(Outbox<E>),
     /// The position is beyond the member's outbox. A linearizable read shows whether the member
     /// lags or the position is wrong.
-    CatchingUp(BoxedFuture<Option<Outbox<E>>>),
+    CatchingUp(oneshot::Receiver<Option<Outbox<E>>>),
     Ended,
 }
 
@@ -92,7 +94,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
             let outbox = match &mut self.phase {
                 Phase::Watching => ready!(self.watch.poll_next(cx)),
                 Phase::Reading(outbox) => Some(outbox.clone()),
-                Phase::CatchingUp(read) => ready!(read.as_mut().poll(cx)),
+                Phase::CatchingUp(read) => ready!(Pin::new(read).poll(cx)).ok().flatten(),
                 Phase::Ended => None,
             };
             let Some(outbox) = outbox else {
@@ -122,7 +124,21 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
     fn catch_up(&self) -> Phase<E> {
         let Some(node) = self.node.upgrade() else { return Phase::Ended };
         let read = read_outbox(WeakNode::downgrade(&node), Arc::clone(&self.select));
-        Phase::CatchingUp(Box::pin(read))
+
+        // A read holds a handle. Without its own task, it would keep the member running for as long
+        // as the subscription is not polled.
+        let (mut sender, receiver) = oneshot::channel();
+        tokio::spawn(async move {
+            let outbox = tokio::select! {
+                biased;
+                () = sender.closed() => None,
+                outbox = read => outbox,
+            };
+
+            // Sending fails if the subscription has been dropped.
+            let _ = sender.send(outbox);
+        });
+        Phase::CatchingUp(receiver)
     }
 }
 
@@ -148,7 +164,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> futures_core::Stream
 {
     type Item = Result<Event<E>, Gap>;
 
-    fn poll_next(self: std::pin::Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.get_mut().poll_next(cx)
     }
 }
