@@ -82,6 +82,23 @@ async fn first_requests_follow_the_upgrade() {
     }
 }
 
+#[cfg(feature = "testing")]
+#[tokio::test(start_paused = true)]
+async fn test_cluster_starts_and_restarts_upgraded() {
+    let mut cluster = holm::testing::Cluster::start(3, Schema::default).await;
+    cluster.isolate(1);
+    cluster.isolate(2);
+    for id in 1..=3 {
+        cluster.node(id).read_local(Schema::query).await.unwrap();
+        cluster.kill(id);
+    }
+
+    cluster.heal();
+    cluster.restart_all().await;
+    cluster.advance(Duration::from_secs(600)).await;
+    assert_serves(&cluster.node(1)).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn quorum_of_restarted_founders_upgrades() {
     let cluster = Cluster::new(3).configure(|config| config.election_ticks = 100);

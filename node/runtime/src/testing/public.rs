@@ -1,7 +1,7 @@
 //! The part of the test cluster that applications use, as `holm::testing`.
 
 use super::machine::{Machine, default_seed};
-use super::{Cluster as InnerCluster, TIMEOUT, key_ring};
+use super::{Cluster as InnerCluster, TIMEOUT, key_ring, wait_until};
 use crate::config::Config;
 use crate::config::activity::{Activity, IDLE_PAUSE_MAX, RECOVERY_TIME_MIN};
 use crate::config::time::deadline_after;
@@ -10,6 +10,7 @@ use crate::handle::{Node, NodeBuilder};
 use holm_state::StateMachine;
 use std::fmt;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -39,8 +40,8 @@ pub struct Cluster<S: StateMachine> {
 }
 
 impl<S: StateMachine> Cluster<S> {
-    /// Starts `members` members, and waits until they are connected and have a leader. `new_state`
-    /// returns the initial state, and is called at each start of each member.
+    /// Starts `members` members, and waits until they are connected, have a leader and serve
+    /// requests. `new_state` returns the initial state, and is called at each start of each member.
     ///
     /// # Panics
     /// If `members` is 0, if tokio's clock is not paused, or if a member fails to start.
@@ -288,6 +289,11 @@ impl<S: StateMachine> ClusterBuilder<S> {
         let mut cluster = Cluster { inner: self.inner, new_state, activity };
         cluster.open_all().await;
         cluster.inner.wait_until_ready().await;
+
+        // A member that is cut off before it has the initial state version serves no local reads.
+        for node in cluster.inner.nodes() {
+            wait_until(async || !node.system.awaits_initial_version.load(Ordering::Relaxed)).await;
+        }
         cluster
     }
 }
