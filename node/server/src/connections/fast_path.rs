@@ -45,7 +45,7 @@ impl HttpServer {
         slot: &Arc<Slot>,
     ) -> Option<Vec<u8>> {
         // Only the store and commands have a fast path. Without them, hyper takes over at once.
-        if matches!(self.http, Routes::Admin(_) | Routes::Repairing(_)) {
+        if matches!(self.http, Routes::Admin(_) | Routes::Startup(_)) {
             return Some(Vec::new());
         }
 
@@ -131,7 +131,7 @@ impl Routes {
         match self {
             Self::Member(http) => http.dispatch_fast(request, body).map(Either::Left),
             Self::Commands { fast, .. } => fast.dispatch_fast(request, body).map(Either::Right),
-            Self::Admin(_) | Self::Repairing(_) => None,
+            Self::Admin(_) | Self::Startup(_) => None,
         }
     }
 }
