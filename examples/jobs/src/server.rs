@@ -16,7 +16,10 @@ pub async fn serve(directory: &str) -> StateResult<()> {
 
     tokio::spawn(node.deliver(Queue::outbox, Command::Delivered, print_events));
 
-    let api = admin.with_commands();
+    // A client that could acknowledge events would make the delivery skip them.
+    let is_for_clients = |command: &Command| !matches!(command, Command::Delivered(_));
+    let api = admin.with_commands::<Queue>().with_filter(is_for_clients);
+
     tokio::select! {
         reason = api.serve(&node) => return Err(reason?.into()),
         signal = shutdown_signal() => signal?,

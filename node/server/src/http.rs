@@ -97,6 +97,8 @@ pub(crate) struct Context<S: StateMachine = Store> {
     store: Option<Arc<dyn cluster::StoreMonitor>>,
     /// The routes for an embedder's commands and queries that are served.
     command_paths: Vec<&'static str>,
+    /// Returns whether a client may propose a command on those routes.
+    command_filter: commands::Filter<S>,
     metrics: Arc<HttpMetrics>,
     gate: Arc<Gate>,
     claims: Arc<ClaimCache<S>>,
@@ -154,6 +156,7 @@ impl<S: StateMachine> Context<S> {
             node: Arc::new(node),
             store: None,
             command_paths: Vec::new(),
+            command_filter: |_| false,
             metrics: Arc::default(),
             gate,
             claims: Arc::default(),

@@ -1,7 +1,7 @@
 //! Runs three members and two workers as processes, and kills each member once.
 
 use crate::deployment::{Deployment, MEMBERS};
-use holm::Remote;
+use holm::{Error, Remote};
 use jobs::{Command, Event, Query, Queue, Reply};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,6 +24,10 @@ async fn every_job_finishes_exactly_once_when_each_member_is_killed() {
     expected.insert(enqueue(&queue, "held").await, "HELD".into());
     let reply = queue.propose(Command::Take { lease_ms: u64::MAX }).await.unwrap().reply;
     let Reply::Leased { lease, .. } = reply else { panic!("no lease: {reply:?}") };
+
+    // No client can make the delivery skip an event.
+    let error = queue.propose(Command::Delivered(u64::MAX)).await.unwrap_err();
+    assert!(matches!(&error, Error::Rejected { code, .. } if code == "forbidden"), "{error}");
 
     deployment.start_worker();
     deployment.start_worker();

@@ -2,7 +2,7 @@
 
 use super::Admin;
 use crate::connections::Routes;
-use crate::http::commands::{self, CommandRoutes, Route};
+use crate::http::commands::{self, CommandRoutes, Filter, Route};
 use axum::Router;
 use holm_runtime::cluster::topology::FileError;
 use holm_runtime::{Node, StateMachine, Stop};
@@ -15,25 +15,35 @@ use std::{fmt, io};
 pub struct CommandApi<S: StateMachine> {
     admin: Admin,
     routes: fn() -> Vec<Route<S>>,
+    filter: Filter<S>,
 }
 
 impl Admin {
     /// Adds routes for the state machine's commands and queries, with the same tokens, TLS and
-    /// limits. The role `write` can propose **any** command, and the role `read` can send any
-    /// query. Tokens with prefixes and couriers are refused.
+    /// limits. The role `write` can propose **any** command unless you set a
+    /// [filter](CommandApi::with_filter), and the role `read` can send any query.
+    /// Tokens with prefixes and couriers are refused.
     #[must_use]
     pub fn with_commands<S: StateMachine + Queryable>(&self) -> CommandApi<S> {
-        CommandApi { admin: self.clone(), routes: commands::with_queries::<S> }
+        CommandApi { admin: self.clone(), routes: commands::with_queries::<S>, filter: |_| true }
     }
 
     /// Like [`with_commands`](Self::with_commands), without queries.
     #[must_use]
     pub fn with_commands_only<S: StateMachine>(&self) -> CommandApi<S> {
-        CommandApi { admin: self.clone(), routes: commands::without_queries::<S> }
+        CommandApi { admin: self.clone(), routes: commands::without_queries::<S>, filter: |_| true }
     }
 }
 
 impl<S: StateMachine> CommandApi<S> {
+    /// Refuses the commands for which `is_allowed` returns false, with `403 forbidden` for every
+    /// role. Use it for commands that only members may propose, such as the acknowledgement of
+    /// [`Node::deliver`]. It replaces any earlier filter.
+    #[must_use]
+    pub fn with_filter(self, is_allowed: fn(&S::Command) -> bool) -> Self {
+        Self { filter: is_allowed, ..self }
+    }
+
     /// Like [`Admin::serve`].
     ///
     /// # Errors
@@ -57,13 +67,13 @@ impl<S: StateMachine> CommandApi<S> {
     }
 
     fn routes_of(&self, node: &Node<S>) -> CommandRoutes<S> {
-        CommandRoutes::new(Arc::clone(&self.admin.gate), node, (self.routes)())
+        CommandRoutes::new(Arc::clone(&self.admin.gate), node, (self.routes)(), self.filter)
     }
 }
 
 impl<S: StateMachine> Clone for CommandApi<S> {
     fn clone(&self) -> Self {
-        Self { admin: self.admin.clone(), routes: self.routes }
+        Self { admin: self.admin.clone(), routes: self.routes, filter: self.filter }
     }
 }
 

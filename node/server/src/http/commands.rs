@@ -34,6 +34,9 @@ const SESSION_AND_QUERY_PARAMS: &[&str] = &["cluster", "state", "encoding", "tim
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type Handler<S> = fn(App<S>, Input) -> BoxFuture<'static, Result<Response, Problem>>;
 
+/// Returns whether clients may propose a command.
+pub(crate) type Filter<S> = fn(&<S as StateMachine>::Command) -> bool;
+
 /// A request that has passed the access checks.
 struct Input {
     query: Option<String>,
@@ -74,9 +77,15 @@ pub(crate) struct CommandRoutes<S: StateMachine> {
 
 impl<S: StateMachine> CommandRoutes<S> {
     /// Also starts sampling for the web page's charts.
-    pub(crate) fn new(gate: Arc<Gate>, node: &Node<S>, routes: Vec<Route<S>>) -> Self {
+    pub(crate) fn new(
+        gate: Arc<Gate>,
+        node: &Node<S>,
+        routes: Vec<Route<S>>,
+        filter: Filter<S>,
+    ) -> Self {
         let mut context = Context::without_store(gate, node.clone());
         context.command_paths = routes.iter().map(|route| route.path).collect();
+        context.command_filter = filter;
 
         let app = Arc::new(context);
         history::start_recording(&app);
@@ -188,6 +197,10 @@ async fn propose<S: StateMachine>(app: App<S>, input: Input) -> Result<Response,
     }
 
     let command: S::Command = encoding.decode("command", &input.body)?;
+    if !(app.command_filter)(&command) {
+        return Err(errors::command_forbidden());
+    }
+
     let node: &Node<S> = &app.node;
     let result = match position {
         Some(position) => member::propose(node, position, command, timeout).await,

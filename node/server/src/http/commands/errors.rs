@@ -60,3 +60,9 @@ pub(super) fn query_failed(cause: &str) -> Problem {
     let hint = "change the query, or fix the program that serves it";
     Problem::new(StatusCode::INTERNAL_SERVER_ERROR, QUERY_FAILED, detail, hint)
 }
+
+pub(super) fn command_forbidden() -> Problem {
+    let detail = "the program does not accept this command from clients";
+    let hint = "send another command, or change the program's `CommandApi::with_filter`";
+    Problem::new(StatusCode::FORBIDDEN, "forbidden", detail, hint)
+}

@@ -7,7 +7,7 @@ use crate::web::commands::PATHS;
 use holm_runtime::testing::Counter;
 
 fn api(node: &Node<Counter>) -> Router {
-    CommandRoutes::new(Arc::default(), node, with_queries()).router()
+    CommandRoutes::new(Arc::default(), node, with_queries(), |_| true).router()
 }
 
 /// Sends a request, and checks that the OpenAPI document has the response's status.
@@ -79,7 +79,7 @@ async fn malformed_command_does_not_reach_log() {
 async fn roles_apply_in_router_and_fast_path() {
     let cluster = Cluster::<Counter>::start(1).await;
     let gate = Arc::new(Gate::default());
-    let routes = CommandRoutes::new(Arc::clone(&gate), &cluster[1], with_queries());
+    let routes = CommandRoutes::new(Arc::clone(&gate), &cluster[1], with_queries(), |_| true);
     let router = routes.router();
     let token = Token::generate().unwrap();
 
@@ -109,7 +109,8 @@ async fn roles_apply_in_router_and_fast_path() {
 #[tokio::test(start_paused = true)]
 async fn routes_exist_and_are_documented_only_on_request() {
     let node = open().await;
-    let commands_only = CommandRoutes::new(Arc::default(), &node, without_queries()).router();
+    let commands_only =
+        CommandRoutes::new(Arc::default(), &node, without_queries(), |_| true).router();
     for (api, expected) in [
         (router(node.clone()), [false, false, false]),
         (admin_router(Arc::default(), &node), [false, false, false]),
