@@ -3,6 +3,7 @@
 use holm::{NodeBuilder, StateResult, admin::Admin, events::Batch};
 use jobs::{Command, Event, Queue};
 use std::io;
+use std::pin::pin;
 use tokio::io::AsyncWriteExt;
 
 /// Runs the member in `directory` until it fails or a signal stops it.
@@ -20,13 +21,16 @@ pub async fn serve(directory: &str) -> StateResult<()> {
     let is_for_clients = |command: &Command| !matches!(command, Command::Delivered(_));
     let api = admin.with_commands::<Queue>().with_filter(is_for_clients);
 
+    let mut serving = pin!(api.serve(&node));
     tokio::select! {
-        reason = api.serve(&node) => return Err(reason?.into()),
+        reason = &mut serving => return Err(reason?.into()),
         signal = shutdown_signal() => signal?,
     }
 
     // A leader transfers its leadership first, so clients need not wait for an election timeout.
-    node.shutdown().await;
+    // The server keeps running meanwhile, and ends when the member has stopped.
+    let (_, served) = tokio::join!(node.shutdown(), serving);
+    served?;
     Ok(())
 }
 
