@@ -5,6 +5,7 @@
 //!   tried again after an exponential backoff, or after its `Retry-After`.
 //! - A slow attempt is hedged: it keeps running while another attempt starts, and the first final
 //!   response wins. A timeout could not distinguish a frozen member from a slow link.
+//! - After a rejection, each other endpoint gets one turn, so one that is down delays no error.
 //! - A request on the whole state is too expensive to hedge. Its attempt continues for as long as
 //!   the member responds to liveness probes.
 //!
@@ -171,6 +172,12 @@ struct Target {
     backoff: Duration,
 }
 
+impl Target {
+    fn has_failed(&self) -> bool {
+        self.backoff > BACKOFF_MIN
+    }
+}
+
 struct FailedAttempt<E> {
     target: usize,
     failure: Failure<E>,
@@ -248,6 +255,11 @@ impl<E> Failover<E> {
         self.failure.as_ref().map(|attempt| &attempt.failure)
     }
 
+    /// Returns whether an endpoint has rejected the request, and no other is known to accept it.
+    fn is_rejected(&self) -> bool {
+        self.best_failure().is_some_and(|failure| failure.rank == Rank::Rejection)
+    }
+
     /// Makes attempts with `send` until one gets a final response. Returns `None` if the time runs
     /// out, or no endpoint is worth another attempt.
     pub async fn run<T, F>(&mut self, send: impl Fn(Attempt) -> F) -> Option<T>
@@ -257,6 +269,8 @@ impl<E> Failover<E> {
         let mut in_flight: Vec<InFlight<F>> = Vec::new();
         // The time from which another attempt may start although the latest one is still running.
         let mut hedge_at = None;
+        // The time from which all attempts in flight count as slow.
+        let mut overdue_at = self.deadline;
         loop {
             let next = self.next_attempt(&in_flight, hedge_at);
             match next {
@@ -264,7 +278,8 @@ impl<E> Failover<E> {
                     let delay = self.hedge_delay();
                     let response = Box::pin(send(self.start_attempt(target)));
                     in_flight.push(InFlight { target, response });
-                    hedge_at = Some(start + delay);
+                    overdue_at = start + delay;
+                    hedge_at = Some(overdue_at);
                     continue;
                 }
                 None if in_flight.is_empty() => {
@@ -274,12 +289,20 @@ impl<E> Failover<E> {
                 _ => {}
             }
 
+            // A silent endpoint must not delay a rejection. A write still waits, because abandoning
+            // it would make its outcome unknown.
+            let may_abandon = next.is_none() && self.is_rejected() && !self.profile.is_write;
+
             // Wait until an attempt completes, or the next one is due.
             let next_start = next.map_or(self.deadline, |(_, start)| start);
             let (target, result) = tokio::select! {
                 biased;
                 completed = first_completed(&mut in_flight) => completed,
                 () = sleep_until(next_start), if next.is_some() => continue,
+                () = sleep_until(overdue_at), if may_abandon => {
+                    in_flight.clear();
+                    continue;
+                }
             };
 
             match result {
@@ -328,6 +351,7 @@ impl<E> Failover<E> {
         (0..count)
             .map(|offset| (self.next + offset) % count)
             .filter(|index| attempts_at(*index) < attempts_max)
+            .filter(|index| !(self.is_rejected() && self.targets[*index].has_failed()))
             .filter_map(|index| Some((index, self.targets[index].ready_at?.max(earliest))))
             .min_by_key(|(_, start)| *start)
             .filter(|(_, start)| !self.has_started || *start + time_needed < self.deadline)

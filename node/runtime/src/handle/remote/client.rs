@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// The codes of endpoints that are no members of the client's service, and say nothing about it.
 const UNSUITABLE: [&str; 3] = [NO_ROUTE, OTHER_CLUSTER, OTHER_STATE_MACHINE];
+/// The codes with which a member refuses a command itself.
+const BAD_COMMAND: [&str; 3] = ["bad request", "forbidden", "too large"];
 
 /// The state of a client that is not a member.
 #[derive(Default)]
@@ -136,20 +138,22 @@ async fn send_once(
 ) -> Result<Result<Served, Error>, Failure<Error>> {
     match transport.send(request, attempt).await {
         Ok(served) => Ok(Ok(served)),
-        Err(Fault::Response { error, .. }) if is_final(&error) => Ok(Err(error)),
+        Err(Fault::Response { error, .. }) if is_final(request, &error) => Ok(Err(error)),
         Err(fault) => Err(classify(request, fault)),
     }
 }
 
-/// Returns whether every member would respond with this error.
-const fn is_final(error: &Error) -> bool {
-    matches!(
-        error,
+/// Returns whether no other member should get the request after this error.
+fn is_final(request: &Request, error: &Error) -> bool {
+    match error {
+        // Every member must be able to apply a command, but one is enough to answer a query.
+        Error::Rejected { code, .. } => request.is_write() && BAD_COMMAND.contains(&code.as_str()),
         Error::SessionExpired
-            | Error::ReplyLost
-            | Error::NotUpgraded { .. }
-            | Error::TooLarge { .. }
-    )
+        | Error::ReplyLost
+        | Error::NotUpgraded { .. }
+        | Error::TooLarge { .. } => true,
+        _ => false,
+    }
 }
 
 /// Decides what a fault says about the request, and whether to try its endpoint again.
@@ -172,7 +176,7 @@ fn classify(request: &Request, fault: Fault) -> Failure<Error> {
                     (Rank::Unsuitable, Retries::Never)
                 }
                 _ if error.is_retryable() => (Rank::MemberResponse, Retries::UntilTimeout),
-                // During a rollout, another member may already know the token or the command.
+                // During a rollout, another member may already know the token or the query.
                 _ => (Rank::Rejection, Retries::Never),
             };
             Failure { error, rank, retries, retry_after, is_response: true }

@@ -172,3 +172,27 @@ async fn mistakes_are_named() {
         assert_eq!(code_of(remote.propose(1).await.unwrap_err()), code, "{remote:?}");
     }
 }
+
+#[tokio::test]
+async fn rejection_gives_other_endpoints_one_turn() {
+    let rejecting = MockServer::start(&[Reaction::Member(401)]).await;
+    let broken = MockServer::start(&[Reaction::Disconnect]).await;
+    let remote =
+        Remote::<Counter>::new([rejecting.endpoint.to_string(), broken.endpoint.to_string()]);
+
+    assert!(matches!(remote.propose(1).await, Err(Error::Rejected { .. })));
+    assert_eq!(broken.heads().len(), 1);
+}
+
+#[tokio::test]
+async fn filtered_command_reaches_neither_log_nor_other_endpoint() {
+    let cluster = Cluster::<Counter>::start(1).await;
+    let admin = Admin::from_toml("auth = 'off'").unwrap();
+    let api = admin.with_commands::<Counter>().with_filter(|amount| *amount > 0);
+    let server = Server::start(api.router(&cluster[1]).unwrap()).await;
+    let unfiltered = Server::start(routes(&cluster[1])).await;
+    let remote = Remote::<Counter>::new([&server.endpoint, &unfiltered.endpoint]);
+
+    assert_eq!(code_of(remote.propose(-1).await.unwrap_err()), "forbidden");
+    assert_eq!(remote.propose(2).await.unwrap().reply, 2);
+}
