@@ -123,7 +123,8 @@ impl<Id: Copy + Eq> ClientSession<Id> {
         }
     }
 
-    fn current(&self) -> Option<Id> {
+    /// Returns the open session, if there is one.
+    pub(super) fn current(&self) -> Option<Id> {
         self.with_sequence(|sequence| sequence.session)
     }
 
@@ -169,7 +170,7 @@ impl<Id: Copy + Eq> ClientSession<Id> {
     }
 
     /// Discards an expired session, so that the next command opens a new one.
-    fn forget_session(&self, session: Id) {
+    pub(super) fn forget_session(&self, session: Id) {
         self.with_sequence(|sequence| {
             if sequence.session == Some(session) {
                 *sequence = Sequence::new(None);

@@ -117,6 +117,10 @@ impl<E> Failure<E> {
 pub enum Rank {
     /// The endpoint never serves such requests, like the witness. That says nothing about others.
     Unsuitable,
+    /// The endpoint's cluster has the name of the client's, but does not continue its history.
+    OtherHistory,
+    /// The endpoint's cluster has another name than the client's.
+    OtherCluster,
     /// The endpoint is unreachable or silent.
     NoResponse,
     /// The TLS handshake failed.
@@ -253,6 +257,11 @@ impl<E> Failover<E> {
     /// Returns the most informative failure so far.
     pub fn best_failure(&self) -> Option<&Failure<E>> {
         self.failure.as_ref().map(|attempt| &attempt.failure)
+    }
+
+    /// Returns whether every endpoint has failed, and none is worth another attempt.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.targets.iter().all(|target| target.ready_at.is_none())
     }
 
     /// Returns whether an endpoint has rejected the request, and no other is known to accept it.

@@ -20,6 +20,8 @@ use std::time::Duration;
 
 /// The error code of a member of another cluster than the client's.
 pub const OTHER_CLUSTER: &str = "other cluster";
+/// The error code of a member whose cluster has the name of the client's, but not its history.
+pub const OTHER_HISTORY: &str = "other history";
 /// The error code of a member with another state machine than the client's.
 pub const OTHER_STATE_MACHINE: &str = "other state machine";
 /// The error code of an endpoint that does not serve such requests.
@@ -56,6 +58,14 @@ impl Request {
             Self::OpenSession { .. } => Bytes::new(),
             Self::Command { command, .. } => command.clone(),
             Self::Query { query, .. } => query.clone(),
+        }
+    }
+
+    /// Returns the history that the member must continue.
+    const fn history(&self) -> Option<HistoryId> {
+        match self {
+            Self::OpenSession { history } | Self::Query { history, .. } => *history,
+            Self::Command { position, .. } => Some(position.session.history),
         }
     }
 

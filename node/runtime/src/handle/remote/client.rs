@@ -1,8 +1,8 @@
 //! [`RemoteClient`], which decides what to retry, where, and what the caller may conclude.
 
 use super::{
-    Fault, HistoryId, NO_ROUTE, OTHER_CLUSTER, OTHER_STATE_MACHINE, Request, Served, SessionId,
-    Transport, no_member_available, rejected,
+    Fault, HistoryId, NO_ROUTE, OTHER_CLUSTER, OTHER_HISTORY, OTHER_STATE_MACHINE, Request, Served,
+    SessionId, Transport, no_member_available, rejected,
 };
 use crate::cluster::error::{Error, Outcome};
 use crate::handle::Deadline;
@@ -14,8 +14,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// The codes of endpoints that are no members of the client's service, and say nothing about it.
-const UNSUITABLE: [&str; 3] = [NO_ROUTE, OTHER_CLUSTER, OTHER_STATE_MACHINE];
 /// The codes with which a member refuses a command itself.
 const BAD_COMMAND: [&str; 3] = ["bad request", "forbidden", "too large"];
 
@@ -101,6 +99,16 @@ impl RemoteClient {
             None => failover.best_failure().map_or(deadline.unavailable(), |it| it.error.clone()),
         };
 
+        // The cluster was replaced only if no endpoint can still belong to it. This call fails all
+        // the same, so that the caller learns of the loss, and no command is sent to both clusters.
+        let rank = failover.best_failure().map(|failure| failure.rank);
+        if rank == Some(Rank::OtherHistory)
+            && failover.is_exhausted()
+            && let Some(replaced) = request.history()
+        {
+            self.unbind_from(replaced);
+        }
+
         // A refusal concerns only its own attempt. Reporting an expired session here would even
         // repeat the command in a new session.
         bug!(RemoteTrustsLastRefusal => return Err(error));
@@ -113,6 +121,21 @@ impl RemoteClient {
 
     fn history(&self) -> Option<HistoryId> {
         *self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Forgets a history and its session, but nothing newer that a concurrent call has learned.
+    fn unbind_from(&self, replaced: HistoryId) {
+        let mut bound = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        if *bound == Some(replaced) {
+            tracing::warn!("the cluster was replaced; further calls go to the new one");
+            *bound = None;
+        }
+
+        if let Some(session) = self.session.current()
+            && session.history == replaced
+        {
+            self.session.forget_session(session);
+        }
     }
 
     /// Records the history of a response. Members refuse a client of another cluster, so this fails
@@ -172,14 +195,22 @@ fn classify(request: &Request, fault: Fault) -> Failure<Error> {
         Fault::Response { error, retry_after } => {
             let (rank, retries) = match &error {
                 Error::Witness => (Rank::Unsuitable, Retries::Never),
-                Error::Rejected { code, .. } if UNSUITABLE.contains(&code.as_str()) => {
-                    (Rank::Unsuitable, Retries::Never)
-                }
+                Error::Rejected { code, .. } => (rank_of_rejection(code), Retries::Never),
                 _ if error.is_retryable() => (Rank::MemberResponse, Retries::UntilTimeout),
-                // During a rollout, another member may already know the token or the query.
                 _ => (Rank::Rejection, Retries::Never),
             };
             Failure { error, rank, retries, retry_after, is_response: true }
         }
+    }
+}
+
+/// Ranks a rejection by what it says about the client's own cluster.
+fn rank_of_rejection(code: &str) -> Rank {
+    match code {
+        NO_ROUTE | OTHER_STATE_MACHINE => Rank::Unsuitable,
+        OTHER_HISTORY => Rank::OtherHistory,
+        OTHER_CLUSTER => Rank::OtherCluster,
+        // During a rollout, another member may already know the token or the query.
+        _ => Rank::Rejection,
     }
 }

@@ -29,11 +29,15 @@ impl HistoryId {
         Some(Self { name, epoch })
     }
 
+    pub(super) const fn has_same_name(self, other: Self) -> bool {
+        self.name == other.name
+    }
+
     /// Returns whether this history is `earlier`, or has the same name and more restores and
     /// recoveries.
     pub(super) fn continues(self, earlier: Self) -> bool {
         let is_later = recovery_count(Epoch(self.epoch)) > recovery_count(Epoch(earlier.epoch));
-        self == earlier || (self.name == earlier.name && is_later)
+        self == earlier || (self.has_same_name(earlier) && is_later)
     }
 }
 

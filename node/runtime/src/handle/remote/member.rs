@@ -1,8 +1,8 @@
 //! Serves the requests of remote clients on a member. A `timeout` of `None` is the node's own.
 
 use super::{
-    HistoryId, OTHER_CLUSTER, OTHER_STATE_MACHINE, Served, SessionId, SessionPosition, rejected,
-    state_name,
+    HistoryId, OTHER_CLUSTER, OTHER_HISTORY, OTHER_STATE_MACHINE, Served, SessionId,
+    SessionPosition, rejected, state_name,
 };
 use crate::StateMachine;
 use crate::cluster::error::Error;
@@ -96,9 +96,15 @@ async fn check_history<S: StateMachine>(
 }
 
 fn require_continuation(own: HistoryId, expected: Option<HistoryId>) -> Result<HistoryId, Error> {
-    if expected.is_some_and(|expected| !own.continues(expected)) {
-        let reason = "this member is not in the cluster that the client has used so far";
-        return Err(rejected(OTHER_CLUSTER, reason));
+    match expected {
+        Some(expected) if !own.has_same_name(expected) => {
+            let reason = "this member is not in the cluster that the client has used so far";
+            Err(rejected(OTHER_CLUSTER, reason))
+        }
+        Some(expected) if !own.continues(expected) => {
+            let reason = "this cluster was formed or restored apart from the one the client used";
+            Err(rejected(OTHER_HISTORY, reason))
+        }
+        _ => Ok(own),
     }
-    Ok(own)
 }

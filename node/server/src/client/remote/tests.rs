@@ -129,18 +129,13 @@ async fn refusal_after_lost_response_is_unknown() {
 }
 
 #[tokio::test]
-async fn remote_follows_restore_but_no_other_cluster() {
+async fn remote_follows_restore() {
     let cluster = Cluster::<Counter>::start(1).await;
     let server = Server::start(routes(&cluster[1])).await;
     let remote = Remote::<Counter>::new([&server.endpoint]);
     remote.propose(1).await.unwrap();
     let backup = cluster[1].backup(ReadOptions::default()).await.unwrap();
     remote.propose(10).await.unwrap();
-
-    let other = Cluster::<Counter>::start(1).await;
-    server.replace(routes(&other[1]));
-    assert_eq!(code_of(remote.propose(1).await.unwrap_err()), "other cluster");
-    assert_eq!(code_of(remote.query(()).await.unwrap_err()), "other cluster");
 
     let restored = Cluster::<Counter>::new(1);
     restored.restore(&backup).await.unwrap();
@@ -149,7 +144,24 @@ async fn remote_follows_restore_but_no_other_cluster() {
     assert_eq!(remote.propose(1).await.unwrap().reply, 2);
 
     server.replace(routes(&cluster[1]));
-    assert_eq!(code_of(remote.query(()).await.unwrap_err()), "other cluster");
+    assert_eq!(code_of(remote.query(()).await.unwrap_err()), "other history");
+}
+
+#[tokio::test]
+async fn remote_moves_to_new_cluster_once_all_endpoints_have() {
+    let old = Cluster::<Counter>::start(1).await;
+    let first = Server::start(routes(&old[1])).await;
+    let second = Server::start(routes(&old[1])).await;
+    let remote = Remote::<Counter>::new([&first.endpoint, &second.endpoint]);
+    remote.propose(10).await.unwrap();
+
+    let new = Cluster::<Counter>::start(1).await;
+    first.replace(routes(&new[1]));
+    assert_eq!(remote.propose(10).await.unwrap().reply, 20);
+
+    second.replace(routes(&new[1]));
+    assert_eq!(code_of(remote.propose(10).await.unwrap_err()), "other history");
+    assert_eq!(remote.propose(1).await.unwrap().reply, 1);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use crate::web::commands::{NOT_UPGRADED, QUERY_FAILED, REPLY_LOST, SESSION_EXPIR
 use crate::web::response::Problem;
 use axum::http::StatusCode;
 use holm_runtime::Error;
-use holm_runtime::handle::remote::{OTHER_CLUSTER, OTHER_STATE_MACHINE};
+use holm_runtime::handle::remote::{OTHER_CLUSTER, OTHER_HISTORY, OTHER_STATE_MACHINE};
 
 /// Converts the error of a request that is always safe to repeat.
 pub(super) fn from_read(error: Error) -> Problem {
@@ -21,10 +21,12 @@ fn specific(error: &Error) -> Option<Problem> {
     let conflict =
         |code, hint: &str| Problem::new(StatusCode::CONFLICT, code, error.detail(), hint);
     Some(match error {
-        Error::Rejected { code, .. } if code == OTHER_CLUSTER => conflict(
-            OTHER_CLUSTER,
-            "check the endpoints; if the cluster was formed again, start a new client",
-        ),
+        Error::Rejected { code, .. } if code == OTHER_CLUSTER => {
+            conflict(OTHER_CLUSTER, "check the endpoints")
+        }
+        Error::Rejected { code, .. } if code == OTHER_HISTORY => {
+            conflict(OTHER_HISTORY, "earlier commands may be lost; read the state again")
+        }
         Error::Rejected { code, .. } if code == OTHER_STATE_MACHINE => {
             conflict(OTHER_STATE_MACHINE, "check the endpoints")
         }

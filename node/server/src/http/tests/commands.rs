@@ -48,6 +48,9 @@ async fn session_spans_members_until_it_expires() {
         assert_eq!(post(&api(node), &uri, "5").await.json()["reply"], 5);
     }
 
+    let foreign = "/v1/commands?session=1-2-3&sequence=1&acknowledged=0";
+    assert_eq!(post(&first, foreign, "5").await.json()["error"], "other cluster");
+
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(post(&first, &uri, "5").await.json()["error"], "session expired");
 }
