@@ -458,11 +458,19 @@ pub fn key_ring() -> KeyRing {
 #[derive(Debug, Default)]
 pub struct Counter(pub i64);
 
+impl Counter {
+    /// A command that requires a state version that no member supports.
+    pub const UNSUPPORTED_COMMAND: i64 = -7_000_000_001;
+    /// The sum at which a query panics.
+    pub const UNREADABLE_SUM: i64 = -7_000_000_002;
+}
+
 impl holm_state::Queryable for Counter {
     type Query = ();
     type Answer = i64;
 
     fn query(&self, (): ()) -> i64 {
+        assert_ne!(self.0, Self::UNREADABLE_SUM, "the test wants this query to panic");
         self.0
     }
 }
@@ -475,6 +483,10 @@ impl StateMachine for Counter {
     fn apply(&mut self, add: i64) -> i64 {
         self.0 += add;
         self.0
+    }
+
+    fn required_version(command: &i64) -> u32 {
+        u32::from(*command == Self::UNSUPPORTED_COMMAND)
     }
 
     fn may_block(&self, _: Position) -> bool {

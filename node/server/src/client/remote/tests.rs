@@ -208,3 +208,27 @@ async fn filtered_command_reaches_neither_log_nor_other_endpoint() {
     assert_eq!(code_of(remote.propose(-1).await.unwrap_err()), "forbidden");
     assert_eq!(remote.propose(2).await.unwrap().reply, 2);
 }
+
+#[tokio::test]
+async fn command_of_later_version_is_not_upgraded() {
+    let cluster = Cluster::<Counter>::start(1).await;
+    let server = Server::start(routes(&cluster[1])).await;
+    let remote = Remote::<Counter>::new([&server.endpoint]);
+
+    let error = remote.propose(Counter::UNSUPPORTED_COMMAND).await.unwrap_err();
+    assert!(matches!(error, Error::NotUpgraded { needed: 1, version: 0, node: 1, .. }), "{error}");
+    assert_eq!(remote.propose(1).await.unwrap().reply, 1);
+}
+
+#[tokio::test]
+async fn panic_fails_only_its_query() {
+    let cluster = Cluster::<Counter>::start(1).await;
+    let server = Server::start(routes(&cluster[1])).await;
+    let remote = Remote::<Counter>::new([&server.endpoint]);
+
+    remote.propose(Counter::UNREADABLE_SUM).await.unwrap();
+    assert_eq!(code_of(remote.query(()).await.unwrap_err()), QUERY_FAILED);
+
+    remote.propose(-Counter::UNREADABLE_SUM).await.unwrap();
+    assert_eq!(remote.query(()).await, Ok(0));
+}
