@@ -99,6 +99,7 @@ pub(crate) async fn check_at_end(plan: &Plan, net: &Net, members: &[Member]) {
         }
 
         upgrades::check_at_end(members).await;
+        Box::pin(remote::check_at_end(plan.settings.seed, members)).await;
         proposals::check_at_end(members).await;
         proposals::check_disconnection(net, members).await;
         claims::check_at_end(members).await;

@@ -5,14 +5,18 @@
 //! - A command takes effect at most once. (`Register` checks this.)
 //! - Each result is true of all of a command's attempts. (`outcomes` checks this.)
 //! - A query sees every command that was applied before the query started.
+//! - Once the faults have ended, a client's next command succeeds, although an endpoint is down.
 
-use super::clients::NodeClient;
+use super::clients::{NodeClient, tolerate};
 use crate::common::random::Random;
 use crate::node_sim::checkers::outcomes::{count_up_to, track};
-use crate::node_sim::context::findings::{count_event, ensure};
+use crate::node_sim::context::findings::{count_event, ensure, event_count};
+use crate::node_sim::context::limits;
 use crate::node_sim::schedule::call::{Call, REPETITIONS_MAX};
+use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
 use bytes::Bytes;
+use holm_raft_core::limit::Limit;
 use holm_runtime::handle::failover::Attempt;
 use holm_runtime::handle::remote::{
     Fault, RemoteClient, Request, Sending, Served, Transport, member, rejected,
@@ -32,6 +36,11 @@ const ENDPOINTS: u64 = 3;
 const TIMEOUT: Duration = Duration::from_millis(600);
 /// The longest delay of a late request or response, which outlasts its call.
 const DELAY_MS_MAX: u64 = 800;
+/// The timeout of the final command, in multiples of a member's request timeout.
+const FINAL_TIMEOUT_FACTOR: u32 = 5;
+/// The limits that, when lowered, can deny a client its session without any fault.
+const SESSION_LIMITS: [Limit; 3] =
+    [Limit::Sessions, Limit::SessionBytes, Limit::IdempotencyRetention];
 
 /// A fault of one attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,6 +69,7 @@ struct FaultyTransport {
     /// The member behind each endpoint, if it was running when the client started.
     nodes: Vec<Option<Node<Register>>>,
     random: Mutex<Random>,
+    has_faults: bool,
     /// Each request in transit holds a clone, so the channel closes after the last one.
     in_transit: mpsc::Sender<()>,
 }
@@ -71,7 +81,8 @@ impl NodeClient {
         let nodes = (0..ENDPOINTS).map(|offset| self.member_after(call.at, offset).running());
         let random = Mutex::new(Random::new(self.next_random(), number));
         let (in_transit, mut all_arrived) = mpsc::channel(1);
-        let transport = FaultyTransport { nodes: nodes.collect(), random, in_transit };
+        let transport =
+            FaultyTransport { nodes: nodes.collect(), random, has_faults: true, in_transit };
 
         let client = RemoteClient::default();
         let task = |numbers| self.run_remote_task(&client, &transport, call.at, numbers);
@@ -95,11 +106,7 @@ impl NodeClient {
     ) {
         for number in numbers.take_while(|_| self.should_continue()) {
             let command = Command::new(self.id(), number, REGISTER, Change::Put(number));
-            let encoded = postcard::to_stdvec(&command).expect("commands are encodable");
-            let proposal = async {
-                let result = client.propose(transport, encoded.into(), TIMEOUT).await;
-                result.map(|served| Applied { reply: value_of(&served), index: served.index })
-            };
+            let proposal = propose(client, transport, &command, TIMEOUT);
             if track(first_member, command.id(), proposal).await.is_ok() {
                 count_event("remote commands");
             }
@@ -115,6 +122,49 @@ impl NodeClient {
     }
 }
 
+/// Checks that a client recovers from the faults of its transport, in runs with remote clients.
+pub(super) async fn check_at_end(seed: u64, members: &[Member]) {
+    let has_remote_clients = event_count("remote commands") > 0;
+    if !has_remote_clients || SESSION_LIMITS.into_iter().any(limits::is_lowered) {
+        return;
+    }
+    let Some(node) = configured(members).find_map(Member::running) else { return };
+
+    // The first endpoint stays down, so the client must fail over.
+    let nodes = vec![None, Some(node.clone())];
+    let random = Mutex::new(Random::new(seed, REGISTER));
+    let (in_transit, mut all_arrived) = mpsc::channel(1);
+    let mut transport = FaultyTransport { nodes, random, has_faults: true, in_transit };
+    let client = RemoteClient::default();
+
+    // This command may fail, and leave the session in any state.
+    let command = Command::new(0, u64::MAX - 2, REGISTER, Change::Put(0));
+    let _ = track(node.id(), command.id(), propose(&client, &transport, &command, TIMEOUT)).await;
+
+    // This one is held to the same standard as a member's own proposal.
+    transport.has_faults = false;
+    let command = Command::new(0, u64::MAX - 1, REGISTER, Change::Put(0));
+    let limit = node.request_timeout() * FINAL_TIMEOUT_FACTOR;
+    let result =
+        track(node.id(), command.id(), propose(&client, &transport, &command, limit)).await;
+    tolerate(node.id(), result);
+
+    // A late request must not arrive during the remaining checks.
+    drop(transport);
+    all_arrived.recv().await;
+}
+
+async fn propose(
+    client: &RemoteClient,
+    transport: &FaultyTransport,
+    command: &Command,
+    limit: Duration,
+) -> Result<Applied<u64>, Error> {
+    let encoded = postcard::to_stdvec(command).expect("commands are encodable");
+    let served = client.propose(transport, encoded.into(), limit).await?;
+    Ok(Applied { reply: value_of(&served), index: served.index })
+}
+
 impl Transport for FaultyTransport {
     fn endpoint_count(&self) -> usize {
         self.nodes.len()
@@ -122,7 +172,7 @@ impl Transport for FaultyTransport {
 
     fn send<'a>(&'a self, request: &'a Request, attempt: Attempt) -> Sending<'a> {
         let mut random = self.random.lock().expect("not poisoned");
-        let fault = random.one_in(2).then(|| random.pick(&FAULTS));
+        let fault = (self.has_faults && random.one_in(2)).then(|| random.pick(&FAULTS));
         let delay = Duration::from_millis(random.below(DELAY_MS_MAX));
 
         Box::pin(async move {
