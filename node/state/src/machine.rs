@@ -197,6 +197,9 @@ pub trait StateMachine: Send + 'static {
     /// the same log index, once for each version and in ascending order, also in a new cluster.
     /// Until then, existing commands must behave as in the previous version. Must be deterministic.
     /// The default does nothing.
+    ///
+    /// A new, imported or restored cluster upgrades before it serves anything, and before its first
+    /// call of [`advance`](Self::advance).
     #[allow(unused_variables, reason = "the name documents the parameter for implementors")]
     fn on_upgrade(&mut self, version: u32) {}
 

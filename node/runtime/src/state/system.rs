@@ -101,6 +101,8 @@ pub struct State {
     pub(crate) has_batches: bool,
     /// The same for an eviction of replies.
     pub(crate) has_evictions: bool,
+    /// The same for the command that sets a new cluster's version.
+    pub(crate) has_initial_version: bool,
 }
 
 /// The snapshot format of the system state: the number and the encoded bytes of each non-empty
@@ -115,6 +117,7 @@ const STATE_VERSION: u8 = 5;
 /// Parts without bytes, whose presence is the information.
 const HAS_BATCHES: u8 = 6;
 const HAS_EVICTIONS: u8 = 7;
+const HAS_INITIAL_VERSION: u8 = 8;
 
 impl State {
     /// Applies the system command of the log entry at `index`, whose timestamp is `now`. Each
@@ -138,7 +141,11 @@ impl State {
                 Reply::Revoke(self.epochs.revoke(subject, index, now, retention_ms))
             }
             Command::Claim(command) => Reply::Claim(self.claims.apply(command, index, now)),
-            Command::RaiseVersion(version) | Command::SetInitialVersion(version) => {
+            Command::SetInitialVersion(version) => {
+                self.has_initial_version = true;
+                self.apply(Command::RaiseVersion(version), index, now)
+            }
+            Command::RaiseVersion(version) => {
                 self.version = self.version.max(version);
                 Reply::VersionRaised
             }
@@ -170,8 +177,16 @@ impl State {
 impl From<State> for Parts {
     /// Encodes each non-empty part of the system state, tagged with its part number.
     fn from(state: State) -> Self {
-        let State { tickets, keys, mut epochs, claims, version, has_batches, has_evictions } =
-            state;
+        let State {
+            tickets,
+            keys,
+            mut epochs,
+            claims,
+            version,
+            has_batches,
+            has_evictions,
+            has_initial_version,
+        } = state;
         bug!(SnapshotWithoutRevocations => epochs = EpochTable::default());
 
         let mut parts = Self::new();
@@ -199,6 +214,9 @@ impl From<State> for Parts {
         if has_evictions {
             add(HAS_EVICTIONS, Ok(Vec::new()));
         }
+        if has_initial_version {
+            add(HAS_INITIAL_VERSION, Ok(Vec::new()));
+        }
 
         bug!(SnapshotWithoutVersion => return parts);
         if version > 0 {
@@ -225,6 +243,9 @@ impl TryFrom<Parts> for State {
                 }
                 HAS_BATCHES => postcard::from_bytes(&bytes).map(|()| state.has_batches = true),
                 HAS_EVICTIONS => postcard::from_bytes(&bytes).map(|()| state.has_evictions = true),
+                HAS_INITIAL_VERSION => {
+                    postcard::from_bytes(&bytes).map(|()| state.has_initial_version = true)
+                }
                 other => return Err(format!("unknown part {other} of the system state")),
             };
             result.map_err(|error| format!("part {number} of the system state: {error}"))?;
@@ -289,6 +310,17 @@ mod tests {
         assert!(postcard::from_bytes::<State>(&unknown).is_err());
         let error = State::try_from(vec![(200, vec![0])]).unwrap_err();
         assert_eq!(error, "unknown part 200 of the system state");
+    }
+
+    #[test]
+    fn initial_version_matches_golden_bytes() {
+        let command = Command::SetInitialVersion(2);
+        let mut state = State::default();
+        state.apply(command, Index(3), LogTime(0));
+
+        let golden = [2, STATE_VERSION, 1, 2, HAS_INITIAL_VERSION, 0];
+        assert_eq!(postcard::to_stdvec(&state).unwrap(), golden);
+        assert_eq!(postcard::from_bytes::<State>(&golden).unwrap(), state);
     }
 
     #[test]

@@ -289,10 +289,14 @@ impl SharedState {
 
     /// Returns the capabilities that the applied state requires of every member.
     pub(crate) fn in_use(&self) -> Capabilities {
-        let State { version, has_batches, has_evictions, .. } = self.read().state;
+        let State { version, has_batches, has_evictions, has_initial_version, .. } =
+            self.read().state;
 
         let mut in_use = Capabilities::from_extension(self.extension());
         in_use = in_use.union(Capability::AutomaticVersion(version));
+        if has_initial_version {
+            in_use = in_use.union(Capability::InitialVersion);
+        }
         if has_evictions {
             in_use = in_use.union(Capability::ReplyEviction);
         }
