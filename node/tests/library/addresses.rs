@@ -58,6 +58,6 @@ async fn moved_members_reconnect_via_topology() {
     cluster.open(2).await;
     cluster.open(3).await;
     assert_eq!(cluster[2].propose(1).await.unwrap().reply, 6);
-    let refused = cluster.plan_recovery(1, &[1]).await.err().expect("the others have a quorum");
+    let refused = cluster.plan_recovery(1, &[1]).await.expect_err("the others have a quorum");
     assert!(matches!(refused, RecoverError::Quorum { .. }), "{refused}");
 }

@@ -60,10 +60,10 @@ async fn recovered_member_readmits_wiped_member() {
     cluster[1].shutdown().await;
     let plan = |members| cluster.plan_recovery(1, members);
     // Recovery is refused, because the other two members still form a quorum.
-    let refused = plan(&[1, 2]).await.err().expect("the other members have a quorum");
+    let refused = plan(&[1, 2]).await.expect_err("the other members have a quorum");
     assert!(matches!(refused, RecoverError::Quorum { .. }), "{refused}");
     cluster.stop(1..=3).await;
-    let unknown = plan(&[1, 4]).await.err().expect("there is no such member");
+    let unknown = plan(&[1, 4]).await.expect_err("there is no such member");
     assert!(matches!(unknown, RecoverError::NoSuchMember { node: 4, .. }), "{unknown}");
     let recovery = plan(&[1, 2]).await.unwrap();
     let prospect = recovery.summary();

@@ -254,11 +254,7 @@ impl Error {
                 format!("the outcome is unknown after {waited:?}"),
                 "retry with the same key, or read first",
             ),
-            Self::KeyReused => ErrorMessage::new(
-                "the key was used for another command",
-                "a command with this key has already taken effect, so read the state, and use \
-                 `Node::with_fingerprint` if the attempts of one command can differ",
-            ),
+            Self::KeyReused => key_reused(),
             Self::KeyEmpty => ErrorMessage::new("the key is empty", "use 1 to 128 bytes"),
             Self::KeysFull { limit } => ErrorMessage::new(
                 format!("{limit} is reached"),
@@ -319,6 +315,15 @@ impl Error {
             Self::Rejected { reason, .. } => plain(reason.clone()),
         }
     }
+}
+
+/// The command may be a retry, which a new key would apply twice.
+fn key_reused() -> ErrorMessage {
+    ErrorMessage::new(
+        "the key was used for another command",
+        "a command with this key has already taken effect, so read the state, and use \
+                 `Node::with_fingerprint` if the attempts of one command can differ",
+    )
 }
 
 fn not_upgraded(needed: u32, version: u32, node: u64) -> ErrorMessage {
