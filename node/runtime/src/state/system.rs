@@ -318,7 +318,7 @@ mod tests {
         let mut state = State::default();
         state.apply(command, Index(3), LogTime(0));
 
-        let golden = [2, STATE_VERSION, 1, 2, HAS_INITIAL_VERSION, 0];
+        let golden = [2, HAS_INITIAL_VERSION, 0, STATE_VERSION, 1, 2];
         assert_eq!(postcard::to_stdvec(&state).unwrap(), golden);
         assert_eq!(postcard::from_bytes::<State>(&golden).unwrap(), state);
     }

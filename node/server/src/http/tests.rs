@@ -241,9 +241,15 @@ async fn node_errors_map_to_statuses() {
 #[test]
 fn no_node_error_is_reported_as_bug() {
     for error in holm_runtime::testing::every_error() {
+        // A witness gives one response to all requests for data, whether or not they reach the node.
+        let detail = match error {
+            Error::Witness => json!(Problem::witness())["detail"].clone(),
+            _ => json!(error.detail()),
+        };
+
         for problem in [Problem::from_write_error(&error), Problem::from_read_error(&error)] {
             let body = json!(problem);
-            assert_eq!(body["detail"], error.detail());
+            assert_eq!(body["detail"], detail);
             assert!(!body.to_string().contains("bug in Holm"), "{body}");
         }
     }
