@@ -20,26 +20,35 @@ async fn run_command_line() -> StateResult<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["init", dir, _, ..] => Config::init(dir, "sqlite", Topology::from_addresses(&args[2..]))?,
-        ["restore", file, _, ..] => {
-            let file = backup::BackupFile::open(file)?;
-            for dir in &args[2..] {
-                let config = Config::from_dir(dir)?;
-                let env = Environment::in_directory(&Path::new(dir).join("data"))?;
-                println!("{dir}: {:?}", backup::stage_from(&file, "sqlite", &config, &env).await?);
-            }
-        }
-        ["import", file, dir] => {
-            let scratch = tempfile::tempdir_in(dir)?;
-            let existing = Sqlite::copy_of(file.as_ref(), scratch.path())?;
-            for warning in existing.warnings()? {
-                eprintln!("warning: {warning}");
-            }
-            backup::import(Durable::new(existing), Sqlite::STATE_VERSION, Path::new(dir)).await?;
-        }
+        ["restore", file, _, ..] => restore(file, &args[2..]).await?,
+        ["import", file, dir] => import(file, dir).await?,
         [verb @ ("run" | "join"), dir] => run_member(verb, dir).await?,
         _ => Err("usage: init DIR ADDRESS... | import FILE DIR | run DIR | join DIR | \
                   restore FILE DIR...")?,
     }
+    Ok(())
+}
+
+/// Stages a backup in each member's directory. The members restore it at their next start.
+async fn restore(file: &str, dirs: &[String]) -> StateResult<()> {
+    let file = backup::BackupFile::open(file)?;
+    for dir in dirs {
+        let config = Config::from_dir(dir)?;
+        let env = Environment::in_directory(&Path::new(dir).join("data"))?;
+        println!("{dir}: {:?}", backup::stage_from(&file, "sqlite", &config, &env).await?);
+    }
+    Ok(())
+}
+
+/// Makes an existing database the state of the new cluster in `dir`.
+async fn import(file: &str, dir: &str) -> StateResult<()> {
+    let scratch = tempfile::tempdir_in(dir)?;
+    let existing = Sqlite::copy_of(file.as_ref(), scratch.path())?;
+    for warning in existing.warnings()? {
+        eprintln!("warning: {warning}");
+    }
+
+    backup::import(Durable::new(existing), Sqlite::STATE_VERSION, Path::new(dir)).await?;
     Ok(())
 }
 
