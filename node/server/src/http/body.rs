@@ -61,7 +61,7 @@ fn bytes_max(path: &str) -> usize {
 
 fn too_large_error() -> Problem {
     let detail = format!("the body exceeds http_body_bytes_max = {VALUE_BYTES_MAX} bytes");
-    Problem::too_large(detail, "send a smaller value, or split it across several keys")
+    Problem::too_large(detail, "send less, or split the data across several keys or commands")
         .with_limit(HttpLimit::BodyBytes)
 }
 
