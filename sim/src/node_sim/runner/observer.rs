@@ -13,7 +13,7 @@ use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::workloads::store;
 use crate::node_sim::world::slow_disk;
 use holm_raft_core::probe::{Periodic, Probe};
-use holm_raft_core::{Body, Input};
+use holm_raft_core::{Body, Entry, Input};
 
 const RELAY_SESSIONS: &str = "sessions through others";
 
@@ -56,11 +56,7 @@ pub(super) fn observe(probe: Probe<'_>) {
         | Probe::Written(..)
         | Probe::SyncStarted(_)
         | Probe::Synced(_) => protocol::observe(probe),
-        Probe::Committed { node, entry } => {
-            committed_log::record(node.0, entry);
-            initial_version::check_committed(node.0, entry);
-            system_model::record_committed(node.0, entry);
-        }
+        Probe::Committed { node, entry } => record_committed(node.0, entry),
         Probe::Applying { index, time, command, .. } => {
             store::record_entry(index.0, time.0, command)
         }
@@ -93,6 +89,12 @@ pub(super) fn observe(probe: Probe<'_>) {
             relay_sessions::check_accepted(current_member(), source.0, boot, exchange, number);
         }
     }
+}
+
+fn record_committed(member: u64, entry: &Entry) {
+    committed_log::record(member, entry);
+    initial_version::check_committed(member, entry);
+    system_model::record_committed(member, entry);
 }
 
 fn count_renewed_session() {
