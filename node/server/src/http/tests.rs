@@ -241,7 +241,7 @@ async fn node_errors_map_to_statuses() {
 #[test]
 fn no_node_error_is_reported_as_bug() {
     for error in holm_runtime::testing::every_error() {
-        // A witness gives one response to all requests for data, whether or not they reach the node.
+        // A witness gives the same response to all requests for data.
         let detail = match error {
             Error::Witness => json!(Problem::witness())["detail"].clone(),
             _ => json!(error.detail()),
