@@ -100,7 +100,7 @@ fn node_regression_schedules_pass() {
 /// Writes a schedule that leaves no time for recovery and therefore violates liveness. Returns its
 /// path.
 fn write_failing_schedule(directory: &Path) -> String {
-    let complete = stdout(&["schedule", "--seed", "3"]);
+    let complete = stdout(&["schedule", "--seed", "6"]);
     let text = complete + "set recovery_timeout 0s\n";
     let path = directory.join("hurried.schedule");
     std::fs::write(&path, text).expect("written");
@@ -120,7 +120,7 @@ fn failing_schedule_shrinks_and_replays() {
     let regressions = directory.join("kept").display().to_string();
     let message = stdout(&["regress", &schedule_path, "--tries", "60", "--folder", &regressions]);
     let (path, summary) = message.trim_end().split_once(": ").expect("a path, and what is left");
-    assert!(path.ends_with("kept/node/liveness-3.schedule"), "{message}");
+    assert!(path.ends_with("kept/node/liveness-6.schedule"), "{message}");
     assert!(summary.contains("0 operations of 0 clients"), "{summary}");
     let again = run(&["replay", path]);
     assert!(text(&again.stdout).contains("BROKEN: liveness: "), "{}", text(&again.stdout));
