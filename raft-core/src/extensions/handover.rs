@@ -9,7 +9,9 @@
 //! partition. If all disks are slow, or the others form no quorum, the leader stays.
 //!
 //! A handover is a leadership transfer. If that fails while the leader is *stuck*, the leader steps
-//! down and lets the others campaign first, because its longer log would win again.
+//! down and lets the others campaign first, because its longer log would win again. That *pause*
+//! outlasts the election of a successor, until that has committed an entry. A successor that is no
+//! voter resigns at its first commit, and could otherwise pass the leadership straight back.
 
 #[cfg(test)]
 mod tests;
@@ -87,11 +89,6 @@ impl Watchdog {
 }
 
 impl Backoff {
-    /// Whether this member has stepped down recently, and lets the others campaign first.
-    pub(crate) const fn is_pausing(&self) -> bool {
-        self.pause_ticks > 0
-    }
-
     const fn apply_to(&self, limit_ticks: u32) -> u32 {
         limit_ticks.saturating_mul(1 << self.doublings)
     }
@@ -106,11 +103,17 @@ impl Raft {
         self.core.config.millis(leader.watchdog.waiting_ticks)
     }
 
+    /// Whether this member has stepped down recently, and does not campaign, even on request.
+    pub(crate) fn is_pausing(&self) -> bool {
+        let has_successor = || self.leader().is_some() && self.core.has_committed_in_term();
+        self.core.backoff.pause_ticks > 0 && !has_successor()
+    }
+
     /// Lets the effects of past handovers expire. Called on each tick.
     pub(crate) fn tick_backoff(&mut self) {
-        let has_leader = self.leader().is_some();
+        let is_pausing = self.is_pausing();
         let Core { config, backoff, .. } = &mut self.core;
-        backoff.pause_ticks = if has_leader { 0 } else { backoff.pause_ticks.saturating_sub(1) };
+        backoff.pause_ticks = if is_pausing { backoff.pause_ticks - 1 } else { 0 };
 
         backoff.halving_ticks = backoff.halving_ticks.saturating_sub(1);
         if backoff.halving_ticks == 0 && backoff.doublings > 0 {

@@ -43,13 +43,13 @@ impl Raft {
     /// restarted member may not campaign while a leader's lease may still rely on its earlier
     /// [promise](Raft::promise_millis).
     pub(crate) fn on_election_timeout(&mut self) {
-        if self.core.awaits_votes_on_disks() || self.core.backoff.is_pausing() {
+        if self.core.awaits_votes_on_disks() {
             return;
         }
         self.back_off_after_failed_election();
 
-        let candidacy =
-            if self.keeps_earlier_promise() { Candidacy::None } else { self.core.candidacy() };
+        let must_wait = self.keeps_earlier_promise() || self.is_pausing();
+        let candidacy = if must_wait { Candidacy::None } else { self.core.candidacy() };
         match candidacy {
             Candidacy::None => {
                 // This member cannot campaign. It forgets the leader, so that callers learn of the
@@ -78,7 +78,8 @@ impl Raft {
     /// Handles `TimeoutNow`, the last step of a leadership transfer: campaigns without a pre-vote
     /// (thesis §3.10).
     pub(crate) fn on_timeout_now(&mut self, from: MemberId) {
-        if self.core.candidacy() == Candidacy::Voter && self.leader() == Some(from) {
+        let may_campaign = self.core.candidacy() == Candidacy::Voter && !self.is_pausing();
+        if may_campaign && self.leader() == Some(from) {
             self.campaign(Cause::Transfer);
             self.forestall_rivals();
         } else {

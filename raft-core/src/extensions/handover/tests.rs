@@ -1,7 +1,7 @@
 //! Tests of the handover, and of elections on slow disks.
 
 use crate::testing::timed::{Cluster, data_bytes, id};
-use crate::{Configuration, Input, Member, MemberRole, NodeId, RequestNumber};
+use crate::{Body, Configuration, Input, Member, MemberRole, Message, NodeId, RequestNumber};
 use bytes::Bytes;
 
 const STALLED: u64 = u64::MAX;
@@ -97,6 +97,28 @@ fn leader_whose_entries_are_lost_steps_down() {
     write_for_seconds(&mut cluster, 2);
     assert!(matches!(cluster.leader(), Some(2 | 3)));
     assert_leader_stays(&mut cluster);
+}
+
+#[test]
+fn former_leader_refuses_transfer_until_successor_commits() {
+    let mut cluster = local(3);
+    cluster.is_lost = |message| match message.body {
+        Body::Append { .. } => message.from == id(1) || message.to == id(1),
+        _ => false,
+    };
+    cluster.propose(1);
+    let followed = |cluster: &Cluster| cluster.members[&1].raft.leader();
+    cluster.run_until(|cluster| followed(cluster).is_some_and(|leader| leader != id(1)));
+
+    let from = followed(&cluster).unwrap();
+    let request = Message { from, to: id(1), term: cluster.term(), body: Body::TimeoutNow };
+    cluster.raft(1).step(Input::Message(request.clone()));
+    assert_eq!(cluster.raft(1).status_summary().role, "follower");
+
+    cluster.is_lost = |_| false;
+    cluster.run_until(|cluster| cluster.members[&1].raft.core.has_committed_in_term());
+    cluster.raft(1).step(Input::Message(request));
+    assert_eq!(cluster.raft(1).status_summary().role, "candidate");
 }
 
 #[test]
