@@ -11,7 +11,7 @@ use crate::checkers::replication::is_quorum;
 use crate::common::excuse::Excuse;
 use crate::trace::TraceEvent;
 use holm_raft_core::{
-    Body, ChangeError, Configuration, Entry, EntryId, EntryKind, Input, Leave, Member, MemberId,
+    Body, ChangeError, Configuration, Entry, EntryId, EntryKind, Index, Input, Leave, Member, MemberId,
     MemberRole, Message, Step,
 };
 
@@ -204,11 +204,18 @@ impl Simulation {
     }
 
     /// Returns all configurations that may be in force: the latest applied one, and any newer one
-    /// in a member's log or in a message in transit.
+    /// in a member's log, in a write that waits for its disk, or in a message in transit.
     pub(super) fn configurations_in_force(&self) -> Vec<Configuration> {
         let configuration_index = self.configuration_index;
         let logs = self.members.iter().map(|member| &member.log_model);
         let logged = logs.flat_map(|log| log.entries(configuration_index.next(), log.last().index));
+
+        // A core uses a configuration even while a stalled or full disk keeps it out of the log.
+        let cores = self.members.iter().flat_map(|member| &member.running);
+        let unwritten = cores.flat_map(|running| {
+            let newest_first = (1..=running.raft.status_summary().last.index.0).rev();
+            newest_first.map_while(|index| running.raft.unwritten(Index(index)))
+        });
 
         // Simplified runs (version 2 schedules) ignore configurations in transit.
         let includes_in_transit = !self.plan.settings.is_simplified();
@@ -221,7 +228,7 @@ impl Simulation {
         let is_later = |entry: &&Entry| {
             entry.kind == EntryKind::Configuration && entry.id.index > configuration_index
         };
-        let later = logged.chain(sent).filter(is_later);
+        let later = logged.chain(unwritten).chain(sent).filter(is_later);
         let mut all = vec![self.configuration.clone()];
         all.extend(later.filter_map(|entry| Configuration::decode(entry.data.clone()).ok()));
         all
