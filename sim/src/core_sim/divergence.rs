@@ -6,10 +6,12 @@
 //!
 //! When the survivor returns, it must report the divergence, keep its committed entries, and still
 //! report it after a restart. Should it win an election first, a member of the second history must
-//! report the divergence instead.
+//! report the divergence instead. The members that have committed nothing of the second history
+//! then continue the first, and its checkers judge them.
 
 use super::liveness::PROBE_CLIENT;
 use super::member::{Image, Member};
+use super::network::index_of_member;
 use super::schedule::Action;
 use super::schedule::Interface;
 use super::{SimEvent, Simulation};
@@ -20,6 +22,7 @@ use crate::common::excuse::Excuse;
 use crate::common::units::MILLISECOND;
 use holm_raft_core::probe::View;
 use holm_raft_core::{Configuration, Index, Term};
+use std::collections::BTreeSet;
 use std::mem::{swap, take};
 
 const CHECKER: &str = "a divergence is reported";
@@ -36,6 +39,8 @@ pub(super) struct Fork {
     other: History,
     /// Whether a crash in the first history has lost the record of a leadership.
     has_lost_record: bool,
+    /// The members that belong to the first history while both histories run.
+    first_members: BTreeSet<usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -90,7 +95,50 @@ impl Simulation {
                 configuration_index: self.configuration_index,
             },
             has_lost_record: false,
+            first_members: BTreeSet::from([survivor]),
         });
+    }
+
+    /// Runs `work` with the checkers of the history to which the member belongs.
+    pub(super) fn in_history_of<T>(
+        &mut self,
+        member_idx: usize,
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        if !self.continues_first_history(member_idx) {
+            return work(self);
+        }
+
+        self.swap_checkers();
+        let result = work(self);
+        self.swap_checkers();
+        result
+    }
+
+    /// Whether both histories run, and the member belongs to the first. Any member but the
+    /// survivor belongs to the history of the last leader that it has followed.
+    fn continues_first_history(&mut self, member_idx: usize) -> bool {
+        let Some(fork) = &mut self.fork else { return false };
+        let Stage::Meeting(_) = fork.stage else { return false };
+
+        if let Some(running) = &self.members[member_idx].running
+            && let Some(leader) = running.raft.leader()
+            && member_idx != fork.survivor
+        {
+            let is_first_leader = fork.first_members.contains(&index_of_member(leader.node.0));
+            if is_first_leader && !running.raft.has_diverged() {
+                fork.first_members.insert(member_idx);
+            } else {
+                fork.first_members.remove(&member_idx);
+            }
+        }
+        fork.first_members.contains(&member_idx)
+    }
+
+    fn swap_checkers(&mut self) {
+        if let Some(fork) = &mut self.fork {
+            swap(&mut self.checkers, &mut fork.other.checkers);
+        }
     }
 
     /// Enters the next stage if the current one is complete. First called when the run has

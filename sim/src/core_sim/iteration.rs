@@ -178,8 +178,10 @@ impl Simulation {
 
         let _scope = active_member::enter(member_idx);
         let mut effects = std::mem::take(&mut self.effects);
-        let result = self.members[member_idx].run_iteration(&mut effects, &mut self.checkers);
-        let result = result.and_then(|()| Ok(self.check_member(member_idx)?));
+        let result = self.in_history_of(member_idx, |sim| {
+            sim.members[member_idx].run_iteration(&mut effects, &mut sim.checkers)?;
+            Ok(sim.check_member(member_idx)?)
+        });
         self.trace_witness_mode(member_idx);
 
         let from = self.members[member_idx].me;
