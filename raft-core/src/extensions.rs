@@ -53,7 +53,7 @@ pub(crate) use timeouts::Timeouts;
 pub(crate) use witness::{Throttle, Witness};
 
 use crate::probe::Probe;
-use crate::protocol::raft::Raft;
+use crate::protocol::raft::{Raft, Role};
 
 impl Raft {
     /// Advances the extensions by one tick, before the protocol acts on its own timers.
@@ -67,5 +67,17 @@ impl Raft {
         self.tick_priority();
         self.tick_exchange();
         self.advance_exchange(observe);
+    }
+
+    /// Returns the earliest [deadline](crate::protocol::deadline) of the extensions.
+    pub(crate) fn extensions_deadline(&self) -> u32 {
+        let core = &self.core;
+        let own = core.promise_deadline().min(self.timeouts_deadline());
+        let own = own.min(core.exchange.deadline());
+
+        let Role::Leader(leader) = &self.role else { return own };
+        own.min(core.handover_deadline(leader))
+            .min(core.priority_deadline(leader))
+            .min(core.witness_deadline(leader))
     }
 }

@@ -17,7 +17,9 @@
 //! | [`requests`] | §8 | proposals, forwarding |
 //! | [`reads`] | thesis §6.4 | ReadIndex and lease reads |
 //! | [`writes`], [`outbox`] | thesis §10.2 | asynchronous writes, and other effects |
+//! | [`deadline`] | | the ticks through which an idle driver may sleep |
 
+pub(crate) mod deadline;
 pub(crate) mod election;
 pub(crate) mod install_snapshot;
 pub(crate) mod log;

@@ -29,6 +29,7 @@ pub use rollback::Rollback;
 
 use crate::mutation::bug;
 use crate::probe::Probe;
+use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
 use crate::protocol::raft::{Core, Raft};
 use crate::vocabulary::{
     Ballot, Body, Configuration, EntryId, Incarnation, MemberId, MemberRole, Message, Term,
@@ -549,6 +550,11 @@ impl Exchange {
     pub(crate) fn check(&self) {
         let is_flag_correct = self.may_be_pending || self.pending_peers().is_empty();
         assert!(is_flag_correct, "no pending connection is overlooked");
+    }
+
+    /// Returns the ticks until a request may be repeated, or a held message may count.
+    pub(crate) const fn deadline(&self) -> u32 {
+        if self.may_be_pending { NEXT_TICK } else { NO_DEADLINE }
     }
 
     /// Whether reports are waiting to be sent.

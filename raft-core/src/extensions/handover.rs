@@ -19,6 +19,7 @@ mod tests;
 use crate::extensions::peers::{NEVER, TRANSIT_MARGIN_MILLIS};
 use crate::mutation::bug;
 use crate::probe::View;
+use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
 use crate::protocol::install_snapshot::SnapshotSender;
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum;
@@ -249,6 +250,17 @@ impl Core {
         } else if !is_idle {
             leader.watchdog.slow_ticks = leader.watchdog.slow_ticks.saturating_add(1);
         }
+    }
+
+    /// Returns the ticks until a leader without waiting entries may begin or end a handover.
+    pub(crate) fn handover_deadline(&self, leader: &Leader) -> u32 {
+        if leader.watchdog.handover.is_some() || self.has_been_slow(leader) {
+            return NEXT_TICK;
+        }
+
+        // The time that has already counted may exceed the limit once that has halved.
+        let may_become_due = leader.watchdog.slow_ticks > 0 && self.backoff.doublings > 0;
+        if may_become_due { self.backoff.halving_ticks } else { NO_DEADLINE }
     }
 
     /// Whether this leader's disk or its next commit has stopped advancing.

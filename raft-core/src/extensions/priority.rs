@@ -11,9 +11,11 @@
 mod tests;
 
 use crate::mutation::bug;
+use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft, Role};
+use crate::protocol::replication::Leader;
 use crate::vocabulary::{Index, NodeId};
 use core::cmp::Reverse;
 
@@ -286,6 +288,16 @@ impl Core {
             return Some(self.preference.priority);
         }
         self.peers.announcement(node).map(|announcement| announcement.priority)
+    }
+
+    /// Returns the ticks until a transfer by priority may be due.
+    pub(crate) fn priority_deadline(&self, leader: &Leader) -> u32 {
+        let mut followers = leader.followers.values();
+        if followers.any(|progress| self.priority_if_eligible(progress).is_some()) {
+            self.preference.suspended_ticks.max(NEXT_TICK)
+        } else {
+            NO_DEADLINE
+        }
     }
 
     /// Returns a follower's priority, if the priority is higher than this leader's and the follower

@@ -4,6 +4,7 @@
 
 use crate::compat::PROMISE_MILLIS_MAX;
 use crate::mutation::bug;
+use crate::protocol::deadline::NO_DEADLINE;
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft};
 use crate::protocol::reads::{ROUNDS_MAX, SentRound};
@@ -104,6 +105,14 @@ impl Core {
                 promise.record_millis = self.config.promise_millis();
             }
             promise.earlier_ticks = promise.earlier_ticks.saturating_sub(1);
+        }
+    }
+
+    /// Returns the ticks until the promises from before the restart expire.
+    pub(crate) fn promise_deadline(&self) -> u32 {
+        match self.promise.map_or(0, Promise::earlier_ticks) {
+            0 => NO_DEADLINE,
+            ticks => u32::try_from(ticks).unwrap_or(NO_DEADLINE),
         }
     }
 

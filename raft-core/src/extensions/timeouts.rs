@@ -10,6 +10,7 @@ mod tests;
 
 use crate::extensions::peers::PeerLink;
 use crate::mutation::bug;
+use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft, Role};
 use crate::vocabulary::{Config, EntryId, MemberRole, NodeId, Switch, Term};
@@ -166,40 +167,69 @@ impl Raft {
         }
     }
 
-    /// Derives the effective timeout from the round-trip times, and adjusts the election timer.
-    fn adapt_timeout(&mut self) {
-        let required_ticks = self.core.config.timeout_for(self.quorum_round_trip_millis());
-        let has_leader = self.leader().is_some();
-        let is_quiet_learner = self.is_quiet_learner();
-        let Core { config, timeouts, .. } = &mut self.core;
-
-        // A known leader ends the measures against failed elections.
-        if has_leader {
-            timeouts.backoff_ticks = 0;
-            timeouts.yielded_term = None;
+    /// Returns the ticks until the effective timeout or the election timer is adjusted.
+    pub(crate) fn timeouts_deadline(&self) -> u32 {
+        let Core { config, timeouts, .. } = &self.core;
+        if !timeouts.is_adaptive() {
+            return NO_DEADLINE;
         }
-        timeouts.approach(required_ticks.max(timeouts.backoff_ticks), config);
 
-        // No failover waits for a learner, so a longer timeout saves heartbeats at no cost.
-        let floor = if is_quiet_learner { config.ticks(LEARNER_TIMEOUT_MILLIS) } else { 0 };
-        let effective_ticks = timeouts.measured_ticks.max(floor);
-        self.core.set_effective_timeout(effective_ticks);
-
-        self.postpone_election_during_transmission();
-        self.shorten_wait_for_disconnected_leader();
+        let required_ticks = self.required_ticks();
+        let is_outdated = required_ticks > timeouts.measured_ticks
+            || self.effective_ticks_due() != timeouts.effective_ticks
+            || self.shortening_due() > 0;
+        if is_outdated {
+            NEXT_TICK
+        } else if required_ticks < timeouts.measured_ticks {
+            config.ticks(DECAY_INTERVAL_MILLIS).saturating_sub(timeouts.decay_ticks)
+        } else {
+            NO_DEADLINE
+        }
     }
 
-    /// Halves the part of the timeout that allows for delayed heartbeats, once no path to the
-    /// leader remains. Voters that still reach the leader refuse the pre-vote.
-    fn shorten_wait_for_disconnected_leader(&mut self) {
-        let Some(leader) = self.leader() else { return };
-        let Core { config, timeouts, peers, elapsed_ticks, .. } = &mut self.core;
+    /// Derives the effective timeout from the round-trip times, and adjusts the election timer.
+    fn adapt_timeout(&mut self) {
+        // A known leader ends the measures against failed elections.
+        if self.leader().is_some() {
+            self.core.timeouts.backoff_ticks = 0;
+            self.core.timeouts.yielded_term = None;
+        }
+
+        let required_ticks = self.required_ticks();
+        self.core.timeouts.approach(required_ticks, &self.core.config);
+        self.core.set_effective_timeout(self.effective_ticks_due());
+        self.postpone_election_during_transmission();
+
+        let shortening_ticks = self.shortening_due();
+        self.core.timeouts.shortened_ticks += shortening_ticks;
+        self.core.elapsed_ticks = self.core.elapsed_ticks.saturating_add(shortening_ticks);
+    }
+
+    /// Returns the timeout that the round-trip times and failed elections require.
+    fn required_ticks(&self) -> u32 {
+        let for_links = self.core.config.timeout_for(self.quorum_round_trip_millis());
+        let has_leader = self.leader().is_some();
+        if has_leader { for_links } else { for_links.max(self.core.timeouts.backoff_ticks) }
+    }
+
+    /// Returns the effective timeout that follows from the measured one. No failover waits for a
+    /// learner, so its longer timeout saves heartbeats at no cost.
+    fn effective_ticks_due(&self) -> u32 {
+        let Core { config, timeouts, .. } = &self.core;
+        let floor = if self.is_quiet_learner() { config.ticks(LEARNER_TIMEOUT_MILLIS) } else { 0 };
+        timeouts.measured_ticks.max(floor)
+    }
+
+    /// Returns the ticks by which the wait for the leader must be shortened now. Once no path to
+    /// the leader remains, the part of the timeout that allows for delayed heartbeats is halved.
+    /// Voters that still reach the leader refuse the pre-vote.
+    fn shortening_due(&self) -> u32 {
+        let Some(leader) = self.leader() else { return 0 };
+        let Core { config, timeouts, peers, .. } = &self.core;
         let is_disconnected = leader != config.me && !peers.is_connected(leader.node);
 
-        if is_disconnected && config.pre_vote.is_on() && timeouts.shortened_ticks == 0 {
-            timeouts.shortened_ticks = (timeouts.measured_ticks - config.election_ticks) / 2;
-            *elapsed_ticks = elapsed_ticks.saturating_add(timeouts.shortened_ticks);
-        }
+        let is_due = is_disconnected && config.pre_vote.is_on() && timeouts.shortened_ticks == 0;
+        if is_due { (timeouts.measured_ticks - config.election_ticks) / 2 } else { 0 }
     }
 
     /// Whether this member is a permanent learner that is connected to its leader.

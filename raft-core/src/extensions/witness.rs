@@ -20,6 +20,7 @@ pub(crate) use throttle::Throttle;
 
 use crate::extensions::peers::TRANSIT_MARGIN_MILLIS;
 use crate::mutation::bug;
+use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft, Role};
@@ -225,6 +226,23 @@ impl Core {
         leader.dirty |= witness.released < committed || (witness.mode.is_active() && !was_active);
         witness.released = committed;
         leader.witness = Some(witness);
+    }
+
+    /// Returns the ticks until a leader without waiting entries may send the witness entries, or
+    /// activate it.
+    pub(crate) fn witness_deadline(&self, leader: &Leader) -> u32 {
+        let Some(witness) = &leader.witness else { return NO_DEADLINE };
+        if witness.released < self.log.committed() {
+            return NEXT_TICK;
+        }
+
+        // A return to standby sends nothing, and the next quorum check precedes a new activation.
+        if witness.mode.is_active() {
+            return NO_DEADLINE;
+        }
+
+        let activation_ticks = self.timeouts.effective_ticks().saturating_mul(ACTIVATION_TIMEOUTS);
+        activation_ticks.saturating_sub(witness.silent_ticks)
     }
 
     /// Returns the witness's mode after this tick.

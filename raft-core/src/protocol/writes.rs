@@ -341,6 +341,11 @@ impl Writes {
         self.dirty && !self.is_deferred
     }
 
+    /// Whether no write is waiting, in flight or due for a retry.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.dirty && self.inflight.is_empty() && self.space == DiskSpace::Available
+    }
+
     /// Whether the disk was too full for the most recent attempt to write.
     pub(crate) const fn is_full(&self) -> bool {
         matches!(self.space, DiskSpace::Full { .. })

@@ -231,6 +231,10 @@ mutations! {
     ElectionIgnoresSlowVoters,
     /// A leader that has stepped down campaigns again before its peers' longer timeouts expire.
     PauseIgnoresPeerTimeouts,
+    /// A leader names a deadline after its next heartbeat.
+    HeartbeatDeadlineMissed,
+    /// A member without a leader names a deadline after its election timeout.
+    ElectionDeadlineMissed,
     /// A stuck leader stays because no data voter has acknowledged all entries of the witness.
     StuckLeaderTrustsMatchIndexes,
     /// A configuration stays in effect after its entry is truncated.

@@ -2,6 +2,7 @@
 //! validation against `holm-spec`, and the rules about timers and contents that it leaves out.
 
 mod activation;
+mod deadlines;
 mod exchange;
 mod flow_control;
 mod messages;
@@ -16,6 +17,7 @@ use super::reads::Leases;
 use super::{Check, Violation, ensure, membership};
 use crate::common::coverage::Coverage;
 use activation::Activation;
+use deadlines::Deadline;
 use flow_control::FlowControl;
 use holm_raft_core::probe::{Probe, View};
 use holm_raft_core::{
@@ -50,6 +52,7 @@ struct Process {
     /// The recent effective election timeouts, in descending order.
     recent_timeouts: Vec<RecentTimeout>,
     activation: Activation,
+    deadline: Deadline,
     flow_control: FlowControl,
     reactions: Reactions,
     is_handing_over: bool,
@@ -188,12 +191,14 @@ impl Protocol {
                 Ok(())
             }
             Probe::Handling(raft, Input::Message(message)) | Probe::Releasing(raft, message) => {
+                self.processes[me].deadline.reset();
                 self.validator.before_message(me, message);
                 self.before_message(me, raft, message)
             }
             Probe::Handling(raft, event) => {
                 self.validator.before_event(me, View(raft), event)?;
                 self.processes[me].reactions.before_event(View(raft), event)?;
+                self.processes[me].deadline.before_input(raft, event);
                 if matches!(event, Input::Tick { .. }) {
                     self.before_tick(me, raft)
                 } else {
@@ -302,6 +307,7 @@ impl Protocol {
         }
 
         process.reactions.after_step(View(raft))?;
+        process.deadline.after_step(raft)?;
         self.after_message(me, raft)
     }
 

@@ -11,8 +11,8 @@ use crate::checkers::replication::is_quorum;
 use crate::common::excuse::Excuse;
 use crate::trace::TraceEvent;
 use holm_raft_core::{
-    Body, ChangeError, Configuration, Entry, EntryId, EntryKind, Index, Input, Leave, Member, MemberId,
-    MemberRole, Message, Step,
+    Body, ChangeError, Configuration, Entry, EntryId, EntryKind, Index, Input, Leave, Member,
+    MemberId, MemberRole, Message, Step,
 };
 
 /// The interval between the operator's periodic checks, in microseconds.

@@ -34,6 +34,8 @@ const NOT_DETECTED_BY_SCRIPTS: &[Mutation] = &[
     Mutation::ElectionIgnoresDisks,
     Mutation::ElectionIgnoresSlowVoters,
     Mutation::PauseIgnoresPeerTimeouts,
+    Mutation::HeartbeatDeadlineMissed,
+    Mutation::ElectionDeadlineMissed,
     Mutation::StuckLeaderTrustsMatchIndexes,
     Mutation::SnapshotOfALaterConfiguration,
     Mutation::StaleAppendResetsTheTimer,

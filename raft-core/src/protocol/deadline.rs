@@ -1,0 +1,85 @@
+//! The next tick at which the core acts by itself. Until then ticks only count, so an idle driver
+//! can sleep, and pass them later.
+//!
+//! Each part of the core names its own deadline, in ticks from now. A part with work in progress
+//! names the next tick, because that work is short and depends on fresh measurements.
+
+#[cfg(test)]
+mod tests;
+
+use crate::mutation::bug;
+use crate::protocol::raft::{Raft, Role};
+use crate::protocol::replication::Leader;
+use crate::vocabulary::MemberRole;
+
+/// The deadline of a part with work in progress.
+pub(crate) const NEXT_TICK: u32 = 1;
+/// The deadline of a part that waits only for inputs.
+pub(crate) const NO_DEADLINE: u32 = u32::MAX;
+
+/// The number of heartbeat intervals without a message after which the leader is overdue.
+const OVERDUE_HEARTBEATS: u32 = 2;
+
+impl Raft {
+    /// Returns the number of ticks up to and including the next one that may have an effect, which
+    /// is at least 1. Earlier ticks cause no output and no change of role or leader.
+    ///
+    /// A driver may sleep until that tick instead of waking for each. It must pass the ticks that
+    /// have elapsed *before* any other input, and never more than have elapsed, because leases
+    /// rely on their length. Any input may change the result.
+    #[must_use]
+    pub fn ticks_until_deadline(&self) -> u32 {
+        if self.has_output() || !self.core.writes.is_idle() {
+            return NEXT_TICK;
+        }
+
+        let role_deadline = match &self.role {
+            Role::Leader(leader) => self.leader_deadline(leader),
+            _ => self.election_deadline(),
+        };
+        role_deadline.min(self.extensions_deadline()).max(NEXT_TICK)
+    }
+
+    /// Returns the ticks until the election timer expires, or until the leader is overdue. From
+    /// then on, it matters at each tick whether a long message from the leader is arriving.
+    fn election_deadline(&self) -> u32 {
+        let core = &self.core;
+        let mut timer_ticks = core.timeout_ticks.saturating_sub(core.elapsed_ticks);
+        bug!(ElectionDeadlineMissed => timer_ticks += 1);
+        if self.leader().is_none() {
+            return timer_ticks;
+        }
+
+        let missed_heartbeats = self.requested_heartbeat_ticks().saturating_mul(OVERDUE_HEARTBEATS);
+        let overdue_ticks = missed_heartbeats.min(core.timeouts.effective_ticks());
+        timer_ticks.min(overdue_ticks.saturating_sub(core.ticks_since_leader))
+    }
+
+    /// Returns the ticks until the next heartbeat round or quorum check.
+    fn leader_deadline(&self, leader: &Leader) -> u32 {
+        let core = &self.core;
+        if self.has_work_in_progress(leader) {
+            return NEXT_TICK;
+        }
+
+        let round_interval = core.round_interval(leader);
+        let round_ticks = round_interval - core.elapsed_ticks % round_interval;
+        bug!(HeartbeatDeadlineMissed => return round_ticks + 1);
+
+        let check_ticks = core.timeouts.effective_ticks().saturating_sub(core.elapsed_ticks);
+        round_ticks.min(check_ticks)
+    }
+
+    /// Whether a commit, a transfer, a snapshot or a promotion is unfinished.
+    fn has_work_in_progress(&self, leader: &Leader) -> bool {
+        let core = &self.core;
+        let mut followers = leader.followers.values();
+        let mut members = core.configuration().members();
+
+        core.log.committed() < core.log.last().index
+            || leader.transfer.is_some()
+            || core.deferred_compaction.is_some()
+            || followers.any(|progress| progress.snapshot_sender().is_some())
+            || members.any(|(_, role)| *role == MemberRole::Joining)
+    }
+}
