@@ -207,9 +207,16 @@ impl Raft {
 
     /// Returns the timeout that the round-trip times and failed elections require.
     fn required_ticks(&self) -> u32 {
-        let for_links = self.core.config.timeout_for(self.quorum_round_trip_millis());
-        let has_leader = self.leader().is_some();
-        if has_leader { for_links } else { for_links.max(self.core.timeouts.backoff_ticks) }
+        let Core { config, peers, timeouts, .. } = &self.core;
+
+        // On a local network even the slowest link fits, and no tick has to find the quorum's.
+        let round_trips = peers.links().values().map(|link| link.round_trip_millis);
+        let mut for_links = config.timeout_for(round_trips.max().unwrap_or(0));
+        if for_links > config.election_ticks {
+            for_links = config.timeout_for(self.quorum_round_trip_millis());
+        }
+
+        if self.leader().is_some() { for_links } else { for_links.max(timeouts.backoff_ticks) }
     }
 
     /// Returns the effective timeout that follows from the measured one. No failover waits for a
