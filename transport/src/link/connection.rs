@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// After a write, the write buffer is freed if its capacity exceeds this many write batches.
 const BUFFER_BATCHES_MAX: usize = 4;
@@ -147,6 +147,7 @@ impl<'a> ConnectionIo<'a> {
         // drain it.
         let mut budget =
             YieldBudget { frames: 0, frames_max: limits.inbound_frames_max / 2, bytes: 0 };
+        let mut timer = pin!(sleep_until(self.shared.started_at));
 
         loop {
             match decoder.next_frame() {
@@ -191,18 +192,30 @@ impl<'a> ConnectionIo<'a> {
             // While the reader waits, a send can bring `silent_at` forward, but to no less than
             // `idle_timeout` after that send. Waking that often therefore misses no deadline.
             let wait = silent_at.min(incomplete_at).saturating_sub(now).min(idle_timeout);
-            match timeout(wait, reader.read_buf(decoder.buffer())).await {
-                Ok(Ok(0)) => return CloseReason::Failed("the peer closed the connection".into()),
-                Ok(Ok(_)) => self.path().keepalive.on_received(self.shared.now()),
-                Ok(Err(error)) => return CloseReason::Failed(format!("reading failed: {error}")),
-                Err(_) if now >= silent_at => {
+
+            // A timer that is too early only repeats this iteration, so most reads leave it alone.
+            let instant = self.shared.started_at + now;
+            let wake_at = instant + wait;
+            if timer.deadline() <= instant || timer.deadline() > wake_at {
+                timer.as_mut().reset(wake_at);
+            }
+
+            let read = tokio::select! { biased;
+                read = reader.read_buf(decoder.buffer()) => Some(read),
+                () = &mut timer => None,
+            };
+            match read {
+                Some(Ok(0)) => return CloseReason::Failed("the peer closed the connection".into()),
+                Some(Ok(_)) => self.path().keepalive.on_received(self.shared.now()),
+                Some(Err(error)) => return CloseReason::Failed(format!("reading failed: {error}")),
+                None if now >= silent_at => {
                     return CloseReason::Failed(format!("nothing received for {idle_timeout:.0?}"));
                 }
-                Err(_) if now >= incomplete_at => {
+                None if now >= incomplete_at => {
                     return CloseReason::Failed(slow_frame_message(length, idle_timeout));
                 }
                 // `now` precedes the wait. The next iteration checks the current deadlines.
-                Err(_) => (),
+                None => (),
             }
         }
     }
