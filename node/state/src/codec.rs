@@ -10,8 +10,8 @@ pub use stream::read;
 pub use untrusted::decode_untrusted;
 
 use bytes::Bytes;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::any::type_name;
 use std::io::Write;
 
@@ -58,7 +58,7 @@ fn encode_error<T>(error: &postcard::Error) -> String {
 }
 
 /// Decodes a value that must occupy all of `bytes`.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
         Ok(_) => Err("bytes are left over".to_owned()),

@@ -1,6 +1,7 @@
 //! The key-value store that the `holm` binary replicates: [`Store`], with its [`Command`]s and
 //! their [`Reply`]s.
 
+mod change_ref;
 #[doc(hidden)]
 pub mod edit;
 mod keyspace;
@@ -18,6 +19,7 @@ pub use holm_state::usage::{LimitCause, StoreUsage};
 use crate::courier_state::Couriers;
 use crate::courier_state::error::CourierError;
 use bytes::Bytes;
+use change_ref::{ChangeRef, PutRef};
 use holm_raft_core::{Index, bug};
 use holm_state::codec::{decode, encode};
 use holm_state::collections::tree::Tree;
@@ -346,7 +348,7 @@ impl Store {
     #[doc(hidden)]
     pub fn apply_extension(&mut self, command: &[u8], index: Index) -> Result<Vec<u8>, String> {
         match command {
-            [CHANGE_TAG, rest @ ..] => encode(&self.change(decode(rest)?), Vec::new()),
+            [CHANGE_TAG, rest @ ..] => encode(&self.apply_encoded_change(rest)?, Vec::new()),
             [remote::TAG, rest @ ..] => {
                 encode(&self.apply_courier_step(decode(rest)?, index), Vec::new())
             }
@@ -430,29 +432,43 @@ impl Store {
     /// Applies `change` atomically under one new revision. If any expected revision does not match,
     /// changes nothing and returns the actual revisions of the mismatched keys.
     fn change(&mut self, change: Change) -> Changed {
+        self.apply_change(&ChangeRef::from(&change))
+    }
+
+    /// Applies an encoded [`Change`] without copying its keys and values.
+    fn apply_encoded_change(&mut self, encoded: &[u8]) -> Result<Changed, String> {
+        let change: ChangeRef<'_> = decode(encoded)?;
+
+        // No encoder writes unsorted or repeated keys, but all versions must treat them alike.
+        Ok(if change.is_sorted() {
+            self.apply_change(&change)
+        } else {
+            self.change(decode(encoded)?)
+        })
+    }
+
+    fn apply_change(&mut self, change: &ChangeRef<'_>) -> Changed {
         // Record that the store now depends on this command type.
         self.has_changes = true;
 
-        let Change { expect, put, delete } = change;
-        let mut revisions = expect;
-        // Keep only the mismatches, and replace each expected revision with the actual one.
-        revisions.retain(|key, expected| {
-            let revision = self.keys.revision_of(key.as_str());
-            let is_mismatch = *expected != revision;
-            *expected = revision;
-            is_mismatch
-        });
+        let mut revisions = BTreeMap::new();
+        for &(key, expected) in &change.expect {
+            let revision = self.keys.revision_of(key);
+            if revision != expected {
+                revisions.insert(key.to_owned(), revision);
+            }
+        }
         if !revisions.is_empty() {
             return Changed::Conflict { revisions };
         }
 
         let revision = self.next_revision();
-        for (key, Put { value, ttl_ms }) in &put {
+        for (key, PutRef { value, ttl_ms }) in &change.put {
             let expiry =
                 ttl_ms.map(|ttl_ms| self.now.saturating_add(Duration::from_millis(ttl_ms)));
             self.keys.put(key, value, revision, expiry);
         }
-        for key in delete.iter().filter(|key| !put.contains_key(*key)) {
+        for key in change.delete.iter().filter(|key| !change.writes(key)) {
             self.keys.remove(key, revision);
         }
 
