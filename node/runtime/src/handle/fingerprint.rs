@@ -11,10 +11,12 @@
 //! A retry may match any of the three, because its first attempt may precede an upgrade.
 
 use super::deadline::Settings;
+use super::internals::check_key;
 use super::{Deadline, Node, NodeInternals};
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capability, Presence};
 use crate::cluster::error::Error;
+use crate::config::blocking::run_blocking;
 use crate::state::envelope::{Body, Dedup, Fingerprint, IdempotencyKey};
 use crate::state::reply::ProposalOutput;
 use bytes::Bytes;
@@ -27,17 +29,18 @@ use std::time::Duration;
 
 /// Keeps the fingerprints of a batch apart from those of a command, whose reply has another type.
 const BATCH_PREFIX: &[u8] = b"holm batch ";
+/// The largest input that is hashed on the caller's thread, which takes about 0.1 ms.
+const INLINE_DIGEST_BYTES_MAX: usize = 32 << 10;
 /// The time for which the finding that no member is old gets reused, in milliseconds.
 const SURVEY_LIFETIME_MS: u64 = 1_000;
 /// The longest wait for the capabilities of members that are connecting.
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A caller's idempotency key, with all fingerprints of its command.
+/// A caller's idempotency key, with the fingerprints that need more than the encoded command.
 pub(crate) struct CallerKey {
     supplied: Option<Fingerprint>,
     unordered: Option<Fingerprint>,
-    /// The key with the digest of the encoded command.
-    encoded: IdempotencyKey,
+    bytes: Bytes,
 }
 
 impl<S: StateMachine> Node<S> {
@@ -61,28 +64,41 @@ impl<S: StateMachine> Node<S> {
         self.with_fingerprint("")
     }
 
-    /// Validates the caller's `key`, if there is one, and computes the fingerprints of `command`,
-    /// whose encoding is `body`.
+    /// Validates the caller's `key`, if there is one, and computes those fingerprints of `command`
+    /// that its encoding, `body`, does not determine.
     pub(crate) fn caller_key(
         &self,
         key: Option<Bytes>,
         command: &impl Serialize,
         body: &Body,
     ) -> Result<Option<CallerKey>, Error> {
-        let Some(key) = key else { return Ok(None) };
-        let is_batch = matches!(body, Body::Batch(_));
-        let encoded = if is_batch {
-            self.idempotency_key(key, &[BATCH_PREFIX, &body.bytes()[..]].concat())?
-        } else {
-            self.idempotency_key(key, &body.bytes()[..])?
-        };
+        let Some(bytes) = key else { return Ok(None) };
+        check_key(&bytes)?;
 
+        let is_batch = matches!(body, Body::Batch(_));
         let prefix: &[u8] = if is_batch { BATCH_PREFIX } else { &[] };
         let derive = |label: &str, hash: &[u8]| digest(&[prefix, label.as_bytes(), hash].concat());
         let supplied = self.settings.fingerprint.map(|hash| derive("holm supplied ", &hash));
         let unordered =
             digest_if_unordered(command).map(|hash| derive("holm unordered ", &hash.to_le_bytes()));
-        Ok(Some(CallerKey { supplied, unordered, encoded }))
+        Ok(Some(CallerKey { supplied, unordered, bytes }))
+    }
+
+    /// Returns an idempotency key whose fingerprint is the digest of `input`. A large input is
+    /// hashed on a blocking thread, because the caller's thread may also send the heartbeats.
+    pub(crate) async fn hashed_key(
+        &self,
+        bytes: Bytes,
+        input: &[u8],
+    ) -> Result<IdempotencyKey, Error> {
+        if input.len() <= INLINE_DIGEST_BYTES_MAX {
+            return self.idempotency_key(bytes, input);
+        }
+
+        let key = self.idempotency_key(bytes, &[])?;
+        let input = input.to_vec();
+        let fingerprint = run_blocking(move || digest(&input)).await;
+        Ok(IdempotencyKey { fingerprint, ..key })
     }
 
     /// Like `propose_with_retries`, under the caller's idempotency key, if there is one.
@@ -92,13 +108,11 @@ impl<S: StateMachine> Node<S> {
         key: Option<CallerKey>,
         deadline: &Deadline,
     ) -> Result<ProposalOutput<S::Reply>, Error> {
-        let dedup = match key {
-            None => Dedup::None,
-            Some(CallerKey { supplied: None, unordered: None, encoded }) => Dedup::Keyed(encoded),
-            // Boxing keeps the future of the usual cases small.
-            Some(key) => return Box::pin(self.propose_with_fallback(body, key, deadline)).await,
-        };
-        self.propose_with_retries(body, dedup, deadline).await
+        match key {
+            None => self.propose_with_retries(body, Dedup::None, deadline).await,
+            // Boxing keeps the future of the usual case small.
+            Some(key) => Box::pin(self.propose_with_fallback(body, key, deadline)).await,
+        }
     }
 
     /// Proposes a command with its preferred fingerprint, and again with another one if the first
@@ -109,7 +123,18 @@ impl<S: StateMachine> Node<S> {
         key: CallerKey,
         deadline: &Deadline,
     ) -> Result<ProposalOutput<S::Reply>, Error> {
-        let CallerKey { supplied, unordered, encoded } = key;
+        let CallerKey { supplied, unordered, bytes } = key;
+        let mut input = body.bytes().clone();
+        if matches!(body, Body::Batch(_)) {
+            input = [BATCH_PREFIX, &input].concat().into();
+        }
+
+        let encoded = self.hashed_key(bytes, &input).await?;
+        drop(input);
+        if supplied.is_none() && unordered.is_none() {
+            return self.propose_with_retries(body, Dedup::Keyed(encoded), deadline).await;
+        }
+
         let dedup = |fingerprint| Dedup::Keyed(IdempotencyKey { fingerprint, ..encoded.clone() });
 
         let mut preferred = supplied;

@@ -148,10 +148,7 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
     }
 
     fn idempotency_key(&self, bytes: Bytes, command: &[u8]) -> Result<IdempotencyKey, Error> {
-        check_size("a key", bytes.len(), IdempotencyKey::BYTES_MAX)?;
-        if bytes.is_empty() {
-            return Err(Error::KeyEmpty);
-        }
+        check_key(&bytes)?;
         Ok(replica::idempotency_key(bytes, command, self.settings.retention_ms))
     }
 
@@ -298,6 +295,12 @@ fn derive_record_key(secret: Option<&Secret>, key: &[u8]) -> SecretKey {
     let secret = secret.as_ref().map_or(&[][..], |secret| &secret[..]);
     let key = digest::hash_parts(&[b"holm note", secret, key]);
     SecretKey::try_from(&key[..]).expect("a digest is a valid ChaCha20 key")
+}
+
+/// Fails if a caller's idempotency key is empty or too long.
+pub(super) fn check_key(bytes: &[u8]) -> Result<(), Error> {
+    check_size("a key", bytes.len(), IdempotencyKey::BYTES_MAX)?;
+    if bytes.is_empty() { Err(Error::KeyEmpty) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ impl Node<Store> {
         let supported = self.require(Capability::Extension(Extension::Changes), &deadline).await?;
 
         let command = change.encode();
-        let dedup = self.dedup_for_key(options.key, &command)?;
+        let dedup = self.dedup_for_key(options.key, &command).await?;
         self.propose_extension(supported, command, fence, dedup, &deadline).await
     }
 
@@ -123,7 +123,7 @@ impl Node<Store> {
 
         let mut command = encode(step)?;
         // Fingerprint the step before the downgrade, so that a retry matches in either format.
-        let dedup = self.dedup_for_key(options.key, &command)?;
+        let dedup = self.dedup_for_key(options.key, &command).await?;
         if !supported.includes(Capability::Extension(Extension::Checkpoints)) {
             command = encode(&step.clone().downgraded())?;
         }
@@ -169,10 +169,10 @@ impl Node<Store> {
             encode(&Step::RequestWithId { name: name(), epoch, id, request: request() })?
         };
 
-        let dedup = self.dedup_for_key(key.clone(), &fingerprint_input)?;
+        let dedup = self.dedup_for_key(key.clone(), &fingerprint_input).await?;
         match self.propose_extension(supported, command.clone(), None, dedup, deadline).await {
             Err(Error::KeyReused) if fallback_epoch != preferred_epoch => {
-                let dedup = self.dedup_for_key(key, &encode_for_epoch(fallback_epoch)?)?;
+                let dedup = self.dedup_for_key(key, &encode_for_epoch(fallback_epoch)?).await?;
                 self.propose_extension(supported, command, None, dedup, deadline).await
             }
             result => result,
@@ -181,10 +181,14 @@ impl Node<Store> {
 
     /// Returns the deduplication mode of a proposal: by the idempotency key `key`, bound to a
     /// fingerprint of `fingerprint_input`, or none if there is no key.
-    fn dedup_for_key(&self, key: Option<Bytes>, fingerprint_input: &[u8]) -> Result<Dedup, Error> {
+    async fn dedup_for_key(
+        &self,
+        key: Option<Bytes>,
+        fingerprint_input: &[u8],
+    ) -> Result<Dedup, Error> {
         let Some(key) = key else { return Ok(Dedup::None) };
         let Some(supplied) = self.settings.fingerprint else {
-            return self.idempotency_key(key, fingerprint_input).map(Dedup::Keyed);
+            return self.hashed_key(key, fingerprint_input).await.map(Dedup::Keyed);
         };
 
         // The command's first byte names its extension, which determines the type of the reply.

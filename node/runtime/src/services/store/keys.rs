@@ -90,7 +90,7 @@ impl Node<Store> {
         let supported = self.require(Capability::Extension(edit.extension()), &deadline).await?;
 
         let command = edit.encode();
-        let dedup = self.dedup_for_key(options.key, &command)?;
+        let dedup = self.dedup_for_key(options.key, &command).await?;
         self.propose_extension(supported, command, fence, dedup, &deadline).await
     }
 }
