@@ -8,13 +8,13 @@
 use super::abort::{Abort, mark_last};
 use super::stream::TimedStream;
 use super::{HttpServer, Routes};
-use crate::http::ClientInfo;
+use crate::http::headers::{CommonHeaders, Header};
+use crate::http::{Buffered, ClientInfo};
 use crate::limits::Slot;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
-use axum::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING, UPGRADE};
 use axum::http::response::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::future::Either;
 use http_body_util::BodyExt;
@@ -77,14 +77,14 @@ impl HttpServer {
                 }
             }
 
-            let Some((body, request_bytes)) = parse_simple_request(&input, &mut request) else {
+            let Some((buffered, request_bytes)) = parse_simple_request(&input, &mut request) else {
                 return Some(input);
             };
 
             let method = request.method().clone();
             let (mut response, mut is_last) = {
                 // Pin the future here, because `select!` would otherwise move (copy) it.
-                let handler = pin!(self.http.dispatch_fast(&mut request, body));
+                let handler = pin!(self.http.dispatch_fast(&mut request, buffered));
                 // `None`: the request needs the router or another member, so hyper takes over.
                 let Some(handler) = handler.as_pin_mut() else { return Some(input) };
                 input.drain(..request_bytes);
@@ -126,11 +126,11 @@ impl Routes {
     fn dispatch_fast<'a>(
         &'a self,
         request: &'a mut Request,
-        body: Bytes,
+        buffered: Buffered,
     ) -> Option<impl Future<Output = Response>> {
         match self {
-            Self::Member(http) => http.dispatch_fast(request, body).map(Either::Left),
-            Self::Commands { fast, .. } => fast.dispatch_fast(request, body).map(Either::Right),
+            Self::Member(http) => http.dispatch_fast(request, buffered).map(Either::Left),
+            Self::Commands { fast, .. } => fast.dispatch_fast(request, buffered).map(Either::Right),
             Self::Admin(_) | Self::Startup(_) => None,
         }
     }
@@ -157,10 +157,13 @@ async fn input_closed(stream: &mut (impl AsyncRead + Unpin), input: &mut Vec<u8>
     }
 }
 
-/// Parses the first request in `input` into `request`. Returns the body and the total length of the
-/// request. Returns `None` if the request is incomplete or malformed, or uses a feature that the
-/// fast path lacks, such as chunked encoding or `Connection: close`.
-pub(super) fn parse_simple_request(input: &[u8], request: &mut Request) -> Option<(Bytes, usize)> {
+/// Parses the first request in `input`, and stores its method and URI in `request`. Returns its
+/// other parts and its total length. Returns `None` if the request is incomplete or malformed, or
+/// uses a feature that the fast path lacks, such as chunked encoding or `Connection: close`.
+pub(super) fn parse_simple_request(
+    input: &[u8],
+    request: &mut Request,
+) -> Option<(Buffered, usize)> {
     let mut head = httparse::Request::new(&mut []);
     let mut header_slots = [MaybeUninit::uninit(); HEADERS_MAX];
     let httparse::Status::Complete(head_len) =
@@ -169,20 +172,25 @@ pub(super) fn parse_simple_request(input: &[u8], request: &mut Request) -> Optio
         return None;
     };
 
-    let mut headers = HeaderMap::with_capacity(head.headers.len());
+    let mut headers = CommonHeaders::default();
     let mut length = None;
     for &mut httparse::Header { name, value } in head.headers {
-        let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-        match name {
-            CONTENT_LENGTH if length.is_none() && value.iter().all(u8::is_ascii_digit) => {
-                length = Some(str::from_utf8(value).ok()?.parse().ok()?);
+        let is = |expected: &str| name.eq_ignore_ascii_case(expected);
+
+        if is("content-length") {
+            if length.is_some() || !value.iter().all(u8::is_ascii_digit) {
+                return None;
             }
-            CONNECTION if value.eq_ignore_ascii_case(b"keep-alive") => {}
-            // This arm also catches a repeated or non-numeric `Content-Length`.
-            CONTENT_LENGTH | CONNECTION | EXPECT | TRANSFER_ENCODING | UPGRADE => return None,
-            _ => {}
+            length = Some(str::from_utf8(value).ok()?.parse().ok()?);
+        } else if is("connection") {
+            if !value.eq_ignore_ascii_case(b"keep-alive") {
+                return None;
+            }
+        } else if is("expect") || is("transfer-encoding") || is("upgrade") {
+            return None;
+        } else if let Some(header) = Header::find(name) {
+            headers.append(header, HeaderValue::from_bytes(value).ok()?);
         }
-        headers.append(name, HeaderValue::from_bytes(value).ok()?);
     }
 
     // `httparse` reports the minor version, so `Some(1)` means HTTP/1.1.
@@ -193,8 +201,7 @@ pub(super) fn parse_simple_request(input: &[u8], request: &mut Request) -> Optio
     let body = input[head_len..].get(..length.unwrap_or(0))?;
     *request.method_mut() = head.method?.parse().ok()?;
     *request.uri_mut() = head.path?.parse().ok()?;
-    *request.headers_mut() = headers;
-    Some((Bytes::copy_from_slice(body), head_len + body.len()))
+    Some((Buffered { headers, body: Bytes::copy_from_slice(body) }, head_len + body.len()))
 }
 
 /// Encodes responses byte for byte as hyper does.
@@ -230,7 +237,7 @@ impl ResponseEncoder {
         self.bytes.clear();
         let mut append = |parts: &[&[u8]]| {
             for part in parts {
-                self.bytes.extend(*part);
+                self.bytes.extend_from_slice(part);
             }
         };
 

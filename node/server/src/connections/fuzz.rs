@@ -2,9 +2,11 @@
 //! at any request, so both must agree on each request's content and end, and on each response.
 
 use super::fast_path::{ResponseEncoder, parse_simple_request};
+use crate::http::Buffered;
+use crate::http::headers::{CommonHeaders, Header};
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
-use axum::http::{HeaderMap, Method, Response, StatusCode, Uri, Version, request};
+use axum::http::{Method, Response, StatusCode, Uri, Version, request};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -21,19 +23,18 @@ struct ParsedRequest {
     method: Method,
     uri: Uri,
     version: Version,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: Bytes,
 }
 
 impl ParsedRequest {
-    fn new(
-        request::Parts { method, uri, version, headers, .. }: request::Parts,
-        body: Bytes,
-    ) -> Self {
+    fn new(head: request::Parts, buffered: Buffered) -> Self {
+        let request::Parts { method, uri, version, .. } = head;
+        let Buffered { headers, body } = buffered;
         Self { method, uri, version, headers, body }
     }
 
-    /// Returns a response that echoes the request's body and its headers that start with `holm-`.
+    /// Returns a response that echoes the request's body and its idempotency keys.
     /// The length of the path selects the status.
     fn response(&self) -> Response<Bytes> {
         let (status, body) = match self.uri.path().len() % 4 {
@@ -45,10 +46,8 @@ impl ParsedRequest {
 
         let mut response = Response::new(body);
         *response.status_mut() = status;
-        for (name, value) in &self.headers {
-            if name.as_str().starts_with("holm-") {
-                response.headers_mut().append(name, value.clone());
-            }
+        for key in self.headers.get_all(Header::IdempotencyKey) {
+            response.headers_mut().append("holm-echo", key.clone());
         }
         response
     }
@@ -85,9 +84,9 @@ pub(crate) fn compare_with_hyper(input: &[u8]) -> bool {
 /// Returns the first request and its length, if the fast path has routes for its method.
 fn parse_on_fast_path(input: &[u8]) -> Option<(ParsedRequest, usize)> {
     let mut request = Request::new(Body::empty());
-    let (body, length) = parse_simple_request(input, &mut request)?;
+    let (buffered, length) = parse_simple_request(input, &mut request)?;
     let (head, _) = request.into_parts();
-    let request = ParsedRequest::new(head, body);
+    let request = ParsedRequest::new(head, buffered);
     matches!(request.method, Method::GET | Method::PUT | Method::POST).then_some((request, length))
 }
 
@@ -96,7 +95,9 @@ fn serve_with_hyper(input: &[u8]) -> (Vec<ParsedRequest>, Vec<u8>) {
     let requests = RefCell::new(Vec::new());
     let respond = |request: Request<Incoming>| async {
         let (head, body) = request.into_parts();
-        let request = ParsedRequest::new(head, body.collect().await?.to_bytes());
+        let headers = CommonHeaders::from(&head.headers);
+        let body = body.collect().await?.to_bytes();
+        let request = ParsedRequest::new(head, Buffered { headers, body });
         let response = request.response().map(Full::new);
         requests.borrow_mut().push(request);
         Ok::<_, hyper::Error>(response)

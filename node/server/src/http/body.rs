@@ -3,12 +3,12 @@
 
 use super::budget::SMALL_BYTES_MAX;
 use super::{Gate, VALUE_BYTES_MAX};
+use crate::http::headers::{CommonHeaders, Header};
 use crate::limits::HttpLimit;
 use crate::web::response::Problem;
 use axum::body::{Bytes, HttpBody};
 use axum::extract::Request;
-use axum::http::header::{CONTENT_ENCODING, TRANSFER_ENCODING};
-use axum::http::{HeaderName, StatusCode};
+use axum::http::StatusCode;
 use holm_runtime::courier::CHUNK_BYTES_MAX;
 use http_body_util::BodyExt;
 use std::time::Duration;
@@ -23,13 +23,16 @@ const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(375);
 
 /// Rejects a write whose headers announce a body that is too large or compressed, before the body
 /// is read or invited with `100 Continue`.
-pub(super) fn check_announced_body(request: &Request) -> Result<(), Problem> {
+pub(super) fn check_announced_body(
+    request: &Request,
+    headers: &CommonHeaders,
+) -> Result<(), Problem> {
     if request.method().is_safe() {
         return Ok(());
     }
 
-    let has_coding_other_than = |name: HeaderName, supported: &[u8]| {
-        let values = request.headers().get_all(name).into_iter();
+    let has_coding_other_than = |name: Header, supported: &[u8]| {
+        let values = headers.get_all(name);
         let codings = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
         let mut codings = codings.map(<[u8]>::trim_ascii).filter(|coding| !coding.is_empty());
         codings.any(|coding| !coding.eq_ignore_ascii_case(supported))
@@ -40,10 +43,10 @@ pub(super) fn check_announced_body(request: &Request) -> Result<(), Problem> {
     };
 
     // RFC 9112, section 6.1, and RFC 9110, section 8.4.
-    if has_coding_other_than(TRANSFER_ENCODING, b"chunked") {
+    if has_coding_other_than(Header::TransferEncoding, b"chunked") {
         return unsupported(StatusCode::NOT_IMPLEMENTED, "Transfer-Encoding is not `chunked`");
     }
-    if has_coding_other_than(CONTENT_ENCODING, b"identity") {
+    if has_coding_other_than(Header::ContentEncoding, b"identity") {
         return unsupported(StatusCode::UNSUPPORTED_MEDIA_TYPE, "the body has a Content-Encoding");
     }
 

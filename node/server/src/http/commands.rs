@@ -4,15 +4,16 @@
 mod errors;
 pub(super) mod format;
 
-use super::guard::{Admitted, guarded};
+use super::guard::{Admitted, Buffered, guarded};
 use super::idempotency::IdempotencyKey;
 use super::input::{BodyInput, Query, read_body};
 use super::{App, Context, Gate, assemble_router, cluster, history};
+use crate::http::headers::CommonHeaders;
 use crate::web::commands::{COMMANDS_PATH, QUERIES_PATH, SESSIONS_PATH};
 use crate::web::response::{Problem, json_response};
 use axum::Router;
 use axum::extract::{RawQuery, Request, State};
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
@@ -40,7 +41,7 @@ pub(crate) type Filter<S> = fn(&<S as StateMachine>::Command) -> bool;
 /// A request that has passed the access checks.
 struct Input {
     query: Option<String>,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: Bytes,
 }
 
@@ -98,7 +99,7 @@ impl<S: StateMachine> CommandRoutes<S> {
             let handler = route.handler;
             let extract = move |State(app): State<App<S>>,
                                 RawQuery(query): RawQuery,
-                                headers: HeaderMap,
+                                headers: CommonHeaders,
                                 body: BodyInput| async move {
                 let body = read_body(body)?;
                 handler(app, Input { query, headers, body }).await
@@ -115,7 +116,7 @@ pub(crate) trait FastCommands: Send + Sync {
     fn dispatch_fast<'a>(
         &'a self,
         request: &'a mut Request,
-        body: Bytes,
+        buffered: Buffered,
     ) -> Option<BoxFuture<'a, Response>>;
 }
 
@@ -123,23 +124,23 @@ impl<S: StateMachine> FastCommands for CommandRoutes<S> {
     fn dispatch_fast<'a>(
         &'a self,
         request: &'a mut Request,
-        body: Bytes,
+        buffered: Buffered,
     ) -> Option<BoxFuture<'a, Response>> {
         let route = self.routes.iter().find(|route| route.path == request.uri().path())?;
         if request.method() != Method::POST {
             return None;
         }
-        Some(Box::pin(route.serve(&self.app, request, body)))
+        Some(Box::pin(route.serve(&self.app, request, buffered)))
     }
 }
 
 impl<S: StateMachine> Route<S> {
     /// Does the work of the router: checks access, calls the handler and records the metrics.
-    async fn serve(&self, app: &App<S>, request: &mut Request, body: Bytes) -> Response {
+    async fn serve(&self, app: &App<S>, request: &mut Request, buffered: Buffered) -> Response {
         let started = Instant::now();
         let handler = |admitted| self.call(app, admitted);
         let mut response =
-            guarded(app, request, Some(self.path), Some(body), handler).await.into_response();
+            guarded(app, request, Some(self.path), Some(buffered), handler).await.into_response();
 
         app.record_response(self.path, &Method::POST, &mut response, started.elapsed());
         response
@@ -147,7 +148,7 @@ impl<S: StateMachine> Route<S> {
 
     async fn call(&self, app: &App<S>, admitted: Admitted<'_>) -> Result<Response, Problem> {
         let query = admitted.request.uri().query().map(str::to_owned);
-        let headers = std::mem::take(admitted.request.headers_mut());
+        let headers = admitted.headers;
         (self.handler)(Arc::clone(app), Input { query, headers, body: admitted.body }).await
     }
 }

@@ -1,9 +1,8 @@
 //! Conditional requests with `If-Match` and `If-None-Match` (RFC 9110, section 13.1). A key's
 //! revision serves as the entity tag of its value.
 
+use crate::http::headers::{CommonHeaders, Header};
 use crate::web::response::Problem;
-use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
-use axum::http::{HeaderMap, HeaderName};
 
 /// A revision that no key ever has, so that a compare-and-set expecting it always fails.
 const IMPOSSIBLE_REVISION: u64 = u64::MAX;
@@ -27,10 +26,10 @@ enum Tags {
 }
 
 impl Conditions {
-    pub(super) fn from_headers(headers: &HeaderMap) -> Result<Self, Problem> {
+    pub(super) fn from_headers(headers: &CommonHeaders) -> Result<Self, Problem> {
         Ok(Self {
-            matches: parse_header(headers, &IF_MATCH)?,
-            none_matches: parse_header(headers, &IF_NONE_MATCH)?,
+            matches: parse_header(headers, Header::IfMatch)?,
+            none_matches: parse_header(headers, Header::IfNoneMatch)?,
         })
     }
 
@@ -84,8 +83,8 @@ impl Tags {
 
 /// Rejects conditional headers on routes without entity tags. Ignoring the headers could perform a
 /// write that the client wanted to prevent.
-pub(super) fn reject_conditional_headers(headers: &HeaderMap) -> Result<(), Problem> {
-    match [IF_MATCH, IF_NONE_MATCH].into_iter().find(|name| headers.contains_key(name)) {
+pub(super) fn reject_conditional_headers(headers: &CommonHeaders) -> Result<(), Problem> {
+    match [Header::IfMatch, Header::IfNoneMatch].into_iter().find(|name| headers.contains(*name)) {
         None => Ok(()),
         Some(name) => {
             let detail = format!("{name} is not supported, because this route has no ETags");
@@ -96,7 +95,7 @@ pub(super) fn reject_conditional_headers(headers: &HeaderMap) -> Result<(), Prob
 
 /// Parses and merges all occurrences of the conditional header `name`. Returns `None` if the header
 /// is absent.
-fn parse_header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Problem> {
+fn parse_header(headers: &CommonHeaders, name: Header) -> Result<Option<Tags>, Problem> {
     let mut merged = None;
     for line in headers.get_all(name) {
         let parsed = line.to_str().ok().and_then(|text| parse_tag_list(name, text));
@@ -117,7 +116,7 @@ fn parse_header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, 
 
 /// Parses one header value: `*`, or a comma-separated list of entity tags. Empty list elements are
 /// ignored (RFC 9110, section 5.6.1.2). Returns `None` if the value is malformed.
-fn parse_tag_list(name: &HeaderName, text: &str) -> Option<Tags> {
+fn parse_tag_list(name: Header, text: &str) -> Option<Tags> {
     const SEPARATORS: [char; 3] = [',', ' ', '\t'];
     let mut rest = text.trim_matches(SEPARATORS);
     if rest == "*" {
@@ -133,7 +132,7 @@ fn parse_tag_list(name: &HeaderName, text: &str) -> Option<Tags> {
         // tags never match in `If-Match`.
         let revision = tag.parse().ok().filter(|revision: &u64| revision.to_string() == tag);
         if let Some(revision) = revision
-            && (weak.is_none() || name != IF_MATCH)
+            && (weak.is_none() || name != Header::IfMatch)
         {
             revisions.push(revision);
         }
@@ -151,10 +150,10 @@ mod tests {
     use super::*;
 
     fn parse(matches: &[&str], none_matches: &[&str]) -> Result<Conditions, Problem> {
-        let mut headers = HeaderMap::new();
-        for (name, lines) in [(IF_MATCH, matches), (IF_NONE_MATCH, none_matches)] {
+        let mut headers = CommonHeaders::default();
+        for (name, lines) in [(Header::IfMatch, matches), (Header::IfNoneMatch, none_matches)] {
             for line in lines {
-                headers.append(&name, line.parse().expect("a header"));
+                headers.append(name, line.parse().expect("a header"));
             }
         }
         Conditions::from_headers(&headers)

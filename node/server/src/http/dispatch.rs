@@ -4,18 +4,19 @@
 //! runtime if one is set. If members have their own host names, requests for another member are
 //! forwarded.
 
-use super::guard::{Admitted, guarded};
+use super::guard::{Admitted, Buffered, guarded};
 use super::store::{changes, counters, keys};
 use super::{App, ClientInfo, Gate, VALUE_BYTES_MAX, build_router, history, may_long_poll};
+use crate::http::headers::Header;
 use crate::member_thread::run_on;
 use crate::routing::{FORWARDED_BY, Location, Options, Points, SERVED_BY};
 use crate::web::access::{ForwardedClient, Role};
 use crate::web::response::Problem;
 use axum::Router;
-use axum::body::{Bytes, HttpBody};
+use axum::body::HttpBody;
 use axum::extract::{Extension, Path, RawQuery, Request, State};
 use axum::http::Method;
-use axum::http::header::AUTHORIZATION;
+use axum::http::header::{AUTHORIZATION, HOST};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::handle::Node;
@@ -155,19 +156,31 @@ impl Dispatcher {
     pub(crate) fn dispatch_fast(
         &self,
         request: &mut Request,
-        body: Bytes,
+        buffered: Buffered,
     ) -> Option<impl Future<Output = Response>> {
         let (route, name) = FastRoute::classify(request)?;
-        let member = match self.forwarder.as_ref().map(|forwarder| forwarder.locate(request)) {
-            None | Some(Location::Anywhere) => None,
-            Some(Location::Here(member)) => Some(member),
-            Some(Location::Elsewhere) => return None,
+        let member = match self.locate_by_host(request, &buffered) {
+            Location::Anywhere => None,
+            Location::Here(member) => Some(member),
+            Location::Elsewhere => return None,
         };
 
         Some(async move {
-            let response = handle_fast_route(&self.app, route, name, request, Some(body)).await;
+            let response = handle_fast_route(&self.app, route, name, request, Some(buffered)).await;
             with_served_by(member, response)
         })
+    }
+
+    /// Determines which member has to serve a request of the fast path. The server routes requests
+    /// only by their host.
+    fn locate_by_host(&self, request: &mut Request, buffered: &Buffered) -> Location {
+        let Some(forwarder) = &self.forwarder else { return Location::Anywhere };
+
+        request.headers_mut().clear();
+        if let Some(host) = buffered.headers.get(Header::Host) {
+            request.headers_mut().insert(HOST, host.clone());
+        }
+        forwarder.locate(request)
     }
 
     /// Forwards a request to another member, and records the response in the metrics.
@@ -276,22 +289,20 @@ fn with_served_by(member: Option<u64>, mut response: Response) -> Response {
 }
 
 /// Serves a request without the router: checks access, calls the handler and records the metrics.
-/// `name` is the key or counter from the path. The body is `buffered_body` if given, and is
-/// otherwise read from `request`.
+/// `name` is the key or counter from the path.
 async fn handle_fast_route(
     app: &App,
     fast_route: FastRoute,
     name: String,
     request: &mut Request,
-    buffered_body: Option<Bytes>,
+    buffered: Option<Buffered>,
 ) -> Response {
     let method = request.method().clone();
     let started = Instant::now();
 
     let route = fast_route.route();
     let handler = |admitted| call_handler(app, fast_route, name, admitted);
-    let mut response =
-        guarded(app, request, Some(route), buffered_body, handler).await.into_response();
+    let mut response = guarded(app, request, Some(route), buffered, handler).await.into_response();
 
     app.record_response(route, &method, &mut response, started.elapsed());
     response
@@ -307,7 +318,7 @@ async fn call_handler(
     let state = State(Arc::clone(app));
     let path = Ok(Path(name));
     let query = RawQuery(admitted.request.uri().query().map(str::to_owned));
-    let headers = std::mem::take(admitted.request.headers_mut());
+    let headers = admitted.headers;
     let body = Ok(admitted.body);
 
     match fast_route {

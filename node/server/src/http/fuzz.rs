@@ -8,12 +8,10 @@ use super::origin::{KnownHosts, check_host_header};
 use super::store::couriers::bundles::{decode_frame, encode_frame};
 use super::store::transactions;
 use super::{KEY_BYTES_MAX, TIMEOUT_MS_MAX, permissions};
+use crate::http::headers::{CommonHeaders, Header};
 use crate::web::access::parse_bearer;
 use crate::web::commands::decode_response;
-use axum::body::Body;
-use axum::extract::Request;
-use axum::http::header::{AUTHORIZATION, IF_MATCH, IF_NONE_MATCH};
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, Version};
 use base64ct::{Base64, Encoding};
 use bytes::{Bytes, BytesMut};
 use holm_runtime::handle::remote::SessionId;
@@ -113,14 +111,18 @@ pub fn header_map(data: &[u8]) -> HeaderMap {
 /// that a tag which satisfies `If-Match` fails `If-None-Match`, and that quoting an idempotency key
 /// does not change the key. Returns whether all headers are valid.
 pub(crate) fn parse_headers(data: &[u8]) -> bool {
-    let headers = header_map(data);
+    let headers = CommonHeaders::from(&header_map(data));
 
     let conditions = Conditions::from_headers(&headers);
     if let Ok(conditions) = &conditions
-        && headers.contains_key(IF_MATCH)
+        && headers.contains(Header::IfMatch)
     {
-        let negated = headers.get_all(IF_MATCH).iter().map(|tags| (IF_NONE_MATCH, tags.clone()));
-        let negated = Conditions::from_headers(&negated.collect()).expect("the same syntax");
+        let mut negated = CommonHeaders::default();
+        for tags in headers.get_all(Header::IfMatch) {
+            negated.append(Header::IfNoneMatch, tags.clone());
+        }
+
+        let negated = Conditions::from_headers(&negated).expect("the same syntax");
         for revision in [0, 1, 7, conditions.initial_revision(None)] {
             assert!(!(conditions.if_match(revision) && negated.if_none_match(revision)));
         }
@@ -130,19 +132,18 @@ pub(crate) fn parse_headers(data: &[u8]) -> bool {
     if let Ok(Some(key)) = &key {
         let bare = key.clone().into_bare();
         let quoted = format!("idempotency-key:{}", json!(String::from_utf8_lossy(&bare)));
-        let copy = IdempotencyKey::from_headers(&header_map(quoted.as_bytes())).ok().flatten();
+        let quoted = CommonHeaders::from(&header_map(quoted.as_bytes()));
+        let copy = IdempotencyKey::from_headers(&quoted).ok().flatten();
         assert_eq!(copy.map(IdempotencyKey::into_bare), Some(bare));
     }
 
-    let token = headers.get(AUTHORIZATION).map(|value| parse_bearer(value.as_bytes()));
+    let token = headers.get(Header::Authorization).map(|value| parse_bearer(value.as_bytes()));
     let has_malformed_token = token == Some(None);
 
     // Unlike `&&`, `&` runs every check.
     let hosts = KnownHosts::default();
-    let mut request = Request::new(Body::empty());
-    *request.headers_mut() = headers.clone();
-    let is_local = check_host_header(request.version(), &headers).is_ok()
-        & hosts.check_host(&request).is_ok()
+    let host = check_host_header(Version::HTTP_11, &headers);
+    let is_local = host.is_ok_and(|host| hosts.check_host(&Uri::default(), host).is_ok())
         & hosts.check_origin(&headers).is_ok();
 
     is_local && conditions.is_ok() && key.is_ok() && !has_malformed_token

@@ -10,14 +10,14 @@ use super::openapi::document;
 use super::origin::{KnownHosts, check_host_header};
 use super::permissions::authorize;
 use super::store::long_polls::may_long_poll;
+use crate::http::headers::{CommonHeaders, Header};
 use crate::limits::{HttpLimit, IDLE_TIMEOUT, Limits, RateLimiter, Slots};
 use crate::web::access::{
     Denied, ForwardedClient, Grant, RequiredAccess, Role, Tokens, private_idempotency_key,
 };
 use crate::web::response::Problem;
 use axum::extract::Request;
-use axum::http::StatusCode;
-use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderValue, Method, StatusCode};
 use holm_runtime::config::access::SharedAccessRules;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -64,6 +64,29 @@ pub(crate) struct ClientInfo {
     pub(crate) address: IpAddr,
     /// A random id of the connection, unique across the cluster.
     pub(crate) connection: u64,
+}
+
+/// What a request asks for, and who may do that.
+#[derive(Clone, Copy)]
+pub(super) struct Operation<'a> {
+    /// The pattern of the matched route. Without one, the client is only authenticated.
+    route: Option<&'a str>,
+    pub(super) access: RequiredAccess,
+}
+
+impl<'a> Operation<'a> {
+    pub(super) fn new(route: Option<&'a str>, method: &Method) -> Self {
+        Self { route, access: document().required_role(route, method) }
+    }
+}
+
+/// The sender from which a request has reached this member.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    /// A client, which has named this host in the `Host` header.
+    Client { host: Option<&'a str> },
+    /// Another member, which has forwarded the request.
+    Member,
 }
 
 impl Gate {
@@ -159,51 +182,59 @@ impl Gate {
     pub(super) fn admit(
         &self,
         request: &mut Request,
-        path: Option<&str>,
+        headers: &mut CommonHeaders,
+        operation: Operation<'_>,
     ) -> Result<Grant, Problem> {
-        let grant = self.check(request, path)?;
+        let grant = self.check(request, headers, operation)?;
 
         if grant.prefixes().is_some()
             // A forwarding member that knows the token's prefixes has replaced the key already.
             && forwarded_grant(request).is_none_or(|grant| !grant.is_restricted())
             // The handler rejects a malformed key.
-            && let Ok(Some(key)) = IdempotencyKey::from_headers(request.headers())
-            && let Some(token) = request.headers().get(AUTHORIZATION)
+            && let Ok(Some(key)) = IdempotencyKey::from_headers(headers)
+            && let Some(token) = headers.get(Header::Authorization)
         {
             let key = private_idempotency_key(token.as_bytes(), &key.into_bare());
-            let key = key.try_into().expect("hexadecimal digits");
-            request.headers_mut().insert(IDEMPOTENCY_HEADER, key);
+            let key: HeaderValue = key.try_into().expect("hexadecimal digits");
+
+            // The router and other members read the request's own headers.
+            request.headers_mut().insert(IDEMPOTENCY_HEADER, key.clone());
+            headers.replace(Header::IdempotencyKey, key);
         }
         Ok(grant)
     }
 
     /// Checks a request's rate limit, `Host` header, token and origin, and returns the client's
-    /// permissions. `path` is the pattern of the matched route. Without a route, the client is only
-    /// authenticated.
-    pub(super) fn check(&self, request: &Request, path: Option<&str>) -> Result<Grant, Problem> {
+    /// permissions.
+    pub(super) fn check(
+        &self,
+        request: &Request,
+        headers: &CommonHeaders,
+        operation: Operation<'_>,
+    ) -> Result<Grant, Problem> {
         // A browser loads all of the page's public modules at once, and never retries after a 429.
-        if path == Some("/modules/{name}") && request.method() == axum::http::Method::GET {
+        if operation.route == Some("/modules/{name}") && request.method() == Method::GET {
             return Ok(Role::Read.into());
         }
 
         // Only a request that comes directly from a client connection has a `ClientInfo`.
+        let mut source = Source::Member;
         if let Some(ClientInfo { address, .. }) = request.extensions().get() {
             self.check_rate(request, *address)?;
-            check_host_header(request.version(), request.headers())?;
+            source = Source::Client { host: check_host_header(request.version(), headers)? };
         }
 
-        let RequiredAccess::Role(required_role) = document().required_role(path, request.method())
-        else {
+        let RequiredAccess::Role(required_role) = operation.access else {
             // The route is public, so no token is needed.
             return Ok(Role::Read.into());
         };
 
-        let grant = self.authenticate(request)?;
-        if let Some(route) = path {
+        let grant = self.authenticate(request, headers, source)?;
+        if let Some(route) = operation.route {
             authorize(&grant, request, route, required_role)?;
         }
 
-        check_announced_body(request)?;
+        check_announced_body(request, headers)?;
         Ok(grant)
     }
 
@@ -224,7 +255,12 @@ impl Gate {
 
     /// Returns the permissions of the request's client. Without tokens, rejects cross-origin
     /// browser requests and DNS rebinding, through which any website could control the cluster.
-    fn authenticate(&self, request: &Request) -> Result<Grant, Problem> {
+    fn authenticate(
+        &self,
+        request: &Request,
+        headers: &CommonHeaders,
+        source: Source<'_>,
+    ) -> Result<Grant, Problem> {
         let tokens = self.tokens.borrow();
         let forwarded = forwarded_grant(request);
         if let Some(grant) = forwarded.filter(|_| tokens.is_empty()) {
@@ -232,7 +268,7 @@ impl Gate {
             return Ok(grant.clone());
         }
 
-        let token = request.headers().get(AUTHORIZATION).map(|value| value.as_bytes());
+        let token = headers.get(Header::Authorization).map(|value| value.as_bytes());
         let grant = tokens.grant(token).map_err(Problem::unauthorized)?;
 
         // The forwarding member has already acted on the token's limits, for example by replacing
@@ -245,12 +281,13 @@ impl Gate {
 
         // The member requires neither tokens nor client certificates (`Guarded::No`).
         if tokens.is_empty() && self.guarded == Guarded::No {
-            self.known_hosts.check_origin(request.headers())?;
+            self.known_hosts.check_origin(headers)?;
 
-            // `requires_known_host` is set on a loopback listener, and only a direct (not
-            // forwarded) request has a `ClientInfo`.
-            if self.requires_known_host && request.extensions().get::<ClientInfo>().is_some() {
-                self.known_hosts.check_host(request)?;
+            // `requires_known_host` is set on a loopback listener.
+            if self.requires_known_host
+                && let Source::Client { host } = source
+            {
+                self.known_hosts.check_host(request.uri(), host)?;
             }
         }
         Ok(grant)

@@ -5,14 +5,14 @@
 //! valid, with the same permissions, through all of these waits.
 
 use super::budget::SMALL_BYTES_MAX;
-use super::openapi::document;
+use super::gate::Operation;
 use super::quotas::check_key_quota;
 use super::{App, Gate, body, route_label, witness};
+use crate::http::headers::{CommonHeaders, Header};
 use crate::web::access::{Grant, RequiredAccess, Tokens};
 use crate::web::response::Problem;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -25,24 +25,30 @@ use tokio::sync::watch;
 
 /// Runs `handler` if the request passes all checks, and for as long as its token is valid.
 ///
-/// `route` is the route pattern. Without one, the client is only authenticated. The body is
-/// `buffered_body` if given, and is otherwise read from `request`.
+/// `route` is the route pattern. Without one, the client is only authenticated. The headers
+/// and the body are those in `buffered` if given, and are otherwise read from `request`.
 pub(super) async fn guarded<'a, S: StateMachine, F: Future<Output = Result<Response, Problem>>>(
     app: &App<S>,
     request: &'a mut Request,
     route: Option<&str>,
-    buffered_body: Option<Bytes>,
+    buffered: Option<Buffered>,
     handler: impl FnOnce(Admitted<'a>) -> F,
 ) -> Result<Response, Problem> {
+    let operation = Operation::new(route, request.method());
+    let (mut headers, buffered_body) = match buffered {
+        Some(Buffered { headers, body }) => (headers, Some(body)),
+        None => (CommonHeaders::from(request.headers()), None),
+    };
+
     // The watch starts first, so that it can't miss a reload during the admission.
-    let mut token = TokenWatch::start(&app.gate, request, route);
-    let grant = app.gate.admit(request, route)?;
+    let mut token = TokenWatch::start(&app.gate, &headers, operation.access);
+    let grant = app.gate.admit(request, &mut headers, operation)?;
     if let Some(route) = route {
         witness::check_route(app, request.method(), route)?;
     }
 
     // Reject a write if the cluster's idempotency table has no space for this client's key.
-    if let Some(rejection) = check_key_quota(app, request).await {
+    if let Some(rejection) = check_key_quota(app, request, &headers).await {
         return Ok(rejection);
     }
 
@@ -56,7 +62,7 @@ pub(super) async fn guarded<'a, S: StateMachine, F: Future<Output = Result<Respo
     token.check()?;
 
     // The future is pinned here, because `select!` would otherwise copy it.
-    let handling = pin!(handler(Admitted { request, grant, body }));
+    let handling = pin!(handler(Admitted { request, headers, grant, body }));
     let outcome = tokio::select! {
         biased;
         result = handling => token.check().map(|()| result),
@@ -71,9 +77,16 @@ pub(super) async fn guarded<'a, S: StateMachine, F: Future<Output = Result<Respo
     }
 }
 
+/// The parts of a request that the fast path has read, and keeps outside the `Request`.
+pub(crate) struct Buffered {
+    pub(crate) headers: CommonHeaders,
+    pub(crate) body: Bytes,
+}
+
 /// A request that has passed the checks.
 pub(super) struct Admitted<'a> {
     pub(super) request: &'a mut Request,
+    pub(super) headers: CommonHeaders,
     pub(super) grant: Grant,
     pub(super) body: Bytes,
 }
@@ -118,11 +131,10 @@ struct TokenWatch {
 }
 
 impl TokenWatch {
-    fn start(gate: &Gate, request: &Request, route: Option<&str>) -> Self {
+    fn start(gate: &Gate, headers: &CommonHeaders, required: RequiredAccess) -> Self {
         let current = gate.watch_tokens();
         let initial = Arc::clone(&current.borrow());
-        let authorization = request.headers().get(AUTHORIZATION).cloned();
-        let required = document().required_role(route, request.method());
+        let authorization = headers.get(Header::Authorization).cloned();
         Self { initial, current, authorization, required }
     }
 

@@ -6,9 +6,10 @@
 //! the retention time of idempotency keys. The records reuse the replicated format of single-use
 //! tickets, so that members of older Holm versions can apply them.
 
-use super::{IDEMPOTENCY_HEADER, IDEMPOTENCY_KEY_BYTES_MAX};
+use super::IDEMPOTENCY_KEY_BYTES_MAX;
+use crate::http::headers::{CommonHeaders, Header};
 use crate::web::response::{Problem, json_response};
-use axum::http::{HeaderMap, HeaderName, StatusCode};
+use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use holm_runtime::StateMachine;
@@ -30,9 +31,8 @@ pub(super) struct IdempotencyKey {
 impl IdempotencyKey {
     /// Parses the `Idempotency-Key` header, if present. Rejects a repeated header, and a key that
     /// is empty, too long or not visible ASCII.
-    pub(super) fn from_headers(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
-        let mut values =
-            headers.get_all(const { HeaderName::from_static(IDEMPOTENCY_HEADER) }).iter();
+    pub(super) fn from_headers(headers: &CommonHeaders) -> Result<Option<Self>, Problem> {
+        let mut values = headers.get_all(Header::IdempotencyKey);
         let Some(value) = values.next() else { return Ok(None) };
 
         let raw = value.as_bytes();
@@ -253,8 +253,9 @@ mod tests {
             ("\"a b\"", None),
             ("", None),
         ] {
-            let headers = [(IDEMPOTENCY_HEADER.parse().unwrap(), raw.parse().unwrap())];
-            let key = IdempotencyKey::from_headers(&HeaderMap::from_iter(headers)).ok().flatten();
+            let mut headers = CommonHeaders::default();
+            headers.append(Header::IdempotencyKey, raw.parse().unwrap());
+            let key = IdempotencyKey::from_headers(&headers).ok().flatten();
             assert_eq!(key.map(|key| key.bare), bare.map(Bytes::from), "{raw}");
         }
     }

@@ -9,16 +9,12 @@
 //! The `Origin` check is a defence against cross-site request forgery. A proxy may replace `Host`,
 //! so a comparison of the two headers is only one of three proofs that a request is same-origin.
 
+use crate::http::headers::{CommonHeaders, Header};
 use crate::routing::Hosts;
 use crate::web::response::Problem;
-use axum::extract::Request;
-use axum::http::header::{HOST, ORIGIN};
-use axum::http::{HeaderMap, Version};
+use axum::http::{Uri, Version};
 use std::net::Ipv6Addr;
 
-/// A header that the member's web page sends. A page of another origin can send it only after a
-/// CORS preflight request, which no member approves.
-const PAGE_HEADER: &str = "holm-page";
 const HTTP_DEFAULT_PORT: u16 = 80;
 const HTTPS_DEFAULT_PORT: u16 = 443;
 
@@ -79,11 +75,9 @@ impl KnownHosts {
             || self.hosts.as_ref().is_some_and(|hosts| hosts.contains(host))
     }
 
-    /// Rejects a request whose URI or `Host` header names an unknown host.
-    pub(super) fn check_host(&self, request: &Request) -> Result<(), Problem> {
-        let header_host =
-            request.headers().get(HOST).and_then(|host| parse_host_name(host.as_bytes()));
-        match request.uri().host().or(header_host) {
+    /// Rejects a request whose URI names an unknown host, or else its `Host` header.
+    pub(super) fn check_host(&self, uri: &Uri, header_host: Option<&str>) -> Result<(), Problem> {
+        match uri.host().or(header_host) {
             Some(host) if !self.is_allowed(host) => Err(Problem::unknown_host(host)),
             _ => Ok(()),
         }
@@ -91,8 +85,8 @@ impl KnownHosts {
 
     /// Rejects a request with an `Origin` header, unless the origin is configured, or the request
     /// is same-origin and the origin's host is safe from DNS rebinding.
-    pub(super) fn check_origin(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        let Some(text) = headers.get(ORIGIN) else { return Ok(()) };
+    pub(super) fn check_origin(&self, headers: &CommonHeaders) -> Result<(), Problem> {
+        let Some(text) = headers.get(Header::Origin) else { return Ok(()) };
         let text = String::from_utf8_lossy(text.as_bytes());
         match WebOrigin::parse(&text) {
             Some(origin) if self.origins.contains(&origin) => Ok(()),
@@ -110,25 +104,29 @@ impl KnownHosts {
 /// - `Host` matches the origin. A proxy may replace that header.
 /// - `Sec-Fetch-Site` says so. Scripts can't set it, but browsers send it only over HTTPS and to
 ///   loopback hosts.
-/// - `PAGE_HEADER` is present. Another origin would need a CORS preflight, which members refuse.
-fn is_same_origin(headers: &HeaderMap, origin: &str) -> bool {
+/// - `Holm-Page` is present. Another origin would need a CORS preflight, which members refuse.
+fn is_same_origin(headers: &CommonHeaders, origin: &str) -> bool {
     let authority = origin.split_once("://").map_or("", |(_, authority)| authority).as_bytes();
-    headers.get(HOST).is_some_and(|host| host.as_bytes().eq_ignore_ascii_case(authority))
-        || headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin")
-        || headers.contains_key(PAGE_HEADER)
+    headers.get(Header::Host).is_some_and(|host| host.as_bytes().eq_ignore_ascii_case(authority))
+        || headers.get(Header::SecFetchSite).is_some_and(|site| site == "same-origin")
+        || headers.contains(Header::HolmPage)
 }
 
-/// Checks that an HTTP/1.1 request has exactly one valid `Host` (RFC 9112, section 3.2).
-pub(super) fn check_host_header(version: Version, headers: &HeaderMap) -> Result<(), Problem> {
-    let mut hosts = headers.get_all(HOST).iter();
+/// Checks that an HTTP/1.1 request has exactly one valid `Host` (RFC 9112, section 3.2), and
+/// returns its name.
+pub(super) fn check_host_header(
+    version: Version,
+    headers: &CommonHeaders,
+) -> Result<Option<&str>, Problem> {
+    let mut hosts = headers.get_all(Header::Host);
     let detail = match (hosts.next(), hosts.next()) {
-        (None, _) if version < Version::HTTP_11 => return Ok(()),
+        (None, _) if version < Version::HTTP_11 => return Ok(None),
         (None, _) => "the request has no Host",
         (Some(_), Some(_)) => "the request has more than one Host",
-        (Some(host), None) if parse_host_name(host.as_bytes()).is_none() => {
-            "the request's Host is not valid"
-        }
-        _ => return Ok(()),
+        (Some(host), None) => match parse_host_name(host.as_bytes()) {
+            Some(name) => return Ok(Some(name)),
+            None => "the request's Host is not valid",
+        },
     };
     Err(Problem::bad_request(detail, "send exactly one header of the form `Host: NAME:PORT`"))
 }
@@ -228,7 +226,7 @@ mod tests {
     fn origin_behind_proxy_needs_proof() {
         let origins = vec![WebOrigin::parse("HTTPS://Holm.Example:443/").expect("an origin")];
         let known_hosts = KnownHosts { origins, ..KnownHosts::default() };
-        let (page, none) = ((PAGE_HEADER, "1"), ("accept", "*/*"));
+        let (page, none) = (("holm-page", "1"), ("accept", "*/*"));
         let site = |value| ("sec-fetch-site", value);
         for (origin, (name, value), is_allowed) in [
             ("http://localhost:8080", site("same-origin"), true),
@@ -247,7 +245,8 @@ mod tests {
             for host in ["127.0.0.1:7680", "localhost"] {
                 let headers = [("host", host), ("origin", origin), (name, value)];
                 let headers = headers.map(|(k, v)| (k.parse().unwrap(), v.parse().unwrap()));
-                let result = known_hosts.check_origin(&HeaderMap::from_iter(headers));
+                let headers = CommonHeaders::from(&axum::http::HeaderMap::from_iter(headers));
+                let result = known_hosts.check_origin(&headers);
                 assert_eq!(result.is_ok(), is_allowed, "{origin} {name}: {value} to {host}");
             }
         }

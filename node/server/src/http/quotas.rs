@@ -6,13 +6,14 @@
 
 use super::idempotency::IdempotencyKey;
 use super::{App, ClientInfo};
+use crate::http::headers::{CommonHeaders, Header};
 use crate::limits::accounting_address;
 use crate::web::access::parse_bearer;
 use crate::web::commands::COMMANDS_PATH;
 use crate::web::response::{Problem, retry_after_seconds};
 use axum::extract::Request;
-use axum::http::header::{AUTHORIZATION, RETRY_AFTER};
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::HeaderValue;
+use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use holm_runtime::StateMachine;
 use holm_runtime::handle::NodeInternals;
@@ -81,8 +82,12 @@ struct RetentionWindow {
 impl ClientId {
     /// Identifies a client by the hash of its token, or by its address. If the member requires no
     /// token, the header is ignored, because a client could change the unchecked value at will.
-    fn from_request(app: &App<impl StateMachine>, caller: ClientInfo, headers: &HeaderMap) -> Self {
-        match headers.get(AUTHORIZATION).filter(|_| app.gate.requires_token()) {
+    fn from_request(
+        app: &App<impl StateMachine>,
+        caller: ClientInfo,
+        headers: &CommonHeaders,
+    ) -> Self {
+        match headers.get(Header::Authorization).filter(|_| app.gate.requires_token()) {
             Some(header) => Self::from_authorization(header.as_bytes()),
             None => Self::Address(accounting_address(caller.address)),
         }
@@ -170,8 +175,9 @@ fn retention_window(app: &App<impl StateMachine>) -> RetentionWindow {
 pub(super) fn check_key_quota<'a, S: StateMachine>(
     app: &'a App<S>,
     request: &Request,
+    headers: &CommonHeaders,
 ) -> impl Future<Output = Option<Response>> + Send + use<'a, S> {
-    let request = KeyedRequest::from_request(app, request);
+    let request = KeyedRequest::from_request(app, request, headers);
     async move { Box::pin(request?.check(app)).await }
 }
 
@@ -186,7 +192,11 @@ struct KeyedRequest {
 impl KeyedRequest {
     /// Returns `None` unless the request is a command or a store write with an idempotency key,
     /// received directly from a client.
-    fn from_request(app: &App<impl StateMachine>, request: &Request) -> Option<Self> {
+    fn from_request(
+        app: &App<impl StateMachine>,
+        request: &Request,
+        headers: &CommonHeaders,
+    ) -> Option<Self> {
         let path = request.uri().path();
         let is_store = ["/v1/kv/", "/v1/counters/"].iter().any(|prefix| path.starts_with(prefix));
         let has_quota = is_store || ["/v1/kv", COMMANDS_PATH].contains(&path);
@@ -195,8 +205,8 @@ impl KeyedRequest {
         }
 
         // A malformed key is rejected later, by the handler.
-        let key = IdempotencyKey::from_headers(request.headers()).ok()??;
-        let client = ClientId::from_request(app, *request.extensions().get()?, request.headers());
+        let key = IdempotencyKey::from_headers(headers).ok()??;
+        let client = ClientId::from_request(app, *request.extensions().get()?, headers);
 
         // A long path counts as several keys, because the stored reply may repeat the name from the
         // path.
@@ -258,7 +268,7 @@ impl Reservation {
     pub(super) async fn acquire(
         app: &App<impl StateMachine>,
         caller: Option<ClientInfo>,
-        headers: &HeaderMap,
+        headers: &CommonHeaders,
         key: Option<&IdempotencyKey>,
         expect: &BTreeMap<String, u64>,
     ) -> Result<Self, Box<Response>> {

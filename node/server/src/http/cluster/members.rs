@@ -2,12 +2,13 @@
 //! transfer leadership.
 
 use crate::encoding;
+use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
 use crate::http::input::{BodyInput, Query};
 use crate::http::{App, conditions, input};
 use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::Response;
 use holm_raft_core::Index;
 use holm_runtime::StateMachine;
@@ -109,7 +110,7 @@ pub(crate) async fn list<S: StateMachine>(
 pub(crate) async fn change<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref(), &["expect", "allow", "timeout_ms"])?;
@@ -157,7 +158,7 @@ pub(crate) async fn change<S: StateMachine>(
 pub(crate) async fn invite<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let params = ["node", "learner", "witness", "ttl_s", "timeout_ms"];
@@ -248,7 +249,7 @@ fn witness_exists_error(id: u64) -> Problem {
 pub(crate) async fn transfer<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref(), &["to", "timeout_ms"])?;

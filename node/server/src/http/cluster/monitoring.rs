@@ -3,6 +3,8 @@
 //! While a member loads its state or waits for a log repair, its `Node` handle does not exist
 //! yet. [`StartupRoutes`] serves the health and status routes during that time.
 
+use crate::http::gate::Operation;
+use crate::http::headers::CommonHeaders;
 use crate::http::input::Query;
 use crate::http::metrics::{MemberMetrics, StateHealth};
 use crate::http::openapi::document;
@@ -399,7 +401,9 @@ impl StartupRoutes {
             _ => None,
         };
 
-        let grant = match self.gate.check(request, route) {
+        let headers = CommonHeaders::from(request.headers());
+        let operation = Operation::new(route, request.method());
+        let grant = match self.gate.check(request, &headers, operation) {
             Ok(grant) => grant,
             Err(problem) => return problem.into_response(),
         };

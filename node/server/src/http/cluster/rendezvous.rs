@@ -3,6 +3,7 @@
 //! holder. `/v1/claims/{key}` acquires, renews, shows and releases a claim on a key, and
 //! `/v1/claims` lists the claims.
 
+use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
 use crate::http::input::{BodyInput, PathInput, Query};
 use crate::http::{App, ClientInfo, conditions, input};
@@ -10,8 +11,8 @@ use crate::routing::{ClaimOrigin, Claimant};
 use crate::web::access::{ForwardedClient, Grant};
 use crate::web::response::{Problem, json_response};
 use axum::extract::{Extension, FromRequestParts, RawQuery, State};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use holm_runtime::rendezvous::{
     Affinity, CLAIM_TIME_MIN, Claim, ClaimError, Fence, ListedClaim, Placement, list_claims,
@@ -139,7 +140,7 @@ pub(crate) async fn claim<S: StateMachine>(
     RawQuery(query): RawQuery,
     ClientConnection(connection): ClientConnection,
     caller: Option<Extension<ClientInfo>>,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;
@@ -182,7 +183,7 @@ pub(crate) async fn release<S: StateMachine>(
     State(app): State<App<S>>,
     path: PathInput,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, Placement::KEY_BYTES_MAX)?;

@@ -1,12 +1,13 @@
 //! The handlers of `/v1/session-keys`, which list, rotate and revoke the keys that encrypt session
 //! tokens.
 
+use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::{Attempt, IdempotencyKey, IdempotentOperation};
 use crate::http::input::{BodyInput, PathInput, Query};
 use crate::http::{App, conditions, input};
 use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::Response;
 use holm_runtime::StateMachine;
 use holm_runtime::cluster::error::Error;
@@ -34,7 +35,7 @@ pub(crate) async fn list<S: StateMachine>(
 pub(crate) async fn rotate<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let node = app.node_with_timeout(parse_timeout(query.as_deref())?);
@@ -73,7 +74,7 @@ pub(crate) async fn revoke<S: StateMachine>(
     State(app): State<App<S>>,
     path: PathInput,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NUMBER_BYTES_MAX)?;

@@ -2,6 +2,7 @@
 //! `/v1/verify` and `/v1/backup`.
 
 use super::monitoring::find_split;
+use crate::http::headers::CommonHeaders;
 use crate::http::input::{BodyInput, Query};
 use crate::http::{App, BACKUP_FORMAT_HEADER, conditions, input};
 use crate::web::response::{Problem, index_header, json_response};
@@ -27,7 +28,7 @@ use tokio::task::JoinSet;
 pub(crate) async fn take<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref(), &["node", "timeout_ms"])?;
@@ -88,7 +89,7 @@ fn select_members<S: StateMachine>(app: &App<S>, query: &Query) -> Result<BTreeS
 pub(crate) async fn verify<S: StateMachine>(
     State(app): State<App<S>>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let timeout = Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;

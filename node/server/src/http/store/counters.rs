@@ -1,12 +1,13 @@
 //! The handlers of `/v1/counters` and `/v1/counters/{name}`.
 
+use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::{IdempotencyKey, resolve_key};
 use crate::http::input::{BodyInput, PathInput, Query};
 use crate::http::{App, NAME_BYTES_MAX, conditions, input};
 use crate::web::access::Grant;
 use crate::web::response::{Problem, index_header, json_response};
 use axum::extract::{Extension, RawQuery, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::Response;
 use holm_runtime::handle::ProposeOptions;
 use holm_runtime::store::page::PAGE_KEYS_MAX;
@@ -28,7 +29,7 @@ pub(crate) async fn add(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
@@ -61,7 +62,7 @@ pub(crate) async fn delete(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
@@ -75,7 +76,7 @@ pub(crate) async fn delete_prefix(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref(), &["prefix", "all", "timeout_ms"])?;
@@ -94,7 +95,7 @@ pub(crate) async fn delete_prefix(
 async fn write_options(
     app: &App,
     query: &Query,
-    headers: &HeaderMap,
+    headers: &CommonHeaders,
     body: BodyInput,
 ) -> Result<ProposeOptions, Problem> {
     let timeout = query.timeout()?;

@@ -11,6 +11,7 @@ pub mod requests;
 
 use super::counters::unexpected_reply;
 use crate::encoding::from_json;
+use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::{IdempotencyKey, resolve_key};
 use crate::http::input::{BodyInput, PathInput, Query};
 use crate::http::{App, NAME_BYTES_MAX, conditions, input};
@@ -18,7 +19,7 @@ use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Extension, Path, RawQuery, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::Response;
 use holm_runtime::courier::{CourierError, Outcome, Step, StepReply, Summary};
 use holm_runtime::handle::NodeInternals;
@@ -88,7 +89,7 @@ pub(crate) async fn add(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
@@ -118,7 +119,7 @@ pub(crate) async fn replace_key(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     #[derive(Deserialize)]
@@ -145,7 +146,7 @@ pub(crate) async fn remove(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
@@ -254,7 +255,7 @@ pub(super) async fn enqueue(
     name: String,
     request: Request,
     query: &Query,
-    headers: &HeaderMap,
+    headers: &CommonHeaders,
 ) -> Result<Response, Problem> {
     // `fence()` parses the `claim` and `token` parameters, which make a write depend on a lease.
     if query.fence()?.is_some() || conditions::reject_conditional_headers(headers).is_err() {

@@ -4,6 +4,7 @@ use super::counters::unexpected_reply;
 use super::couriers;
 use super::couriers::details::missing_key;
 use crate::http::conditions::Conditions;
+use crate::http::headers::{CommonHeaders, Header};
 use crate::http::idempotency::{IdempotencyKey, resolve_key};
 use crate::http::input::{BodyInput, PathInput, Query};
 use crate::http::{App, KEY_BYTES_MAX, input};
@@ -11,8 +12,8 @@ use crate::web::response::{
     Problem, etag, index_header, json_response, revision_header, ttl_header,
 };
 use axum::extract::{RawQuery, State};
-use axum::http::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holm_runtime::Applied;
@@ -33,7 +34,7 @@ pub(crate) async fn read(
     path: PathInput,
     RawQuery(query): RawQuery,
     method: Method,
-    headers: HeaderMap,
+    headers: CommonHeaders,
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, KEY_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["consistency", "at_least", "of", "timeout_ms"])?;
@@ -89,7 +90,7 @@ pub(crate) async fn put(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, KEY_BYTES_MAX)?;
@@ -97,7 +98,7 @@ pub(crate) async fn put(
     let query = Query::parse(query.as_deref(), &allowed_params)?;
     let write_options = WriteOptions::from_request(&query, &headers)?;
     let ttl_ms = query.ttl_ms()?;
-    if headers.contains_key(CONTENT_RANGE) {
+    if headers.contains(Header::ContentRange) {
         let detail = "partial writes with Content-Range are not supported";
         return Err(Problem::bad_request(detail, "send the whole value, without Content-Range"));
     }
@@ -136,7 +137,7 @@ pub(crate) async fn renew(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, KEY_BYTES_MAX)?;
@@ -169,7 +170,7 @@ pub(crate) async fn delete(
     State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let key = input::path_name(path, KEY_BYTES_MAX)?;
@@ -201,7 +202,7 @@ struct WriteOptions {
 }
 
 impl WriteOptions {
-    fn from_request(query: &Query, headers: &HeaderMap) -> Result<Self, Problem> {
+    fn from_request(query: &Query, headers: &CommonHeaders) -> Result<Self, Problem> {
         Ok(Self {
             expect: query.expect()?,
             fence: query.fence()?,
@@ -391,7 +392,8 @@ impl WriteResponse {
 impl IntoResponse for WriteResponse {
     fn into_response(self) -> Response {
         let mut response = json_response(StatusCode::OK, &self);
-        response.headers_mut().extend([revision_header(self.revision)]);
+        let (name, revision) = revision_header(self.revision);
+        response.headers_mut().insert(name, revision);
         response
     }
 }
@@ -399,6 +401,7 @@ impl IntoResponse for WriteResponse {
 /// Builds the 200 response to a write or a renewal, with the ETag of the key's value.
 fn put_response(revision: u64, applied: &Applied<Reply>) -> Response {
     let mut response = WriteResponse::new(revision, applied).into_response();
-    response.headers_mut().extend([etag(revision)]);
+    let (name, tag) = etag(revision);
+    response.headers_mut().insert(name, tag);
     response
 }

@@ -4,6 +4,7 @@
 use super::couriers;
 use super::keys::WriteResponse;
 use crate::encoding::from_json;
+use crate::http::headers::CommonHeaders;
 use crate::http::idempotency::{IdempotencyKey, resolve_key};
 use crate::http::input::{BodyInput, Query, TTL_MS_MAX};
 use crate::http::quotas::Reservation;
@@ -12,7 +13,6 @@ use crate::limits::HttpLimit;
 use crate::web::access::Grant;
 use crate::web::response::Problem;
 use axum::extract::{Extension, RawQuery, State};
-use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
@@ -73,7 +73,7 @@ pub(crate) async fn apply(
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
     caller: Option<Extension<ClientInfo>>,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref(), &["all", "claim", "token", "of", "timeout_ms"])?;
@@ -87,7 +87,7 @@ pub(crate) async fn delete(
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
     caller: Option<Extension<ClientInfo>>,
-    headers: HeaderMap,
+    headers: CommonHeaders,
     body: BodyInput,
 ) -> Result<Response, Problem> {
     let allowed_params = ["prefix", "all", "claim", "token", "of", "timeout_ms"];
@@ -106,7 +106,7 @@ async fn submit(
     caller: Option<Extension<ClientInfo>>,
     grant: &Grant,
     query: &Query,
-    headers: &HeaderMap,
+    headers: &CommonHeaders,
 ) -> Result<Response, Problem> {
     // `fence` makes the change depend on a claim (an exclusive lease) that the client holds.
     let fence = query.fence()?;

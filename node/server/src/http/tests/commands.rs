@@ -103,7 +103,8 @@ async fn roles_apply_in_router_and_fast_path() {
             };
             assert_eq!(call(&router, request()).await.status, status, "{role} {path}");
 
-            let fast = routes.dispatch_fast(&mut request(), body.into()).unwrap().await;
+            let buffered = Buffered { headers: request().headers().into(), body: body.into() };
+            let fast = routes.dispatch_fast(&mut request(), buffered).unwrap().await;
             assert_eq!(fast.status().as_u16(), status, "{role} {path}");
         }
     }

@@ -1,0 +1,128 @@
+//! [`CommonHeaders`]: the request headers that the guard and the common handlers need.
+//!
+//! One pass over a request finds them, so later lookups hash nothing, and the fast path builds no
+//! `HeaderMap`. A handler of the router that needs another header extracts the whole map.
+
+use super::IDEMPOTENCY_HEADER;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue};
+use std::convert::Infallible;
+use std::fmt;
+
+/// The name of a common header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Header {
+    Host,
+    Authorization,
+    IdempotencyKey,
+    IfMatch,
+    IfNoneMatch,
+    ContentEncoding,
+    ContentRange,
+    TransferEncoding,
+    Origin,
+    SecFetchSite,
+    /// The member's web page sends this header. A page of another origin can send it only after a
+    /// CORS preflight request, which no member approves.
+    HolmPage,
+}
+
+impl Header {
+    const ALL: [Self; 11] = [
+        Self::Host,
+        Self::Authorization,
+        Self::IdempotencyKey,
+        Self::IfMatch,
+        Self::IfNoneMatch,
+        Self::ContentEncoding,
+        Self::ContentRange,
+        Self::TransferEncoding,
+        Self::Origin,
+        Self::SecFetchSite,
+        Self::HolmPage,
+    ];
+
+    /// Returns the common header with this name, in any case.
+    pub(crate) fn find(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|header| header.name().eq_ignore_ascii_case(name))
+    }
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Host => "host",
+            Self::Authorization => "authorization",
+            Self::IdempotencyKey => IDEMPOTENCY_HEADER,
+            Self::IfMatch => "if-match",
+            Self::IfNoneMatch => "if-none-match",
+            Self::ContentEncoding => "content-encoding",
+            Self::ContentRange => "content-range",
+            Self::TransferEncoding => "transfer-encoding",
+            Self::Origin => "origin",
+            Self::SecFetchSite => "sec-fetch-site",
+            Self::HolmPage => "holm-page",
+        }
+    }
+}
+
+impl fmt::Display for Header {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// The common headers of a request. The values of a repeated header keep their order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CommonHeaders(Vec<(Header, HeaderValue)>);
+
+impl CommonHeaders {
+    /// Returns the first value of a header.
+    pub(crate) fn get(&self, header: Header) -> Option<&HeaderValue> {
+        self.get_all(header).next()
+    }
+
+    pub(crate) fn get_all(&self, header: Header) -> impl Iterator<Item = &HeaderValue> {
+        self.0.iter().filter(move |(name, _)| *name == header).map(|(_, value)| value)
+    }
+
+    pub(crate) fn contains(&self, header: Header) -> bool {
+        self.get(header).is_some()
+    }
+
+    pub(crate) fn append(&mut self, header: Header, value: HeaderValue) {
+        self.0.push((header, value));
+    }
+
+    /// Replaces all values of a header.
+    pub(super) fn replace(&mut self, header: Header, value: HeaderValue) {
+        self.0.retain(|(name, _)| *name != header);
+        self.append(header, value);
+    }
+}
+
+/// Only the order of the values of one header matters.
+impl PartialEq for CommonHeaders {
+    fn eq(&self, other: &Self) -> bool {
+        Header::ALL.into_iter().all(|header| self.get_all(header).eq(other.get_all(header)))
+    }
+}
+
+impl From<&HeaderMap> for CommonHeaders {
+    fn from(map: &HeaderMap) -> Self {
+        let mut headers = Self::default();
+        for (name, value) in map {
+            if let Some(header) = Header::find(name.as_str()) {
+                headers.append(header, value.clone());
+            }
+        }
+        headers
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for CommonHeaders {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(Self::from(&parts.headers))
+    }
+}
