@@ -11,7 +11,7 @@ use std::process::Command;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-const CLUSTER_PARTS: [&str; 6] = [
+const CLUSTER_PARTS: [&str; 7] = [
     "speed --work put,read,batch16 --clients 1,64,256 --rounds 7 --millis 500 --subjects \
      floor,holm,holm-sealed,openraft,hashicorp,holm-http,holm-release,openraft-tcp,etcd,redis",
     "data --idle 0 --keys 200000 --rounds 5 --subjects holm-http,etcd",
@@ -19,10 +19,20 @@ const CLUSTER_PARTS: [&str; 6] = [
     "scale --scales 10000,1000000 --seconds 20",
     "couriers",
     "counts --subjects holm-http",
+    "idle --rounds 7 --subjects holm-http,holm-release,etcd",
 ];
 const VERSIONS: &str = r#"echo component,version
 echo "machine,$(nproc) cores of$(grep -m1 'model name' /proc/cpuinfo | cut -d: -f2)"
 echo "system,Linux $(uname -r | cut -d- -f1) with $(findmnt -no FSTYPE -T .)"
+device=$(basename "$(findmnt -no SOURCE -T .)")
+case $(cat "/sys/fs/ext4/$device/journal_task") in
+"") journal=unknown ;; "<none>") journal=no ;; *) journal=yes ;;
+esac
+echo "journal of the file system,$journal"
+queue=$(dirname "$(ls /sys/class/block/"$device"/{.,..}/queue/fua 2>/dev/null | head -1)")
+[ "$(cat "$queue/fua")" = 1 ] && fua=with || fua=without
+echo "write cache of the disk,$(cat "$queue/write_cache") $fua FUA"
+echo "release,$("$HOLM_RELEASE" --version | head -1 | cut -d' ' -f1,2)"
 for crate in openraft raft-engine okaywal walrus-rust commitlog raft-log fjall redb; do
 echo "$crate,$(grep -A1 "name = .$crate.$" benches/peers/Cargo.lock | tail -1 | cut -d\" -f2)"
 done
@@ -71,12 +81,13 @@ fn rewrite_block(block: &str) -> Result<String> {
 
 /// Runs all benchmarks, and keeps their results in `benches/results` and their charts in `docs`.
 fn measure() -> Result<()> {
-    std::env::var_os("HOLM_RELEASE").ok_or("set HOLM_RELEASE to the binary of version 0.1.1")?;
+    std::env::var_os("HOLM_RELEASE")
+        .ok_or("set HOLM_RELEASE to the binary of the previous release")?;
     let result = |name: &str| format!("benches/results/{name}.csv");
     let keep = |from: &str, to: &str| fs::copy(format!("target/bench/{from}.csv"), result(to));
 
     fs::create_dir_all("benches/results")?;
-    fs::write(result("versions"), output("sh", &["-c", VERSIONS])? + "\n")?;
+    fs::write(result("versions"), output("bash", &["-c", VERSIONS])? + "\n")?;
 
     for part in CLUSTER_PARTS {
         cluster(&format!("--parts {part}").split(' ').map(Into::into).collect::<Vec<_>>())?;

@@ -10,6 +10,7 @@ mod couriers;
 mod data;
 mod durable;
 mod failover;
+mod idle;
 mod load;
 mod member;
 mod openraft;

@@ -4,7 +4,7 @@
 use crate::cluster::Cluster;
 use crate::load::{Load, WARM_UP_DIVISOR, Workload};
 use crate::subject::{Executables, Subject};
-use crate::{counts, couriers, data, durable, failover, restart, scale, speed};
+use crate::{counts, couriers, data, durable, failover, idle, restart, scale, speed};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -104,6 +104,8 @@ enum Part {
     Durable,
     /// Instructions and system calls, which needs valgrind; not run by default
     Counts,
+    /// CPU time and wake-ups without any request; not run by default
+    Idle,
 }
 
 /// Locates the executables of the subjects (the systems under benchmark), and runs the selected
@@ -142,6 +144,11 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
     if args.parts.contains(&Part::Counts) {
         let measured = selected(&[Subject::HolmHttp, Subject::HolmRelease]);
         counts::run(&measured, &executables, &args.directory).map_err(|error| error.to_string())?;
+    }
+
+    if args.parts.contains(&Part::Idle) {
+        let measured = selected(&[Subject::HolmHttp, Subject::HolmRelease, Subject::Etcd]);
+        idle::run(&measured, &executables, &args.directory, args.rounds)?;
     }
 
     if args.parts.contains(&Part::Failover) {
