@@ -170,9 +170,12 @@ async fn run_member(
 /// Warns once the cluster has a member that `topology` lacks. A bootstrap waits only for the listed
 /// members, so such a member prevents a second cluster only while it can dial them.
 async fn warn_of_unlisted_member(node: &Node<Store>, topology: &Topology) -> Infallible {
-    let status = node.status();
+    let mut status = node.status();
     let is_unlisted = |id: &u64| topology.member(*id).is_none();
     let id = loop {
+        // A new member passes through old configurations, so only a second look counts.
+        let _ =
+            status.wait_for(|status| status.members.iter().any(|it| is_unlisted(&it.node))).await;
         tokio::time::sleep(TOPOLOGY_CHECK_INTERVAL).await;
         if let Some(id) = status.borrow().members.iter().map(|member| member.node).find(is_unlisted)
         {

@@ -12,8 +12,11 @@ use holm_runtime::handle::{Node, NodeInternals};
 use holm_runtime::store::{LimitCause, Store};
 use std::convert::Infallible;
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
+/// The time between two samples while entries are committed, and while none are.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct StoreLimit {
     /// `store_bytes_max`, or its default.
@@ -42,12 +45,21 @@ impl StoreLimit {
 
     /// Sets the limits of `node` and `slots` at the first poll, and keeps them up to date.
     pub(crate) async fn enforce(mut self, node: &Node<Store>, slots: &Slots) -> Infallible {
+        let mut status = node.status();
         while !node.is_witness() {
+            let sampled_at = Instant::now();
+            let sampled_commit = status.borrow().commit;
             let (bytes, cause) = self.lowest_limit(node, slots);
             node.set_store_bytes_max(bytes, cause);
             self.limit_connections(slots, node.store_usage().bytes);
 
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            // Only commits make the store and the log grow.
+            tokio::select! {
+                Ok(_) = status.wait_for(|status| status.commit != sampled_commit) => {}
+                () = sleep_until(sampled_at + IDLE_SAMPLE_INTERVAL) => {}
+            }
+            sleep_until(sampled_at + SAMPLE_INTERVAL).await;
+
             if let Some(disk) = &mut self.disk {
                 disk.sample().await;
             }

@@ -20,9 +20,12 @@ use holm_raft_core::limit::{self, Limit};
 use holm_state::usage::LimitCause;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout};
 
-/// The interval at which a member checks the store's size, and whether to announce limits.
+/// The shortest and the longest interval at which a member checks the store's size, and whether to
+/// announce limits.
 const MONITOR_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_MONITOR_INTERVAL: Duration = Duration::from_secs(2);
 /// The percentage of the limit below which the warning ends. It lies below the 80% at which the
 /// warning begins, so that a store near that mark does not flood the log.
 const ALL_CLEAR_PERCENT: u64 = 75;
@@ -150,10 +153,14 @@ pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
     node.set_store_bytes_max(limit, LimitCause::StoreBytesMax);
 
     let weak = WeakNode::downgrade(node);
+    let mut status = node.status();
     tokio::task::spawn(async move {
         let mut announcer = Announcer::default();
         while let Some(node) = weak.upgrade().filter(|node| node.status.borrow().stopped.is_none())
         {
+            let checked_at = Instant::now();
+            status.mark_unchanged();
+
             // Only a linearizable read reveals the store's size after a start, or after a write
             // with an unknown outcome.
             let capacity = &node.system.capacity;
@@ -166,7 +173,10 @@ pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
 
             // The handle must not keep the member running during the pause.
             drop(node);
-            tokio::time::sleep(MONITOR_INTERVAL).await;
+
+            // A commit or a change of the members shows in the status.
+            let _ = timeout(IDLE_MONITOR_INTERVAL, status.changed()).await;
+            sleep_until(checked_at + MONITOR_INTERVAL).await;
         }
     });
 }

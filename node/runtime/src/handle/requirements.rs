@@ -7,6 +7,7 @@ mod tests;
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
 use crate::cluster::error::Error;
+use crate::cluster::status::Status;
 use crate::driver::DriverRequest;
 use crate::handle::{Deadline, Node, WeakNode};
 use crate::state::envelope::{Body, Dedup};
@@ -124,7 +125,14 @@ impl<S: StateMachine> Node<S> {
 
 /// Upgrades the state whenever this member leads, until the member stops.
 pub(super) async fn upgrade_in_background<S: StateMachine>(weak: WeakNode<S>) {
+    let id = weak.template.id();
+    let mut status = weak.template.status();
     loop {
+        // The wait fails once the member is gone.
+        let is_due = |status: &Status| status.leader == Some(id) || status.stopped.is_some();
+        if status.wait_for(is_due).await.is_err() {
+            return;
+        }
         tokio::time::sleep(UPGRADE_INTERVAL).await;
 
         // No member's version changes while a test cluster is idle.

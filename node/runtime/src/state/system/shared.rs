@@ -65,6 +65,8 @@ pub struct SharedState {
     name: String,
     /// The cluster's epoch.
     epoch: AtomicU64,
+    /// The cluster's id in the epoch for which it was last needed. Computing it takes a hash.
+    cluster_id: Mutex<Option<(Epoch, ClusterId)>>,
     /// The newest `Extension` of the store that the applied state uses.
     pub(crate) extension: AtomicU8,
     /// The size and the size limit of the built-in store.
@@ -130,6 +132,7 @@ impl SharedState {
             applied_before_restart: AtomicU64::new(0),
             name: name.to_owned(),
             epoch: AtomicU64::new(epoch.0),
+            cluster_id: Mutex::default(),
             // 0 means that the store uses no commands beyond those of the first release.
             extension: AtomicU8::new(0),
             capacity: Capacity::default(),
@@ -274,7 +277,11 @@ impl SharedState {
 
     /// Returns the cluster's id, which is final once this member has applied an entry.
     pub(crate) fn cluster(&self) -> ClusterId {
-        ClusterId::new(&self.name, Epoch(self.epoch.load(Ordering::Relaxed)))
+        let epoch = Epoch(self.epoch.load(Ordering::Relaxed));
+        let mut cached = self.cluster_id.lock().unwrap_or_else(PoisonError::into_inner);
+
+        cached.take_if(|(cached_epoch, _)| *cached_epoch != epoch);
+        cached.get_or_insert_with(|| (epoch, ClusterId::new(&self.name, epoch))).1
     }
 
     /// Returns the version of the application's state, as applied on this member.
