@@ -8,17 +8,20 @@
 //! starts an fsync in the background, passes committed entries to the applier, and responds to
 //! callers.
 //!
+//! The driver wakes only for the ticks at which something is due; see `housekeeping`.
+//!
 //! Only this task calls `Raft::step` and `Raft::poll`, so the core needs no lock.
 //!
-//! `Driver` itself only dispatches: here, in `request_dispatch` and in `control_dispatch`. Each
-//! component in the other submodules owns its state, and its methods name the other components that
-//! they use as parameters. All components share one `Context`, which holds the Raft core, the
-//! transport and the member's settings.
+//! `Driver` itself only dispatches: here, in `request_dispatch`, `control_dispatch` and
+//! `housekeeping`. Each component in the other submodules owns its state, and its methods name the
+//! other components that they use as parameters. All components share one `Context`, which holds
+//! the Raft core, the transport and the member's settings.
 
 mod applier;
 mod batching;
 mod capability_table;
 mod clock_entries;
+mod commit_notifications;
 mod context;
 mod control_dispatch;
 mod deferred_requests;
@@ -30,6 +33,7 @@ mod file_writer;
 mod formation;
 mod forwarding;
 mod health_log;
+mod housekeeping;
 mod identity;
 mod idle_ticks;
 mod initial_version;
@@ -50,10 +54,12 @@ mod requests;
 mod restoration;
 mod rollbacks;
 mod rpc;
+mod schedule;
 mod snapshots;
 mod split_detector;
 mod state_monitor;
 mod status;
+mod tick_timer;
 mod trace;
 mod voter_health;
 mod witness;
@@ -69,14 +75,14 @@ pub(crate) use rpc::OUTGOING_CALLS_MAX;
 pub use rpc::{CallId, Cancellation, IncomingCall};
 pub(crate) use rpc::{INCOMING_CALLS_MAX, Service};
 
-use crate::cluster::control::ControlMessage;
+use crate::cluster::control::{Callers, ControlMessage};
 use crate::config::stop::Stop;
-use crate::config::time::millis;
 use crate::state::applier::Report;
 use applier::ApplierHandle;
 use batching::Batcher;
 use bytes::Bytes;
 use clock_entries::ClockEntries;
+use commit_notifications::CommitNotifications;
 use context::{Context, ContextParts, DiskEvent};
 use deferred_requests::DeferredRequests;
 use fetch::Fetcher;
@@ -85,13 +91,14 @@ use forwarding::Forwarder;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Body, Input, MemberId, Message, Outbound, Output, SnapshotMeta, bug};
 use holm_transport::Inbound;
+use housekeeping::Housekeeping;
 use identity::IdentityCheck;
 use idle_ticks::{IdleTicks, next_tick};
 use initial_version::InitialVersion;
 use link_monitor::LinkMonitor;
 use listening::ListeningPeriod;
 use log_writer::LogWriter;
-use membership::{PendingChanges, readmit_restarted_members};
+use membership::PendingChanges;
 use negotiation::Negotiation;
 use peer_access::PeerAccess;
 use removal_check::RemovalCheck;
@@ -103,21 +110,14 @@ use snapshots::SnapshotManager;
 use split_detector::SplitDetector;
 use state_monitor::StateMonitor;
 use status::{LocalStatus, StatusPublisher};
+use tick_timer::TickTimer;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use witness::WitnessMonitor;
 
 /// The maximum number of peer messages and client requests that one iteration of the event loop
 /// handles.
 const ITERATION_INPUTS_MAX: usize = 1024;
-/// The number of ticks between two scans for expired requests, calls and snapshot transfers.
-const EXPIRY_TICKS: u64 = 64;
-/// The status grows with the cluster, so each this many members add a tick between its updates. A
-/// new leader is published at once.
-const MEMBERS_PER_STATUS_TICK: u64 = 10;
-/// Without any input or output, only timers and traffic counters change, so the status is updated
-/// this many times less often.
-const IDLE_STATUS_FACTOR: u64 = 4;
 
 /// The event loop that runs one member, and the components to which it dispatches.
 struct Driver {
@@ -143,6 +143,7 @@ struct Driver {
     disk_events: mpsc::UnboundedReceiver<DiskEvent>,
     pending: PendingRequests,
     batcher: Batcher,
+    commit_notifications: CommitNotifications,
     forwarder: Forwarder,
     links: LinkMonitor,
     rpc: Rpc,
@@ -156,8 +157,7 @@ struct Driver {
     split: SplitDetector,
     negotiation: Negotiation,
     status: StatusPublisher,
-    /// Whether there were only ticks without output since the last status.
-    is_idle: bool,
+    housekeeping: Housekeeping,
     witness: WitnessMonitor,
     /// The number of undecodable control messages. A warning is logged whenever it has doubled.
     undecodable_total: u64,
@@ -176,6 +176,22 @@ enum LoopInput {
     Report(Option<Report>),
     /// The last handle to the node was dropped.
     HandlesDropped,
+}
+
+impl LoopInput {
+    /// Whether housekeeping may have to react. That is not so for the inputs of an idle member.
+    const fn is_change(&self) -> bool {
+        match self {
+            Self::Tick | Self::Yielded => false,
+            Self::Inbound(Inbound::Message(message)) => {
+                !matches!(message.body, Body::Heartbeat { .. } | Body::HeartbeatAck { .. })
+            }
+            Self::Request(request) => {
+                !matches!(request, DriverRequest::Members { .. } | DriverRequest::Committed { .. })
+            }
+            _ => true,
+        }
+    }
 }
 
 /// The running state machine, and the check that it belongs to this cluster.
@@ -226,6 +242,7 @@ impl Driver {
             disk_events,
             pending: PendingRequests::default(),
             batcher: Batcher::default(),
+            commit_notifications: CommitNotifications::default(),
             forwarder: Forwarder::default(),
             links: LinkMonitor::default(),
             rpc: Rpc::default(),
@@ -238,7 +255,7 @@ impl Driver {
             split: SplitDetector::default(),
             negotiation: Negotiation::default(),
             status,
-            is_idle: false,
+            housekeeping: Housekeeping::default(),
             witness: WitnessMonitor::default(),
             undecodable_total: 0,
         }
@@ -282,8 +299,7 @@ impl Driver {
     /// Runs the event loop. Each iteration waits for an input, handles all queued inputs, and then
     /// processes the core's output. Returns only when the member has to stop.
     async fn run_event_loop(&mut self) -> Result<std::convert::Infallible, Stop> {
-        let mut ticker = tokio::time::interval_at(Instant::now(), self.cx.config.tick);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut timer = TickTimer::new(self.cx.config.tick);
 
         // The recovered state may already require work, before any input arrives.
         self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)?;
@@ -298,9 +314,10 @@ impl Driver {
             }
 
             let pause = self.prepare_pause();
+            timer.set_deadline(self.ticks_until_deadline(), Instant::now());
             let first_input = tokio::select! {
                 biased;
-                () = next_tick(&mut ticker, pause) => LoopInput::Tick,
+                () = next_tick(&mut timer, pause) => LoopInput::Tick,
                 Some(event) = self.disk_events.recv() => LoopInput::Disk(event),
                 report = self.applier.reports().recv() => LoopInput::Report(report),
                 Some(inbound) = self.inbound.recv() => LoopInput::Inbound(inbound),
@@ -311,7 +328,13 @@ impl Driver {
                 () = async {}, if self.batcher.is_yielding() => LoopInput::Yielded,
             };
 
+            // The ticks that have passed must not count as time after the input.
             let started_at = Instant::now();
+            self.pass_idle_ticks(timer.take_idle_ticks(started_at));
+            if matches!(first_input, LoopInput::Tick) {
+                timer.on_deadline(started_at);
+            }
+
             self.handle_input(first_input)?;
             let drained = self.drain_inputs()?;
             self.batcher.propose_batch(&mut self.cx, &self.log, &mut self.pending);
@@ -362,7 +385,9 @@ impl Driver {
         if let LoopInput::Inbound(inbound) = &input {
             trace::inbox(&self.cx, inbound);
         }
-        self.is_idle &= matches!(input, LoopInput::Tick);
+        if input.is_change() {
+            self.cx.schedule.on_change();
+        }
         self.record_activity(&input);
 
         match input {
@@ -390,6 +415,7 @@ impl Driver {
     /// Tells the components and the Raft core that `peer` has connected.
     fn on_connect(&mut self, peer: MemberId) {
         tracing::debug!(node = self.cx.config.node, %peer, "connected");
+        self.housekeeping.on_link_changed(&self.cx);
 
         negotiation::on_connect(&mut self.cx, peer.node);
         self.access.send_confirmed_configuration(&self.cx, |node| node == peer.node);
@@ -401,7 +427,9 @@ impl Driver {
     /// Tells the components and the Raft core that the connection to `peer` is lost.
     fn on_disconnect(&mut self, peer: MemberId) {
         tracing::debug!(node = self.cx.config.node, %peer, "disconnected");
+        self.housekeeping.on_link_changed(&self.cx);
         self.links.on_disconnect(&mut self.cx, peer.node);
+        self.commit_notifications.set_callers(peer.node, Callers::Possible);
 
         // Requests and responses in transit may have been lost with the connection.
         self.rpc.fail_calls_to(peer.node);
@@ -498,148 +526,6 @@ impl Driver {
         }
     }
 
-    /// Advances the Raft core's timers by one tick, and runs the periodic work of the driver's
-    /// components.
-    fn tick(&mut self) -> Result<(), Stop> {
-        self.cx.ticks += 1;
-        self.batcher.on_tick();
-        self.deferred.remove_abandoned();
-        self.log.reset_hint_rate_limit();
-        self.log.check()?;
-        self.advance_restoration()?;
-
-        // The core's timeouts depend on the state of the links, so update that before its tick.
-        let now = self.cx.env.clock.now();
-        self.snapshots.defer_queued_chunk_retries(&mut self.cx);
-        self.snapshots.complete_requests(&mut self.log);
-        self.links.measure(&mut self.cx);
-        self.cx.raft.step(Input::Tick { now });
-
-        self.monitor_state()?;
-        self.links.report(&self.cx);
-        if let Some(link) = self.links.to_leader(&self.cx) {
-            self.pending.retry_lost(link, now);
-        }
-
-        if self.cx.ticks.is_multiple_of(EXPIRY_TICKS) {
-            self.remove_expired(now);
-        }
-
-        // A shrinking log needs an fsync without any write, and one that found the disk full is
-        // retried.
-        self.log.release_space_if_quiet(now);
-        self.log.start_sync(&self.cx, self.applier.committed());
-
-        // A copy of the database for a follower should end at a later index than the previous one.
-        if self.snapshots.needs_entry(&self.applier) {
-            self.clock_entries.request();
-        }
-
-        // Query the features that the peers' builds support.
-        self.negotiation.advance(&mut self.cx)?;
-
-        // On the leader, propose housekeeping entries, such as a timestamp that lets keys expire.
-        if !self.initial_version.is_pending() {
-            self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
-        }
-
-        // Look for another cluster with this name and secret.
-        let mismatches = self.cx.transport.take_epoch_mismatches();
-        self.split.advance(&self.cx, &mismatches);
-        if !self.restoration.is_installing() {
-            self.listening.advance(&self.cx, &mut self.formation, &mismatches)?;
-        }
-
-        // If this member is bootstrapping a new cluster, continue with that.
-        let is_saving = self.identity.delays_formation(&self.cx, &self.formation)
-            || self.negotiation.delays_formation(&self.cx);
-        if !is_saving && !self.listening.is_active() {
-            self.formation.advance(&mut self.cx, &mut self.restoration)?;
-        }
-
-        self.log.update_disk_status(&self.cx, now);
-
-        // On the leader, send all members' match indexes to the followers.
-        self.status.broadcast_overview(&self.cx);
-
-        // Update which peers may connect, and check whether this member has been removed.
-        self.access.advance(&mut self.cx, &self.formation, &self.status)?;
-        self.removal_check.advance(&self.cx, &self.access)?;
-        readmit_restarted_members(&mut self.cx);
-
-        if self.is_status_due() {
-            self.is_idle = true;
-            self.publish_status(None);
-        }
-        self.witness.advance(&self.cx, &self.status)
-    }
-
-    /// Continues forming a cluster from a staged backup, and loads its first snapshot.
-    fn advance_restoration(&mut self) -> Result<(), Stop> {
-        if !self.formation.is_forming() {
-            self.restoration.abandon(&self.cx);
-        }
-        let Some(snapshot) = self.restoration.advance(&self.cx, &mut self.snapshots)? else {
-            return Ok(());
-        };
-
-        // A tick is the first input of its iteration, so the old core has no output left.
-        open::restart_core(&mut self.cx, self.log.promise(), snapshot.meta.clone());
-        self.links.apply_options(&mut self.cx);
-        self.formation = Formation::Done;
-
-        self.cx.publish_first_epoch();
-        self.identity.before_install(&self.applier);
-        self.applier.restore(snapshot);
-        self.pending.release_reads(&self.applier);
-        Ok(())
-    }
-
-    /// Removes the requests, calls, state hashes and snapshot transfers that nobody waits for.
-    fn remove_expired(&mut self, now: u64) {
-        self.pending.expire_requests(&mut self.cx, now);
-        self.rpc.expire_calls(&self.cx, now);
-        self.snapshots.release_sent_snapshots(&self.cx, &self.log);
-
-        // A caller can't claim its hash while it waits behind a slow `view`.
-        if self.cx.system.slow_step_limit().is_zero() {
-            self.cx.system.views.expire_hashes(EXPIRY_TICKS * millis(self.cx.config.tick));
-        }
-    }
-
-    /// Whether this tick publishes the status. A large or idle cluster publishes less often.
-    fn is_status_due(&self) -> bool {
-        let members = self.cx.raft.configuration().members().count() as u64;
-        let factor = if self.is_idle { IDLE_STATUS_FACTOR } else { 1 };
-        let interval_ticks = factor * (1 + members / MEMBERS_PER_STATUS_TICK);
-        self.cx.ticks.is_multiple_of(interval_ticks)
-    }
-
-    /// Checks the state machine's identity and health, and replaces a lost database.
-    fn monitor_state(&mut self) -> Result<(), Stop> {
-        self.identity.advance(&self.cx, &self.applier)?;
-        self.initial_version.save_if_due(&self.cx)?;
-
-        // The exporter saves copies of the database for other members.
-        let exporter = self.snapshots.exporter.as_mut();
-        let save_error = exporter.and_then(|exporter| exporter.advance(&self.cx));
-        self.state_monitor.advance(&mut self.cx, &self.applier, save_error);
-
-        // A member without entries may be about to get the leader's snapshot.
-        let has_log = self.cx.raft.status_summary().committed.0 > 0;
-        if self.applier.is_database_lost() && has_log {
-            let (status, _) = self.status.channels();
-            // The copy must reach the local snapshot, behind which the log may be compacted, and
-            // the end of a failed replay.
-            let replay_end = self.applier.uncertain_replay_end().map_or(1, |end| end.0);
-            let index_min = self.snapshots.index().max(replay_end);
-            self.fetcher.start(&self.cx, status.subscribe(), index_min);
-        } else {
-            self.fetcher.cancel();
-        }
-        Ok(())
-    }
-
     /// Processes the Raft core's output until the core has no more: writes the log, sends
     /// messages, applies committed entries, and resolves proposals and reads.
     fn process_output(&mut self) -> Result<(), Stop> {
@@ -668,7 +554,10 @@ impl Driver {
                 break;
             }
 
-            self.is_idle = false;
+            // Ticks and heartbeats cause writes and commits too.
+            if output.persist.is_some() || output.committed.is_some() {
+                self.cx.schedule.on_change();
+            }
 
             // A new leader's report goes ahead of its first entry, which saves a round trip.
             for (to, report) in output.control.drain(..) {
@@ -696,9 +585,11 @@ impl Driver {
             self.log.release_durable_writes(&mut self.cx);
         }
         self.output = output;
+        self.housekeeping.observe_core(&mut self.cx);
 
-        // Send the queued messages that announce a new commit index, unless entries will follow.
-        self.batcher.send_commits(&mut self.cx, &mut self.log, &self.applier);
+        if !self.batcher.expects_entries(&self.applier) {
+            self.announce_commits();
+        }
 
         if !self.cx.raft.is_full() && !self.log.wal().is_disk_full() {
             self.log.on_disk_space_available(&self.cx);
@@ -711,6 +602,18 @@ impl Driver {
         // During a graceful shutdown, stop once no caller waits for a response.
         let has_proposals = self.pending.has_proposals() || self.batcher.len() > 0;
         self.cx.check_shutdown(!has_proposals && self.applier.waiting_callers() == 0)
+    }
+
+    /// Tells the followers the commit index, and saves it for a restart (the commit hint), as far
+    /// as the next write or heartbeat would do so too late.
+    fn announce_commits(&mut self) {
+        self.commit_notifications.send_due(&mut self.cx);
+
+        // After a crash, callers must not read an older state than they have seen. An fsync in
+        // flight is usually followed by another, which writes the hint too.
+        if self.links.callers(&self.cx) == Callers::Possible && !self.log.wal().is_syncing() {
+            self.log.write_commit_hint(&self.cx, self.applier.committed());
+        }
     }
 
     /// Passes the newly committed entries in `output` to the applier, and the outcomes of
@@ -741,8 +644,8 @@ impl Driver {
     }
 
     /// Sends a message, a range of entries or a snapshot chunk, as the Raft core has requested. A
-    /// message that only announces a new commit index is queued instead, because entries that
-    /// follow soon may make it unnecessary, unless the follower's callers are waiting for it.
+    /// message that only announces a new commit index is queued instead, because a later message
+    /// may make it unnecessary, unless the follower's proposals are waiting for it.
     fn send_outbound(&mut self, outbound: Outbound) -> Result<(), Stop> {
         // Send nothing that the peer's build may be too old to apply.
         if !self.negotiation.allows(&mut self.cx, &outbound) {
@@ -754,17 +657,23 @@ impl Driver {
                 // Sent before the applier is woken, so that it does not wait for this member's
                 // state machine.
                 Body::Committed { commit } if self.forwarder.on_commit(message.to.node, commit) => {
-                    self.batcher.cancel_commit(message.to.node);
+                    self.commit_notifications.on_commit_sent(message.to.node, commit);
                     self.cx.send_message(message);
                 }
-                Body::Committed { .. } => self.batcher.queue_commit(message),
+                Body::Committed { .. } => {
+                    self.commit_notifications.queue(&self.cx, message, self.applier.committed());
+                }
+                Body::Heartbeat { commit, .. } => {
+                    self.commit_notifications.on_commit_sent(message.to.node, commit);
+                    self.cx.send_message(message);
+                }
                 Body::Propose { .. } | Body::Proposed { .. } => {
                     self.forwarder.push(&mut self.cx, message);
                 }
                 _ => self.cx.send_message(message),
             },
             Outbound::Entries { to, term, prev, last, commit } => {
-                self.batcher.cancel_commit(to.node);
+                self.commit_notifications.on_commit_sent(to.node, commit);
                 return self.log.send_entries(&mut self.cx, to, term, prev, last, commit);
             }
             Outbound::Snapshot { to, term, snapshot, offset, bytes_max } => {
@@ -829,6 +738,8 @@ impl Driver {
             DiskEvent::ExportVerified(result) => {
                 self.snapshots.on_export_verified(&self.cx, result)
             }
+            // The housekeeping that follows collects the result.
+            DiskEvent::TaskEnded => {}
             DiskEvent::Fetched(last, parts) => self.snapshots.fetched = Some((last, parts)),
             DiskEvent::ChunksStored(result) => {
                 self.snapshots.on_chunks_stored(&mut self.cx, result)?

@@ -24,6 +24,7 @@ mod events;
 mod expiry;
 mod failover;
 mod first_start;
+mod idle;
 mod leadership;
 mod learners;
 mod leases;

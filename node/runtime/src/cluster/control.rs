@@ -16,7 +16,9 @@
 //! 17  response             │ boot │ number │ 0 u8 │ response, or 1: not served, 2: busy
 //! 17  announcement         │ 0 │ u64::MAX │ 0 u8 │ base timeout │ effective timeout │ heartbeat
 //!                          │ (all in milliseconds) │ chosen leader, or 0 │ priority u8
-//!                          │ health u8 (1: can lead, 2: can only follow) │ ignored bytes
+//!                          │ health u8 (1: can lead, 2: can only follow)
+//!                          │ optional: sync time │ a quorum's sync time
+//!                          │ optional: 1 u8 if the member has no callers │ ignored bytes
 //! 17  report               │ 0 │ u64::MAX │ 1 u8 │ epoch │ Report (`holm_raft_core`)
 //! 18  call for the status  │ boot │ number
 //! 18  maintenance call     │ boot │ number │ request (postcard)
@@ -102,6 +104,16 @@ mod health {
     pub(super) const CAN_ONLY_FOLLOW: u8 = 2;
 }
 
+/// The last byte of an announcement with [`Callers::Absent`].
+const NO_CALLERS: u8 = 1;
+
+/// Whether proposals, reads or watches on a member may be waiting for commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Callers {
+    Possible,
+    Absent,
+}
+
 /// The boot id, the call number and the status byte that mark a response as an announcement.
 const ANNOUNCEMENT_PREFIX: [u8; 17] =
     [0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 255, 0];
@@ -125,7 +137,7 @@ pub(crate) enum ControlMessage {
     Overview(Overview),
     /// The sender's timeouts and priority. It is encoded as the response to a call that no member
     /// makes, so that older versions ignore it without a warning.
-    Announcement(Announcement),
+    Announcement(Announcement, Callers),
     /// The sender's epoch, and its Raft core's report. Older versions ignore it likewise.
     Report(Epoch, Bytes),
     /// The sender's log is corrupt, and the sender requests the entries in this range.
@@ -308,7 +320,7 @@ impl ControlMessage {
         matches!(
             self,
             Self::Ready(_)
-                | Self::Announcement(_)
+                | Self::Announcement(..)
                 | Self::Report(..)
                 | Self::Introduction(_)
                 | Self::Call(_, Call::Status | Call::NonMember(_))
@@ -342,7 +354,9 @@ impl ControlMessage {
                 buffer.put_u8(kind::OVERVIEW);
                 overview.encode_into(&mut buffer);
             }
-            Self::Announcement(announcement) => encode_announcement(announcement, &mut buffer),
+            Self::Announcement(announcement, callers) => {
+                encode_announcement(announcement, *callers, &mut buffer)
+            }
             Self::Report(epoch, report) => return encode_report(*epoch, report),
             Self::Version(version) => {
                 buffer.put_u8(kind::VERSION);
@@ -449,7 +463,7 @@ impl ControlMessage {
         // ignore them.
         if buffer.starts_with(&ANNOUNCEMENT_PREFIX) {
             let fields = buffer.slice(ANNOUNCEMENT_PREFIX.len()..);
-            return decode_announcement(fields).map(Self::Announcement);
+            return decode_announcement(fields);
         }
         if buffer.starts_with(&REPORT_PREFIX) {
             return decode_report(&buffer[REPORT_PREFIX.len()..]);
@@ -555,7 +569,7 @@ impl CallNumber {
 
 /// Encodes a member's timeouts, priority and health. The message poses as the response to a call
 /// that no member makes, so that older versions ignore it.
-fn encode_announcement(announcement: &Announcement, buffer: &mut BytesMut) {
+fn encode_announcement(announcement: &Announcement, callers: Callers, buffer: &mut BytesMut) {
     buffer.put_u8(kind::RESPONSE);
     buffer.put_slice(&ANNOUNCEMENT_PREFIX);
 
@@ -578,11 +592,14 @@ fn encode_announcement(announcement: &Announcement, buffer: &mut BytesMut) {
     {
         buffer.put_u64_le(own);
         buffer.put_u64_le(quorum);
+        if callers == Callers::Absent {
+            buffer.put_u8(NO_CALLERS);
+        }
     }
 }
 
 /// Decodes an announcement. Further bytes are ignored, so that a later version can add fields.
-fn decode_announcement(mut buffer: Bytes) -> Option<Announcement> {
+fn decode_announcement(mut buffer: Bytes) -> Option<ControlMessage> {
     let mut announcement = Announcement::default();
     announcement.base_timeout_millis = buffer.try_get_u64_le().ok()?;
     announcement.effective_timeout_millis = buffer.try_get_u64_le().ok()?;
@@ -597,14 +614,18 @@ fn decode_announcement(mut buffer: Bytes) -> Option<Announcement> {
     announcement.can_lead = health == health::CAN_LEAD;
     announcement.can_follow = health != health::CANNOT_FOLLOW;
 
-    // Older versions announce no sync times.
+    // Older versions announce neither sync times nor callers.
+    let mut callers = Callers::Possible;
     if let Ok(own) = buffer.try_get_u64_le()
         && let Ok(quorum) = buffer.try_get_u64_le()
     {
         announcement.sync_millis = Some(own);
         announcement.quorum_sync_millis = Some(quorum);
+        if buffer.first() == Some(&NO_CALLERS) {
+            callers = Callers::Absent;
+        }
     }
-    Some(announcement)
+    Some(ControlMessage::Announcement(announcement, callers))
 }
 
 /// Encodes the Raft core's report as the response to a call that no member makes, so that older
@@ -757,7 +778,7 @@ mod tests {
         (announcement.base_timeout_millis, announcement.effective_timeout_millis) = (150, 2_400);
         (announcement.heartbeat_millis, announcement.chosen_leader) = (480, Some(NodeId(3)));
         (announcement.priority, announcement.can_lead, announcement.can_follow) = (70, true, true);
-        let message = ControlMessage::Announcement(announcement);
+        let message = ControlMessage::Announcement(announcement, Callers::Possible);
         let encoded =
             |rest| Bytes::from(bytes(17, &[0, u64::MAX], &bytes(0, &[150, 2_400, 480, 3], rest)));
         assert_eq!(message.encode(), encoded(&[70, 1]));
@@ -766,10 +787,15 @@ mod tests {
 
         announcement.sync_millis = Some(20);
         announcement.quorum_sync_millis = Some(800);
-        let message = ControlMessage::Announcement(announcement);
+        let message = ControlMessage::Announcement(announcement, Callers::Possible);
         let with_sync_times = [&encoded(&[70])[..], &bytes(1, &[20, 800], b"")].concat();
         assert_eq!(message.encode(), with_sync_times);
-        assert_eq!(ControlMessage::decode(with_sync_times.into()), Ok(message));
+        assert_eq!(ControlMessage::decode(with_sync_times.clone().into()), Ok(message));
+
+        let message = ControlMessage::Announcement(announcement, Callers::Absent);
+        let without_callers = [with_sync_times, vec![1]].concat();
+        assert_eq!(message.encode(), without_callers);
+        assert_eq!(ControlMessage::decode(without_callers.into()), Ok(message));
     }
 
     #[test]

@@ -230,6 +230,11 @@ impl ApplierHandle {
         self.shared.waiting_callers.load(Ordering::Relaxed)
     }
 
+    /// Whether any watcher waits for a change of the state.
+    pub(super) fn has_watchers(&self) -> bool {
+        self.shared.has_watchers.load(Ordering::Relaxed)
+    }
+
     /// Queues a read. The applier serves the read after all entries that were sent before it.
     pub(super) fn read(&self, serve: BoxedRead) {
         self.shared.waiting_callers.fetch_add(1, Ordering::Relaxed);

@@ -1,18 +1,13 @@
-//! Batching of proposals and commit notifications.
+//! Batching of proposals.
 //!
 //! `Batcher` holds proposals back while the leader's previous write is being synced, or while more
-//! proposals keep arriving. It also delays commit notifications, the messages that only tell a
-//! follower the new commit index, if entries that carry the commit index are about to follow. Each
-//! notification that is omitted saves its follower an iteration of the event loop. Nothing is
-//! delayed beyond the next tick.
+//! proposals keep arriving. Nothing is delayed beyond the next tick.
 
 use super::applier::ApplierHandle;
 use super::context::Context;
 use super::log_writer::LogWriter;
 use super::requests::{PendingRequests, Proposal};
 use holm_raft_core::limit::{self, Limit};
-use holm_raft_core::{Message, NodeId};
-use std::collections::BTreeMap;
 
 /// A batch is flushed when it holds this many proposals.
 const BATCH_PROPOSALS_MAX: usize = 1024;
@@ -23,13 +18,11 @@ const QUIET_YIELDS: usize = 3;
 /// A batch is flushed after this many yields, even if proposals keep arriving.
 const YIELDS_MAX: usize = 16;
 
-/// The proposals and commit notifications that are held back for batching.
+/// The proposals that are held back for batching.
 #[derive(Default)]
 pub(super) struct Batcher {
     /// The proposals of local callers, in arrival order.
     proposals: Vec<Proposal>,
-    /// The pending commit notification for each follower.
-    commits: BTreeMap<NodeId, Message>,
     age: BatchAge,
     /// The number of queued proposals before each yield of the current batch.
     yields: Vec<usize>,
@@ -79,17 +72,6 @@ impl Batcher {
         !self.yields.is_empty()
     }
 
-    /// Queues a commit notification for a follower, replacing any earlier one.
-    pub(super) fn queue_commit(&mut self, message: Message) {
-        self.commits.insert(message.to.node, message);
-    }
-
-    /// Drops the queued commit notification for a follower that is being sent entries. The entries
-    /// carry a commit index that is at least as high.
-    pub(super) fn cancel_commit(&mut self, to: NodeId) {
-        self.commits.remove(&to);
-    }
-
     /// Adds a local caller's proposal to the current batch.
     pub(super) fn push(&mut self, proposal: Proposal) {
         self.proposals.push(proposal);
@@ -129,36 +111,15 @@ impl Batcher {
         pending.propose(cx, proposals);
     }
 
-    /// Sends followers the queued notifications of a new commit index, and saves that index to disk
-    /// for a restart (the commit hint).
-    ///
-    /// Both steps are postponed, at most until the next tick, if new entries are likely to follow,
-    /// because the messages with those entries carry the commit index too. New entries are likely
-    /// while proposals are queued, or while callers are receiving replies, because most callers
-    /// then propose again.
-    pub(super) fn send_commits(
-        &mut self,
-        cx: &mut Context,
-        log: &mut LogWriter,
-        applier: &ApplierHandle,
-    ) {
+    /// Returns whether new entries are likely to follow before the next tick, and to carry the
+    /// commit index. That is so while proposals are queued, or while callers are receiving replies,
+    /// because most callers then propose again. Called at the end of each iteration.
+    pub(super) fn expects_entries(&mut self, applier: &ApplierHandle) -> bool {
         let is_replying = applier.is_behind() && applier.waiting_callers() > 0;
-        let expects_entries = is_replying || !self.proposals.is_empty();
+
         // Each tick sets the age to `TickPassed`, so `Fresh` means no tick since the last call.
         let age = std::mem::replace(&mut self.age, BatchAge::Fresh);
-        if expects_entries && age == BatchAge::Fresh {
-            return;
-        }
-
-        for message in std::mem::take(&mut self.commits).into_values() {
-            cx.send_message(message);
-        }
-
-        // An fsync job also writes the commit hint. While one fsync is in flight another will
-        // probably follow, so leave the hint to that job until a tick has passed.
-        if !log.wal().is_syncing() || age == BatchAge::TickPassed {
-            log.write_commit_hint(cx, applier.committed());
-        }
+        age == BatchAge::Fresh && (is_replying || !self.proposals.is_empty())
     }
 }
 
@@ -170,7 +131,6 @@ mod tests {
     use crate::state::envelope::Dedup;
     use crate::state::reply::ReplyTo;
     use bytes::Bytes;
-    use holm_raft_core::{Body, Incarnation, Index, MemberId, Term};
     use std::sync::Arc;
 
     fn proposal(budget: &Arc<MemoryBudget>) -> Proposal {
@@ -219,21 +179,5 @@ mod tests {
         }
         batching.on_tick();
         assert!(!batching.should_yield(), "a tick has passed");
-    }
-
-    #[test]
-    fn commit_queue_keeps_latest_until_entries() {
-        let member = |node| MemberId::new(NodeId(node), Incarnation(1));
-        let notification = |to, commit| {
-            let body = Body::Committed { commit: Index(commit) };
-            Message { from: member(1), to: member(to), term: Term(1), body }
-        };
-        let mut batching = Batcher::default();
-        for (to, commit) in [(2, 5), (3, 5), (2, 6)] {
-            batching.queue_commit(notification(to, commit));
-        }
-        batching.cancel_commit(NodeId(3));
-        let remaining: Vec<Message> = batching.commits.into_values().collect();
-        assert_eq!(remaining, [notification(2, 6)]);
     }
 }

@@ -48,6 +48,13 @@ struct Connection {
     next_query_ms: u64,
 }
 
+impl Connection {
+    /// Whether the peer has yet to state its capabilities, or its build lacks `version`.
+    fn needs_contact(&self, version: u32) -> bool {
+        self.needs_refresh || self.confirmed.is_none_or(|(_, peer)| peer.version < version)
+    }
+}
+
 impl CapabilityTable {
     /// Returns the capabilities that `node` has confirmed on its current connection.
     pub(super) fn of_peer(&self, node: NodeId) -> Option<Capabilities> {
@@ -137,9 +144,7 @@ impl CapabilityTable {
     pub(super) fn take_due(&mut self, version: u32, now: u64, pause_ms_min: u64) -> Vec<NodeId> {
         let mut due = Vec::new();
         for (node, connection) in &mut self.connections {
-            let needs_contact = connection.needs_refresh
-                || connection.confirmed.is_none_or(|(_, peer)| peer.version < version);
-            if !needs_contact || now < connection.next_query_ms {
+            if !connection.needs_contact(version) || now < connection.next_query_ms {
                 continue;
             }
 
@@ -149,6 +154,12 @@ impl CapabilityTable {
             due.push(*node);
         }
         due
+    }
+
+    /// Returns the time at which [`take_due`](Self::take_due) will next return a peer, if any.
+    pub(super) fn next_query_ms(&self, version: u32) -> Option<u64> {
+        let open = self.connections.values().filter(|connection| connection.needs_contact(version));
+        open.map(|connection| connection.next_query_ms).min()
     }
 
     /// Returns the response to a peer's query.

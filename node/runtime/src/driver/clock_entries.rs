@@ -6,6 +6,7 @@
 
 use super::context::Context;
 use super::log_writer::LogWriter;
+use crate::config::time::millis;
 use crate::state::system::Command;
 use holm_raft_core::bug;
 use std::time::Duration;
@@ -41,9 +42,9 @@ impl ClockEntries {
         cx.system.ms_until_clock_entry(leader_for_ms).map(Duration::from_millis)
     }
 
-    /// If this member is the leader, proposes the housekeeping command that is currently due, if
+    /// If this member is the leader, proposes the system command that is currently due, if
     /// any. Examples are a clock entry, whose timestamp lets keys expire in an idle cluster, and a
-    /// new key for user sessions. Called on each tick, so a lost proposal is repeated later.
+    /// new key for user sessions. A lost proposal is repeated later.
     pub(super) fn propose_if_due(&mut self, cx: &mut Context, log: &LogWriter, now: u64) {
         if cx.raft.leader() != Some(cx.me) {
             self.leader_since = None;
@@ -54,16 +55,26 @@ impl ClockEntries {
         // leadership.
         let leader_for_ms = now.saturating_sub(*self.leader_since.get_or_insert(now));
 
-        let is_too_early = cx.ticks < self.next_tick;
-        let can_propose = !cx.is_stopping() && !log.is_disk_full() && !cx.is_state_blocked();
-        if is_too_early || !can_propose {
+        if cx.is_stopping() || log.is_disk_full() || cx.is_state_blocked() {
             return;
         }
 
+        if cx.schedule.has_reached(self.next_tick) {
+            self.propose_needed(cx, leader_for_ms);
+        }
+
+        if let Some(delay_ms) = cx.system.ms_until_clock_entry(leader_for_ms) {
+            let delay_ticks = delay_ms.div_ceil(millis(cx.config.tick));
+            cx.schedule.wake_at(cx.ticks().saturating_add(delay_ticks).max(self.next_tick));
+        }
+    }
+
+    /// Proposes the command that the state needs or that was requested, if any.
+    fn propose_needed(&mut self, cx: &mut Context, leader_for_ms: u64) {
         let needed = cx.system.next_leader_command(&*cx.env.entropy, leader_for_ms);
         let requested = std::mem::take(&mut self.is_requested).then_some(Command::AdvanceClock);
         let Some(command) = needed.or(requested) else { return };
-        self.next_tick = cx.ticks + PAUSE_TICKS;
+        self.next_tick = cx.ticks() + PAUSE_TICKS;
         bug!(ClockEntriesTooFrequent => self.next_tick -= PAUSE_TICKS / 2; self.request());
         bug!(ClockEntriesTooRare => self.next_tick += PAUSE_TICKS);
 

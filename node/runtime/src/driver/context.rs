@@ -3,6 +3,7 @@
 
 use super::capability_table::CapabilityTable;
 use super::export::Export;
+use super::schedule::Schedule;
 use super::trace;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::error::Error;
@@ -49,6 +50,8 @@ pub(crate) enum DiskEvent {
     SnapshotSaved(io::Result<()>),
     SnapshotVerified(io::Result<()>),
     ChunksStored(io::Result<()>),
+    /// A job or a query that reports through its own channel has ended.
+    TaskEnded,
     Exported(Result<Export, String>),
     ExportVerified(io::Result<()>),
     /// A full snapshot that ends at this entry has arrived from another member.
@@ -70,8 +73,7 @@ pub(super) struct Context {
     /// The part of the system state that the applier shares with the driver and the handles.
     pub(super) system: Arc<SharedState>,
     pub(super) metrics: Arc<MetricsRecorder>,
-    /// The number of ticks since startup.
-    pub(super) ticks: u64,
+    pub(super) schedule: Schedule,
     pub(super) capabilities: CapabilityTable,
     pub(super) problem: Option<StateProblem>,
     pub(super) disk_events: mpsc::UnboundedSender<DiskEvent>,
@@ -90,6 +92,16 @@ pub(super) struct ContextParts {
     pub(super) transport: Transport,
     pub(super) system: Arc<SharedState>,
     pub(super) metrics: Arc<MetricsRecorder>,
+}
+
+/// Wakes the driver when it is dropped, so that no component has to poll a background task.
+pub(super) struct WakeOnDrop(mpsc::UnboundedSender<DiskEvent>);
+
+impl Drop for WakeOnDrop {
+    fn drop(&mut self) {
+        // The send fails only if the driver has stopped.
+        let _ = self.0.send(DiskEvent::TaskEnded);
+    }
 }
 
 /// A graceful shutdown that waits for the leadership transfer and for pending requests.
@@ -113,6 +125,11 @@ impl Context {
         self.raft.leader() == Some(self.me)
     }
 
+    /// The number of ticks since startup.
+    pub(super) const fn ticks(&self) -> u64 {
+        self.schedule.ticks()
+    }
+
     /// Creates the context, and the channel on which background disk jobs report their completion.
     pub(super) fn new(parts: ContextParts) -> (Self, mpsc::UnboundedReceiver<DiskEvent>) {
         let ContextParts { config, env, me, boot_id, raft, transport, system, metrics } = parts;
@@ -120,6 +137,7 @@ impl Context {
 
         let context = Self {
             is_witness: config.is_witness(),
+            schedule: Schedule::new(config.tick),
             config,
             env,
             me,
@@ -128,7 +146,6 @@ impl Context {
             transport,
             system,
             metrics,
-            ticks: 0,
             capabilities: CapabilityTable::default(),
             problem: None,
             disk_events,
@@ -166,7 +183,7 @@ impl Context {
 
     /// Returns the duration of the ticks since startup, which excludes pauses of the process.
     pub(super) fn uptime_ms(&self) -> u64 {
-        millis(self.config.tick).saturating_mul(self.ticks)
+        millis(self.config.tick).saturating_mul(self.ticks())
     }
 
     /// Returns the election timeout in effect, in milliseconds.
@@ -298,6 +315,11 @@ impl Context {
         })
     }
 
+    /// Returns a value for a background task to drop once it has sent its result.
+    pub(super) fn wake_on_drop(&self) -> WakeOnDrop {
+        WakeOnDrop(self.disk_events.clone())
+    }
+
     /// Drops a value on a disk thread, because unmapping a large file is slow.
     pub(super) fn drop_in_background(&self, value: impl Send + 'static) {
         let job = move || {
@@ -373,7 +395,7 @@ impl Context {
         let successor_ms = SUCCESSOR_EXCHANGES * self.exchange_syncs_ms();
         let successor_ticks = successor_ms.div_ceil(millis(self.config.tick));
         let timeout_ticks = self.exchange_ticks(ticks_min) + successor_ticks;
-        self.shutdown = Some(Shutdown { stop, deadline: self.ticks + timeout_ticks });
+        self.shutdown = Some(Shutdown { stop, deadline: self.ticks() + timeout_ticks });
 
         if self.is_leader()
             && let Some(to) = self.best_successor()
@@ -392,7 +414,7 @@ impl Context {
         let Some(shutdown) = &self.shutdown else { return Ok(()) };
         let awaits_transfer = self.is_leader() && self.best_successor().is_some();
 
-        if (awaits_transfer || !is_drained) && self.ticks < shutdown.deadline {
+        if (awaits_transfer || !is_drained) && self.ticks() < shutdown.deadline {
             return Ok(());
         }
         Err(shutdown.stop.clone())

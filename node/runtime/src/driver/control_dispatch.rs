@@ -4,13 +4,13 @@
 use super::context::Context;
 use super::rpc::{CallId, Service, respond_to_call, respond_urgently};
 use super::{Driver, negotiation, rollbacks};
-use crate::cluster::control::{Call, ControlMessage, RpcResponse};
+use crate::cluster::control::{Call, Callers, ControlMessage, RpcResponse};
 use crate::cluster::members::StorageKind;
 use crate::cluster::message_batch::MessageBatch;
 use crate::cluster::origin::Fingerprint;
 use crate::config::stop::Stop;
 use crate::state::replica::ReplicaError;
-use holm_raft_core::{Input, MemberId, Message};
+use holm_raft_core::{Announcement, Input, MemberId, Message, NodeId};
 
 impl Driver {
     /// Dispatches a control message from another member to its handler.
@@ -59,10 +59,9 @@ impl Driver {
             ControlMessage::Report(epoch, report) => {
                 rollbacks::on_report(&mut self.cx, from, epoch, report)
             }
-            ControlMessage::Announcement(announcement) => self
-                .cx
-                .raft
-                .step(Input::Announcement { from: from.node, announcement: Some(announcement) }),
+            ControlMessage::Announcement(announcement, callers) => {
+                self.on_announcement(from.node, announcement, callers)
+            }
 
             // The peer reports a committed configuration that may be newer than the local log.
             ControlMessage::Members(index, members) => {
@@ -97,6 +96,12 @@ impl Driver {
             ControlMessage::CallCancelled(number) => self.rpc.on_call_cancelled(call_id(number)),
         }
         Ok(())
+    }
+
+    /// Records a peer's timeouts and health, and whether it needs commit notifications.
+    fn on_announcement(&mut self, from: NodeId, announcement: Announcement, callers: Callers) {
+        self.commit_notifications.set_callers(from, callers);
+        self.cx.raft.step(Input::Announcement { from, announcement: Some(announcement) });
     }
 
     /// Handles the announcement of a member that is ready to form the cluster from a backup.

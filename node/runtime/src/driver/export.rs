@@ -141,7 +141,7 @@ impl Exporter {
                 // A follower of an older version may ignore a second snapshot with the same index,
                 // so wait for a new entry, but only until this tick.
                 let election_ticks = u64::from(cx.raft.effective_election_ticks());
-                self.same_index_at = cx.ticks + NEW_INDEX_TIMEOUTS * election_ticks;
+                self.same_index_at = cx.ticks() + NEW_INDEX_TIMEOUTS * election_ticks;
             }
             _ => {}
         }
@@ -157,7 +157,7 @@ impl Exporter {
         to: NodeId,
         index_min: Index,
     ) -> Result<Arc<Export>, CallError> {
-        self.fetched_at = Some(cx.ticks);
+        self.fetched_at = Some(cx.ticks());
         self.fetched = self.fetched.take().or_else(|| self.get_or_request(cx, to));
         if self.fetched.as_ref().is_some_and(|export| export.id.last.index < index_min) {
             self.discard_all(cx);
@@ -172,9 +172,9 @@ impl Exporter {
     }
 
     /// Monitors the copies of the database for other members (exports). Returns a reason if the
-    /// running export hangs or the last one has failed recently. Called on each tick.
+    /// running export hangs or the last one has failed recently.
     pub(super) fn advance(&mut self, cx: &Context) -> Option<&str> {
-        let elapsed_ms = |since: u64| (cx.ticks - since) * millis(cx.config.tick);
+        let elapsed_ms = |since: u64| (cx.ticks() - since) * millis(cx.config.tick);
 
         // Release the export of a member that has stopped fetching it.
         if self.fetched_at.take_if(|at| elapsed_ms(*at) > FETCH_PAUSE_MS_MAX).is_some() {
@@ -182,9 +182,9 @@ impl Exporter {
         }
 
         // The application's `save` has no deadline, so only a lack of writes reveals a hang.
-        let silence = cx.ticks - self.wrote_at;
+        let silence = cx.ticks() - self.wrote_at;
         if self.control.has_written.swap(false, Ordering::Relaxed) {
-            self.wrote_at = cx.ticks;
+            self.wrote_at = cx.ticks();
             self.longest_silence = self.longest_silence.max(silence);
         } else if matches!(self.state, ExportState::Running)
             && elapsed_ms(self.wrote_at) > SILENCE_MS_MIN
@@ -204,21 +204,26 @@ impl Exporter {
         matches!(self.state, ExportState::Requested) && applier.sent() <= self.last_index
     }
 
+    /// Whether a copy is requested or being saved.
+    pub(super) const fn is_busy(&self) -> bool {
+        matches!(self.state, ExportState::Requested | ExportState::Running)
+    }
+
     /// Whether a requested copy of the database can start. The copy waits a bounded time for a
     /// later index than the previous one, because an older follower may ignore a repeated index.
     /// After a restart, the log's replay must also have caught up with the database (`read_floor`).
     pub(super) fn is_due(&self, cx: &Context, applier: &ApplierHandle) -> bool {
         matches!(self.state, ExportState::Requested)
-            && (applier.sent() > self.last_index || cx.ticks >= self.same_index_at)
+            && (applier.sent() > self.last_index || cx.ticks() >= self.same_index_at)
             && applier.sent() >= applier.read_floor()
-            && cx.ticks >= self.retry_at
+            && cx.ticks() >= self.retry_at
     }
 
     /// Asks the applier for a view of the database at the entry that `meta` names.
     pub(super) fn start(&mut self, cx: &Context, applier: &ApplierHandle, meta: SnapshotMeta) {
         self.state = ExportState::Running;
         self.last_index = meta.last.index;
-        self.wrote_at = cx.ticks;
+        self.wrote_at = cx.ticks();
 
         // A retry after a failure is not logged again.
         if self.retry_at == 0 {
@@ -257,8 +262,8 @@ impl Exporter {
                 ExportState::Ready(Arc::new(export))
             }
             Err(error) => {
-                self.failure = Some((cx.ticks, error));
-                self.retry_at = cx.ticks + RETRY_TICKS;
+                self.failure = Some((cx.ticks(), error));
+                self.retry_at = cx.ticks() + RETRY_TICKS;
                 ExportState::Idle
             }
         };

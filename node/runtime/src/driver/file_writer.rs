@@ -40,7 +40,7 @@ impl FileWriter {
         match self.in_flight.as_mut().map(oneshot::Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return Ok(()),
             Some(Ok(Err(error))) if is_disk_full(&error) => {
-                self.due_at = Some(cx.ticks + RETRY_TICKS)
+                self.due_at = Some(cx.ticks() + RETRY_TICKS)
             }
             // A failed directory fsync also affects the log, and is reported only once.
             Some(Ok(Err(error))) => return Err(file_failure("writing", name, &error)),
@@ -48,10 +48,16 @@ impl FileWriter {
         }
         self.in_flight = None;
 
-        if self.due_at.take_if(|tick| *tick <= cx.ticks).is_some() {
+        if self.due_at.take_if(|tick| cx.schedule.has_reached(*tick)).is_some() {
             let (sender, in_flight) = oneshot::channel();
-            // The send fails only if the driver has stopped.
-            cx.env.disk.run(job(), Box::new(move |result| _ = sender.send(result)));
+            let wake = cx.wake_on_drop();
+            let report = move |result| {
+                // The send fails only if the driver has stopped.
+                let _ = sender.send(result);
+                drop(wake);
+            };
+
+            cx.env.disk.run(job(), Box::new(report));
             self.in_flight = Some(in_flight);
         }
         Ok(())

@@ -99,7 +99,7 @@ impl Formation {
         matches!(self, Self::Waiting | Self::Forming { may_join: true, .. })
     }
 
-    /// Advances the bootstrap of a new cluster. Called on each tick.
+    /// Advances the bootstrap of a new cluster.
     ///
     /// Announces that this member is ready. Once all members of the topology are ready, the member
     /// with the lowest id writes the first configuration. Fails if a majority of the voters store
@@ -125,26 +125,28 @@ impl Formation {
         let other_nodes =
             || members.iter().map(|member| NodeId(member.id)).filter(|id| *id != cx.me.node);
         // Ticks count from 1, so the first tick sends an announcement.
-        if cx.ticks % READY_TICKS == 1 {
+        if cx.ticks() % READY_TICKS == 1 {
             for other in other_nodes() {
                 cx.send_control(other, &restoration.announcement(cx));
             }
         }
 
-        let is_valid =
-            |announcement: &Announcement| cx.ticks <= announcement.received_at + READY_VALID_TICKS;
+        let is_valid = |announcement: &Announcement| {
+            cx.ticks() <= announcement.received_at + READY_VALID_TICKS
+        };
         if !other_nodes().all(|other| ready.get(&other).is_some_and(is_valid)) {
             return Ok(());
         }
-        let ready_since = all_ready_since.unwrap_or(cx.ticks);
+        let ready_since = all_ready_since.unwrap_or(cx.ticks());
 
         // Only this member is missing from `ready`.
-        let own = Announcement { member: cx.me, storage: cx.storage_kind(), received_at: cx.ticks };
+        let own =
+            Announcement { member: cx.me, storage: cx.storage_kind(), received_at: cx.ticks() };
         let announcement_of = |node: u64| ready.get(&NodeId(node)).unwrap_or(&own);
 
         let layout = Layout::of_topology(&cx.config.topology, |node| announcement_of(node).storage);
         if layout.has_diskless_quorum() && !cx.config.allow_memory_majority {
-            if cx.ticks < ready_since + REFUSAL_DELAY_TICKS {
+            if cx.ticks() < ready_since + REFUSAL_DELAY_TICKS {
                 // Before refusing to form a cluster with an in-memory majority, keep announcing
                 // this member for a few more ticks. A peer needs all announcements to reach the
                 // same refusal, and would otherwise wait forever.
@@ -210,7 +212,8 @@ impl Formation {
     /// configuration (log index 1) if that is still the newest one.
     pub(super) fn on_member_ready(&mut self, cx: &Context, from: MemberId, storage: StorageKind) {
         if let Self::Forming { ready, .. } = self {
-            ready.insert(from.node, Announcement { member: from, storage, received_at: cx.ticks });
+            ready
+                .insert(from.node, Announcement { member: from, storage, received_at: cx.ticks() });
             return;
         }
 

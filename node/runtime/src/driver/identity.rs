@@ -307,7 +307,7 @@ impl IdentityCheck {
     }
 
     /// Records the identity once the member is established (has applied the cluster's log), or
-    /// stops a member of another program. Called on each tick.
+    /// stops a member of another program.
     pub(super) fn advance(&mut self, cx: &Context, applier: &ApplierHandle) -> Result<(), Stop> {
         if !self.own.is_established && !cx.is_witness {
             let own = &self.own.machine;

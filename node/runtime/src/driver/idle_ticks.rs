@@ -6,13 +6,14 @@
 //! are on time.
 
 use super::context::DiskEvent;
+use super::tick_timer::TickTimer;
 use super::{Driver, DriverRequest, LoopInput};
 use crate::config::activity::{Activity, IDLE_PAUSE_MAX, RECOVERY_TIME_MIN};
 use crate::config::time::{deadline_after, millis};
 use holm_raft_core::{Index, MemberId, Raft};
 use holm_transport::Inbound;
 use std::time::Duration;
-use tokio::time::{Instant, Interval, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 /// The time for which a cluster stays active after a request, in heartbeat intervals.
 const REQUEST_HEARTBEATS: u32 = 2;
@@ -46,7 +47,7 @@ pub(super) struct Pause {
 }
 
 /// Waits for the first tick after `pause`. Cancel-safe.
-pub(super) async fn next_tick(ticker: &mut Interval, pause: Option<Pause>) {
+pub(super) async fn next_tick(timer: &mut TickTimer, pause: Option<Pause>) {
     if let Some(pause) = pause {
         tokio::select! {
             biased;
@@ -54,7 +55,7 @@ pub(super) async fn next_tick(ticker: &mut Interval, pause: Option<Pause>) {
             () = sleep_until(pause.end) => {}
         }
     }
-    ticker.tick().await;
+    timer.wait().await;
 }
 
 impl Driver {
@@ -95,6 +96,9 @@ impl Driver {
             activity.extend(self.request_time());
         }
         let idle_for = ticked_at.checked_duration_since(activity.idle_from())?;
+
+        // The heartbeat that would carry the commit index may be a minute away.
+        self.commit_notifications.send_all(&mut self.cx);
 
         // Ticks publish the status, which would otherwise be outdated throughout the pause.
         if self.applier.applied() != previous_applied {

@@ -93,7 +93,7 @@ impl InitialVersion {
         }
     }
 
-    /// Saves the version at which the member began to serve. Called on each tick.
+    /// Saves the version at which the member began to serve.
     pub(super) fn save_if_due(&mut self, cx: &Context) -> Result<(), Stop> {
         let version = self.recorded;
         self.writer.advance(cx, FILE, || {

@@ -2,10 +2,12 @@
 //! from them. Also announces this member's timeouts and priority to its peers, and publishes the
 //! timeouts in effect to the node's handles.
 
+use super::commit_notifications::CallerMonitor;
 use super::context::Context;
 use super::options::DriverOptions;
+use super::schedule::RateLimit;
 use super::voter_health::learners_to_inform;
-use crate::cluster::control::ControlMessage;
+use crate::cluster::control::{Callers, ControlMessage};
 use crate::cluster::timeouts::{PeerTimeouts, Timeouts};
 use crate::config::Config;
 use crate::config::time::millis;
@@ -43,10 +45,13 @@ pub(super) struct LinkMonitor {
     /// The target of the transfer by priority that was last logged.
     logged_transfer: Option<NodeId>,
     timeouts: watch::Sender<Timeouts>,
+    publication: RateLimit,
+    callers: CallerMonitor,
 }
 
 struct SentAnnouncement {
     announcement: Announcement,
+    callers: Callers,
     /// The tick at which the announcement was sent, and the pause until it is repeated.
     sent_at: u64,
     pause_ticks: u64,
@@ -56,18 +61,16 @@ impl SentAnnouncement {
     /// Whether the sync times are due for an update. On a busy disk, they change at every tick.
     fn needs_new_sync_times(&self, cx: &Context, current: Announcement) -> bool {
         let tick_ms = millis(cx.config.tick);
-        let age_ms = (cx.ticks - self.sent_at) * tick_ms;
-        if age_ms < current.effective_timeout_millis / SYNC_UPDATES_PER_TIMEOUT {
-            return false;
-        }
-
         let differs = |sent: Option<u64>, current: Option<u64>| {
             let sent = sent.unwrap_or(0);
             let tolerance_ms = (sent / SYNC_TOLERANCE_DIVISOR).max(SYNC_TOLERANCE_TICKS * tick_ms);
             sent.abs_diff(current.unwrap_or(0)) > tolerance_ms
         };
-        differs(self.announcement.sync_millis, current.sync_millis)
-            || differs(self.announcement.quorum_sync_millis, current.quorum_sync_millis)
+        let has_changed = differs(self.announcement.sync_millis, current.sync_millis)
+            || differs(self.announcement.quorum_sync_millis, current.quorum_sync_millis);
+
+        let pause_ms = current.effective_timeout_millis / SYNC_UPDATES_PER_TIMEOUT;
+        has_changed && cx.schedule.has_reached(self.sent_at + pause_ms.div_ceil(tick_ms))
     }
 }
 
@@ -98,7 +101,8 @@ impl LinkMonitor {
         self.options.priority
     }
 
-    /// Passes the current measurements to the Raft core. Called before each tick of the core.
+    /// Passes the current measurements to the Raft core. Called before each tick that may have an
+    /// effect.
     pub(super) fn measure(&mut self, cx: &mut Context) {
         let link = |(node, estimate): (NodeId, PathEstimate)| {
             let mut link = PeerLink::default();
@@ -121,7 +125,7 @@ impl LinkMonitor {
             (link.is_sending || link.is_receiving) && link.silence_millis < timeout_ms
         };
         if self.options.adaptive_timeouts && self.links.values().any(is_transmitting) {
-            self.transmitted_at = Some(cx.ticks);
+            self.transmitted_at = Some(cx.ticks());
         }
     }
 
@@ -130,7 +134,21 @@ impl LinkMonitor {
         self.links.get(&cx.raft.leader()?.node)
     }
 
-    /// Announces and publishes the timeouts. Called after each tick of the core.
+    /// Records a proposal, a read or a waiting watch. The first one is announced at once, because
+    /// it may wait for a commit notification that the leader holds back.
+    pub(super) fn on_caller(&mut self, cx: &Context) {
+        let is_first = self.callers(cx) == Callers::Absent;
+        self.callers.on_caller(cx);
+        if is_first {
+            self.announce(cx);
+        }
+    }
+
+    pub(super) fn callers(&self, cx: &Context) -> Callers {
+        self.callers.callers(cx)
+    }
+
+    /// Announces and publishes the timeouts.
     pub(super) fn report(&mut self, cx: &Context) {
         self.announce(cx);
 
@@ -144,7 +162,7 @@ impl LinkMonitor {
         }
         self.logged_transfer = transfer;
 
-        if cx.ticks.is_multiple_of(PUBLISH_TICKS) {
+        if self.publication.take_turn(&cx.schedule, PUBLISH_TICKS) {
             self.publish(cx);
         }
     }
@@ -165,6 +183,7 @@ impl LinkMonitor {
     fn announce(&mut self, cx: &Context) {
         bug!(AnnouncedOnEveryTick => self.sent.clear());
         let announcement = cx.announcement();
+        let callers = self.callers(cx);
         let configuration = cx.raft.configuration();
         let leader = cx.raft.leader();
         let tells_voters = leader.is_none() || configuration.is_voter(cx.me);
@@ -188,9 +207,10 @@ impl LinkMonitor {
             let pause_ticks = match self.sent.get(&node) {
                 Some(sent)
                     if is_similar(sent.announcement, announcement)
+                        && sent.callers == callers
                         && !sent.needs_new_sync_times(cx, announcement) =>
                 {
-                    if cx.ticks < sent.sent_at + sent.pause_ticks {
+                    if !cx.schedule.has_reached(sent.sent_at + sent.pause_ticks) {
                         continue;
                     }
                     (sent.pause_ticks * 2).min(pause_ticks_max)
@@ -198,12 +218,17 @@ impl LinkMonitor {
                 _ => REPEAT_TICKS_MIN,
             };
 
-            let message = ControlMessage::Announcement(announcement).encode();
-            if cx.transport.send_urgent_control(node, message).is_ok() {
-                probe::emit(|| Probe::Periodic(Periodic::Announcement(node)));
-                let sent = SentAnnouncement { announcement, sent_at: cx.ticks, pause_ticks };
-                self.sent.insert(node, sent);
+            let message = ControlMessage::Announcement(announcement, callers).encode();
+            if cx.transport.send_urgent_control(node, message).is_err() {
+                cx.schedule.wake_next_tick();
+                continue;
             }
+
+            probe::emit(|| Probe::Periodic(Periodic::Announcement(node)));
+            let sent_at = cx.ticks();
+            cx.schedule.wake_at(sent_at + pause_ticks);
+            self.sent
+                .insert(node, SentAnnouncement { announcement, callers, sent_at, pause_ticks });
         }
     }
 
@@ -231,7 +256,7 @@ impl LinkMonitor {
         }
 
         // After its transmission, a command still needs the time of any other request.
-        let is_recent = |tick| (cx.ticks - tick) * millis(cx.config.tick) < request_timeout_ms;
+        let is_recent = |tick| (cx.ticks() - tick) * millis(cx.config.tick) < request_timeout_ms;
         self.timeouts.send_replace(Timeouts {
             is_transmitting: self.transmitted_at.is_some_and(is_recent),
             transfer_syncs_ms: cx.transfer_syncs_ms(),

@@ -89,7 +89,7 @@ impl ListeningPeriod {
         }
     }
 
-    /// Ends the `formation` if a cluster has called. Called on each tick.
+    /// Ends the `formation` if a cluster has called.
     pub(super) fn advance(
         &mut self,
         cx: &Context,

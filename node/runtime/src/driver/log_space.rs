@@ -41,6 +41,10 @@ impl LogSpace {
         Ok(())
     }
 
+    pub(super) const fn is_reserving(&self) -> bool {
+        self.reserving_since.is_some()
+    }
+
     pub(super) fn shortage(&self) -> Option<String> {
         self.shortage.clone()
     }
@@ -61,8 +65,8 @@ impl LogSpace {
         }
     }
 
-    /// Lets the log release its surplus space at the end of a quiet period. Called on each tick.
-    pub(super) fn release_if_quiet(&mut self, wal: &mut Wal, now: u64) {
+    /// Lets the log release its surplus space at the end of a quiet period.
+    pub(super) fn release_if_quiet(&mut self, cx: &Context, wal: &mut Wal, now: u64) {
         let period_end = *self.period_end.get_or_insert(now + PERIOD_MS);
         if now < period_end || self.reserving_since.is_some() {
             return;
@@ -72,6 +76,8 @@ impl LogSpace {
         if self.period_bytes > QUIET_BYTES_MAX || wal.release_space() {
             self.period_end = None;
             self.period_bytes = 0;
+        } else {
+            cx.schedule.wake_next_tick();
         }
     }
 }

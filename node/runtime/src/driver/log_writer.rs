@@ -78,13 +78,21 @@ impl LogWriter {
         self.disk_health.status()
     }
 
+    /// Whether a job is in flight or due: a sync, a retry on a full disk, the creation of a file,
+    /// or the commit hint for `committed`.
+    pub(super) fn is_busy(&self, committed: Index) -> bool {
+        let needs_hint =
+            self.commit_hints.hinted_index < committed && self.wal.term(committed).is_some();
+        self.wal.is_syncing() || self.is_disk_full() || self.space.is_reserving() || needs_hint
+    }
+
     /// Fails if the log has detected a disk error.
     pub(super) fn check(&mut self) -> Result<(), Stop> {
         self.wal.check().map_err(|error| wal_failure(&error))
     }
 
-    /// Resets the limit on how often the commit index is saved to disk (the commit hint). Called on
-    /// each tick and before stopping.
+    /// Resets the limit on how often the commit index is saved to disk (the commit hint). Called in
+    /// each housekeeping and before stopping.
     pub(super) const fn reset_hint_rate_limit(&mut self) {
         self.commit_hints.reset_rate_limit();
     }
@@ -220,9 +228,9 @@ impl LogWriter {
         self.check()
     }
 
-    /// Shrinks the files of a log that has become quiet. Called on each tick.
-    pub(super) fn release_space_if_quiet(&mut self, now: u64) {
-        self.space.release_if_quiet(&mut self.wal, now);
+    /// Shrinks the files of a log that has become quiet.
+    pub(super) fn release_space_if_quiet(&mut self, cx: &Context, now: u64) {
+        self.space.release_if_quiet(cx, &mut self.wal, now);
     }
 
     /// Starts an fsync in the background if the log has unsynced writes and no fsync is in flight.
@@ -286,7 +294,7 @@ impl LogWriter {
     }
 
     /// Records whether the Raft core considers the disk stalled, and for how long the oldest write
-    /// has waited. Called on each tick.
+    /// has waited.
     pub(super) fn update_disk_status(&mut self, cx: &Context, now: u64) {
         let health = &mut self.disk_health;
         health.now = health.now.max(now);

@@ -23,9 +23,6 @@ use holm_transport::Reachability;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
-/// The number of ticks between two checks for in-memory members that have restarted.
-const READMIT_TICKS: u64 = 10;
-
 /// The membership changes that this member has accepted as the leader and has not responded to yet.
 #[derive(Default)]
 pub(super) struct PendingChanges {
@@ -191,8 +188,7 @@ fn respond_to_requester(cx: &Context, requester: Requester, response: LeaderResp
     }
 }
 
-/// On the leader, readmits a member that stores its log in memory and has restarted. Called on each
-/// tick.
+/// On the leader, readmits a member that stores its log in memory and has restarted.
 ///
 /// Such a member reconnects with the same node id and key (insecure links have no keys), but with a
 /// new incarnation, the random number that identifies its storage. The leader replaces the old
@@ -201,13 +197,19 @@ fn respond_to_requester(cx: &Context, requester: Requester, response: LeaderResp
 ///
 /// The same goes for a witness that has not voted yet, so that it can be added by its key alone.
 pub(super) fn readmit_restarted_members(cx: &mut Context) {
-    let is_due = cx.ticks.is_multiple_of(READMIT_TICKS) && cx.is_leader();
     bug!(MemoryLeftOutside => return);
-    if !is_due || cx.is_stopping() {
+    if cx.is_stopping() {
         return;
     }
 
     let (config_index, current) = cx.newest_configuration();
+
+    // Normally all peers are as configured, and no member's info has to be decoded.
+    let mut peers = cx.transport.peers().into_iter().filter_map(|peer| peer.member);
+    if peers.all(|peer| current.contains(peer)) {
+        return;
+    }
+
     let restarted = current.members().find(|(member, role)| {
         let info = MemberInfo::decode(&member.info);
         let is_in_memory = info.is_ok_and(|info| info.storage == StorageKind::Memory);
@@ -221,7 +223,9 @@ pub(super) fn readmit_restarted_members(cx: &mut Context) {
     let change = Change::Readmit { node: member.id.node.0 };
     // Waive the checks for a reachable quorum and against a majority of in-memory voters.
     let allow = [Risk::NoQuorum, Risk::MemoryMajority];
-    // If the change is not possible now, a later tick retries it.
+
+    // If the change is not possible now, a later housekeeping retries it.
+    cx.schedule.on_change();
     if let Ok(ChangePlan::Begin(steps)) =
         plan_change(cx, &change, config_index, &allow, Attempt::First)
     {

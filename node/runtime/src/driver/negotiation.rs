@@ -59,7 +59,7 @@ impl Negotiation {
     }
 
     /// Repeats the queries for the peers' capabilities, accepts refused peers that were upgraded,
-    /// and saves the voters' capabilities if they have changed. Called on each tick.
+    /// and saves the voters' capabilities if they have changed.
     pub(super) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
         send_queries(cx);
 
@@ -174,6 +174,10 @@ fn send_queries(cx: &mut Context) {
             _ => ControlMessage::Call(number, Call::Capabilities),
         };
         let _ = cx.transport.send_urgent_control(node, message.encode());
+    }
+
+    if let Some(due_ms) = cx.capabilities.next_query_ms(version) {
+        cx.schedule.wake_after(due_ms.saturating_sub(now));
     }
 }
 

@@ -31,6 +31,8 @@ pub(super) struct OverviewSchedule {
     recipients: BTreeMap<NodeId, Recipient>,
     /// The doublings beyond `DOUBLINGS_MAX` that a long heartbeat interval allows.
     extra_doublings: u32,
+    /// The earliest slot in which a member is due, as long as the overview stays the same.
+    next_due_slot: Option<u64>,
 }
 
 #[derive(Default)]
@@ -53,11 +55,16 @@ impl OverviewSchedule {
 
     /// Records the overview of this slot, and forgets the members that it no longer lists.
     pub(super) fn update(&mut self, overview: &Overview, slot: u64) {
+        self.next_due_slot = None;
         if self.latest != *overview {
             self.latest = overview.clone();
             self.changed_at = slot;
             self.recipients.retain(|node, _| overview.matched.contains_key(node));
         }
+    }
+
+    pub(super) const fn next_due_slot(&self) -> Option<u64> {
+        self.next_due_slot
     }
 
     /// Sends `node` every overview for a while.
@@ -86,7 +93,8 @@ impl OverviewSchedule {
         bug!(ChangedOverviewDelayed => has_changed = false);
         let doublings_max = DOUBLINGS_MAX + self.extra_doublings;
         let doublings = if has_changed { 0 } else { (recipient.doublings + 1).min(doublings_max) };
-        let mut pause = bytes.div_ceil(budget) << doublings;
+        let shortest_pause = bytes.div_ceil(budget);
+        let mut pause = shortest_pause << doublings;
 
         // Overviews share a queue with the entries, and under a light load they outweigh them.
         if recipient.congested_at == Some(slot) {
@@ -100,7 +108,13 @@ impl OverviewSchedule {
             probe::emit(|| Probe::Periodic(Periodic::Overview(node)));
             recipient.sent_at = Some(slot);
             recipient.doublings = doublings;
+            pause = shortest_pause << (doublings + 1).min(doublings_max);
         }
+
+        let is_in_burst = slot + 1 < recipient.burst_until;
+        let due_slot =
+            if is_in_burst { slot + 1 } else { recipient.sent_at.unwrap_or(slot) + pause };
+        self.next_due_slot = Some(self.next_due_slot.map_or(due_slot, |other| other.min(due_slot)));
         is_due
     }
 }

@@ -191,8 +191,7 @@ impl PeerAccess {
         vouched.into_iter().chain([&self.newest]).chain(committed).chain(previous)
     }
 
-    /// Updates which peers may connect, following the replicated configuration. Called on each
-    /// tick.
+    /// Updates which peers may connect, following the replicated configuration.
     ///
     /// Passes the allowed peers to the transport, and publishes which member owns which keys
     /// (`Placement`). Retires the public keys of removed members, so that the topology file cannot
@@ -206,7 +205,7 @@ impl PeerAccess {
         status: &StatusPublisher,
     ) -> Result<(), Stop> {
         // On the first tick, load the stored endorsements and retired keys.
-        if cx.ticks == 1 {
+        if cx.ticks() == 1 {
             self.endorsements.load(cx)?;
         }
 
@@ -219,14 +218,15 @@ impl PeerAccess {
             is_new.then(|| [&self.committed.configuration, &self.newest].map(member_keys).concat());
         if is_new && !self.committed.configuration.is_empty() {
             // Removed members may connect a little longer, so that they learn of their removal.
-            self.keep_previous(cx.ticks + cx.exchange_ticks(REMOVED_GRACE_TICKS));
+            self.keep_previous(cx.ticks() + cx.exchange_ticks(REMOVED_GRACE_TICKS));
         }
 
         // A witness's messages may still be queued after its removal, so remember its id.
         let witnesses: Vec<NodeId> = self.configurations().filter_map(witness_node).collect();
         self.witness_ids.extend(witnesses);
 
-        let grace_expired = self.previous.take_if(|(deadline, _)| *deadline < cx.ticks).is_some();
+        let has_expired = |(deadline, _): &mut (u64, _)| cx.schedule.has_reached(*deadline + 1);
+        let grace_expired = self.previous.take_if(has_expired).is_some();
         let has_changed = self.update_from_log(cx.raft.configuration(), committed_index, committed);
         let is_newly_confirmed = self.update_confirmed(cx);
         if has_changed || grace_expired || is_newly_confirmed {

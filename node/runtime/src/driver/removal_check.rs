@@ -42,8 +42,8 @@ const SEED_BYTES: usize = 32;
 /// The state of the queries that detect whether this member was removed.
 #[derive(Default)]
 pub(super) struct RemovalCheck {
-    /// The last tick at which a leader was known.
-    leader_seen_at: u64,
+    /// The tick since which no leader is known.
+    leaderless_since: Option<u64>,
     /// The tick of the latest query, and the member and address to which it was sent.
     last_query: Option<(u64, (NodeId, String))>,
     /// The number of times that all addresses were queried since a leader was last known.
@@ -55,18 +55,19 @@ pub(super) struct RemovalCheck {
 
 impl RemovalCheck {
     /// While no leader is known, polls the removal query in flight and starts the next one when it
-    /// is due. Fails if this member was removed. Called on each tick.
+    /// is due. Fails if this member was removed.
     pub(super) fn advance(&mut self, cx: &Context, access: &PeerAccess) -> Result<(), Stop> {
         // A member without a configuration has not joined yet, and so cannot have been removed.
         let needs_no_check =
             cx.raft.status_summary().leader.is_some() || cx.raft.configuration().is_empty();
         if needs_no_check || cx.is_stopping() {
-            self.leader_seen_at = cx.ticks;
+            self.leaderless_since = None;
             self.rounds = 0;
             self.in_flight = None;
             return Ok(());
         }
 
+        let leaderless_since = *self.leaderless_since.get_or_insert(cx.ticks());
         if let Some(response) = &mut self.in_flight {
             match response.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => return Ok(()),
@@ -78,9 +79,8 @@ impl RemovalCheck {
             }
         }
 
-        let is_too_early =
-            self.last_query.as_ref().is_some_and(|(sent_at, _)| cx.ticks < sent_at + PAUSE_TICKS);
-        if !is_too_early && cx.ticks >= self.leader_seen_at + LEADERLESS_TICKS {
+        let pause_end = self.last_query.as_ref().map_or(0, |(sent_at, _)| sent_at + PAUSE_TICKS);
+        if cx.schedule.has_reached(pause_end.max(leaderless_since + LEADERLESS_TICKS)) {
             self.send_removal_query(cx, access);
         }
         Ok(())
@@ -108,7 +108,7 @@ impl RemovalCheck {
         let caller = non_member_identity(&cx.config, &cx.env, cx.me);
         let network = Arc::clone(&cx.env.network);
         let (mut reply, response) = oneshot::channel();
-        self.last_query = Some((cx.ticks, (node, address.clone())));
+        self.last_query = Some((cx.ticks(), (node, address.clone())));
         self.in_flight = Some(response);
 
         // The request asks which incarnation occupies this member's id in the configuration. A
@@ -122,6 +122,7 @@ impl RemovalCheck {
         };
         self.request.clone_from(&request);
 
+        let wake = cx.wake_on_drop();
         tokio::task::spawn(async move {
             let query = request_as_non_member(&*network, &address, caller, &request, timing);
             tokio::select! { biased;
@@ -132,6 +133,7 @@ impl RemovalCheck {
                     let _ = reply.send(outcome);
                 }
             }
+            drop(wake);
         });
     }
 }

@@ -18,6 +18,9 @@ impl Driver {
     /// Dispatches a request from a node handle.
     pub(super) fn on_request(&mut self, request: DriverRequest) -> Result<(), Stop> {
         let Some(request) = self.admit(request) else { return Ok(()) };
+        if waits_for_commits(&request) {
+            self.links.on_caller(&self.cx);
+        }
 
         // Sending a reply fails only if the caller has stopped waiting.
         match request {
@@ -187,4 +190,10 @@ impl Driver {
         }
         Ok(())
     }
+}
+
+/// Whether the response to a request depends on how soon this member learns of commits.
+const fn waits_for_commits(request: &DriverRequest) -> bool {
+    use DriverRequest::{Propose, Read, ReadLocal, Watch};
+    matches!(request, Propose(_) | Read { .. } | ReadLocal { .. } | Watch(_))
 }

@@ -461,8 +461,8 @@ impl PendingRequests {
     /// that wait in the current batch or in the applier.
     pub(super) fn is_at_limit(&mut self, cx: &mut Context, queued: usize) -> bool {
         let count_max = cx.config.waiting_requests_max;
-        if self.count() + queued >= count_max && self.purged_at != cx.ticks {
-            self.purged_at = cx.ticks;
+        if self.count() + queued >= count_max && self.purged_at != cx.ticks() {
+            self.purged_at = cx.ticks();
             self.expire_requests(cx, cx.env.clock.now());
         }
         limit::is_hit(Limit::WaitingRequests, self.count() + queued >= count_max)

@@ -251,8 +251,8 @@ impl Restoration {
             return Ok(());
         };
 
-        let since = *self.mismatch_since.get_or_insert(cx.ticks);
-        if cx.ticks < since + MISMATCH_TICKS { Ok(()) } else { Err(self.mismatch(peer, other)) }
+        let since = *self.mismatch_since.get_or_insert(cx.ticks());
+        if cx.ticks() < since + MISMATCH_TICKS { Ok(()) } else { Err(self.mismatch(peer, other)) }
     }
 
     /// Gives up the staged backup until the next start, because a cluster exists already.
@@ -268,7 +268,7 @@ impl Restoration {
     }
 
     /// Saves the first snapshot once the origin is known. Returns the snapshot when it has become
-    /// durable. Called on each tick.
+    /// durable.
     pub(super) fn advance(
         &mut self,
         cx: &Context,

@@ -132,7 +132,7 @@ impl RollbackDetector {
         if self.alarm.is_none() && (rollback.is_some() || cx.raft.has_diverged()) {
             self.alarm = Some(rollback.map_or(Alarm::Diverged, |_| Alarm::RolledBack));
             self.alarm_writer.request();
-            self.stop_at = cx.ticks + cx.exchange_ticks(STOP_DELAY_MS / millis(cx.config.tick));
+            self.stop_at = cx.ticks() + cx.exchange_ticks(STOP_DELAY_MS / millis(cx.config.tick));
         }
 
         let Some(alarm) = self.alarm else { return Ok(()) };
@@ -141,7 +141,10 @@ impl RollbackDetector {
             Box::new(move || alarm.save(&*disk))
         })?;
 
-        if alarm == Alarm::RolledBack && cx.ticks >= self.stop_at && self.alarm_writer.is_idle() {
+        if alarm == Alarm::RolledBack
+            && cx.schedule.has_reached(self.stop_at)
+            && self.alarm_writer.is_idle()
+        {
             let stored = || alarm.describe(cx.config.node, None);
             return Err(Stop::Disk(rollback.cloned().unwrap_or_else(stored)));
         }

@@ -250,6 +250,11 @@ impl Rpc {
         }
     }
 
+    /// Whether an outgoing call waits for its response.
+    pub(super) fn has_calls(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
     /// Fails the outgoing calls whose caller has timed out or disconnected, and cancels them on the
     /// called member. Also forgets incoming calls that the application has dropped.
     pub(super) fn expire_calls(&mut self, cx: &Context, now: u64) {

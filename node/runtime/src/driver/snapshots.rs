@@ -182,7 +182,7 @@ impl SnapshotManager {
     }
 
     /// Responds to the callers whose snapshot is durable, once the log has removed the files that
-    /// it no longer needs. Called on each tick.
+    /// it no longer needs.
     pub(super) fn complete_requests(&mut self, log: &mut LogWriter) {
         let index = Index(self.index());
         if self.requests.iter().any(|(needed, _)| *needed <= index) && log.release_space() {
@@ -257,6 +257,12 @@ impl SnapshotManager {
                 Ok(cx.raft.snapshot_meta(&entry))
             }
         }
+    }
+
+    /// Whether a caller waits for a snapshot, or a snapshot is being exported or sent.
+    pub(super) fn is_busy(&self) -> bool {
+        let is_exporting = self.exporter.as_ref().is_some_and(Exporter::is_busy);
+        is_exporting || !self.requests.is_empty() || !self.outgoing.is_empty()
     }
 
     /// Whether the export of a database waits for a new log entry.
@@ -334,7 +340,7 @@ impl SnapshotManager {
     /// snapshot with a whole database) must be replaced.
     fn is_due(&self, cx: &Context, last: Index, bytes: u64) -> bool {
         let new_entries = last.0.saturating_sub(self.index());
-        bug!(SnapshotsTooFrequent => if new_entries > 1 && cx.ticks >= self.retry_at {
+        bug!(SnapshotsTooFrequent => if new_entries > 1 && cx.ticks() >= self.retry_at {
             return true;
         });
         let exceeds_threshold = new_entries >= cx.config.snapshot_entries
@@ -351,7 +357,7 @@ impl SnapshotManager {
         let needs_later_snapshot = has_grown_enough || replaces_corrupt || self.retains_image;
         let is_needed = (new_entries > 0 && needs_later_snapshot) || self.newest_has_image();
 
-        let is_backing_off = cx.ticks < self.retry_at;
+        let is_backing_off = !cx.schedule.has_reached(self.retry_at);
 
         // A removed member must keep the proof that it was one, or a restart would wait to be
         // added.
@@ -368,7 +374,7 @@ impl SnapshotManager {
         applier: &ApplierHandle,
     ) -> Result<(), Stop> {
         let committed = applier.committed().max(Index(self.index()));
-        let can_save = self.save_state == SaveState::Idle && cx.ticks >= self.retry_at;
+        let can_save = self.save_state == SaveState::Idle && cx.schedule.has_reached(self.retry_at);
         let fetched = self.fetched.as_ref().filter(|(last, _)| can_save && last.index <= committed);
         let Some((last, parts)) = fetched.cloned() else { return Ok(()) };
 
@@ -550,7 +556,7 @@ impl SnapshotManager {
         };
 
         // A lost database stays unusable until its fetched replacement is saved, so retry soon.
-        self.retry_at = cx.ticks + if self.fetched.is_some() { RETRY_TICKS } else { ticks };
+        self.retry_at = cx.ticks() + if self.fetched.is_some() { RETRY_TICKS } else { ticks };
 
         for (_, reply) in self.requests.drain(..) {
             let _ = reply.send(Err(failure.clone()));

@@ -67,7 +67,7 @@ struct LoggedSplit {
 }
 
 impl SplitDetector {
-    /// Collects the evidence of other clusters, and sends the due queries. Called on each tick.
+    /// Collects the evidence of other clusters, and sends the due queries.
     pub(super) fn advance(&mut self, cx: &Context, mismatches: &BTreeMap<NodeId, EpochMismatch>) {
         if cx.raft.configuration().is_empty() {
             return;
@@ -93,6 +93,11 @@ impl SplitDetector {
             self.send_queries(cx);
             self.publish(cx);
             self.log(cx);
+        }
+
+        // Without any sign of another cluster, the updates can wait for other housekeeping.
+        if !self.reports.is_empty() || !self.queries.is_empty() {
+            cx.schedule.wake_after(self.next_update_ms - now);
         }
     }
 

@@ -21,6 +21,7 @@ const TRANSFER_PAUSE_TIMEOUTS: u64 = 10;
 pub(super) struct StateMonitor {
     progress: Progress,
     progressed_at: u64,
+    was_idle: bool,
     idle_at: u64,
     stalled_at: u64,
     transfer_at: u64,
@@ -28,7 +29,7 @@ pub(super) struct StateMonitor {
 
 impl StateMonitor {
     /// Publishes the state machine's problem, if any, and transfers leadership if it persists.
-    /// Called on each tick. `save_error` is the reason why the database can't be saved.
+    /// `save_error` is the reason why the database can't be saved.
     pub(super) fn advance(
         &mut self,
         cx: &mut Context,
@@ -48,19 +49,19 @@ impl StateMonitor {
             }
 
             // A slow command stalls all members, so wait for the peers to announce their health.
-            self.transfer_at = cx.ticks + TRANSFER_DELAY_TIMEOUTS * election_ticks;
+            self.transfer_at = cx.ticks() + TRANSFER_DELAY_TIMEOUTS * election_ticks;
             cx.system.problem().clone_from(&problem);
             cx.problem = problem;
         }
 
         if cx.problem.is_some()
             && cx.is_leader()
-            && cx.ticks >= self.transfer_at
+            && cx.ticks() >= self.transfer_at
             && let Some(to) = cx.best_successor()
             && cx.raft.is_healthy_follower(to)
         {
             tracing::info!(node, "transferring leadership to member {to}, which is healthy");
-            self.transfer_at = cx.ticks + TRANSFER_PAUSE_TIMEOUTS * election_ticks;
+            self.transfer_at = cx.ticks() + TRANSFER_PAUSE_TIMEOUTS * election_ticks;
             cx.raft.step(Input::Transfer { to });
         }
     }
@@ -70,22 +71,29 @@ impl StateMonitor {
         let mut progress = applier.progress();
         bug!(HungApplierIgnored => progress = None);
         bug!(IdleApplierStalls => progress = progress.or(Some(self.progress)));
+
+        // An idle applier is not observed at each tick, but one with new work is at the next.
+        if std::mem::replace(&mut self.was_idle, progress.is_none()) {
+            self.idle_at = cx.ticks() - 1;
+            self.progressed_at = self.idle_at;
+        }
+
         match progress {
             None => {
-                self.idle_at = cx.ticks;
-                self.progressed_at = cx.ticks;
+                self.idle_at = cx.ticks();
+                self.progressed_at = cx.ticks();
             }
             Some(progress) if progress == self.progress => {}
             Some(progress) => {
                 self.progress = progress;
-                self.progressed_at = cx.ticks;
+                self.progressed_at = cx.ticks();
             }
         }
 
-        let elapsed_ms = |since: u64| (cx.ticks - since) * millis(cx.config.tick);
+        let elapsed_ms = |since: u64| (cx.ticks() - since) * millis(cx.config.tick);
         cx.system.applier_busy_ms.store(elapsed_ms(self.idle_at), Ordering::Relaxed);
         if elapsed_ms(self.progressed_at) >= STALL_MS {
-            self.stalled_at = cx.ticks;
+            self.stalled_at = cx.ticks();
         }
 
         // A stall ends when the applier is idle, or `STALL_MS` after it was last observed. If one

@@ -9,6 +9,7 @@ use super::fault_tolerance::SituationMonitor;
 use super::health_log::HealthLog;
 use super::overview_schedule::{OverviewSchedule, SLOT_TICKS};
 use super::rollbacks::RollbackDetector;
+use super::schedule::RateLimit;
 use super::write_monitor::{WriteProblemLog, write_health};
 use crate::cluster::capabilities::Capability;
 use crate::cluster::certificate::REPORTED_CERTIFICATES_MAX;
@@ -76,6 +77,7 @@ pub(super) struct StatusPublisher {
     /// The sender and the content of the last replication overview that was received from a leader.
     overview: (NodeId, Overview),
     overview_schedule: OverviewSchedule,
+    overview_rate: RateLimit,
     /// The assignment of keys to members under the newest committed configuration.
     placement: watch::Sender<Placement>,
     status: watch::Sender<Status>,
@@ -113,6 +115,7 @@ impl StatusPublisher {
         Self {
             overview: Default::default(),
             overview_schedule: OverviewSchedule::default(),
+            overview_rate: RateLimit::default(),
             placement,
             status,
             leader_changed,
@@ -393,18 +396,28 @@ impl StatusPublisher {
 
     /// Sends a member that has just connected every overview for a while.
     pub(super) fn on_connect(&mut self, cx: &Context, node: NodeId) {
-        self.overview_schedule.start_burst(node, cx.ticks / SLOT_TICKS);
+        self.overview_schedule.start_burst(node, cx.ticks() / SLOT_TICKS);
     }
 
     /// On the leader, sends an overview of all members' match indexes to the followers that are due
-    /// for one. Called on each tick.
+    /// for one.
     pub(super) fn broadcast_overview(&mut self, cx: &Context) {
-        if !cx.ticks.is_multiple_of(SLOT_TICKS) || !cx.is_leader() {
+        if !cx.is_leader() {
             return;
         }
 
+        if self.overview_rate.take_turn(&cx.schedule, SLOT_TICKS) {
+            self.send_due_overviews(cx);
+        }
+        if let Some(slot) = self.overview_schedule.next_due_slot() {
+            let due_at = (slot * SLOT_TICKS).max(self.overview_rate.next_turn(SLOT_TICKS));
+            cx.schedule.wake_at(due_at);
+        }
+    }
+
+    fn send_due_overviews(&mut self, cx: &Context) {
         let overview = leader_overview(cx, &cx.raft.status());
-        let slot = cx.ticks / SLOT_TICKS;
+        let slot = cx.ticks() / SLOT_TICKS;
         let schedule = &mut self.overview_schedule;
         schedule.set_heartbeat_ticks(cx.config.heartbeat_ticks);
         schedule.update(&overview, slot);

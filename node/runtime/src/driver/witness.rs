@@ -26,8 +26,10 @@ const WARNING_TICKS: u64 = 100;
 pub(super) struct WitnessMonitor {
     status: watch::Sender<Option<WitnessStatus>>,
     refused_total: u64,
-    /// The number of consecutive ticks in which this member has led without redundancy.
-    exposed_ticks: u64,
+    /// The tick since which this member has led without redundancy.
+    exposed_since: Option<u64>,
+    /// Whether the log has a warning about that, and no all-clear since.
+    has_warned: bool,
 }
 
 impl WitnessMonitor {
@@ -61,7 +63,7 @@ impl WitnessMonitor {
     }
 
     /// Publishes the witness's state, and logs the loss and return of redundancy. Fails if this
-    /// member is not of the kind that the cluster expects. Called on each tick.
+    /// member is not of the kind that the cluster expects.
     pub(super) fn advance(
         &mut self,
         cx: &Context,
@@ -87,8 +89,9 @@ impl WitnessMonitor {
         let is_redundant = core_flag.or(status.and_then(|status| status.redundant));
         match is_redundant {
             Some(false) if cx.raft.leader() == Some(cx.me) => {
-                self.exposed_ticks += 1;
-                if self.exposed_ticks == WARNING_TICKS {
+                let since = *self.exposed_since.get_or_insert(cx.ticks());
+                if !self.has_warned && cx.schedule.has_reached(since + WARNING_TICKS) {
+                    self.has_warned = true;
                     tracing::warn!(
                         node,
                         "the witness stands in for missing voters, so new writes may exist at one \
@@ -96,13 +99,12 @@ impl WitnessMonitor {
                     );
                 }
             }
-            Some(true) if self.exposed_ticks >= WARNING_TICKS => {
-                self.exposed_ticks = 0;
+            Some(true) if self.has_warned => {
+                self.has_warned = false;
+                self.exposed_since = None;
                 tracing::info!(node, "a quorum of data voters holds all writes again");
             }
-            // After a warning, keep the count, so that the end of the problem is still logged.
-            _ if self.exposed_ticks < WARNING_TICKS => self.exposed_ticks = 0,
-            _ => {}
+            _ => self.exposed_since = None,
         }
     }
 }

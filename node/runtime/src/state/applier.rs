@@ -109,6 +109,8 @@ pub(crate) enum Report {
 pub(crate) struct ApplierShared {
     /// The number of callers waiting for work that was sent to the applier.
     pub(crate) waiting_callers: Arc<AtomicUsize>,
+    /// Whether any watcher waits for a change of the state.
+    pub(crate) has_watchers: Arc<AtomicBool>,
     /// When set, the applier skips all work that it has not started.
     pub(crate) stopping: Arc<AtomicBool>,
     /// The index of the command being applied, or 0 between batches. Used to name the command after
@@ -529,6 +531,7 @@ impl<S: StateMachine> Applier<S> {
         }
 
         self.watchers.push((start_index, watcher));
+        self.channels.shared.has_watchers.store(true, Ordering::Relaxed);
     }
 
     /// Polls each watcher (a caller waiting for a condition on the state) whose start index has
@@ -540,6 +543,7 @@ impl<S: StateMachine> Applier<S> {
         self.watchers.retain_mut(|(start_index, watcher)| {
             *start_index > self.applied || watcher.poll(&self.replica.state, self.applied)
         });
+        self.channels.shared.has_watchers.store(!self.watchers.is_empty(), Ordering::Relaxed);
     }
 
     /// Decrements the number of callers that wait for the applier.

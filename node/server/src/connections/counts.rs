@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep};
 
-const HEADER: &str = "case,allocations,messages,disk operations\n";
+const HEADER: &str = "case,allocations,messages,disk operations,wake-ups\n";
 const REPETITIONS: u32 = 200;
 const MEMBERS: u64 = 3;
 /// The number of entries in a log append, and of puts in a batch.
@@ -24,7 +24,7 @@ const RESPONSE_BYTES_MAX: usize = 4_096;
 /// The mean cost of one repetition of some work.
 struct Cost {
     /// One count for each numeric column of `HEADER`.
-    counts: [f64; 3],
+    counts: [f64; 4],
     seconds: f64,
 }
 
@@ -33,14 +33,18 @@ fn count(runtime: &Runtime, cluster: &Cluster<Store>, mut work: impl AsyncFnMut(
     runtime.block_on(work());
 
     let operations = || (1..=MEMBERS).map(|id| cluster.disk(id).operations()).sum::<u64>();
+    let wake_ups = || cluster.nodes().flat_map(|node| node.metrics().turns.counts).sum::<u64>();
+    let wake_ups_before = wake_ups();
     let operations_before = operations();
     let messages_before = cluster.network.packets();
     let started = Instant::now();
 
     let allocations = count_allocations(|| runtime.block_on(work()));
     let messages = cluster.network.packets() - messages_before;
+    let operations = operations() - operations_before;
+    let wake_ups = wake_ups() - wake_ups_before;
     Cost {
-        counts: [allocations, messages, operations() - operations_before].map(per_repetition),
+        counts: [allocations, messages, operations, wake_ups].map(per_repetition),
         seconds: started.elapsed().as_secs_f64() / f64::from(REPETITIONS),
     }
 }
@@ -60,7 +64,7 @@ fn per_repetition(total: u64) -> f64 {
 }
 
 /// Counts a synced append of 64 entries.
-fn count_log_append() -> [f64; 3] {
+fn count_log_append() -> [f64; 4] {
     let disk = SimDisk::new(1, SimDisk::inline_runner());
     let options = Options { segment_bytes: 1 << 20 };
     let mut wal = Wal::create(disk.attach(), options, Identity::default()).unwrap();
@@ -77,11 +81,12 @@ fn count_log_append() -> [f64; 3] {
     let before = disk.operations();
     let allocations = count_allocations(append);
     let messages = 0;
-    [allocations, messages, disk.operations() - before].map(per_repetition)
+    let wake_ups = 0;
+    [allocations, messages, disk.operations() - before, wake_ups].map(per_repetition)
 }
 
 /// Returns the name and the counts of each row of `counts.csv`.
-fn count_all() -> Vec<(&'static str, [f64; 3])> {
+fn count_all() -> Vec<(&'static str, [f64; 4])> {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let _context = runtime.enter();
 
@@ -125,8 +130,9 @@ fn counts_match_the_record() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/connections/counts.csv");
     let counts = count_all();
 
-    let row =
-        |(case, it): &(&str, [f64; 3])| format!("{case},{:.1},{:.1},{:.1}\n", it[0], it[1], it[2]);
+    let row = |(case, counts): &(&str, [f64; 4])| {
+        format!("{case},{}\n", counts.map(|count| format!("{count:.1}")).join(","))
+    };
     let table = HEADER.to_owned() + &counts.iter().map(row).collect::<String>();
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(path, &table).unwrap();

@@ -158,20 +158,19 @@ impl Endorsements {
         let is_ready = has_chains && self.writer.is_idle();
 
         // The first dropped message starts the bounded wait.
-        let deferred_at = *self.deferred_at.get_or_insert(cx.ticks);
-        let is_overdue = cx.ticks >= self.request_at.max(deferred_at) + CONFIGURATION_RETRY_TICKS;
+        let deferred_at = *self.deferred_at.get_or_insert(cx.ticks());
+        let is_overdue = cx.ticks() >= self.request_at.max(deferred_at) + CONFIGURATION_RETRY_TICKS;
         if self.recipients.is_empty() && is_overdue {
             // The configuration was lost in transit. An empty request asks for it again.
-            self.request_at = cx.ticks;
+            self.request_at = cx.ticks();
             cx.send_control(message.from.node, &ControlMessage::ChainRequest(BTreeSet::new()));
         }
 
-        !is_ready && cx.ticks < deferred_at + cx.exchange_ticks(DEFER_TICKS)
+        !is_ready && cx.ticks() < deferred_at + cx.exchange_ticks(DEFER_TICKS)
     }
 
     /// Maintains the endorsement chains with which this member proves its membership to peers with
-    /// older logs: drops unneeded chains, requests missing ones, and saves changes. Called on each
-    /// tick.
+    /// older logs: drops unneeded chains, requests missing ones, and saves changes.
     pub(super) fn advance(
         &mut self,
         cx: &Context,
@@ -209,7 +208,7 @@ impl Endorsements {
     /// that are not known to start at a member that their recipient knows (not *anchored*). Asks
     /// one connected member at a time, in round-robin order with exponential backoff.
     fn request_chains(&mut self, cx: &Context, confirmed: &Configuration) {
-        if cx.ticks < self.request_at {
+        if !cx.schedule.has_reached(self.request_at) {
             return;
         }
 
@@ -233,7 +232,8 @@ impl Endorsements {
 
         cx.send_control(next, &ControlMessage::ChainRequest(missing));
         self.last_requested_node = Some(next);
-        self.request_at = cx.ticks + self.request_pause;
+        self.request_at = cx.ticks() + self.request_pause;
+        cx.schedule.wake_at(self.request_at);
         self.request_pause = (2 * self.request_pause).min(REQUEST_TICKS_MAX);
     }
 

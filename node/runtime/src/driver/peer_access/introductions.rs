@@ -24,6 +24,7 @@ use crate::config::time::millis;
 use crate::driver::context::Context;
 use crate::driver::formation::Formation;
 use crate::driver::removal_check::non_member_identity;
+use crate::driver::schedule::RateLimit;
 use crate::storage::links::{addresses_from_file, peer_for_member, peers_from_file};
 use holm_raft_core::{Incarnation, Index, MemberId, NodeId, bug};
 use holm_transport::{
@@ -50,8 +51,9 @@ pub(super) struct Introductions {
     /// The addresses at which members responded, where these differ from their configured
     /// addresses.
     discovered_addresses: BTreeMap<NodeId, String>,
-    /// The last tick at which a leader was known.
-    leader_seen_at: u64,
+    /// The tick since which no leader is known.
+    leaderless_since: Option<u64>,
+    through_witness: RateLimit,
     /// The last tick at which a round of requests was in flight.
     requested_at: u64,
     /// The number of consecutive rounds that had a peer to contact.
@@ -65,25 +67,30 @@ pub(super) struct Introductions {
 impl PeerAccess {
     /// Advances introductions, in which two members exchange proofs of membership because the log
     /// of one is too old to contain the other. Expires temporary admissions, handles responses, and
-    /// starts the next round of requests when it is due. Called on each tick.
+    /// starts the next round of requests when it is due.
     pub(super) fn advance_introductions(&mut self, cx: &Context, formation: &Formation) {
-        let ticks = cx.ticks;
+        let ticks = cx.ticks();
         let state = &mut self.introductions;
 
         // A member that is bootstrapping a cluster cannot have a leader yet, and so does not count
         // as isolated.
         if cx.raft.leader().is_some() || formation.is_forming() {
-            state.leader_seen_at = ticks;
+            state.leaderless_since = None;
             state.refused_by.clear();
+        } else {
+            state.leaderless_since.get_or_insert(ticks);
         }
 
-        let expired = state.admitted.extract_if(.., |_, (deadline, _)| *deadline < ticks).count();
+        let has_expired = |deadline: u64| cx.schedule.has_reached(deadline + 1);
+        let expired =
+            state.admitted.extract_if(.., |_, (deadline, _)| has_expired(*deadline)).count();
         if expired > 0 {
             self.update_peers(cx);
         }
 
         // This is independent of the rounds, which an unreachable address can prolong.
-        if ticks.is_multiple_of(PAUSE_TICKS) && !cx.is_witness {
+        if !cx.is_witness && self.introductions.through_witness.take_turn(&cx.schedule, PAUSE_TICKS)
+        {
             self.introduce_through_witness(cx);
         }
 
@@ -98,15 +105,20 @@ impl PeerAccess {
             }
         }
 
-        if ticks >= self.introductions.requested_at + PAUSE_TICKS && !cx.is_stopping() {
+        // Rounds without a peer to contact need no deadline of their own.
+        let due_at = self.introductions.requested_at + PAUSE_TICKS;
+        if ticks >= due_at && !cx.is_stopping() {
             self.introductions.requested_at = ticks;
             self.start_introduction_round(cx);
+        } else if self.introductions.rounds > 0 || self.introductions.leaderless_since.is_some() {
+            cx.schedule.wake_at(due_at);
         }
     }
 
     /// Whether this member has had no leader for so long that it searches for unknown members.
     fn is_isolated(&self, cx: &Context) -> bool {
-        (cx.ticks - self.introductions.leader_seen_at) * millis(cx.config.tick) >= ISOLATED_MS
+        let is_long_ago = |since| (cx.ticks() - since) * millis(cx.config.tick) >= ISOLATED_MS;
+        self.introductions.leaderless_since.is_some_and(is_long_ago)
     }
 
     /// Whether the log of the disconnected peer `node` may lack this member.
@@ -167,18 +179,7 @@ impl PeerAccess {
         let connected_nodes = cx.connected_nodes();
         let is_isolated = self.is_isolated(cx);
 
-        let mut targets = BTreeSet::new();
-        for peer in self.allowed_peers(cx).into_iter().chain(peers_from_file(&cx.config)) {
-            let is_target =
-                !connected_nodes.contains(&peer.node) && self.needs_introduction(cx, peer.node);
-            // `Dial::Dial` means that the topology allows this member to dial the peer.
-            if is_target
-                && peer.dial == Dial::Dial
-                && let Some(address) = peer.address
-            {
-                targets.insert((peer.node, address));
-            }
-        }
+        let targets = self.introduction_targets(cx, &connected_nodes);
 
         if is_isolated {
             // Resend the committed configuration to the connected peers. A peer with an older log
@@ -190,27 +191,59 @@ impl PeerAccess {
         self.send_credentials(cx, targets);
     }
 
+    /// Returns the id and the address of each disconnected peer that needs an introduction.
+    fn introduction_targets(
+        &self,
+        cx: &Context,
+        connected_nodes: &BTreeSet<NodeId>,
+    ) -> BTreeSet<(NodeId, String)> {
+        let is_target = |node| {
+            node != cx.me.node
+                && !connected_nodes.contains(&node)
+                && self.needs_introduction(cx, node)
+        };
+
+        // Only an isolated member contacts non-members. Decoding the addresses is worth avoiding.
+        let mut members = cx.raft.configuration().members();
+        if !self.is_isolated(cx) && !members.any(|(member, _)| is_target(member.id.node)) {
+            return BTreeSet::new();
+        }
+
+        // `Dial::Dial` means that the topology allows this member to dial the peer.
+        let peers = self.allowed_peers(cx).into_iter().chain(peers_from_file(&cx.config));
+        let targets = peers.filter(|peer| is_target(peer.node) && peer.dial == Dial::Dial);
+        targets.filter_map(|peer| Some((peer.node, peer.address?))).collect()
+    }
+
     /// Sends this member's proof of membership to each of the `targets`, a member id and an
-    /// address, in background tasks. A later tick collects the responses.
+    /// address, in background tasks. Housekeeping collects the responses.
     fn send_credentials(&mut self, cx: &Context, targets: BTreeSet<(NodeId, String)>) {
         // Earlier rounds may have failed because a link or the name lookup is slow.
         let rounds = &mut self.introductions.rounds;
         let timing = Timing::default().after_failures(*rounds);
         *rounds = if targets.is_empty() { 0 } else { rounds.saturating_add(1) };
+        if targets.is_empty() {
+            return;
+        }
 
-        let (sender, responses) = mpsc::channel(targets.len().max(1));
+        let (sender, responses) = mpsc::channel(targets.len());
         self.introductions.responses = Some(responses);
         for (node, address) in targets {
             let request = encode(&JoinRequest::Credential(self.credential_for(cx, node)));
             let caller = non_member_identity(&cx.config, &cx.env, cx.me);
             let network = Arc::clone(&cx.env.network);
             let sender = sender.clone();
+            let wake = cx.wake_on_drop();
             tokio::task::spawn(async move {
                 match request_as_non_member(&*network, &address, caller, &request, timing).await {
                     // The send fails if the driver has stopped.
                     Ok(response) => _ = sender.try_send((address, response)),
                     Err(error) => tracing::debug!("an introduction failed: {error}"),
                 }
+
+                // The round ends when all senders are gone.
+                drop(sender);
+                drop(wake);
             });
         }
     }
@@ -256,7 +289,7 @@ impl PeerAccess {
         credential: &Credential,
     ) -> Option<Credential> {
         // Before the first tick, neither the commit index nor the retired keys are loaded.
-        if cx.ticks == 0 {
+        if cx.ticks() == 0 {
             return None;
         }
 
@@ -345,7 +378,7 @@ impl PeerAccess {
             "admitted a member that is not in the local log yet"
         );
         let peer = peer_for_member(&cx.config, member);
-        self.introductions.admitted.insert(node, (cx.ticks + ADMITTED_TICKS, peer.clone()));
+        self.introductions.admitted.insert(node, (cx.ticks() + ADMITTED_TICKS, peer.clone()));
         self.update_peers(cx);
         Some(peer)
     }

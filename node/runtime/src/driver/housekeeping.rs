@@ -1,0 +1,302 @@
+//! The driver's ticks, and its *housekeeping*: the work of its components that no single input
+//! triggers, such as retries, expiries and the status.
+//!
+//! The driver sleeps until the earliest deadline of the Raft core and of the
+//! [`Schedule`](super::schedule::Schedule). Housekeeping runs at the tick after a change, and at
+//! the deadlines that the components name. An idle member therefore wakes only for heartbeats, and
+//! to refresh what changes without an event, such as the transport's counters.
+
+use super::Driver;
+use super::context::Context;
+use super::formation::Formation;
+use super::membership::readmit_restarted_members;
+use super::open;
+use super::schedule::RateLimit;
+use crate::config::stop::Stop;
+use crate::config::time::millis;
+use holm_raft_core::{Input, MemberId, WitnessStatus};
+
+/// The number of ticks between two scans for expired requests, calls and snapshot transfers.
+const EXPIRY_TICKS: u64 = 64;
+/// The number of ticks between two checks for in-memory members that have restarted.
+const READMIT_TICKS: u64 = 10;
+/// The time between two refreshes of a small, idle cluster.
+const REFRESH_MS: u64 = 1_000;
+/// Housekeeping and the status grow with the cluster. Each this many members therefore add a tick
+/// between two updates of the status, and `REFRESH_MS` between two refreshes.
+const MEMBERS_PER_INTERVAL: u64 = 10;
+
+/// The timers of the work that belongs to no component.
+#[derive(Default)]
+pub(super) struct Housekeeping {
+    status: RateLimit,
+    readmission: RateLimit,
+    /// The tick of the last scan for expired requests.
+    expired_at: u64,
+    /// The uptime at which a peer last connected or disconnected.
+    links_changed_at_ms: u64,
+    observed: CoreState,
+}
+
+/// The part of the core's state that ticks and heartbeats can change without any output.
+#[derive(Default, PartialEq, Eq)]
+struct CoreState {
+    role: &'static str,
+    leader: Option<MemberId>,
+    election_ticks: u32,
+    witness: Option<WitnessStatus>,
+}
+
+impl Housekeeping {
+    pub(super) fn on_link_changed(&mut self, cx: &Context) {
+        self.links_changed_at_ms = cx.uptime_ms();
+    }
+
+    /// Records a change if the core's state has changed since the previous call.
+    pub(super) fn observe_core(&mut self, cx: &mut Context) {
+        let current = CoreState {
+            role: cx.raft.status_summary().role,
+            leader: cx.raft.leader(),
+            election_ticks: cx.raft.effective_election_ticks(),
+            witness: cx.raft.witness_status(),
+        };
+
+        if self.observed != current {
+            self.observed = current;
+            cx.schedule.on_change();
+        }
+    }
+
+    /// Names the next refresh as a deadline. Routes and errors change for a while after a link has,
+    /// so the pause then starts at one tick, and doubles.
+    fn schedule_refresh(&self, cx: &Context) {
+        let links_age_ms = cx.uptime_ms() - self.links_changed_at_ms;
+        cx.schedule.wake_after(links_age_ms.clamp(1, REFRESH_MS * size_factor(cx)));
+    }
+}
+
+/// Returns the factor by which the size of the cluster extends intervals.
+fn size_factor(cx: &Context) -> u64 {
+    1 + cx.raft.configuration().members().len() as u64 / MEMBERS_PER_INTERVAL
+}
+
+impl Driver {
+    /// Returns the number of ticks up to and including the next one for which the driver wakes.
+    pub(super) fn ticks_until_deadline(&self) -> u32 {
+        // Under load, housekeeping is always due, and the others need not be asked.
+        match self.cx.schedule.ticks_until_due() {
+            1 => 1,
+            ticks => ticks
+                .min(self.cx.raft.ticks_until_deadline())
+                .min(self.commit_notifications.ticks_until_due(&self.cx)),
+        }
+    }
+
+    /// Passes the core the `count` ticks through which the driver has slept, each with its time.
+    pub(super) fn pass_idle_ticks(&mut self, count: u32) {
+        if count == 0 {
+            return;
+        }
+
+        let now = self.cx.env.clock.now();
+        let tick_ms = millis(self.cx.config.tick);
+        for age_ticks in (0..u64::from(count)).rev() {
+            self.cx.schedule.count_tick();
+            self.cx.raft.step(Input::Tick { now: now.saturating_sub(age_ticks * tick_ms) });
+        }
+    }
+
+    /// Handles the tick at a deadline: advances the core's timers, and runs the housekeeping if it
+    /// is due.
+    pub(super) fn tick(&mut self) -> Result<(), Stop> {
+        self.cx.schedule.count_tick();
+        self.batcher.on_tick();
+        let is_housekeeping_due = self.cx.schedule.take_due();
+        if is_housekeeping_due {
+            self.advance_restoration()?;
+        }
+
+        // The core's timeouts depend on the state of the links, so update that before its tick.
+        let now = self.cx.env.clock.now();
+        self.snapshots.defer_queued_chunk_retries(&mut self.cx);
+        self.links.measure(&mut self.cx);
+        self.cx.raft.step(Input::Tick { now });
+
+        if is_housekeeping_due { self.keep_house(now) } else { Ok(()) }
+    }
+
+    /// Runs the housekeeping of all components, which name their next deadlines meanwhile.
+    fn keep_house(&mut self, now: u64) -> Result<(), Stop> {
+        self.monitor_state()?;
+        self.monitor_requests(now);
+        self.maintain_log(now)?;
+
+        // Query the features that the peers' builds support.
+        self.negotiation.advance(&mut self.cx)?;
+
+        // On the leader, propose the commands that are due, such as a timestamp that expires keys.
+        if !self.initial_version.is_pending() {
+            self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
+        }
+
+        self.advance_formation()?;
+        self.maintain_membership()?;
+
+        // On the leader, send all members' match indexes to the followers.
+        self.status.broadcast_overview(&self.cx);
+        if self.housekeeping.status.take_turn(&self.cx.schedule, size_factor(&self.cx)) {
+            self.publish_status(None);
+        }
+        self.witness.advance(&self.cx, &self.status)?;
+
+        if self.has_work_in_progress() {
+            self.cx.schedule.wake_next_tick();
+        }
+        self.housekeeping.schedule_refresh(&self.cx);
+        Ok(())
+    }
+
+    /// Whether a component is measuring or polling something at each tick.
+    fn has_work_in_progress(&self) -> bool {
+        // A test cluster skips ticks by its own rule, which relies on housekeeping at all others.
+        self.idle_ticks.is_some()
+            || self.log.is_busy(self.applier.committed())
+            || self.snapshots.is_busy()
+            || self.pending.has_proposals()
+            || self.applier.progress().is_some()
+            || self.formation.is_forming()
+            || self.restoration.is_installing()
+            || (self.initial_version.is_pending() && self.cx.raft.leader().is_some())
+            || self.cx.problem.is_some()
+            || self.cx.is_stopping()
+    }
+
+    /// Checks the state machine's identity and health, replaces a lost database, and announces the
+    /// result to the peers.
+    fn monitor_state(&mut self) -> Result<(), Stop> {
+        self.identity.advance(&self.cx, &self.applier)?;
+        self.initial_version.save_if_due(&self.cx)?;
+
+        // The exporter saves copies of the database for other members.
+        let exporter = self.snapshots.exporter.as_mut();
+        let save_error = exporter.and_then(|exporter| exporter.advance(&self.cx));
+        self.state_monitor.advance(&mut self.cx, &self.applier, save_error);
+
+        // A copy of the database for a follower should end at a later index than the previous one.
+        if self.snapshots.needs_entry(&self.applier) {
+            self.clock_entries.request();
+        }
+
+        // A member without entries may be about to get the leader's snapshot.
+        let has_log = self.cx.raft.status_summary().committed.0 > 0;
+        if self.applier.is_database_lost() && has_log {
+            let (status, _) = self.status.channels();
+            // The copy must reach the local snapshot, behind which the log may be compacted, and
+            // the end of a failed replay.
+            let replay_end = self.applier.uncertain_replay_end().map_or(1, |end| end.0);
+            let index_min = self.snapshots.index().max(replay_end);
+            self.fetcher.start(&self.cx, status.subscribe(), index_min);
+        } else {
+            self.fetcher.cancel();
+        }
+
+        if self.applier.has_watchers() || self.pending.has_reads() {
+            self.links.on_caller(&self.cx);
+        }
+        self.links.report(&self.cx);
+        Ok(())
+    }
+
+    /// Retries lost proposals, and removes the requests, calls, state hashes and snapshot transfers
+    /// for which no caller or peer waits.
+    fn monitor_requests(&mut self, now: u64) {
+        self.deferred.remove_abandoned();
+        if let Some(link) = self.links.to_leader(&self.cx) {
+            self.pending.retry_lost(link, now);
+        }
+
+        let elapsed_ticks = self.cx.ticks() - self.housekeeping.expired_at;
+        if elapsed_ticks >= EXPIRY_TICKS {
+            self.housekeeping.expired_at = self.cx.ticks();
+            self.pending.expire_requests(&mut self.cx, now);
+            self.rpc.expire_calls(&self.cx, now);
+            self.snapshots.release_sent_snapshots(&self.cx, &self.log);
+
+            // A caller can't claim its hash while it waits behind a slow `view`.
+            if self.cx.system.slow_step_limit().is_zero() {
+                self.cx.system.views.expire_hashes(elapsed_ticks * millis(self.cx.config.tick));
+            }
+        }
+
+        if self.pending.has_reads() || self.rpc.has_calls() {
+            self.cx.schedule.wake_at(self.housekeeping.expired_at + EXPIRY_TICKS);
+        }
+    }
+
+    /// Checks the log, gives back its surplus space, and saves the commit index.
+    fn maintain_log(&mut self, now: u64) -> Result<(), Stop> {
+        self.log.check()?;
+        self.snapshots.complete_requests(&mut self.log);
+        self.log.release_space_if_quiet(&self.cx, now);
+
+        // A shrinking log needs an fsync without any write, and one that found the disk full is
+        // retried. Each fsync saves the commit index, so only a pause needs a job of its own.
+        self.log.reset_hint_rate_limit();
+        self.log.start_sync(&self.cx, self.applier.committed());
+        self.log.write_commit_hint(&self.cx, self.applier.committed());
+
+        self.log.update_disk_status(&self.cx, now);
+        Ok(())
+    }
+
+    /// Looks for another cluster with this name and secret, and continues to form a new one.
+    fn advance_formation(&mut self) -> Result<(), Stop> {
+        let mismatches = self.cx.transport.take_epoch_mismatches();
+        self.split.advance(&self.cx, &mismatches);
+        if !self.restoration.is_installing() {
+            self.listening.advance(&self.cx, &mut self.formation, &mismatches)?;
+        }
+
+        let is_saving = self.identity.delays_formation(&self.cx, &self.formation)
+            || self.negotiation.delays_formation(&self.cx);
+        if !is_saving && !self.listening.is_active() {
+            self.formation.advance(&mut self.cx, &mut self.restoration)?;
+        }
+        Ok(())
+    }
+
+    /// Continues forming a cluster from a staged backup, and loads its first snapshot.
+    fn advance_restoration(&mut self) -> Result<(), Stop> {
+        if !self.formation.is_forming() {
+            self.restoration.abandon(&self.cx);
+        }
+        let Some(snapshot) = self.restoration.advance(&self.cx, &mut self.snapshots)? else {
+            return Ok(());
+        };
+
+        // A tick is the first input of its iteration, so the old core has no output left.
+        open::restart_core(&mut self.cx, self.log.promise(), snapshot.meta.clone());
+        self.links.apply_options(&mut self.cx);
+        self.formation = Formation::Done;
+
+        self.cx.publish_first_epoch();
+        self.identity.before_install(&self.applier);
+        self.applier.restore(snapshot);
+        self.pending.release_reads(&self.applier);
+        Ok(())
+    }
+
+    /// Updates which peers may connect, checks whether this member has been removed, and readmits
+    /// the members that have restarted without their logs.
+    fn maintain_membership(&mut self) -> Result<(), Stop> {
+        self.access.advance(&mut self.cx, &self.formation, &self.status)?;
+        self.removal_check.advance(&self.cx, &self.access)?;
+
+        if self.cx.is_leader()
+            && self.housekeeping.readmission.take_turn(&self.cx.schedule, READMIT_TICKS)
+        {
+            readmit_restarted_members(&mut self.cx);
+        }
+        Ok(())
+    }
+}

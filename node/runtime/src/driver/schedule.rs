@@ -1,0 +1,137 @@
+//! When the driver's next [housekeeping](super::housekeeping) is due.
+//!
+//! Housekeeping follows a change or a deadline. A component names its deadline at the place where
+//! it decides to wait, and names it again in each housekeeping until the wait is over.
+
+use crate::config::time::millis;
+use std::cell::Cell;
+use std::time::Duration;
+
+/// The ticks that have passed, and the earliest tick for which a component waits.
+pub(super) struct Schedule {
+    tick_ms: u64,
+    ticks: u64,
+    /// Components name deadlines while they share the context.
+    due_at: Cell<u64>,
+    changed_at: u64,
+}
+
+impl Schedule {
+    pub(super) fn new(tick: Duration) -> Self {
+        Self { tick_ms: millis(tick).max(1), ticks: 0, due_at: Cell::new(0), changed_at: 0 }
+    }
+
+    /// The number of ticks since startup.
+    pub(super) const fn ticks(&self) -> u64 {
+        self.ticks
+    }
+
+    pub(super) const fn count_tick(&mut self) {
+        self.ticks += 1;
+    }
+
+    /// Records that something has happened to which a component may have to react.
+    pub(super) fn on_change(&mut self) {
+        self.changed_at = self.ticks;
+        self.wake_next_tick();
+    }
+
+    /// Names the next tick as a deadline, for work in progress.
+    pub(super) fn wake_next_tick(&self) {
+        self.wake_at(self.ticks + 1);
+    }
+
+    /// Names the first tick that is at least `delay_ms` after the latest one as a deadline.
+    pub(super) fn wake_after(&self, delay_ms: u64) {
+        self.wake_at(self.ticks.saturating_add(delay_ms.div_ceil(self.tick_ms)));
+    }
+
+    /// Names a tick as a deadline.
+    pub(super) fn wake_at(&self, tick: u64) {
+        self.due_at.set(self.due_at.get().min(tick));
+    }
+
+    /// Returns whether `tick` has come, and otherwise names it as a deadline.
+    pub(super) fn has_reached(&self, tick: u64) -> bool {
+        if self.ticks < tick {
+            self.wake_at(tick);
+        }
+        self.ticks >= tick
+    }
+
+    /// Returns the number of ticks up to and including the next housekeeping.
+    pub(super) fn ticks_until_due(&self) -> u32 {
+        u32::try_from(self.due_at.get().saturating_sub(self.ticks).max(1)).unwrap_or(u32::MAX)
+    }
+
+    /// Returns whether housekeeping is due, and if so forgets all deadlines.
+    pub(super) fn take_due(&mut self) -> bool {
+        let is_due = self.due_at.get() <= self.ticks;
+        if is_due {
+            self.due_at.set(u64::MAX);
+        }
+        is_due
+    }
+}
+
+/// Limits the rate of work that follows changes.
+#[derive(Debug, Default)]
+pub(super) struct RateLimit {
+    /// The tick at which the work last ran.
+    ran_at: u64,
+}
+
+impl RateLimit {
+    /// Returns whether the work runs now, because `interval_ticks` have passed. Otherwise their end
+    /// is a deadline, but only if the work has missed a change.
+    pub(super) fn take_turn(&mut self, schedule: &Schedule, interval_ticks: u64) -> bool {
+        let due_at = self.next_turn(interval_ticks);
+        if schedule.ticks >= due_at {
+            self.ran_at = schedule.ticks;
+            return true;
+        }
+
+        if schedule.changed_at >= self.ran_at {
+            schedule.wake_at(due_at);
+        }
+        false
+    }
+
+    /// Returns the earliest tick at which the work may run again.
+    pub(super) const fn next_turn(&self, interval_ticks: u64) -> u64 {
+        self.ran_at + interval_ticks
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the ticks up to 100 at which housekeeping runs two kinds of limited work.
+    fn housekeeping_ticks(changes: &[u64]) -> Vec<u64> {
+        let mut schedule = Schedule::new(Duration::from_millis(10));
+        let mut frequent = RateLimit::default();
+        let mut rare = RateLimit::default();
+
+        let mut ticks = Vec::new();
+        for tick in 1..=100 {
+            schedule.count_tick();
+            if schedule.take_due() {
+                ticks.push(tick);
+                frequent.take_turn(&schedule, 10);
+                rare.take_turn(&schedule, 15);
+            }
+            if changes.contains(&tick) {
+                schedule.on_change();
+            }
+        }
+        ticks
+    }
+
+    #[test]
+    fn limited_work_sees_each_change_and_then_rests() {
+        assert_eq!(housekeeping_ticks(&[]), [1, 10, 15]);
+        assert_eq!(housekeeping_ticks(&[50]), [1, 10, 15, 51]);
+        assert_eq!(housekeeping_ticks(&[50, 52]), [1, 10, 15, 51, 53, 61, 66]);
+    }
+}
