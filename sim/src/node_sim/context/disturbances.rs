@@ -47,6 +47,8 @@ struct Record {
     recovered_at: Option<Duration>,
     /// The recent transmissions and disk jobs, in the order of their starts.
     delays: VecDeque<Delay>,
+    /// The total time by which lost packets have arrived late.
+    retransmission_time: Duration,
     members: BTreeSet<u64>,
     machines: BTreeMap<u64, Machine>,
 }
@@ -99,6 +101,17 @@ impl Disturbances {
         record.fault_at = run_time();
         record.healthy_since = None;
         record.recovered_at = None;
+    }
+
+    /// Records a lost packet, which is a fault, and arrives late by `delay`.
+    pub(crate) fn record_retransmission(&self, delay: Duration) {
+        self.record_fault();
+        self.lock().retransmission_time += delay;
+    }
+
+    /// Returns the total time by which lost packets have arrived late so far.
+    pub(crate) fn retransmission_time(&self) -> Duration {
+        self.lock().retransmission_time
     }
 
     /// Records that a transmission or a disk job begins, and will take `duration`.

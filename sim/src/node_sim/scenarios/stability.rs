@@ -7,6 +7,7 @@
 //!   committed in about the time that the thinnest link needs to carry it.
 
 use crate::node_sim::context::conditions::is_witness;
+use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{
     count_event, ensure, has_violation, report, report_violation,
 };
@@ -29,9 +30,11 @@ const IDLE_TIME: Duration = Duration::from_secs(10);
 /// The time within which a preferred voter must lead: a manual transfer suspends priorities for ten
 /// minutes, and the hold time follows.
 const PREFERENCE_TIMEOUT: Duration = Duration::from_secs(720);
-/// The number of round trips that the commit may take in addition to the transfer, for the growth
-/// of the send windows and for retransmissions.
-const ROUND_TRIPS_MAX: u32 = 12;
+/// The round trips that the commit may take in addition to the transfer, for the growth of the send
+/// windows.
+const WINDOW_ROUND_TRIPS: u32 = 6;
+/// The same for retransmissions, unless the network has actually spent more time on those.
+const RETRANSMISSION_ROUND_TRIPS: u32 = 6;
 /// The heartbeats and control messages to one follower, which take precedence over entries.
 const IDLE_BYTES_PER_SECOND: u64 = 1_000;
 
@@ -49,6 +52,7 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
 
     let term = leader.status_now().term;
     let started_at = Instant::now();
+    let retransmitted_before = Disturbances::of_run().retransmission_time();
     let change = Change::Put(0);
     let padding = vec![0; LARGE_COMMAND_BYTES];
     let command = Command { client: CLIENT, number: 0, register: 0, change, padding };
@@ -56,7 +60,8 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     let id = leader.id();
 
     let duration = started_at.elapsed();
-    let limit = commit_time_max(plan);
+    let retransmission_time = Disturbances::of_run().retransmission_time() - retransmitted_before;
+    let limit = commit_time_max(plan, retransmission_time);
     if let Err(error) = result {
         report!(NAME, "a large command failed at member {id}: {error}");
     } else if duration > limit {
@@ -95,7 +100,7 @@ fn is_data_voter(node: u64) -> bool {
 
 /// Returns the time in which the large command must commit, if its copies for all followers share
 /// the thinnest link, and the route passes through all members.
-fn commit_time_max(plan: &Plan) -> Duration {
+fn commit_time_max(plan: &Plan, retransmission_time: Duration) -> Duration {
     let qualities = || plan.qualities.iter().map(|link| link.quality);
     let bandwidth = qualities().map(|quality| quality.bandwidth).min().unwrap_or(1);
     let latency = qualities().map(|quality| quality.latency).max().unwrap_or(0);
@@ -104,5 +109,9 @@ fn commit_time_max(plan: &Plan) -> Duration {
     let bandwidth = bandwidth.saturating_sub(IDLE_BYTES_PER_SECOND * u64::from(followers)).max(1);
     let transfer =
         Duration::from_micros(LARGE_COMMAND_BYTES as u64 * TRANSFER_ALLOWANCE_MICROS / bandwidth);
-    (transfer + Duration::from_micros(2 * latency) * ROUND_TRIPS_MAX) * followers
+
+    let round_trip = Duration::from_micros(2 * latency);
+    let usual_retransmissions = round_trip * RETRANSMISSION_ROUND_TRIPS * followers;
+    (transfer + round_trip * WINDOW_ROUND_TRIPS) * followers
+        + usual_retransmissions.max(retransmission_time)
 }

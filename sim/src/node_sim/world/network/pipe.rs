@@ -326,7 +326,7 @@ impl NetworkState {
         // A lost packet may cause an election, which takes longer than the retransmission.
         disturbances.record_delay(pipe.last_arrival - now);
         if latency > link.usual_latency_max() {
-            disturbances.record_fault();
+            disturbances.record_retransmission(latency - link.usual_latency_max());
         }
 
         let mut written = bytes[..count].to_vec();
