@@ -19,7 +19,9 @@ pub struct ClusterDescription {
     pub members: BTreeSet<u64>,
     /// The address of the member that has described the cluster.
     pub address: Option<String>,
-    /// The id of the leader, if one is known.
+    /// The id of the leader, if one is known. Scripts search the text of a member's status for the
+    /// key `leader`, so that key must not occur a second time.
+    #[serde(rename = "leader_node")]
     pub leader: Option<u64>,
     /// The log time in milliseconds, which a restore continues. A witness reports none.
     pub age_ms: Option<u64>,

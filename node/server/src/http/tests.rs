@@ -338,6 +338,21 @@ async fn status_matches_node_status() {
     assert!(status == before || status == *node.status().borrow(), "{status:?}");
 }
 
+/// Scripts on machines without a JSON parser search the text.
+#[tokio::test(start_paused = true)]
+async fn status_has_one_leader_key() {
+    let router = leader_api().await;
+    let is_described = async || {
+        let status = send(&router, "GET", "/v1/status", "").await.json();
+        status["clusters"][0].is_object()
+    };
+    holm_runtime::testing::wait_until(is_described).await;
+
+    let response = send(&router, "GET", "/v1/status", "").await;
+    let text = String::from_utf8(response.body).expect("text");
+    assert_eq!(text.matches(r#""leader":"#).count(), 1, "{text}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn metrics_count_by_route_pattern() {
     let router = leader_api().await;
