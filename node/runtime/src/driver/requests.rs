@@ -203,13 +203,16 @@ impl PendingRequests {
         }
     }
 
-    /// Fails the proposals that an installed snapshot ending at `last` may contain. Their entries
-    /// are never applied individually, so their outcome is unknown.
+    /// Fails the proposals that an installed snapshot ending at `last` contains or excludes.
     pub(super) fn fail_covered_by_snapshot(&mut self, last: EntryId) {
-        // A proposal whose index is not known yet may be in the snapshot too.
+        // The snapshot's entries are never applied individually, so their outcome is unknown. A
+        // proposal whose index is not known yet may be among them.
         self.fail_matching(RequestError::Unknown, |pending| {
             pending.term <= last.term && pending.index.is_none_or(|index| index <= last.index)
         });
+
+        // On an idle cluster, no later entry would end the other proposals of earlier terms.
+        self.fail_before_term(last.term);
     }
 
     /// Fails the pending proposals of terms before `term`, after an entry of `term` was committed.
@@ -578,5 +581,19 @@ mod tests {
         assert_eq!(unplaced.try_recv().unwrap().unwrap_err(), RequestError::Unknown);
         assert!(placed_after.try_recv().is_err());
         assert!(later.try_recv().is_err());
+    }
+
+    #[test]
+    fn snapshot_of_later_term_refuses_proposals_beyond_it() {
+        let mut requests = PendingRequests::default();
+        let (within, mut placed_within) = add_proposal(&mut requests, 2);
+        let (after, mut placed_after) = add_proposal(&mut requests, 2);
+        for (number, index) in [(within, 5), (after, 6)] {
+            requests.proposals.get_mut(&number).unwrap().index = Some(Index(index));
+        }
+
+        requests.fail_covered_by_snapshot(EntryId::new(Term(3), Index(5)));
+        assert_eq!(placed_within.try_recv().unwrap().unwrap_err(), RequestError::Unknown);
+        assert_eq!(placed_after.try_recv().unwrap().unwrap_err(), RequestError::Refused);
     }
 }
