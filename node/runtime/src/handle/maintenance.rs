@@ -76,6 +76,9 @@ impl<S: StateMachine> Node<S> {
     /// cannot be encoded, or [`Error::Stopped`]. [`Error::StateUnavailable`] if the state machine
     /// is already stalled, or a [problem](Self::state_problem) blocks it for the request timeout.
     /// The snapshot's own copy or `sync` gets at least 10 minutes.
+    ///
+    /// A member whose log lacks entries that its database has applied can't take a snapshot until a
+    /// leader has resent them. Without a quorum, it returns the error of its empty entry.
     pub async fn snapshot(&self) -> Result<SnapshotReport, Error> {
         match self.unless_blocked(self.default_timeout(), Box::pin(self.compact())).await {
             // A failed `sync` stops the member, which may publish the reason only a moment later.
@@ -86,6 +89,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Replaces this member's snapshots and compacts its log, however long the applier takes.
     async fn compact(&self) -> Result<SnapshotReport, Error> {
+        let applied = self.status().borrow().applied;
         let _exclusive = self.system.snapshot_lock.lock().await;
         let disk_bytes_before = self.ask_driver(DriverRequest::MeasureDisk).await?;
 
@@ -93,21 +97,30 @@ impl<S: StateMachine> Node<S> {
         // alive.
         self.ask_driver(DriverRequest::ReleaseSpace).await??;
 
-        let mut complete = true;
+        let mut proposed = Ok(());
         let mut newest = Default::default();
         for _ in 0..holm_wal::Snapshots::KEPT {
             bug!(SnapshotRequestSkipsCatchUp =>
                 newest = self.ask_driver(DriverRequest::Snapshot).await??; break);
             // A no-op entry gives the snapshot an index of its own, and makes a follower catch up.
             // A witness can't propose one.
-            complete &=
-                self.is_witness() || self.propose_system(&Command::AdvanceClock).await.is_ok();
+            if !self.is_witness()
+                && let Err(error) = self.propose_system(&Command::AdvanceClock).await
+            {
+                proposed = Err(error);
+            }
             newest = self.ask_driver(DriverRequest::Snapshot).await??;
         }
 
-        let disk_bytes_after = self.ask_driver(DriverRequest::MeasureDisk).await?;
+        // The driver saves nothing while a database's replay waits for entries from a leader.
         let (index, snapshot_bytes) = newest;
         let index = index.0;
+        let complete = proposed.is_ok();
+        if index < applied {
+            proposed?;
+        }
+
+        let disk_bytes_after = self.ask_driver(DriverRequest::MeasureDisk).await?;
         Ok(SnapshotReport { index, snapshot_bytes, disk_bytes_before, disk_bytes_after, complete })
     }
 
