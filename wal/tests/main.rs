@@ -1,5 +1,7 @@
 //! The log's integration tests, and their shared helpers.
 
+#[expect(dead_code, unreachable_pub, reason = "the file is shared with the tests of the node")]
+mod admission;
 mod corpus;
 mod corruption;
 mod crash;
@@ -71,6 +73,9 @@ fn contents(disk: &dyn Disk, name: &str) -> Vec<u8> {
 
 /// Returns the path of a test's directory, which does not exist yet.
 fn directory(name: &str) -> PathBuf {
+    // Each open directory holds about 20 descriptors, most of them as its reserve.
+    admission::admit();
+
     thread_local! {
         /// Each test has a thread of its own, so its directory is removed when the test ends.
         static DIRECTORY: tempfile::TempDir =

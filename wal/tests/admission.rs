@@ -1,0 +1,1 @@
+../../node/runtime/src/testing/admission.rs
