@@ -67,6 +67,18 @@ impl Validator {
         Ok(())
     }
 
+    /// Records the members that may still act on messages that `peer` sent while it was intact.
+    pub(super) fn before_rollback(&mut self, peer: Id) {
+        self.has_rollback = true;
+
+        for me in 0..self.members.len() {
+            let is_connected = self.processes[me].connections.contains_key(&peer);
+            if is_connected && !self.is_behind_expected(me, peer) {
+                self.processes[me].unnoticed_rollbacks.insert(peer);
+            }
+        }
+    }
+
     /// Whether `peer` lacks a vote or an entry that `me` expects on its connection.
     pub(super) fn is_behind_expected(&self, me: Id, peer: Id) -> bool {
         let connection = self.spec.members[me].connections.get(&peer);

@@ -63,7 +63,8 @@ impl Validator {
         match *event {
             Input::Form(_) => self.processes[me].input = Some(Trigger::Bootstrap),
             Input::MetadataSaved => self.processes[me].input = Some(Trigger::MetadataSaved),
-            Input::Connected(_) | Input::Disconnected(_) => {
+            Input::Connected(peer) | Input::Disconnected(peer) => {
+                self.processes[me].unnoticed_rollbacks.retain(|id| self.members[*id] != peer);
                 self.processes[me].is_exchange_settled = false;
                 self.processes[me].followed_term = None;
             }

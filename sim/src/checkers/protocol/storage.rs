@@ -19,7 +19,7 @@ impl Validator {
         // The disk may have been replaced while the member was down.
         let previous = std::mem::take(&mut self.processes[me]);
         if self.reverted.remove(&self.members[me].node) {
-            self.has_rollback = true;
+            self.before_rollback(me);
             self.take(me, Action::Revert(record))?;
         } else if previous.variables.is_none() && record.log.index > 0 {
             // A restore has written the first entry.

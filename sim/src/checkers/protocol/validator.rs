@@ -76,6 +76,9 @@ pub(super) struct Process {
     pub(super) followed_term: Option<u64>,
     /// Whether each peer was behind its bound when it connected.
     pub(super) suspects: BTreeMap<Id, bool>,
+    /// The peers that were intact when their disks were reverted, and have not connected since. All
+    /// their messages to this member come from the process before the rollback.
+    pub(super) unnoticed_rollbacks: BTreeSet<Id>,
     pub(super) bounds: BTreeMap<Id, probe::Bound>,
 }
 
@@ -110,7 +113,7 @@ impl Validator {
     /// invariant no longer holds afterwards.
     pub(super) fn take(&mut self, me: Id, action: Action) -> Check {
         self.counts[action.ordinal()] += 1;
-        let mut result = self.spec.step(me, &action);
+        let mut result = self.step_in_causal_order(me, &action);
 
         // A clock beyond the drift bound may end a member's promise not to vote too early.
         if result.is_err() && self.assumptions.exceeds_drift {
@@ -130,6 +133,27 @@ impl Validator {
         }
 
         result.map_err(|rule| self.violation(me, &action.describe(), rule))
+    }
+
+    /// Takes a step in the specification, whose guards see a peer's current state. A message from
+    /// before a rollback of that peer is judged as if it had been handled before the rollback.
+    fn step_in_causal_order(&mut self, me: Id, action: &Action) -> spec::Check {
+        let (Action::PreVote(peer, _) | Action::Grant(peer) | Action::CountVote(peer)) = *action
+        else {
+            return self.spec.step(me, action);
+        };
+        if !self.processes[me].unnoticed_rollbacks.contains(&peer) {
+            return self.spec.step(me, action);
+        }
+
+        // The peer has passed this guard at the time of its rollback.
+        self.spec.disabled.push(Guard::PeerIsChecked);
+        let result = self.spec.step(me, action);
+        self.spec.disabled.pop();
+
+        // The rollback has voided all pre-votes for the old process.
+        self.spec.members[peer].pre_voters.remove(&me);
+        result
     }
 
     /// Takes a step with `guards` switched off. If it succeeds, counts a use of `excuse`, the
