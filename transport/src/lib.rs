@@ -56,6 +56,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod wake_filter;
 mod wire;
 
 pub use compat::*;
@@ -80,6 +81,8 @@ pub use proxy::fuzz::{fuzz_proxy_http, fuzz_proxy_socks};
 pub use proxy::{Proxy, ProxyError};
 pub use status::{DropReason, Neighbours, PeerStatus, Reachability, RefusalReason, Traffic};
 pub use transport::{Inbound, Transport};
+#[doc(hidden)]
+pub use wake_filter::WakeFilter;
 
 /// Compiles and runs the README's example as a doctest.
 #[cfg(doctest)]

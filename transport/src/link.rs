@@ -31,6 +31,7 @@ use crate::peer::{PeerHandle, ProcessId};
 use crate::relay::update_route;
 use crate::shared::Shared;
 use crate::status::Reachability;
+use crate::wake_filter::when_woken;
 use holm_raft_core::NodeId;
 use std::future::{Future, pending};
 use std::pin::Pin;
@@ -135,17 +136,25 @@ impl Link {
             }
         };
 
-        let current = self.current.as_mut().map(|active| &mut active.future);
         let draining = self.draining.as_mut().map(|active| &mut active.future);
+        let replacement_deadline = self.replacement_deadline;
+        let rare_event = async {
+            tokio::select! { biased;
+                _ = poll_optional(draining) => LinkEvent::Drained,
+                attempt = self.dials.next() => LinkEvent::Dialled(attempt),
+                () = sleep_until_optional(self.redial_at) => LinkEvent::Redial,
+                () = sleep_until_optional(replacement_deadline) => LinkEvent::ReplacementTimedOut,
+                () = self.peer.restart_requested.notified() => LinkEvent::RestartRequested,
+                () = self.peer.address_changed.notified() => LinkEvent::AddressChanged,
+            }
+        };
+
+        // Each frame of the current connection wakes this task, and concerns no other branch.
+        let current = self.current.as_mut().map(|active| &mut active.future);
         tokio::select! { biased;
-            connection = accept => LinkEvent::Accepted(connection),
+            connection = when_woken(accept) => LinkEvent::Accepted(connection),
             reason = poll_optional(current) => LinkEvent::Ended(reason),
-            _ = poll_optional(draining) => LinkEvent::Drained,
-            attempt = self.dials.next() => LinkEvent::Dialled(attempt),
-            () = sleep_until_optional(self.redial_at) => LinkEvent::Redial,
-            () = sleep_until_optional(self.replacement_deadline) => LinkEvent::ReplacementTimedOut,
-            () = self.peer.restart_requested.notified() => LinkEvent::RestartRequested,
-            () = self.peer.address_changed.notified() => LinkEvent::AddressChanged,
+            event = when_woken(rare_event) => event,
         }
     }
 

@@ -9,6 +9,7 @@ use crate::path::{Path, PathKind};
 use crate::peer::{PeerHandle, ProcessId};
 use crate::shared::Shared;
 use crate::status::DropReason;
+use crate::wake_filter::when_woken;
 use crate::wire::decoder::FrameDecoder;
 use crate::wire::encoder::FrameEncoder;
 use crate::wire::fragment::Reassembler;
@@ -114,8 +115,8 @@ pub(crate) async fn run(
 
     let io = ConnectionIo { shared: &shared, peer: &peer, member: process.member };
     tokio::select! { biased;
-        reason = io.read(&mut reader, &mut decoder) => reason,
-        reason = io.write(&mut writer, &mut encoder, dialler, mode) => reason,
+        reason = when_woken(io.read(&mut reader, &mut decoder)) => reason,
+        reason = when_woken(io.write(&mut writer, &mut encoder, dialler, mode)) => reason,
     }
 }
 
