@@ -36,6 +36,7 @@ mod health_log;
 mod housekeeping;
 mod identity;
 mod idle_ticks;
+mod inbox;
 mod initial_version;
 mod link_monitor;
 mod listening;
@@ -94,6 +95,7 @@ use holm_transport::Inbound;
 use housekeeping::Housekeeping;
 use identity::IdentityCheck;
 use idle_ticks::{IdleTicks, next_tick};
+use inbox::{ExternalChannels, Inbox, LoopInput};
 use initial_version::InitialVersion;
 use link_monitor::LinkMonitor;
 use listening::ListeningPeriod;
@@ -136,11 +138,7 @@ struct Driver {
     clock_entries: ClockEntries,
     /// `None` outside a test cluster.
     idle_ticks: Option<IdleTicks>,
-    inbound: mpsc::Receiver<Inbound>,
-    requests: mpsc::Receiver<DriverRequest>,
-    /// The completion events of disk jobs. At most one job of each kind is in flight, so the
-    /// channel holds only a few events.
-    disk_events: mpsc::UnboundedReceiver<DiskEvent>,
+    inbox: Inbox,
     pending: PendingRequests,
     batcher: Batcher,
     commit_notifications: CommitNotifications,
@@ -163,47 +161,11 @@ struct Driver {
     undecodable_total: u64,
 }
 
-/// An input of the event loop.
-enum LoopInput {
-    Tick,
-    /// The driver yielded to other tasks, and no other input arrived in the meantime.
-    Yielded,
-    Request(DriverRequest),
-    Inbound(Inbound),
-    Disk(DiskEvent),
-    /// A report from the applier task. `None` means that the task has panicked or that the runtime
-    /// is shutting down.
-    Report(Option<Report>),
-    /// The last handle to the node was dropped.
-    HandlesDropped,
-}
-
-impl LoopInput {
-    /// Whether housekeeping may have to react. That is not so for the inputs of an idle member.
-    const fn is_change(&self) -> bool {
-        match self {
-            Self::Tick | Self::Yielded => false,
-            Self::Inbound(Inbound::Message(message)) => {
-                !matches!(message.body, Body::Heartbeat { .. } | Body::HeartbeatAck { .. })
-            }
-            Self::Request(request) => {
-                !matches!(request, DriverRequest::Members { .. } | DriverRequest::Committed { .. })
-            }
-            _ => true,
-        }
-    }
-}
-
 /// The running state machine, and the check that it belongs to this cluster.
 struct StateMachineParts {
     applier: ApplierHandle,
+    reports: mpsc::UnboundedReceiver<Report>,
     identity: IdentityCheck,
-}
-
-/// The channels on which the transport's events and the handles' requests arrive.
-struct Inboxes {
-    inbound: mpsc::Receiver<Inbound>,
-    requests: mpsc::Receiver<DriverRequest>,
 }
 
 impl Driver {
@@ -215,10 +177,9 @@ impl Driver {
         state_machine: StateMachineParts,
         access: PeerAccess,
         status: StatusPublisher,
-        inboxes: Inboxes,
+        channels: ExternalChannels,
     ) -> Self {
-        let StateMachineParts { applier, identity } = state_machine;
-        let Inboxes { inbound, requests } = inboxes;
+        let StateMachineParts { applier, reports, identity } = state_machine;
 
         let (mut cx, disk_events) = Context::new(context);
         cx.capabilities.machine.clone_from(&identity.own.machine);
@@ -237,9 +198,7 @@ impl Driver {
             state_monitor: StateMonitor::default(),
             fetcher: Fetcher::default(),
             clock_entries: ClockEntries::default(),
-            inbound,
-            requests,
-            disk_events,
+            inbox: Inbox::new(disk_events, reports, channels),
             pending: PendingRequests::default(),
             batcher: Batcher::default(),
             commit_notifications: CommitNotifications::default(),
@@ -289,6 +248,7 @@ impl Driver {
         self.publish_status(Some(&stop));
 
         // Stopping the applier drops the response channels, which wakes the waiting callers.
+        self.inbox.discard_reports();
         self.applier.stop().await;
         self.fetcher.stop().await;
         self.cx.system.views.stop().await;
@@ -318,12 +278,7 @@ impl Driver {
             let first_input = tokio::select! {
                 biased;
                 () = next_tick(&mut timer, pause) => LoopInput::Tick,
-                Some(event) = self.disk_events.recv() => LoopInput::Disk(event),
-                report = self.applier.reports().recv() => LoopInput::Report(report),
-                Some(inbound) = self.inbound.recv() => LoopInput::Inbound(inbound),
-                request = self.requests.recv() => {
-                    request.map_or(LoopInput::HandlesDropped, LoopInput::Request)
-                }
+                input = self.inbox.recv() => input,
                 // While a batch is growing, this always-ready branch keeps the loop from blocking.
                 () = async {}, if self.batcher.is_yielding() => LoopInput::Yielded,
             };
@@ -352,27 +307,17 @@ impl Driver {
 
         // The components that start this work bound its amount, so it needs no budget.
         let mut internal_inputs = 0;
-        while let Ok(event) = self.disk_events.try_recv() {
-            self.handle_input(LoopInput::Disk(event))?;
-            internal_inputs += 1;
-        }
-        while let Ok(report) = self.applier.reports().try_recv() {
-            self.handle_input(LoopInput::Report(Some(report)))?;
+        while let Some(input) = self.inbox.try_recv_internal() {
+            self.handle_input(input)?;
             internal_inputs += 1;
         }
 
         // Peers and callers can refill their queues without end, which would postpone the write.
         let mut budget = inputs_max;
         while budget > 0
-            && let Ok(inbound) = self.inbound.try_recv()
+            && let Some(input) = self.inbox.try_recv_external()
         {
-            self.handle_input(LoopInput::Inbound(inbound))?;
-            budget -= 1;
-        }
-        while budget > 0
-            && let Ok(request) = self.requests.try_recv()
-        {
-            self.handle_input(LoopInput::Request(request))?;
+            self.handle_input(input)?;
             budget -= 1;
         }
 

@@ -86,7 +86,6 @@ pub(super) struct ApplierHandle {
     /// The number of bytes that were sent to the applier since the newest snapshot was started.
     bytes_since_snapshot: u64,
     work: mpsc::UnboundedSender<Work>,
-    reports: mpsc::UnboundedReceiver<Report>,
     shared: ApplierShared,
     task: JoinHandle<()>,
 }
@@ -102,17 +101,12 @@ impl ApplierHandle {
         read_floor: Index,
         clock: Arc<dyn Clock>,
         metrics: Arc<MetricsRecorder>,
+        reports: mpsc::UnboundedSender<Report>,
     ) -> Self {
         let (work, work_receiver) = mpsc::unbounded_channel();
-        let (report_sender, reports) = mpsc::unbounded_channel();
         let shared = ApplierShared::default();
-        let channels = Channels {
-            work: work_receiver,
-            reports: report_sender,
-            shared: shared.clone(),
-            clock,
-            metrics,
-        };
+        let channels =
+            Channels { work: work_receiver, reports, shared: shared.clone(), clock, metrics };
         let task = replica.start(applied, channels);
 
         Self {
@@ -130,7 +124,6 @@ impl ApplierHandle {
             in_flight_bytes: 0,
             bytes_since_snapshot: 0,
             work,
-            reports,
             shared,
             task,
         }
@@ -297,7 +290,6 @@ impl ApplierHandle {
     pub(super) async fn stop(self) {
         self.shared.stopping.store(true, Ordering::Relaxed);
         drop(self.work);
-        drop(self.reports);
         // The panic hook has already reported any panic.
         let _ = self.task.await;
     }
@@ -326,11 +318,6 @@ impl ApplierHandle {
     /// The number of bytes that were sent to the applier since the newest snapshot was started.
     pub(super) const fn bytes_since_snapshot(&self) -> u64 {
         self.bytes_since_snapshot
-    }
-
-    /// The channel on which the applier reports its progress.
-    pub(super) const fn reports(&mut self) -> &mut mpsc::UnboundedReceiver<Report> {
-        &mut self.reports
     }
 
     /// Records that the applier has applied a batch of `bytes` bytes that ends at the index `to`.

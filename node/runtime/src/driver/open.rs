@@ -18,7 +18,7 @@ use super::rollbacks::RollbackDetector;
 use super::snapshots::SnapshotManager;
 use super::status::StatusPublisher;
 use super::witness::WitnessMonitor;
-use super::{Driver, Inboxes, StateMachineParts};
+use super::{Driver, ExternalChannels, StateMachineParts};
 use crate::cluster::fault_tolerance::Situation;
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::IncarnationNumber;
@@ -205,9 +205,9 @@ pub(super) async fn open(
     };
 
     let context = ContextParts { config, env, me, boot_id, raft, transport, system, metrics };
-    let inboxes = Inboxes { inbound, requests: inbox };
+    let channels = ExternalChannels { inbound, requests: inbox };
     let mut driver =
-        Driver::new(context, log, snapshots, state_machine, access, publisher, inboxes);
+        Driver::new(context, log, snapshots, state_machine, access, publisher, channels);
     driver.links = LinkMonitor::start(&mut driver.cx, options, timeouts_sender);
     driver.witness = WitnessMonitor::start(&driver.cx, &driver.status, witness_sender);
     driver.initial_version = initial_version;
@@ -345,8 +345,16 @@ async fn start_applier(
     let clock = Arc::clone(&env.clock);
     let metrics = Arc::clone(metrics);
     let state_kind = if stored.is_some() { StateKind::Database } else { StateKind::Memory };
-    let mut applier =
-        ApplierHandle::start(replica, state_kind, applied, read_floor, clock, metrics);
+    let (report_sender, reports) = mpsc::unbounded_channel();
+    let mut applier = ApplierHandle::start(
+        replica,
+        state_kind,
+        applied,
+        read_floor,
+        clock,
+        metrics,
+        report_sender,
+    );
     if hold.is_some() {
         applier.set_hold(hold);
     }
@@ -359,7 +367,7 @@ async fn start_applier(
     {
         applier.expect_missing_receipts(stored.index);
     }
-    Ok(StateMachineParts { applier, identity })
+    Ok(StateMachineParts { applier, reports, identity })
 }
 
 fn is_only_data_member(me: MemberId, configuration: &Configuration) -> bool {
