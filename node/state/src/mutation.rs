@@ -416,4 +416,6 @@ holm_raft_core::mutations! {
     LargeRepliesKept,
     /// A database is not told the version of the image that it loads.
     ImageVersionNotAnnounced,
+    /// The driver sleeps through the deadlines of its components.
+    HousekeepingDeadlineMissed,
 }

@@ -24,11 +24,11 @@ use holm_raft_core::{
     Raft, RequestNumber, bug, quorum,
 };
 use holm_transport::{KeyPair, KeyRing, Reachability, Transport};
-use holm_wal::JobCallback;
+use holm_wal::{Job, JobCallback};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// The number of round trips to allow for a request that involves a quorum.
 const ROUND_TRIPS_PER_EXCHANGE: u64 = 4;
@@ -320,6 +320,20 @@ impl Context {
         WakeOnDrop(self.disk_events.clone())
     }
 
+    /// Starts a disk job, and returns the channel for its result. Housekeeping follows its end.
+    pub(super) fn run_disk_job(&self, job: Job) -> oneshot::Receiver<io::Result<()>> {
+        let (sender, receiver) = oneshot::channel();
+        let wake = self.wake_on_drop();
+        let report = move |result| {
+            // The send fails only if the driver has stopped.
+            let _ = sender.send(result);
+            drop(wake);
+        };
+
+        self.env.disk.run(job, Box::new(report));
+        receiver
+    }
+
     /// Drops a value on a disk thread, because unmapping a large file is slow.
     pub(super) fn drop_in_background(&self, value: impl Send + 'static) {
         let job = move || {
@@ -414,7 +428,7 @@ impl Context {
         let Some(shutdown) = &self.shutdown else { return Ok(()) };
         let awaits_transfer = self.is_leader() && self.best_successor().is_some();
 
-        if (awaits_transfer || !is_drained) && self.ticks() < shutdown.deadline {
+        if (awaits_transfer || !is_drained) && !self.schedule.has_reached(shutdown.deadline) {
             return Ok(());
         }
         Err(shutdown.stop.clone())

@@ -176,6 +176,10 @@ impl Exporter {
     pub(super) fn advance(&mut self, cx: &Context) -> Option<&str> {
         let elapsed_ms = |since: u64| (cx.ticks() - since) * millis(cx.config.tick);
 
+        if matches!(self.state, ExportState::Requested | ExportState::Running) {
+            cx.schedule.wake_for_sample();
+        }
+
         // Release the export of a member that has stopped fetching it.
         if self.fetched_at.take_if(|at| elapsed_ms(*at) > FETCH_PAUSE_MS_MAX).is_some() {
             cx.drop_in_background(self.fetched.take());
@@ -202,11 +206,6 @@ impl Exporter {
     /// Whether a requested export waits for a new log entry.
     pub(super) fn needs_entry(&self, applier: &ApplierHandle) -> bool {
         matches!(self.state, ExportState::Requested) && applier.sent() <= self.last_index
-    }
-
-    /// Whether a copy is requested or being saved.
-    pub(super) const fn is_busy(&self) -> bool {
-        matches!(self.state, ExportState::Requested | ExportState::Running)
     }
 
     /// Whether a requested copy of the database can start. The copy waits a bounded time for a

@@ -49,16 +49,7 @@ impl FileWriter {
         self.in_flight = None;
 
         if self.due_at.take_if(|tick| cx.schedule.has_reached(*tick)).is_some() {
-            let (sender, in_flight) = oneshot::channel();
-            let wake = cx.wake_on_drop();
-            let report = move |result| {
-                // The send fails only if the driver has stopped.
-                let _ = sender.send(result);
-                drop(wake);
-            };
-
-            cx.env.disk.run(job(), Box::new(report));
-            self.in_flight = Some(in_flight);
+            self.in_flight = Some(cx.run_disk_job(job()));
         }
         Ok(())
     }

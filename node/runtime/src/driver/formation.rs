@@ -99,6 +99,13 @@ impl Formation {
         matches!(self, Self::Waiting | Self::Forming { may_join: true, .. })
     }
 
+    /// Names the tick of the next announcement as a deadline, until the cluster is formed.
+    pub(super) fn name_deadline(&self, cx: &Context) {
+        if self.is_forming() {
+            cx.schedule.wake_at(cx.ticks().next_multiple_of(READY_TICKS) + 1);
+        }
+    }
+
     /// Advances the bootstrap of a new cluster.
     ///
     /// Announces that this member is ready. Once all members of the topology are ready, the member

@@ -44,6 +44,7 @@ struct CoreState {
     role: &'static str,
     leader: Option<MemberId>,
     election_ticks: u32,
+    is_disk_stalled: bool,
     witness: Option<WitnessStatus>,
 }
 
@@ -58,6 +59,7 @@ impl Housekeeping {
             role: cx.raft.status_summary().role,
             leader: cx.raft.leader(),
             election_ticks: cx.raft.effective_election_ticks(),
+            is_disk_stalled: cx.raft.is_disk_stalled(),
             witness: cx.raft.witness_status(),
         };
 
@@ -149,26 +151,12 @@ impl Driver {
         }
         self.witness.advance(&self.cx, &self.status)?;
 
-        if self.has_work_in_progress() {
+        // A test cluster skips ticks by its own rule, which relies on housekeeping at all others.
+        if self.idle_ticks.is_some() {
             self.cx.schedule.wake_next_tick();
         }
         self.housekeeping.schedule_refresh(&self.cx);
         Ok(())
-    }
-
-    /// Whether a component is measuring or polling something at each tick.
-    fn has_work_in_progress(&self) -> bool {
-        // A test cluster skips ticks by its own rule, which relies on housekeeping at all others.
-        self.idle_ticks.is_some()
-            || self.log.is_busy(self.applier.committed())
-            || self.snapshots.is_busy()
-            || self.pending.has_proposals()
-            || self.applier.progress().is_some()
-            || self.formation.is_forming()
-            || self.restoration.is_installing()
-            || (self.initial_version.is_pending() && self.cx.raft.leader().is_some())
-            || self.cx.problem.is_some()
-            || self.cx.is_stopping()
     }
 
     /// Checks the state machine's identity and health, replaces a lost database, and announces the
@@ -215,6 +203,11 @@ impl Driver {
             self.pending.retry_lost(link, now);
         }
 
+        // The timeouts of a proposal depend on whether the links are transmitting.
+        if self.pending.has_proposals() {
+            self.cx.schedule.wake_for_sample();
+        }
+
         let elapsed_ticks = self.cx.ticks() - self.housekeeping.expired_at;
         if elapsed_ticks >= EXPIRY_TICKS {
             self.housekeeping.expired_at = self.cx.ticks();
@@ -228,7 +221,7 @@ impl Driver {
             }
         }
 
-        if self.pending.has_reads() || self.rpc.has_calls() {
+        if self.pending.has_reads() || self.rpc.has_calls() || self.snapshots.is_sending() {
             self.cx.schedule.wake_at(self.housekeeping.expired_at + EXPIRY_TICKS);
         }
     }
@@ -236,7 +229,7 @@ impl Driver {
     /// Checks the log, gives back its surplus space, and saves the commit index.
     fn maintain_log(&mut self, now: u64) -> Result<(), Stop> {
         self.log.check()?;
-        self.snapshots.complete_requests(&mut self.log);
+        self.snapshots.complete_requests(&self.cx, &mut self.log);
         self.log.release_space_if_quiet(&self.cx, now);
 
         // A shrinking log needs an fsync without any write, and one that found the disk full is
@@ -246,6 +239,7 @@ impl Driver {
         self.log.write_commit_hint(&self.cx, self.applier.committed());
 
         self.log.update_disk_status(&self.cx, now);
+        self.log.name_deadline(&self.cx, self.applier.committed());
         Ok(())
     }
 
@@ -262,6 +256,7 @@ impl Driver {
         if !is_saving && !self.listening.is_active() {
             self.formation.advance(&mut self.cx, &mut self.restoration)?;
         }
+        self.formation.name_deadline(&self.cx);
         Ok(())
     }
 

@@ -91,6 +91,11 @@ impl InitialVersion {
         } else if is_caught_up(cx, applier) {
             self.propose_if_due(cx, &builds, target);
         }
+
+        // The time limits of this wait follow the measured round trips.
+        if cx.raft.leader().is_some() {
+            cx.schedule.wake_for_sample();
+        }
     }
 
     /// Saves the version at which the member began to serve.

@@ -78,12 +78,14 @@ impl LogWriter {
         self.disk_health.status()
     }
 
-    /// Whether a job is in flight or due: a sync, a retry on a full disk, the creation of a file,
-    /// or the commit hint for `committed`.
-    pub(super) fn is_busy(&self, committed: Index) -> bool {
+    /// Names a deadline while a job is in flight or due. The status shows the age of a write, and
+    /// neither free space nor the end of an earlier commit hint causes an event.
+    pub(super) fn name_deadline(&self, cx: &Context, committed: Index) {
         let needs_hint =
             self.commit_hints.hinted_index < committed && self.wal.term(committed).is_some();
-        self.wal.is_syncing() || self.is_disk_full() || self.space.is_reserving() || needs_hint
+        if self.wal.is_syncing() || self.is_disk_full() || self.space.is_reserving() || needs_hint {
+            cx.schedule.wake_for_sample();
+        }
     }
 
     /// Fails if the log has detected a disk error.
@@ -152,7 +154,7 @@ impl LogWriter {
         bug!(SyncErrorSwallowed => result = Ok(()));
 
         match self.wal.finish_sync(result) {
-            // No data is lost. The next tick retries the fsync.
+            // No data is lost. The next housekeeping retries the fsync.
             Err(error @ holm_wal::Error::Full { .. }) => {
                 self.on_disk_full(cx, &error.to_string());
                 return Ok(());

@@ -369,8 +369,5 @@ fn save(
     let origin = origin.clone();
     let job = move || staged_files::save_origin(&*disk, me, &origin).and_then(|()| save_snapshot());
 
-    // The send fails only if the driver has stopped.
-    let (sender, receiver) = oneshot::channel();
-    cx.env.disk.run(Box::new(job), Box::new(move |result| _ = sender.send(result)));
-    receiver
+    cx.run_disk_job(Box::new(job))
 }

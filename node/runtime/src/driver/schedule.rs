@@ -4,8 +4,13 @@
 //! it decides to wait, and names it again in each housekeeping until the wait is over.
 
 use crate::config::time::millis;
+use holm_raft_core::bug;
 use std::cell::Cell;
 use std::time::Duration;
+
+/// The pause before a sample is the time since the last change, divided by this.
+const SAMPLE_PAUSE_DIVISOR: u64 = 4;
+const SAMPLE_PAUSE_MS_MAX: u64 = 100;
 
 /// The ticks that have passed, and the earliest tick for which a component waits.
 pub(super) struct Schedule {
@@ -41,6 +46,13 @@ impl Schedule {
         self.wake_at(self.ticks + 1);
     }
 
+    /// Names a deadline for observing something that changes without an event, such as the age of a
+    /// write. Each wait begins with a change, so the samples can get rarer while there is none.
+    pub(super) fn wake_for_sample(&self) {
+        let unchanged_ms = (self.ticks - self.changed_at) * self.tick_ms;
+        self.wake_after((unchanged_ms / SAMPLE_PAUSE_DIVISOR).clamp(1, SAMPLE_PAUSE_MS_MAX));
+    }
+
     /// Names the first tick that is at least `delay_ms` after the latest one as a deadline.
     pub(super) fn wake_after(&self, delay_ms: u64) {
         self.wake_at(self.ticks.saturating_add(delay_ms.div_ceil(self.tick_ms)));
@@ -48,6 +60,7 @@ impl Schedule {
 
     /// Names a tick as a deadline.
     pub(super) fn wake_at(&self, tick: u64) {
+        bug!(HousekeepingDeadlineMissed => if tick > self.ticks + 1 { return });
         self.due_at.set(self.due_at.get().min(tick));
     }
 
@@ -126,6 +139,25 @@ mod tests {
             }
         }
         ticks
+    }
+
+    #[test]
+    fn samples_get_rarer_until_next_change() {
+        let mut schedule = Schedule::new(Duration::from_millis(10));
+        let mut pauses = Vec::new();
+        for tick in 1..=101 {
+            schedule.count_tick();
+            if schedule.take_due() {
+                schedule.wake_for_sample();
+                pauses.push(schedule.ticks_until_due());
+            }
+            if tick == 100 {
+                schedule.on_change();
+            }
+        }
+
+        pauses.dedup();
+        assert_eq!(pauses, [1, 2, 3, 4, 5, 6, 8, 10, 1]);
     }
 
     #[test]

@@ -183,7 +183,7 @@ impl SnapshotManager {
 
     /// Responds to the callers whose snapshot is durable, once the log has removed the files that
     /// it no longer needs.
-    pub(super) fn complete_requests(&mut self, log: &mut LogWriter) {
+    pub(super) fn complete_requests(&mut self, cx: &Context, log: &mut LogWriter) {
         let index = Index(self.index());
         if self.requests.iter().any(|(needed, _)| *needed <= index) && log.release_space() {
             let bytes = self.newest.as_ref().map_or(0, |snapshot| snapshot.data.len() as u64);
@@ -191,6 +191,11 @@ impl SnapshotManager {
                 // The send fails if the caller has stopped waiting.
                 let _ = reply.send(Ok((index, bytes)));
             }
+        }
+
+        // The log removes its files in the background, and reports no event.
+        if !self.requests.is_empty() {
+            cx.schedule.wake_for_sample();
         }
     }
 
@@ -259,10 +264,9 @@ impl SnapshotManager {
         }
     }
 
-    /// Whether a caller waits for a snapshot, or a snapshot is being exported or sent.
-    pub(super) fn is_busy(&self) -> bool {
-        let is_exporting = self.exporter.as_ref().is_some_and(Exporter::is_busy);
-        is_exporting || !self.requests.is_empty() || !self.outgoing.is_empty()
+    /// Whether a snapshot is kept for a follower.
+    pub(super) fn is_sending(&self) -> bool {
+        !self.outgoing.is_empty()
     }
 
     /// Whether the export of a database waits for a new log entry.

@@ -54,9 +54,14 @@ impl StateMonitor {
             cx.problem = problem;
         }
 
+        // Neither a hang nor the end of a problem causes an event.
+        if !self.was_idle || cx.problem.is_some() {
+            cx.schedule.wake_for_sample();
+        }
+
         if cx.problem.is_some()
             && cx.is_leader()
-            && cx.ticks() >= self.transfer_at
+            && cx.schedule.has_reached(self.transfer_at)
             && let Some(to) = cx.best_successor()
             && cx.raft.is_healthy_follower(to)
         {
@@ -72,7 +77,7 @@ impl StateMonitor {
         bug!(HungApplierIgnored => progress = None);
         bug!(IdleApplierStalls => progress = progress.or(Some(self.progress)));
 
-        // An idle applier is not observed at each tick, but one with new work is at the next.
+        // An idle applier is rarely observed, but one with new work is at the next tick.
         if std::mem::replace(&mut self.was_idle, progress.is_none()) {
             self.idle_at = cx.ticks() - 1;
             self.progressed_at = self.idle_at;
