@@ -226,15 +226,27 @@ impl Shared {
 pub(crate) async fn maintain_routes(shared: Arc<Shared>) {
     let mut recheck_at = Duration::ZERO;
     loop {
-        tokio::select! { biased;
-            () = shared.routes_changed.notified() => (),
-            () = sleep_until(shared.started_at + recheck_at) => (),
-        }
+        let is_notified = tokio::select! { biased;
+            () = shared.routes_changed.notified() => true,
+            () = sleep_until(shared.started_at + recheck_at) => false,
+        };
 
+        let may_have_changed = is_notified || shared.now() >= shared.routing().table.deadline();
         recheck_at = shared.refresh_routes();
         shared.announce_removed().await;
+
+        // Most routes of a large cluster are idle, and need nothing unless a link has changed.
+        let policy = shared.keepalive_policy();
+        let next_check = shared.now() + policy.active_interval();
         for peer in shared.peers() {
-            recheck_at = recheck_at.min(update_route(&shared, &peer).await);
+            let is_idle = peer.has_relay_route()
+                && peer.path(PathKind::Relayed).keepalive.ping_due_at(&policy) > next_check;
+            let due_at = if is_idle && !may_have_changed {
+                next_check
+            } else {
+                update_route(&shared, &peer).await
+            };
+            recheck_at = recheck_at.min(due_at);
         }
     }
 }

@@ -67,6 +67,7 @@ mod witness;
 mod write_monitor;
 
 pub use crate::cluster::control::CallError;
+pub(crate) use housekeeping::interval_factor;
 pub(crate) use identity::UnknownDatabase;
 pub(crate) use options::DriverOptions;
 pub(crate) use removal_check::non_member_identity;

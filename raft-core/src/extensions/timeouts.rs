@@ -209,6 +209,11 @@ impl Raft {
     fn required_ticks(&self) -> u32 {
         let Core { config, peers, timeouts, .. } = &self.core;
 
+        // A learner waits only for its leader, so its ticks cost the same in any cluster.
+        if let Some(link) = self.learner_link() {
+            return config.timeout_for(link.round_trip_millis);
+        }
+
         // On a local network even the slowest link fits, and no tick has to find the quorum's.
         let round_trips = peers.links().values().map(|link| link.round_trip_millis);
         let mut for_links = config.timeout_for(round_trips.max().unwrap_or(0));
@@ -241,9 +246,16 @@ impl Raft {
 
     /// Whether this member is a permanent learner that is connected to its leader.
     fn is_quiet_learner(&self) -> bool {
+        self.learner_link().is_some()
+    }
+
+    /// Returns the link to the leader, if this member is a permanent learner.
+    fn learner_link(&self) -> Option<&PeerLink> {
         let core = &self.core;
-        core.configuration().role(core.config.me) == Some(MemberRole::Learner)
-            && self.leader().is_some_and(|leader| core.adaptive_link(leader.node).is_some())
+        if core.configuration().role(core.config.me) != Some(MemberRole::Learner) {
+            return None;
+        }
+        core.adaptive_link(self.leader()?.node)
     }
 
     /// Returns the heartbeat interval in ticks that this member requests from its leader.

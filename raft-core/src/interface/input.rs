@@ -208,7 +208,7 @@ pub enum Input {
     ///
     /// The effective election timeout is then four times [`Raft::quorum_round_trip_millis`], at
     /// least the configured timeout, and otherwise at most 10 s. It rises immediately and falls
-    /// slowly. Leases are not affected.
+    /// slowly. A learner counts only the round trip to its leader. Leases are not affected.
     AdaptToLinks(Switch),
     /// Sets this member's priority. A leader transfers leadership to the voter that has announced
     /// the highest priority above the leader's own, once that voter has been reachable, caught up

@@ -77,9 +77,13 @@ impl Housekeeping {
     }
 }
 
-/// Returns the factor by which the size of the cluster extends intervals.
+/// Returns the factor by which a cluster of this size extends the intervals of periodic work.
+pub(crate) const fn interval_factor(members: usize) -> u64 {
+    1 + members as u64 / MEMBERS_PER_INTERVAL
+}
+
 fn size_factor(cx: &Context) -> u64 {
-    1 + cx.raft.configuration().members().len() as u64 / MEMBERS_PER_INTERVAL
+    interval_factor(cx.raft.configuration().members().len())
 }
 
 impl Driver {

@@ -11,6 +11,7 @@
 
 use crate::StateMachine;
 use crate::cluster::error::{Error, Size};
+use crate::driver::interval_factor;
 use crate::handle::store_limits::Announcer;
 use crate::handle::{Deadline, Node, NodeInternals, WeakNode};
 use crate::state::capacity::{Capacity, Charge};
@@ -22,10 +23,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// The shortest and the longest interval at which a member checks the store's size, and whether to
-/// announce limits.
+/// The shortest interval at which a member checks the store's size, and whether to announce limits.
 const MONITOR_INTERVAL: Duration = Duration::from_millis(500);
-const IDLE_MONITOR_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest such interval in a small cluster. Each check lists all members.
+const IDLE_MONITOR_INTERVAL_MS: u64 = 2_000;
 /// The percentage of the limit below which the warning ends. It lies below the 80% at which the
 /// warning begins, so that a store near that mark does not flood the log.
 const ALL_CLEAR_PERCENT: u64 = 75;
@@ -175,7 +176,8 @@ pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
             drop(node);
 
             // A commit or a change of the members shows in the status.
-            let _ = timeout(IDLE_MONITOR_INTERVAL, status.changed()).await;
+            let idle_ms = IDLE_MONITOR_INTERVAL_MS * interval_factor(status.borrow().members.len());
+            let _ = timeout(Duration::from_millis(idle_ms), status.changed()).await;
             sleep_until(checked_at + MONITOR_INTERVAL).await;
         }
     });

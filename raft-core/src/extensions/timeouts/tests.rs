@@ -23,6 +23,19 @@ fn timeout_covers_quorum_after_one_failure() {
 }
 
 #[test]
+fn learner_timeout_depends_only_on_its_leader() {
+    let mut cluster = Cluster::led(3, &[MemberRole::Learner], 0);
+    cluster.round_trips.insert(3, 2_000);
+    cluster.run(10);
+    assert_eq!(cluster.raft(2).effective_election_ticks(), 800);
+    assert_eq!(cluster.raft(4).effective_election_ticks(), 300);
+
+    cluster.round_trips.insert(1, 1_000);
+    cluster.run(10);
+    assert_eq!(cluster.raft(4).effective_election_ticks(), 400);
+}
+
+#[test]
 fn timeout_falls_slowly_to_base() {
     let mut cluster = Cluster::led(3, &[], 600);
     let term = cluster.term();
