@@ -261,9 +261,13 @@ impl Context {
     pub(super) fn announcement(&self) -> Announcement {
         let mut announcement = self.raft.announcement();
         announcement.can_lead &= !self.is_stopping() && self.problem.is_none();
-        announcement.can_follow &=
-            !self.is_stopping() && !self.problem.iter().any(StateProblem::blocks_requests);
+        announcement.can_follow = self.can_follow();
         announcement
+    }
+
+    /// Whether this member is healthy enough for a quorum to rely on it.
+    pub(super) fn can_follow(&self) -> bool {
+        self.raft.can_store(self.me.node) && !self.is_stopping() && !self.is_state_blocked()
     }
 
     /// Reads the clock, passes the time to the Raft core, and returns the time in milliseconds.

@@ -14,7 +14,7 @@ pub(super) fn can_store(cx: &Context, peers: &[PeerStatus], id: MemberId) -> boo
     bug!(StalledWitnessCounts => if cx.raft.configuration().is_witness(id) { return true });
 
     // This member judges itself as its peers do, which includes its state machine's problems.
-    if id == cx.me { cx.announcement().can_follow } else { cx.raft.can_store(id.node) }
+    if id == cx.me { cx.can_follow() } else { cx.raft.can_store(id.node) }
 }
 
 /// Whether `id` is this member, or is connected in that incarnation and is not refused.
@@ -42,7 +42,7 @@ pub(super) fn learners_to_inform(
         return Vec::new();
     }
 
-    let has_problem = !cx.announcement().can_follow;
+    let has_problem = !cx.can_follow();
     let learners =
         configuration.members().filter(|(_, role)| !role.is_new_voter() && !role.is_old_voter());
     learners
