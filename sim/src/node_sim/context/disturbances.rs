@@ -6,8 +6,10 @@
 use super::RunState;
 use super::findings::{now, report, trace_note};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The name of the checker of errors.
 pub(crate) const EXPECTED_ERRORS: &str = "expected errors";
@@ -47,8 +49,8 @@ struct Record {
     recovered_at: Option<Duration>,
     /// The recent transmissions and disk jobs, in the order of their starts.
     delays: VecDeque<Delay>,
-    /// The total time by which lost packets have arrived late.
-    retransmission_time: Duration,
+    /// For each lost packet, the time from its expected arrival to its actual one.
+    retransmissions: Vec<Range<Instant>>,
     members: BTreeSet<u64>,
     machines: BTreeMap<u64, Machine>,
 }
@@ -103,15 +105,25 @@ impl Disturbances {
         record.recovered_at = None;
     }
 
-    /// Records a lost packet, which is a fault, and arrives late by `delay`.
-    pub(crate) fn record_retransmission(&self, delay: Duration) {
+    /// Records a lost packet, which is a fault, with the time during which it is overdue.
+    pub(crate) fn record_retransmission(&self, overdue: Range<Instant>) {
         self.record_fault();
-        self.lock().retransmission_time += delay;
+        self.lock().retransmissions.push(overdue);
     }
 
-    /// Returns the total time by which lost packets have arrived late so far.
-    pub(crate) fn retransmission_time(&self) -> Duration {
-        self.lock().retransmission_time
+    /// Returns for how much of `period` any packet was overdue. Overlapping delays count once.
+    pub(crate) fn retransmission_time(&self, period: Range<Instant>) -> Duration {
+        let mut record = self.lock();
+        record.retransmissions.sort_by_key(|overdue| overdue.start);
+
+        let mut total = Duration::ZERO;
+        let mut counted_until = period.start;
+        for overdue in &record.retransmissions {
+            let end = overdue.end.min(period.end);
+            total += end.saturating_duration_since(overdue.start.max(counted_until));
+            counted_until = counted_until.max(end);
+        }
+        total
     }
 
     /// Records that a transmission or a disk job begins, and will take `duration`.

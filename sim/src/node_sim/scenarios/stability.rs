@@ -52,7 +52,6 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
 
     let term = leader.status_now().term;
     let started_at = Instant::now();
-    let retransmitted_before = Disturbances::of_run().retransmission_time();
     let change = Change::Put(0);
     let padding = vec![0; LARGE_COMMAND_BYTES];
     let command = Command { client: CLIENT, number: 0, register: 0, change, padding };
@@ -60,7 +59,8 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     let id = leader.id();
 
     let duration = started_at.elapsed();
-    let retransmission_time = Disturbances::of_run().retransmission_time() - retransmitted_before;
+    let retransmission_time =
+        Disturbances::of_run().retransmission_time(started_at..Instant::now());
     let limit = commit_time_max(plan, retransmission_time);
     if let Err(error) = result {
         report!(NAME, "a large command failed at member {id}: {error}");

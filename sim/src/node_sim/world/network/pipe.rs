@@ -326,7 +326,8 @@ impl NetworkState {
         // A lost packet may cause an election, which takes longer than the retransmission.
         disturbances.record_delay(pipe.last_arrival - now);
         if latency > link.usual_latency_max() {
-            disturbances.record_retransmission(latency - link.usual_latency_max());
+            let expected_at = pipe.idle_at + link.usual_latency_max();
+            disturbances.record_retransmission(expected_at..pipe.idle_at + latency);
         }
 
         let mut written = bytes[..count].to_vec();
