@@ -394,8 +394,7 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn fault_tolerance(&self) -> Option<FaultTolerance> {
         let situation = self.situation.borrow().clone()?;
-        let links = self.status.borrow().links.clone();
-        Some(situation.with_links(&links).fault_tolerance())
+        Some(situation.with_links(&self.status_now()).fault_tolerance())
     }
 
     /// Fails on a witness, which stores no data.

@@ -9,7 +9,7 @@ mod tests;
 
 use super::member_info::MemberInfo;
 use super::members::StorageKind;
-use super::status::LinksStatus;
+use super::status::Status;
 use super::topology::reach::{LinkGraph, reachable};
 use super::topology::{Member, Topology};
 use holm_raft_core::{Configuration, MemberRole, bug};
@@ -222,9 +222,14 @@ impl Layout {
 }
 
 impl Situation {
-    /// Sets the links that both of their ends report.
-    pub(crate) fn with_links(mut self, rows: &[LinksStatus]) -> Self {
-        let links = rows.iter().flat_map(|row| row.links.iter().map(|to| (row.node, *to)));
+    /// Sets the links that both of their ends report in `status`.
+    pub(crate) fn with_links(mut self, status: &Status) -> Self {
+        // The links of a failed member time out one by one. It must not count as a relay meanwhile.
+        let connected = status.members.iter().filter(|member| member.route().is_connected());
+        let connected: BTreeSet<u64> = connected.map(|member| member.node).collect();
+        let rows = status.links.iter().filter(|row| connected.contains(&row.node));
+
+        let links = rows.flat_map(|row| row.links.iter().map(|to| (row.node, *to)));
         let links: BTreeSet<_> = links.collect();
         let layout = &self.layout;
         let reports = |from, to| links.contains(&(layout.id(from), layout.id(to)));
