@@ -9,6 +9,7 @@
 //! | [`transfer`] | thesis §3.10 | leadership transfer |
 //! | [`replication`] | §5.3, §5.4.2 | `AppendEntries`, commitment |
 //! | [`progress`] | §5.3 | `nextIndex` and `matchIndex` |
+//! | [`slow_start`] | | the window after a loss |
 //! | [`log`], [`weights`] | §5.3 | the terms, indexes and sizes of entries |
 //! | [`membership`] | §6, thesis §4 | membership changes |
 //! | [`quorum`] | §6 | majorities, also of joint configurations |
@@ -32,6 +33,7 @@ pub(crate) mod random;
 pub(crate) mod reads;
 pub(crate) mod replication;
 pub(crate) mod requests;
+mod slow_start;
 pub(crate) mod snapshot;
 pub(crate) mod transfer;
 pub(crate) mod validation;

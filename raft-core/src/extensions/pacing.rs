@@ -90,6 +90,14 @@ impl Core {
             if self.timeouts.is_adaptive() {
                 self.tick_pacing(progress);
             }
+            if self.adaptive_link(*node).is_some_and(|link| link.is_congested) {
+                progress.on_congestion();
+            } else if progress.pacing.keeps_up && progress.matched >= self.log.committed() {
+                // The larger window may release entries.
+                leader.dirty |=
+                    progress.is_in_slow_start() && progress.next <= self.log.last().index;
+                progress.end_slow_start();
+            }
 
             if let Some(sender) = progress.snapshot_sender_mut() {
                 sender.wait_for_transmission(self.chunk_transmission_ticks(*node));
@@ -248,7 +256,8 @@ impl Core {
         let link = self.adaptive_link(progress.member.node);
         let bytes_max = progress.pacing.snapshot_bytes.max(RETAINED_BYTES_MIN);
 
-        link.is_some_and(|link| link.is_congested)
+        // A slow start empties the queue, although the link is no faster than before.
+        link.is_some_and(|link| link.is_congested || progress.is_in_slow_start())
             && (start..index).contains(&progress.matched)
             && self.weights.between(start, index) < bytes_max.min(self.config.install_log_bytes_max)
     }

@@ -12,6 +12,7 @@
 
 use crate::mutation::bug;
 use crate::protocol::raft::{Core, Raft, Role};
+use crate::protocol::slow_start::SlowStart;
 use crate::vocabulary::{
     Body, Chunk, Config, EntryId, Index, MemberId, Outbound, Partial, SnapshotId, SnapshotMeta,
     Term,
@@ -30,6 +31,8 @@ const LATENCY_DECAY_DIVISOR: u32 = 4;
 pub(crate) struct SnapshotSender {
     state: Phase,
     window: ChunkWindow,
+    /// Limits the bytes in flight once the window is open again.
+    slow_start: SlowStart,
     /// Ticks since the last progress, retransmission or report of backpressure.
     retry_elapsed: u32,
     /// The current retransmission timeout in ticks. 0 means the minimum, one election timeout.
@@ -98,6 +101,7 @@ impl SnapshotSender {
         Self {
             state,
             window,
+            slow_start: SlowStart::UNLIMITED,
             retry_elapsed: 0,
             backoff_ticks: 0,
             silent_ticks: 0,
@@ -124,8 +128,10 @@ impl SnapshotSender {
                 // A chunk may always be sent if no other chunk is in flight. Further chunks must
                 // fit into the byte limit, which is 0 after a retransmission.
                 let is_only_chunk = offset <= *stored;
-                let is_single_chunk = self.window == ChunkWindow::SingleChunk;
-                let inflight_max = if is_single_chunk { 0 } else { limits.inflight_max };
+                let inflight_max = match self.window {
+                    ChunkWindow::Open => self.slow_start.limit(limits.inflight_max),
+                    ChunkWindow::SingleChunk => 0,
+                };
                 if offset == snapshot.length || (!is_only_chunk && end - *stored > inflight_max) {
                     return None;
                 }
@@ -152,6 +158,8 @@ impl SnapshotSender {
                 if stored_bytes == *stored {
                     return false;
                 }
+
+                self.slow_start.on_acknowledged(stored_bytes.saturating_sub(*stored));
 
                 // A lower count than before means that the follower may have lost chunks, so resume
                 // from that count. If the response was merely delayed, a few chunks are sent twice.
@@ -196,6 +204,14 @@ impl SnapshotSender {
     pub(crate) const fn on_any_response(&mut self) {
         self.backoff_ticks = 0;
         self.silent_ticks = 0;
+    }
+
+    pub(crate) const fn on_congestion(&mut self) {
+        self.slow_start.on_congestion();
+    }
+
+    pub(crate) const fn is_in_slow_start(&self) -> bool {
+        self.slow_start.is_active()
     }
 
     /// Records that chunks are still queued on this member. Queued chunks are neither lost nor
@@ -252,6 +268,7 @@ impl SnapshotSender {
                 // response reveals whether the snapshot was installed.
                 let last_offset = snapshot.length.saturating_sub(limits.bytes_max);
                 *next = (*stored).min(last_offset);
+                self.slow_start.on_loss();
             }
         }
     }

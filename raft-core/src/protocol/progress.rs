@@ -8,6 +8,7 @@ use crate::extensions::{Eligibility, Pacing};
 use crate::limit::{self, Limit};
 use crate::mutation::bug;
 use crate::protocol::install_snapshot::{LogPosition, SnapshotSender};
+use crate::protocol::slow_start::SlowStart;
 use crate::protocol::weights::Weights;
 use crate::vocabulary::{Config, Index, MemberId};
 use alloc::collections::VecDeque;
@@ -32,6 +33,8 @@ pub(crate) struct Progress {
     pub(crate) active: bool,
     pub(crate) pacing: Pacing,
     pub(crate) eligibility: Eligibility,
+    /// Limits the entries in flight.
+    slow_start: SlowStart,
     state: ProgressState,
 }
 
@@ -85,6 +88,7 @@ impl Progress {
             active: true,
             pacing: Pacing::NEW,
             eligibility: Eligibility::NEW,
+            slow_start: SlowStart::UNLIMITED,
             state: ProgressState::Probe { in_flight: false },
         }
     }
@@ -155,6 +159,10 @@ impl Progress {
             return end_max.min(weights.last_index_within(prev, bytes)).max(prev);
         }
 
+        // After a loss, the window reopens gradually.
+        let allowed = self.slow_start.limit(end_max.0.saturating_sub(window_start.0));
+        let end_max = Index(window_start.0 + allowed).max(prev).min(end_max);
+
         // A single entry may be in flight regardless of its size.
         if end_max <= window_start.next() {
             return end_max;
@@ -199,6 +207,12 @@ impl Progress {
     /// leader still has the following entries. Returns whether the match index advanced.
     pub(crate) fn on_appended(&mut self, matched: Index, log_position: LogPosition) -> bool {
         let has_advanced = matched > self.matched;
+        match self.snapshot_sender() {
+            // The entries after a snapshot cross the link that has lost its chunks.
+            Some(sender) if sender.is_in_slow_start() => self.slow_start.on_loss(),
+            _ => self.slow_start.on_acknowledged(matched.0.saturating_sub(self.matched.0)),
+        }
+
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched.next());
 
@@ -241,6 +255,11 @@ impl Progress {
             return false;
         }
 
+        // Once the logs have matched, only a lost append explains a rejection.
+        if self.pipelined_appends().is_some() {
+            self.slow_start.on_loss();
+        }
+
         // Retry after the hint, but no later than the rejected index and always above `matched`.
         self.next = match_hint.next().min(prev).max(self.matched.next());
         self.state = ProgressState::Probe { in_flight: false };
@@ -270,6 +289,24 @@ impl Progress {
             ProgressState::Snapshot(_) => unreachable!("returned above"),
         }
         self.needs_probe()
+    }
+
+    /// Records that the link to the follower is congested, which makes retransmissions expensive.
+    pub(crate) const fn on_congestion(&mut self) {
+        self.slow_start.on_congestion();
+        if let Some(sender) = self.snapshot_sender_mut() {
+            sender.on_congestion();
+        }
+    }
+
+    /// Records that the congestion has ended, and that the follower keeps up with the log.
+    pub(crate) const fn end_slow_start(&mut self) {
+        self.slow_start = SlowStart::UNLIMITED;
+    }
+
+    /// Whether a loss on a congested link still limits the entries in flight.
+    pub(crate) const fn is_in_slow_start(&self) -> bool {
+        self.slow_start.is_active()
     }
 
     /// Treats the appends in flight as lost. The next heartbeat response triggers a probe.
@@ -347,6 +384,56 @@ mod tests {
         assert_eq!(window_end(&follower), None, "two appends");
         assert!(follower.on_appended(Index(15), START));
         assert_eq!(window_end(&follower), Some(20), "a partly acknowledged append counts in part");
+    }
+
+    #[test]
+    fn appends_start_small_after_loss_on_congested_link() {
+        for (is_congested, expected) in [(false, [4, 4, 0]), (true, [1, 2, 4])] {
+            let mut follower = progress(12);
+            if is_congested {
+                follower.on_congestion();
+            }
+            follower.on_appended(Index(11), START);
+            follower.on_append_sent(Index(15), Index(0), 0);
+            follower.on_rejected(Index(15), Index(11));
+            follower.on_appended(Index(12), START);
+
+            let lengths = [(); 3].map(|()| {
+                let matched = follower.matched.0;
+                let end = window_end(&follower).unwrap();
+                follower.on_appended(Index(end), START);
+                end - matched
+            });
+            assert_eq!(lengths, expected);
+        }
+    }
+
+    #[test]
+    fn snapshot_window_reopens_slowly_after_loss_on_congested_link() {
+        const LIMITS: ChunkLimits = ChunkLimits { bytes_max: 10, inflight_max: 50 };
+        let snapshot = SnapshotId { last: EntryId::ZERO, length: 1_000, checksum: 0 };
+
+        for (is_congested, expected) in [(false, [1, 5, 5, 5, 5]), (true, [1, 1, 2, 4, 5])] {
+            let mut follower = progress(1);
+            follower.start_snapshot(START);
+            if is_congested {
+                follower.on_congestion();
+            }
+
+            // With a timeout of one tick, the first tick causes a retransmission.
+            let sender = follower.snapshot_sender_mut().unwrap();
+            sender.on_received(snapshot, 0);
+            sender.tick(1, LIMITS);
+
+            let mut stored = 0;
+            let windows = [(); 5].map(|()| {
+                let chunks = core::iter::from_fn(|| sender.next_chunk(LIMITS)).count() as u64;
+                stored += chunks * LIMITS.bytes_max;
+                sender.on_received(snapshot, stored);
+                chunks
+            });
+            assert_eq!(windows, expected);
+        }
     }
 
     #[test]

@@ -136,6 +136,12 @@ impl<'a> View<'a> {
         (limits.appends_max, limits.bytes_max)
     }
 
+    /// Whether a loss on a congested link has reduced a follower's window.
+    pub fn is_in_slow_start(self, follower: NodeId) -> bool {
+        let Role::Leader(leader) = &self.0.role else { return false };
+        leader.followers.get(&follower).is_some_and(Progress::is_in_slow_start)
+    }
+
     pub fn has_forwarded_read(self, number: RequestNumber) -> bool {
         self.0.core.forwarded.reads.contains(&number)
     }

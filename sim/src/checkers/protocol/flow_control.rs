@@ -137,9 +137,15 @@ impl FlowControl {
             config.inflight_bytes_max.min(window_bytes)
         };
 
+        // The documented slow start is only certain to allow one append.
+        let has_room = || {
+            !view.is_in_slow_start(follower.member.node)
+                && estimate().is_some_and(|bytes| bytes <= bytes_max())
+        };
+
         next <= last
             && appends < Some(limit_by_congestion(view, follower, config.inflight_appends_max))
-            && (appends == Some(0) || estimate().is_some_and(|bytes| bytes <= bytes_max()))
+            && (appends == Some(0) || has_room())
     }
 
     /// Returns the size of these entries, if all have been written in this term.
