@@ -78,6 +78,8 @@ excuses! {
          running and connected";
     UnstableConnections: "docs/reference/limits.md",
         "A link whose connections keep breaking within an election timeout does not count";
+    LongRetransmission: "docs/reference/limits.md",
+        "A packet that is late by a whole election timeout can't be told from a failure";
     Overload: "docs/reference/limits.md",
         "so its requests time out while links or disks can't keep up with the writes";
     MajorityLost: "docs/reference/limits.md", "the permanent loss of a majority | no progress";

@@ -111,6 +111,13 @@ impl Disturbances {
         self.lock().retransmissions.push(overdue);
     }
 
+    /// Returns the longest delay of a lost packet that was still overdue at `since` or later.
+    pub(crate) fn longest_retransmission(&self, since: Instant) -> Duration {
+        let record = self.lock();
+        let recent = record.retransmissions.iter().filter(|overdue| overdue.end >= since);
+        recent.map(|overdue| overdue.end - overdue.start).max().unwrap_or_default()
+    }
+
     /// Returns for how much of `period` any packet was overdue. Overlapping delays count once.
     pub(crate) fn retransmission_time(&self, period: Range<Instant>) -> Duration {
         let mut record = self.lock();

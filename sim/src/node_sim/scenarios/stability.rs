@@ -6,6 +6,7 @@
 //! - After that, neither the transfer nor the links' latency causes an election, and the command is
 //!   committed in about the time that the thinnest link needs to carry it.
 
+use crate::common::excuse::Excuse;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::{
@@ -70,7 +71,12 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
 
     sleep(IDLE_TIME).await;
     let last_term = leader.status_now().term;
-    if last_term != term && !has_violation() {
+    let election_timeout = Duration::from_millis(leader.timeouts().election_timeout_ms);
+    let longest_delay = Disturbances::of_run().longest_retransmission(started_at);
+    if last_term != term
+        && !has_violation()
+        && !Excuse::LongRetransmission.applies_if(longest_delay >= election_timeout)
+    {
         report!(NAME, "the term of member {id} rose from {term} to {last_term} without a fault");
     }
     count_event("large commands on slow links");
