@@ -88,8 +88,8 @@ impl Raft {
     }
 
     /// Tells the voters this candidate's term at once if its vote requests wait for a slow disk.
-    /// They would otherwise miss the deposed leader's heartbeats, and elect a rival. The message is
-    /// the refusal that their pre-votes would get, so every version understands it.
+    /// They would otherwise time out, and campaign in the same term. The message is the refusal
+    /// that their pre-votes would get, so every version understands it.
     fn forestall_rivals(&mut self) {
         let core = &mut self.core;
         let is_slow = core.disk_allowance_ticks(core.config.me.node) > core.config.election_ticks;
@@ -213,7 +213,14 @@ impl Raft {
         match quorum::tally(self.core.configuration(), &candidate.votes) {
             // A member with a full disk must not become leader.
             Tally::Won if self.core.writes.is_full() => self.become_follower(self.core.term, None),
-            Tally::Won => self.campaign(Cause::Timeout),
+            Tally::Won => {
+                self.campaign(Cause::Timeout);
+
+                // A voter refuses the pre-votes of its rivals, but they never ask another member.
+                if !self.core.configuration().is_voter(self.core.config.me) {
+                    self.forestall_rivals();
+                }
+            }
             Tally::Lost => self.become_follower(self.core.term, None),
             Tally::Open => {}
         }

@@ -17,7 +17,8 @@ pub struct Candidacy {
 }
 
 impl Cluster {
-    /// Lets `me` adopt a higher term, as a follower that has not voted (§5.1).
+    /// Lets `me` adopt a higher term, as a follower that has not voted (§5.1). The campaign need
+    /// not be durable yet, so a candidate on a slow disk may announce its term ahead of its vote.
     pub(crate) fn enter_term(&mut self, me: Id, term: Term) -> Check {
         let member = &mut self.members[me];
         require(term > member.state.term, "terms never decrease")?;
