@@ -551,6 +551,9 @@ impl Simulation {
         if let Err(violation) = self.check_witness_traffic(from, to, &message) {
             self.record_violation(violation);
         }
+        if let Body::Received { stored, .. } = message.body {
+            self.outages.record_snapshot_bytes(message.from.node.0, stored, self.now);
+        }
         self.send_packet(from, to, Packet::Message(message));
     }
 

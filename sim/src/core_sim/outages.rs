@@ -53,8 +53,17 @@ struct Round {
     timeout: u64,
     /// Whether a leader has served its probe, or first needs retransmissions or a long catch-up.
     has_more_time: bool,
-    /// The commit index of each member, and the time at which it last rose.
-    advanced: BTreeMap<u64, (u64, u64)>,
+    catch_ups: BTreeMap<u64, CatchUp>,
+}
+
+/// How far a member with waiting requests has come.
+struct CatchUp {
+    committed: u64,
+    /// The most bytes of one snapshot that the member has stored since `committed` rose. A transfer
+    /// that keeps starting again is therefore no progress.
+    snapshot_bytes: u64,
+    /// The time at which either number last rose.
+    advanced_at: u64,
 }
 
 impl Outages {
@@ -67,6 +76,16 @@ impl Outages {
     pub(super) fn record_message(&mut self, sent_at: u64, arrives_at: u64) {
         if sent_at < self.disturbed_until {
             self.delayed_until = self.delayed_until.max(arrives_at);
+        }
+    }
+
+    /// Records that `member` has stored so many bytes of a snapshot.
+    pub(super) fn record_snapshot_bytes(&mut self, member: u64, stored: u64, now: u64) {
+        if let Some(catch_up) = self.round.catch_ups.get_mut(&member)
+            && stored > catch_up.snapshot_bytes
+        {
+            catch_up.snapshot_bytes = stored;
+            catch_up.advanced_at = now;
         }
     }
 
@@ -307,7 +326,7 @@ impl Simulation {
                 || (leader.is_some() && none_waits))
     }
 
-    /// Returns whether the commit index of each of `members` keeps advancing, but trails the
+    /// Returns whether each of `members` keeps receiving entries or a snapshot, but trails the
     /// leader's log by more entries than may be in flight. Also records each advance.
     fn are_catching_up(&mut self, members: &BTreeSet<u64>) -> bool {
         let settings = &self.plan.settings;
@@ -318,18 +337,19 @@ impl Simulation {
             return false;
         };
 
-        let Round { advanced, timeout, .. } = &mut self.outages.round;
+        let Round { catch_ups, timeout, .. } = &mut self.outages.round;
         let mut are_all_catching_up = true;
         for &member in members {
             let index = committed(index_of_member(member));
-            let (highest, advanced_at) = advanced.entry(member).or_insert((index, 0));
-            if index > *highest {
-                *highest = index;
-                *advanced_at = self.now;
+            let reached =
+                |advanced_at| CatchUp { committed: index, snapshot_bytes: 0, advanced_at };
+            let catch_up = catch_ups.entry(member).or_insert(reached(0));
+            if index > catch_up.committed {
+                *catch_up = reached(self.now);
             }
 
             are_all_catching_up &= index + window < leader.last.index.0
-                && self.now <= *advanced_at + DURATION_TIMEOUTS * *timeout;
+                && self.now <= catch_up.advanced_at + DURATION_TIMEOUTS * *timeout;
         }
 
         are_all_catching_up
