@@ -51,6 +51,8 @@ struct Record {
     delays: VecDeque<Delay>,
     /// For each lost packet, the time from its expected arrival to its actual one.
     retransmissions: Vec<Range<Instant>>,
+    /// The latest time at which each term had a leader.
+    led_until: BTreeMap<u64, Instant>,
     members: BTreeSet<u64>,
     machines: BTreeMap<u64, Machine>,
 }
@@ -111,11 +113,21 @@ impl Disturbances {
         self.lock().retransmissions.push(overdue);
     }
 
-    /// Returns the longest delay of a lost packet that was still overdue at `since` or later.
-    pub(crate) fn longest_retransmission(&self, since: Instant) -> Duration {
+    /// Records that a member acts as the leader of `term`.
+    pub(crate) fn record_leader(&self, term: u64) {
+        self.lock().led_until.insert(term, Instant::now());
+    }
+
+    /// Returns whether a packet was late by `election_timeout`, and was still overdue during the
+    /// last such timeout of the leader of `term`.
+    pub(crate) fn was_deposed_by_delay(&self, term: u64, election_timeout: Duration) -> bool {
         let record = self.lock();
-        let recent = record.retransmissions.iter().filter(|overdue| overdue.end >= since);
-        recent.map(|overdue| overdue.end - overdue.start).max().unwrap_or_default()
+        let Some(&deposed_at) = record.led_until.get(&term) else { return false };
+
+        record.retransmissions.iter().any(|overdue| {
+            overdue.end - overdue.start >= election_timeout
+                && (overdue.start..overdue.end + election_timeout).contains(&deposed_at)
+        })
     }
 
     /// Returns for how much of `period` any packet was overdue. Overlapping delays count once.

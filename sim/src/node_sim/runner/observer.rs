@@ -41,6 +41,9 @@ pub(super) fn observe(probe: Probe<'_>) {
             configurations::record_commit(member.node.0, status.committed.0);
             log_time::record_iteration(member.node.0, status, applied);
             cluster::record_iteration(member, status, applied);
+            if status.role == "leader" {
+                Disturbances::of_run().record_leader(status.term.0);
+            }
         }
         Probe::Output(raft, _) => {
             cluster::record_redundancy(current_member(), raft);

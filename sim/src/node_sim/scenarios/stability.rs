@@ -72,10 +72,8 @@ pub(crate) async fn check(plan: &Plan, members: &[Member]) {
     sleep(IDLE_TIME).await;
     let last_term = leader.status_now().term;
     let election_timeout = Duration::from_millis(leader.timeouts().election_timeout_ms);
-    let longest_delay = Disturbances::of_run().longest_retransmission(started_at);
-    if last_term != term
-        && !has_violation()
-        && !Excuse::LongRetransmission.applies_if(longest_delay >= election_timeout)
+    let was_silenced = Disturbances::of_run().was_deposed_by_delay(term, election_timeout);
+    if last_term != term && !has_violation() && !Excuse::LongRetransmission.applies_if(was_silenced)
     {
         report!(NAME, "the term of member {id} rose from {term} to {last_term} without a fault");
     }
