@@ -37,7 +37,7 @@ impl SlowStart {
         self.acknowledged.is_some()
     }
 
-    /// Returns the usable part of `window`, which leaves room for one unit.
+    /// Returns the usable part of `window`, which is at least one unit.
     pub(crate) fn limit(self, window: u64) -> u64 {
         self.acknowledged.map_or(window, |acknowledged| window.min(acknowledged.max(1)))
     }

@@ -250,6 +250,9 @@ impl Protocol {
         process.message = Some(MessageInfo::from_message(message));
         process.candidate = matches!(message.body, Body::Vote { .. }).then_some(message.from);
         process.reactions.before_message(View(raft), message);
+        if matches!(message.body, Body::Rejected { .. }) {
+            process.flow_control.record_rejection(message.from);
+        }
 
         match message.body {
             Body::PreVote { .. } | Body::Vote { .. } => check_priority_is_ignored(raft, message)?,

@@ -138,8 +138,8 @@ impl<'a> View<'a> {
 
     /// Whether a loss on a congested link has reduced a follower's window.
     pub fn is_in_slow_start(self, follower: NodeId) -> bool {
-        let Role::Leader(leader) = &self.0.role else { return false };
-        leader.followers.get(&follower).is_some_and(Progress::is_in_slow_start)
+        let progress = self.leader().and_then(|leader| leader.followers.get(&follower));
+        progress.is_some_and(Progress::is_in_slow_start)
     }
 
     pub fn has_forwarded_read(self, number: RequestNumber) -> bool {

@@ -4,7 +4,7 @@
 use crate::checkers::{Check, ensure};
 use holm_raft_core::probe::{Follower, View};
 use holm_raft_core::{Body, Index, MemberId, Outbound, Output, Term};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 const PROMPT: &str = "a leader sends at once";
@@ -24,6 +24,10 @@ pub(super) struct FlowControl {
     /// The size of each entry of this term.
     weights: BTreeMap<u64, u64>,
     sent: BTreeMap<MemberId, Sent>,
+    /// The followers that have rejected an append or needed a snapshot, until appends resume.
+    interrupted: BTreeSet<MemberId>,
+    /// The match index of each follower when appends last resumed.
+    resumed_at: BTreeMap<MemberId, Index>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -36,6 +40,11 @@ struct Sent {
 }
 
 impl FlowControl {
+    /// Records that `follower` has rejected an append, which may begin a slow start.
+    pub(super) fn record_rejection(&mut self, follower: MemberId) {
+        self.interrupted.insert(follower);
+    }
+
     /// Records what a leader sends in `ready`, and checks that it is not too much or too little.
     pub(super) fn check_ready(&mut self, view: View<'_>, ready: &Output) -> Check {
         // Only a leader has a heartbeat round.
@@ -61,6 +70,14 @@ impl FlowControl {
                     self.sent.entry(message.to).or_default().commit = commit;
                 }
                 _ => {}
+            }
+        }
+
+        for follower in view.followers() {
+            if follower.appends.is_none() {
+                self.interrupted.insert(follower.member);
+            } else if self.interrupted.remove(&follower.member) {
+                self.resumed_at.insert(follower.member, follower.matched);
             }
         }
 
@@ -137,15 +154,24 @@ impl FlowControl {
             config.inflight_bytes_max.min(window_bytes)
         };
 
-        // The documented slow start is only certain to allow one append.
-        let has_room = || {
-            !view.is_in_slow_start(follower.member.node)
+        let fits_beside_others = || {
+            self.fits_slow_start(view, follower)
                 && estimate().is_some_and(|bytes| bytes <= bytes_max())
         };
 
         next <= last
             && appends < Some(limit_by_congestion(view, follower, config.inflight_appends_max))
-            && (appends == Some(0) || has_room())
+            && (appends == Some(0) || fits_beside_others())
+    }
+
+    /// Whether a slow start allows a follower's next entry: as many entries may be in flight as the
+    /// follower has acknowledged since the loss. Without a loss there is no such limit.
+    fn fits_slow_start(&self, view: View<'_>, follower: Follower) -> bool {
+        let Follower { member, matched, next, .. } = follower;
+        let Some(resumed_at) = self.resumed_at.get(&member) else { return true };
+
+        let acknowledged = matched.0.saturating_sub(resumed_at.0);
+        !view.is_in_slow_start(member.node) || next.0 - matched.0 <= acknowledged
     }
 
     /// Returns the size of these entries, if all have been written in this term.
