@@ -1,5 +1,5 @@
-//! Runs the procedures of docs/guide/sites.md. The commands, and phrases such as "stop member 2",
-//! are read from the page and executed in the page's order.
+//! Runs the procedures of the guides to sites and links, and of the runbook. The commands, and
+//! phrases such as "stop member 2", are read from the pages and executed in their order.
 
 use crate::support::{Outcome, Run, TestCluster, free_address, holm, poll, route};
 use crate::witness::{sites, wait_for_witness};
@@ -8,7 +8,11 @@ use holm::topology::Topology;
 use std::collections::BTreeMap;
 use std::fs;
 
-const MANUAL: &str = include_str!("../../docs/guide/sites.md");
+const MANUAL: &str = concat!(
+    include_str!("../../docs/guide/sites.md"),
+    include_str!("../../docs/guide/sites-runbook.md"),
+    include_str!("../../docs/guide/links.md"),
+);
 /// The refusals after which the manual says to repeat a command.
 const TRANSIENT_REFUSALS: [&str; 4] = ["is connected", "caught up", "in progress", "were changed"];
 
