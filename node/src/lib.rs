@@ -141,6 +141,8 @@
 #[cfg(feature = "admin")]
 pub mod admin;
 mod compat;
+#[cfg(all(doctest, feature = "server"))]
+mod guides;
 pub mod rendezvous;
 #[cfg(feature = "server")]
 pub mod server;
