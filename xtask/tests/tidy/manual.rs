@@ -1,6 +1,6 @@
-//! Checks the links of all Markdown files, and the table of contents.
+//! Checks the links of all Markdown files, the table of contents, and the code in the guides.
 
-use super::root;
+use super::{root, sources};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -67,4 +67,61 @@ fn summary_lists_every_page() {
     let listed: BTreeSet<_> = links(&summary).iter().map(|link| docs.join(link)).collect();
     let pages = pages().into_iter().filter(|page| page.starts_with(&docs) && *page != summary);
     assert_eq!(&listed ^ &pages.collect(), BTreeSet::new());
+}
+
+/// The published book has only the files in `docs`.
+#[test]
+fn links_stay_within_the_book() {
+    let docs = root().join("docs");
+    let book = docs.canonicalize().unwrap();
+
+    let mut outside = Vec::new();
+    for page in pages().into_iter().filter(|page| page.starts_with(&docs)) {
+        for link in links(&page) {
+            let file = link.split('#').next().unwrap();
+            if file.is_empty() || file.contains("://") {
+                continue;
+            }
+
+            let target = page.with_file_name(file).canonicalize();
+            if !target.is_ok_and(|target| target.starts_with(&book) && target.is_file()) {
+                outside.push(format!("{}: {link}", page.display()));
+            }
+        }
+    }
+    assert!(outside.is_empty(), "the book lacks these files:\n{}", outside.join("\n"));
+}
+
+/// Trims each line, so that an excerpt matches its source at any depth.
+fn without_indentation(code: &str) -> String {
+    code.trim().lines().map(str::trim).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn rust_blocks_in_guides_are_compiled() {
+    let guides = root().join("docs/guide");
+    let sources: Vec<_> = sources().values().map(|text| without_indentation(text)).collect();
+    let lines = sources.iter().flat_map(|text| text.lines());
+    let includes: Vec<_> = lines.filter(|line| line.starts_with("#[doc = include_str!(")).collect();
+
+    let mut problems = Vec::new();
+    for page in pages().into_iter().filter(|page| page.starts_with(&guides)) {
+        let name = format!("docs/guide/{}", page.file_name().unwrap().display());
+        let is_doctest = includes.iter().any(|line| line.contains(&name));
+
+        let text = std::fs::read_to_string(&page).unwrap();
+        let blocks = text.split("```").skip(1).step_by(2);
+        for block in blocks.filter(|block| block.starts_with("rust")) {
+            let (attributes, code) = block.split_once('\n').unwrap();
+            if is_doctest && !attributes.contains("ignore") {
+                continue;
+            }
+
+            let excerpt = without_indentation(code);
+            if !sources.iter().any(|source| source.contains(&excerpt)) {
+                problems.push(format!("{name}: {}", code.lines().next().unwrap()));
+            }
+        }
+    }
+    assert!(problems.is_empty(), "neither a doctest nor an excerpt:\n{}", problems.join("\n"));
 }
