@@ -34,37 +34,34 @@ extern crate madsim_tokio as tokio;
 
 mod any_schedule;
 mod check;
-#[doc(hidden)]
-pub mod checkers;
-mod common;
 mod compat;
-pub mod core_sim;
 #[cfg(feature = "cli")]
 pub mod experiment;
 #[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
 mod fuzz;
 pub mod node_sim;
 pub mod protocol;
-mod report;
 mod restarts;
-pub mod trace;
-#[cfg(feature = "cli")]
-pub mod view;
 
 #[doc(hidden)]
 pub use any_schedule::AnySchedule;
 pub use check::{Checked, Client, Failed, Sweep, Workload, check, replay};
-pub use common::coverage::{Coverage, World};
-pub use common::outcome::{Outcome, Tracing};
-pub use common::random::Random;
-pub use common::schedule::shrink::{Schedule, ShrinkProgress, Shrunk, shrink_with_progress};
-pub use common::schedule::{Class, Mode, TextError};
-pub use common::violation::Violation;
 #[doc(hidden)]
 pub use compat::root::*;
 #[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
 #[doc(hidden)]
 pub use fuzz::fuzz_files;
+#[doc(hidden)]
+pub use holm_sim_core::checkers;
+use holm_sim_core::common;
+#[cfg(feature = "cli")]
+#[doc(inline)]
+pub use holm_sim_core::view;
+#[doc(inline)]
+pub use holm_sim_core::{
+    Class, Coverage, Mode, Outcome, Random, Schedule, ShrinkProgress, Shrunk, TextError, Tracing,
+    Violation, World, core_sim, shrink_with_progress, trace,
+};
 #[cfg(madsim)]
 pub use node_sim::{FailedService, Machine, Machines, ServiceError, check_node};
 pub use restarts::{Build, FailedRestarts, Restarted, check_durable, check_upgrade};

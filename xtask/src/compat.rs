@@ -155,9 +155,9 @@ fn is_kept(api: &BTreeSet<String>, fact: &str) -> bool {
 fn documented_api(source: &Path, rustdoc_flags: &str) -> Result<BTreeSet<String>, String> {
     let pages = target().join("doc");
     // Cargo would not notice that the pages were generated from another copy of the source. The
-    // second pass repeats `holm`, whose links need the finished pages of the internal crates.
-    for outdated in [pages.clone(), pages.join("holm")] {
-        remove_directory(&outdated)?;
+    // second pass repeats the crates whose links need the finished pages of the internal crates.
+    for outdated in [vec![pages.clone()], vec![pages.join("holm"), pages.join("holm_sim")]] {
+        outdated.iter().try_for_each(|directory| remove_directory(directory))?;
         let mut doc =
             cargo(&["doc", "--quiet", "--locked", "--workspace", "--no-deps", "--keep-going"]);
         doc.arg("--target-dir").arg(target()).current_dir(source);

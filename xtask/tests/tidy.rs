@@ -15,7 +15,7 @@ use std::process::Command;
 
 /// The crates of the workspace. Outside tests, each may depend on the listed crates and on what
 /// those may depend on.
-const CRATES: [(&str, &[&str]); 15] = [
+const CRATES: [(&str, &[&str]); 16] = [
     ("raft-core", &[]),
     ("wal", &["raft-core"]),
     ("transport", &["raft-core"]),
@@ -28,22 +28,20 @@ const CRATES: [(&str, &[&str]); 15] = [
     ("node/version", &[]),
     ("node", &["node/cli", "node/version"]),
     ("sim/spec", &[]),
-    ("sim", &["node/picture", "node/runtime", "sim/spec"]),
+    ("sim/core", &["node/picture", "node/runtime", "sim/spec"]),
+    ("sim", &["sim/core"]),
     ("benches", &["node"]),
     ("xtask", &[]),
 ];
 
 /// The modules in a directory, from top to bottom. A layer may import only from the layers below.
-const LAYERS: [(&str, &str); 3] = [
+const LAYERS: [(&str, &str); 4] = [
     (
         "node/runtime/src/",
         "testing fuzzing services rendezvous session handle driver storage state config cluster",
     ),
-    (
-        "sim/src/",
-        "main cli fuzz any_schedule report experiment node_sim restarts check protocol core_sim \
-         view checkers common trace",
-    ),
+    ("sim/src/", "main cli fuzz any_schedule experiment node_sim restarts check protocol common"),
+    ("sim/core/src/", "main cli report core_sim node_schedule view checkers common trace"),
     (
         "sim/src/node_sim/",
         "mutations couriers check runner scenarios faults workloads world checkers context \
@@ -315,7 +313,13 @@ fn library_stays_in_dependency_budget() {
     let more: Vec<&String> = simulator.difference(&library).collect();
     // `serde_fmt` shows the commands of a failing run.
     let names: Vec<&str> = more.iter().filter_map(|name| name.split(' ').next()).collect();
-    assert_eq!(names, ["holm-sim", "holm-spec", "serde_fmt"]);
+    assert_eq!(names, ["holm-sim", "holm-sim-core", "holm-spec", "serde_fmt"]);
+}
+
+#[test]
+fn core_simulator_omits_the_runtime() {
+    let crates = compiled(&["--package", "holm-sim-core", "--features", "mutations"]);
+    assert!(!crates.iter().any(|name| name.contains("tokio") || name.contains("holm-runtime")));
 }
 
 #[test]

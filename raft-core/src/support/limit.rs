@@ -4,8 +4,8 @@
 //!
 //! Code that enforces a limit calls one of these functions with the [`Limit`] and its real value.
 //! Without `--cfg madsim`, each compiles to the plain comparison. The simulator's values are in
-//! `sim/src/node_sim/plan/limits.rs`. The functions also take the name of an injected fault or of a
-//! counted event.
+//! `sim/core/src/node_schedule/limits.rs`. The functions also take the name of an injected fault or
+//! of a counted event.
 
 mod names;
 

@@ -11,6 +11,7 @@ use crate::core_sim;
 use crate::core_sim::Outcome;
 use crate::core_sim::guest::{Guest, GuestApplied, GuestClients, GuestFactory};
 use bytes::Bytes;
+use holm_raft_core::LogTime;
 use holm_runtime::{Index, Position, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -96,9 +97,10 @@ struct EmbeddedMachine<M: StateMachine> {
 }
 
 impl<M: StateMachine> Guest for EmbeddedMachine<M> {
-    /// Advances the state machine to `position` (a log index and timestamp), and checks that no
+    /// Advances the state machine to a log index and timestamp, and checks that no
     /// timed work is still due at that timestamp.
-    fn advance(&mut self, position: Position) -> Check {
+    fn advance(&mut self, index: Index, time: LogTime) -> Check {
+        let position = Position::of(index, time);
         self.machine.advance(position);
 
         let due = self.machine.due();
@@ -194,7 +196,8 @@ impl<M: StateMachine> GuestClients for Clients<M> {
     /// Records the reply to an applied command and compares it with the reference model's reply.
     /// Only the first member to apply an index is considered.
     fn on_applied(&mut self, applied: &GuestApplied) -> Check {
-        let GuestApplied { client, position, command, reply } = applied;
+        let GuestApplied { client, index, time, command, reply } = applied;
+        let position = Position::of(*index, *time);
         if position.index <= self.applied {
             return Ok(());
         }
@@ -204,7 +207,7 @@ impl<M: StateMachine> GuestClients for Clients<M> {
 
         let Some(model) = &mut self.model else { return Ok(()) };
         let expected =
-            encode(&model(decode(command, "a command")?, *position), "the model's reply")?;
+            encode(&model(decode(command, "a command")?, position), "the model's reply")?;
         ensure((expected == *reply).into(), "model", || {
             format!(
                 "command {} of client {client} at index {}: the state machine replied {}, but the \

@@ -10,7 +10,7 @@ pub(crate) mod text;
 use crate::common::schedule::actions::{AnyAction, actions};
 use crate::common::schedule::settings::{AnySettings, settings};
 use crate::common::schedule::shrink::Schedule;
-use crate::common::schedule::value::{FieldType, words};
+use crate::common::schedule::value::{FieldType, OptionalWord, words};
 use crate::common::schedule::{Class, summarize};
 
 /// One of the two clusters of a run. The discriminant is its island in traces.
@@ -29,11 +29,9 @@ words!(Cluster {
     "plant" => Cluster::Plant,
 });
 
-words!(Option<Cluster> {
-    "none" => None,
-    "harbour" => Some(Cluster::Harbour),
-    "plant" => Some(Cluster::Plant),
-});
+impl OptionalWord for Cluster {
+    const WORDS_WITH_NONE: &[&str] = &["none", "harbour", "plant"];
+}
 
 actions! {
     /// Cuts the link between two members of a cluster.

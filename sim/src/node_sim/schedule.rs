@@ -2,11 +2,8 @@
 //! quality of links and clocks, and the scheduled actions. Random values within a run also derive
 //! from the plan's seed, so equal plans produce equal runs.
 
-mod action;
 pub(crate) mod call;
 mod generate;
-pub(crate) mod limits;
-mod ranges;
 mod scenario;
 mod settings;
 mod sites;
@@ -24,6 +21,9 @@ use crate::common::schedule::{Mode, Site, step, summarize};
 pub(crate) use action::{Action, BatchApi, StateFault};
 use holm_runtime::PublicKey;
 use holm_runtime::topology::{Island, Link, Member, Topology};
+use holm_sim_core::node_schedule::action;
+#[cfg(madsim)]
+pub(crate) use holm_sim_core::node_schedule::limits;
 pub(crate) use scenario::Scenario;
 pub(crate) use settings::{Settings, Voters};
 use std::collections::BTreeSet;

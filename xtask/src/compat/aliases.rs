@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-const CRATE_DIRECTORIES: [&str; 9] = [
+const CRATE_DIRECTORIES: [&str; 10] = [
     "raft-core",
     "wal",
     "transport",
@@ -17,6 +17,7 @@ const CRATE_DIRECTORIES: [&str; 9] = [
     "node/server",
     "node/cli",
     "node",
+    "sim/core",
     "sim",
 ];
 

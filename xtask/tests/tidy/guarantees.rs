@@ -17,7 +17,7 @@ fn unwrap_lines(text: &str) -> String {
 
 #[test]
 fn every_excuse_is_used_and_quotes_the_manual() {
-    let (sources, list) = (sources(), read("sim/src/common/excuse.rs"));
+    let (sources, list) = (sources(), read("sim/core/src/common/excuse.rs"));
     let list = list.split_once("\nexcuses! {").unwrap().1.split_once("\n}").unwrap().0;
     for entry in list.split_terminator("\";") {
         let [name, file, _, quotation] = entry.split('"').collect::<Vec<_>>()[..] else {

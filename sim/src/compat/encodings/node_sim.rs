@@ -123,7 +123,7 @@ impl Action {
         }
 
         match StateFault::of(action) {
-            Some((fault, member)) => Some(fault.encode(member)),
+            Some((fault, member)) => Some(encode_state_fault(fault, member)),
             None => super::encode_action(action),
         }
     }
@@ -140,10 +140,8 @@ impl Action {
     }
 }
 
-impl StateFault {
-    pub(in crate::compat) const fn encode(self, member: u64) -> Action {
-        Action::RestartLoop { member, times: 0, period: self as u64 }
-    }
+pub(in crate::compat) const fn encode_state_fault(fault: StateFault, member: u64) -> Action {
+    Action::RestartLoop { member, times: 0, period: fault as u64 }
 }
 
 impl CallKind {
@@ -163,5 +161,14 @@ impl CallKind {
         };
         let timeout = (key > 0 || self != Self::ProposeMany).then_some(key);
         Call { key, offset: key, timeout, api, value, seed: value, count: value, ..Call::new(self) }
+    }
+}
+
+impl Call {
+    /// Returns the arguments of a call from [`Call::of`] as the two numbers that traces have.
+    pub(crate) fn key_and_value(self) -> (u64, u64) {
+        // A kind has at most one term of each sum.
+        let key = self.key + self.offset + self.timeout.unwrap_or(0) + self.api as u64;
+        (key, self.value + self.seed + self.count)
     }
 }

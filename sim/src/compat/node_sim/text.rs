@@ -14,6 +14,7 @@ use super::action::Action;
 use super::plan::{Directed, Place, Plan, Quality, Settings};
 use crate::common::schedule::TextError;
 use crate::common::schedule::text::File;
+use crate::compat::encodings::node_sim::encode_state_fault;
 use crate::compat::numeric::{check_members, parse_values, push_action};
 use crate::node_sim::schedule;
 use crate::node_sim::schedule::StateFault;
@@ -198,7 +199,7 @@ fn parse_step(keyword: &str, words: &[&str]) -> Result<Action, String> {
     }
 
     if let Some(fault) = StateFault::ALL.into_iter().find(|fault| fault.keyword() == keyword) {
-        return parse_values(words, ["member"]).map(|[member]| fault.encode(member));
+        return parse_values(words, ["member"]).map(|[member]| encode_state_fault(fault, member));
     }
 
     // The error for an unknown keyword lists the actions. Append the other steps to that list.

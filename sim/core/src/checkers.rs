@@ -1,0 +1,99 @@
+//! The invariant checkers of the simulators.
+//!
+//! Each module checks a group of related invariants, and cites their sections in the Raft paper
+//! (Ongaro and Ousterhout 2014) or thesis (Ongaro 2014) and their names in TLA+. The TLA+ names
+//! come from etcd's `etcdraft.tla`, or else from the proof that accompanies the thesis' `raft.tla`.
+//! The modules `linearizable`, `exactly_once` and `reads` check the responses that clients receive.
+//!
+//! `protocol` validates each step of both simulators against the specification. That covers the
+//! public checkers of votes, quorums, configurations, heartbeat rounds and outgoing messages, which
+//! therefore remain only for other programs, in `compat`.
+
+pub mod contact;
+pub mod describe;
+pub mod durable;
+pub mod election;
+pub mod exactly_once;
+pub mod linearizable;
+pub mod log_model;
+pub mod machine;
+pub mod membership;
+pub mod protocol;
+pub mod reads;
+pub mod replication;
+
+pub use crate::common::violation::Violation;
+pub use crate::compat::checkers::*;
+
+/// The name of the checker that validates traces against the specification.
+pub const SPECIFICATION: &str = "specification";
+
+/// Switches off the other checkers in this process, to measure what trace validation catches alone.
+/// Has an effect only with the feature `mutations`.
+pub static SPECIFICATION_ONLY: std::sync::OnceLock<()> = std::sync::OnceLock::new();
+
+/// Whether violations of `checker` are ignored, to measure what trace validation catches alone.
+/// The liveness checker stays on, because it ends a run that makes no progress.
+pub fn is_off(checker: &str) -> bool {
+    cfg!(feature = "mutations")
+        && SPECIFICATION_ONLY.get().is_some()
+        && ![SPECIFICATION, "liveness"].contains(&checker)
+}
+
+/// The result of a check.
+pub type Check = Result<(), Violation>;
+
+/// Returns a [`Violation`] of the named checker unless the condition holds. `describe` is called
+/// only on failure.
+///
+/// # Errors
+/// Fails if the condition does not hold.
+pub fn ensure(holds: Holds, checker: &'static str, describe: impl FnOnce() -> String) -> Check {
+    match holds {
+        Holds::Yes => Ok(()),
+        Holds::No if is_off(checker) => Ok(()),
+        Holds::No => Err(Violation { checker, says: describe() }),
+    }
+}
+
+/// Whether an invariant holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holds {
+    /// The invariant holds.
+    Yes,
+    /// The invariant is violated.
+    No,
+}
+
+impl From<bool> for Holds {
+    fn from(holds: bool) -> Self {
+        if holds { Self::Yes } else { Self::No }
+    }
+}
+
+/// The stateful checkers of the core simulator.
+#[derive(Clone, Debug, Default)]
+pub struct Checkers {
+    /// At most one leader per term.
+    pub election: election::ElectionSafety,
+    /// At most one vote per member and term.
+    pub votes: election::OneVote,
+    /// Votes only for up-to-date candidates.
+    pub up_to_date: election::UpToDate,
+    /// The guarantees that leader leases rely on.
+    pub leases: reads::Leases,
+    /// Reads wait for a heartbeat round.
+    pub rounds: reads::Rounds,
+    /// Logs that share an entry id are equal up to that entry.
+    pub matching: replication::LogMatching,
+    /// Committed entries never change.
+    pub committed: replication::Committed,
+    /// All members have the same state at each index.
+    pub machine: machine::StateMachineSafety,
+    /// A read sees every entry that was applied before the read started.
+    pub fresh_reads: reads::FreshReads,
+    /// Retried commands take effect once.
+    pub exactly_once: exactly_once::ExactlyOnce,
+    /// The clients' history is linearizable.
+    pub history: linearizable::History,
+}

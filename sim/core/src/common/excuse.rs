@@ -1,0 +1,156 @@
+//! Excuses: the documented limits under which a checker or a generator may skip a situation.
+//!
+//! Each excuse quotes the sentence of the manual that allows it. `xtask/tests/tidy/guarantees.rs`
+//! verifies the quotations, and a sweep reports how often each excuse applied.
+
+use super::coverage::Coverage;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+/// Declares each excuse as `Name: "file, from the repository's root", "quotation";`.
+macro_rules! excuses {
+    ($($name:ident: $file:literal, $quotation:literal;)+) => {
+        /// A documented limit of Holm's guarantees.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Excuse {
+            $(#[doc = $quotation] $name,)+
+        }
+    };
+}
+
+excuses! {
+    // Limits on the protocol.
+    LeaseWithoutPromises: "raft-core/src/protocol/reads.rs",
+        "The voters' promises, which further limit the lease if members exchange promises.";
+    ManyTerms: "docs/reference/limits.md",
+        "A reverted member notices a loss only in the first 64 terms that it leaves \
+         after its start";
+    LostLeadershipRecord: "docs/reference/limits.md",
+        "A member can't tell two leaderships of one term apart if a crash right after the election";
+
+    // Limits on the results of operations.
+    ClockDrift: "docs/reference/limits.md", "no monotonic clock runs more than 10 % fast or slow";
+    CourierClock: "docs/reference/limits.md", "the older branch may be taken for the newer one";
+    CourierEffectLost: "docs/guide/couriers.md",
+        "A reset does not bring back the requests, or their effects, that the recovery lost.";
+    CourierGap: "docs/internals/bundle-format.md",
+        "If A > C, the bundle is rejected, and the sender must `export --whole`.";
+    CourierResponseLost: "docs/guide/couriers.md",
+        "If a request was applied before the reset, its response may be lost";
+    CourierTooOld: "docs/internals/bundle-format.md",
+        "Version 0.1.1 cannot decode `Step::Checkpoint`, `Step::TakeChecked`, \
+         `Step::RequestWithId` and `Step::ReplaceKey`";
+    DatabaseNotSaved: "node/runtime/src/handle/backup.rs",
+        "[`Error::Write`] if a database cannot be saved to temporary files";
+    DiskFull: "node/runtime/src/cluster/error.rs",
+        "The member's disk is full, so it accepts no proposals.";
+    EntriesInTransit: "docs/guide/sites.md",
+        "Entries in transit postpone the activation by up to 10 s plus twice their transmission \
+         time";
+    InsecureRelay: "node/runtime/src/handle/calls.rs",
+        "Only encrypted links protect against a faulty relay that duplicates the call.";
+    LimitReached: "docs/reference/limits.md",
+        "A request that finds a queue or a table full fails with an error that names the limit.";
+    MemberStopped: "node/runtime/src/cluster/error.rs",
+        "The node has stopped. A proposal that was in flight may or may not take effect.";
+    ReplyEvicted: "docs/reference/limits.md", "A full cache evicts replies above 1 MiB";
+    RetentionOver: "docs/reference/limits.md",
+        "for as long as the cluster retains the key or the client's session";
+    SameChange: "docs/guide/members.md",
+        "it also succeeds if someone else has made the same change meanwhile";
+    SlowMaintenance: "node/runtime/src/handle/maintenance.rs",
+        "Only the wait for a quorum has a timeout.";
+    Timeout: "node/runtime/src/handle.rs",
+        "Operations that depend on other members fail after [`Config::request_timeout`]";
+    TombstonesEvicted: "docs/guide/data.md",
+        "after more removals than the store keeps tombstones for";
+    UncommittedRecovered: "docs/guide/backups.md", "keeps every entry in its log, committed or not";
+    Unconfirmed: "node/runtime/src/cluster/error.rs",
+        "A member has not confirmed that it supports the command";
+
+    // Limits on faults, and on progress during faults.
+    OnlyWitnessUpToDate: "docs/reference/limits.md",
+        "A connected majority elects a leader only if one of its data voters has every entry that \
+         the witness has acknowledged";
+    NoMajority: "docs/reference/limits.md",
+        "The cluster serves writes and linearizable reads while a majority of the voters is \
+         running and connected";
+    UnstableConnections: "docs/reference/limits.md",
+        "A link whose connections keep breaking within an election timeout does not count";
+    LongRetransmission: "docs/reference/limits.md",
+        "A packet that is late by a whole election timeout can't be told from a failure";
+    Overload: "docs/reference/limits.md",
+        "so its requests time out while links or disks can't keep up with the writes";
+    MajorityLost: "docs/reference/limits.md", "the permanent loss of a majority | no progress";
+    LostEntries: "docs/reference/limits.md",
+        "If a voter has lost entries to corruption, the majority must include a member that \
+         has them";
+    CorruptTail: "docs/reference/limits.md",
+        "Corruption of the last records just before a power loss can be indistinguishable from a \
+         torn write";
+    Irreparable: "docs/guide/troubleshooting.md",
+        "Intact records follow corrupt bytes that may contain a vote";
+    IgnoredSync: "docs/reference/limits.md", "Durability assumes that the disk honours `fsync`";
+    SingleCopy: "docs/reference/limits.md",
+        "With two data voters, it is on one disk, and the loss or corruption of that disk loses it";
+    LogInMemory: "docs/reference/limits.md",
+        "Members that keep their log in memory lose it at a restart";
+    EvidenceOutOfReach: "docs/reference/limits.md",
+        "No protocol can detect a rollback if all evidence of it is out of reach";
+    LeaderChange: "docs/reference/limits.md",
+        "Log time advances only while there is a leader, so an outage delays expiry";
+    UnknownOutcome: "docs/reference/limits.md",
+        "A command whose call times out may still take effect";
+    TransferNeedsSpace: "docs/guide/databases.md",
+        "Keep space free for one compressed copy on each member";
+    LoadNeedsSpace: "docs/guide/databases.md",
+        "member whose disk is full when it loads the copy stops";
+    NoRecentDatabase: "docs/reference/limits.md",
+        "provided that it reaches a member whose database is recent enough for its log to continue";
+    NoHealthyVoter: "docs/reference/limits.md", "if an up-to-date voter has no such problem";
+    UnknownAddresses: "docs/guide/members.md",
+        "The returning member can't be dialled, and none of the addresses that it knows is \
+         still in use";
+    UnknownWitness: "docs/guide/members.md",
+        "The witness is new or has a new key, and the returning member reaches no data member \
+         without it";
+    ChangePending: "node/runtime/src/cluster/members.rs", "Another change is in progress";
+    NoPreVote: "raft-core/src/vocabulary/config.rs",
+        "so that a member that rejoins after a partition does not disrupt the cluster";
+}
+
+/// The prefix of the excuses' counters in [`Coverage::others`].
+pub(crate) const PREFIX: &str = "excuse: ";
+
+thread_local! {
+    /// The counts of the run on this thread.
+    static COUNTS: RefCell<BTreeMap<Excuse, u64>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+impl Excuse {
+    /// Returns `condition`, and counts the excuse if it holds. Evaluate this last, so that it
+    /// counts only what would otherwise have been reported or injected.
+    pub fn applies_if(self, condition: bool) -> bool {
+        if condition {
+            self.count();
+        }
+        condition
+    }
+
+    /// Counts one use in the current run. A plan is generated before its run, so a generator's
+    /// excuse is counted where the plan is executed.
+    pub fn count(self) {
+        COUNTS.with_borrow_mut(|counts| *counts.entry(self).or_default() += 1);
+    }
+}
+
+/// Discards this thread's counts, at the start of a run.
+pub fn reset() {
+    COUNTS.take();
+}
+
+/// Moves this thread's counts into `coverage`, at the end of a run.
+pub fn collect(coverage: &mut Coverage) {
+    let counts = COUNTS.take().into_iter();
+    coverage.others.extend(counts.map(|(excuse, count)| (format!("{PREFIX}{excuse:?}"), count)));
+}

@@ -1,0 +1,26 @@
+//! [`Violation`], the report of a checker.
+
+use std::fmt;
+
+/// A violated invariant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// The name of the checker that found the violation.
+    pub checker: &'static str,
+    /// A description of the violation.
+    pub says: String,
+}
+
+impl Violation {
+    /// Appends a clause to the description.
+    #[doc(hidden)]
+    pub fn with_context(self, context: impl fmt::Display) -> Self {
+        Self { says: format!("{}; {context}", self.says), ..self }
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.checker, self.says)
+    }
+}

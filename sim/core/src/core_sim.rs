@@ -1,0 +1,459 @@
+//! The core simulator: a discrete-event simulation of the Raft core and the write-ahead log,
+//! without the async runtime or the transport.
+//!
+//! A seed generates a [plan](plan::Plan): the settings, the topology, and a schedule of faults,
+//! operator actions and client requests. [`run`] executes the plan on members with simulated disks,
+//! clocks and links. The same plan always produces the same run, so a failure can be
+//! [replayed](replay) and [shrunk](shrink).
+//!
+//! A run has two phases. In the safety phase, faults are injected and the invariant checkers run
+//! after each event. In the liveness phase, the faults have ended: all members must catch up, and
+//! all client requests must complete.
+
+mod announcements;
+mod benchmark;
+mod capacity;
+mod clients;
+mod connections;
+mod context;
+mod divergence;
+#[doc(hidden)]
+pub mod faults;
+mod generate;
+#[doc(hidden)]
+pub mod guest;
+mod iteration;
+mod liveness;
+mod measurements;
+mod member;
+#[doc(hidden)]
+pub mod network;
+mod operators;
+mod outages;
+mod pacing;
+mod packet;
+pub mod random;
+mod rollbacks;
+#[doc(hidden)]
+pub mod schedule;
+pub mod search;
+mod slab;
+#[doc(hidden)]
+pub mod topology;
+mod witness;
+
+use crate::checkers::log_model::LogModel;
+use crate::checkers::protocol::Protocol;
+use crate::checkers::{Checkers, Violation};
+pub use crate::common::coverage::Coverage;
+pub use crate::common::machine;
+use crate::common::outcome::catch_panic;
+pub use crate::common::outcome::{Outcome, Tracing};
+pub use crate::common::schedule::Mode;
+use crate::common::units::MILLISECOND;
+use crate::common::{active_member, excuse};
+pub use crate::compat::core_sim::{action, plan, replay, run, shrink, text};
+pub use crate::compat::in_core_sim::*;
+use crate::trace::{Place, Trace, TraceEvent};
+use clients::Clients;
+#[doc(hidden)]
+pub use generate::Overrides;
+use guest::GuestFactory;
+use holm_raft_core::{Configuration, Index, MemberId, NodeId, StatusSummary};
+use member::{Effects, Job, Member};
+use network::Network;
+use random::{MEMBER_STREAMS, RandomStreams};
+use schedule::Plan;
+use search::Situations;
+use slab::Slab;
+use std::cell::RefCell;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::rc::Rc;
+use std::sync::Arc;
+pub use topology::FixedTopology;
+use witness::WitnessHistory;
+
+/// The time of the simulated operator's first periodic check.
+const FIRST_OPERATOR_TICK: u64 = 500 * MILLISECOND;
+
+/// Runs `plan`. The same plan always gives the same outcome.
+#[doc(hidden)]
+pub fn run_plan(plan: Plan, tracing: Tracing) -> Outcome {
+    Simulation::new(plan, tracing, None).run()
+}
+
+/// Runs `plan` with an application's state machine (the guest) in addition to the simulator's
+/// built-in one.
+#[doc(hidden)]
+pub fn replay_with_guest(plan: Plan, tracing: Tracing, guests: Arc<dyn GuestFactory>) -> Outcome {
+    Simulation::new(plan, tracing, Some(guests)).run()
+}
+
+/// An event in the simulator's event queue. Members are identified by their index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum SimEvent {
+    /// A member's timer fires. The second value is the timer's generation: the tick is ignored if
+    /// the timer has been reset since.
+    Tick(usize, u64),
+    /// The message in this slot of `in_transit` arrives.
+    Deliver(usize),
+    /// The disk job in this slot of `jobs` completes.
+    DiskJobDone(usize),
+    /// A member processes the inputs that it has batched.
+    Iteration(usize),
+    /// The plan's action with this index begins, ends or repeats.
+    BeginAction(usize),
+    EndAction(usize),
+    RepeatAction(usize),
+    /// A member starts (`Start`), or is killed and restarted (`Restart`).
+    Start(usize),
+    Restart(usize),
+    /// A client's attempt times out, or the client retries after a backoff. The values are the
+    /// client and the attempt.
+    ClientTimeout(u64, u64),
+    ClientRetry(u64, u64),
+    /// The simulated operator does its periodic work.
+    OperatorTick,
+    /// The simulator checks the progress during an outage.
+    CheckOutage,
+    /// The safety phase ends, and all faults with it.
+    EndFaults,
+    /// The simulator checks whether the cluster has converged.
+    CheckConvergence,
+    /// The simulator checks the progress of a second history.
+    CheckFork,
+    /// The simulator advances the benchmark.
+    PollBenchmark,
+}
+
+/// A packet in transit.
+struct InTransit {
+    packet: packet::Packet,
+    from: usize,
+    to: usize,
+    id: u64,
+}
+
+/// A disk job in progress on one member.
+struct DiskJob {
+    member_idx: usize,
+    job: Job,
+}
+
+/// The complete state of one run of the core simulator.
+struct Simulation {
+    plan: Plan,
+    /// The simulated time, in microseconds.
+    now: u64,
+    /// The random number streams of the members.
+    streams: RandomStreams,
+    /// The event queue, ordered by time and then by the order of scheduling.
+    event_queue: BinaryHeap<Reverse<(u64, u64, SimEvent)>>,
+    scheduled_count: u64,
+    events: u64,
+    members: Vec<Member>,
+    guests: Option<Arc<dyn GuestFactory>>,
+    summaries: Vec<Option<StatusSummary>>,
+    /// The terms in each member's log, as last recorded in the trace.
+    traced_terms: Vec<Vec<(u64, u64)>>,
+    /// The generation of each member's timer, which increases at each reset.
+    timer_generations: Vec<u64>,
+    /// For each member, the events that are deferred while the member is paused.
+    backlogs: Vec<Vec<SimEvent>>,
+    network: Network,
+    /// For each member, the id of its connected component in the fault-free topology.
+    component: Vec<usize>,
+    in_transit: Slab<InTransit>,
+    jobs: Slab<DiskJob>,
+    new_jobs: Vec<Job>,
+    relay_path: Vec<usize>,
+    effects: Effects,
+    clients: Clients,
+    checkers: Checkers,
+    protocol: Rc<RefCell<Protocol>>,
+    coverage: Coverage,
+    /// The latest configuration that any member has applied.
+    configuration: Configuration,
+    /// The log index of that configuration.
+    configuration_index: Index,
+    /// The members that lost their disks, each with its log at that time.
+    lost_disks: Vec<(MemberId, LogModel)>,
+    /// The indexes of the plan's faults that are currently active.
+    active_faults: BTreeSet<usize>,
+    links_flapped_down: BTreeSet<usize>,
+    /// For each active fault that isolates a member, the index of that member.
+    isolated: BTreeMap<usize, usize>,
+    /// The sum of all clock jumps, in milliseconds.
+    clock_jumps_millis: u64,
+    outages: outages::Outages,
+    benchmark: benchmark::Benchmark,
+    rollbacks: rollbacks::Rollbacks,
+    /// The second history that ends the run, if one is planned.
+    fork: Option<divergence::Fork>,
+    faults_ended: bool,
+    /// The indexes of the members that stay down in the liveness phase.
+    kept_down: Vec<usize>,
+    witness: Option<WitnessHistory>,
+    messages: u64,
+    /// The situation coverage of this run, if a guided search needs it.
+    situations: Option<Situations>,
+    has_converged: bool,
+    violation: Option<Violation>,
+    trace: Trace,
+}
+
+impl Simulation {
+    /// Creates a run of `plan` at time 0, with all members stopped. `guests` creates replicas of
+    /// the application's state machine, if the run tests one.
+    fn new(plan: Plan, tracing: Tracing, guests: Option<Arc<dyn GuestFactory>>) -> Self {
+        let mut streams = RandomStreams::new(&plan, MEMBER_STREAMS, plan.islands.len());
+        let members: Vec<Member> = (0..plan.islands.len())
+            .map(|member_idx| {
+                Member::new(member_idx, &plan, streams.stream(member_idx, 0).next(), guests.clone())
+            })
+            .collect();
+
+        let count = members.len();
+        let network = Network::new(&plan);
+        let trace = if tracing == Tracing::Kept { Trace::recording() } else { Trace::default() };
+
+        Self {
+            now: 0,
+            streams,
+            event_queue: BinaryHeap::new(),
+            scheduled_count: 0,
+            events: 0,
+            summaries: vec![None; count],
+            traced_terms: vec![Vec::new(); count],
+            timer_generations: vec![0; count],
+            backlogs: (0..count).map(|_| Vec::new()).collect(),
+            component: network.components(&[]),
+            network,
+            in_transit: Slab::default(),
+            jobs: Slab::default(),
+            new_jobs: Vec::new(),
+            relay_path: Vec::new(),
+            effects: Effects::default(),
+            clients: Clients::new(guests.as_ref().map(|guests| guests.clients())),
+            checkers: Checkers::default(),
+            protocol: Rc::new(Protocol::new(plan.settings.assumptions()).into()),
+            coverage: Coverage::default(),
+            configuration: Configuration::default(),
+            configuration_index: Index(0),
+            lost_disks: Vec::new(),
+            active_faults: BTreeSet::new(),
+            links_flapped_down: BTreeSet::new(),
+            isolated: BTreeMap::new(),
+            clock_jumps_millis: 0,
+            outages: outages::Outages::default(),
+            rollbacks: rollbacks::Rollbacks::new(&plan),
+            fork: None,
+            benchmark: benchmark::Benchmark::default(),
+            faults_ended: false,
+            kept_down: Vec::new(),
+            witness: plan.witness().map(|id| WitnessHistory::new(network::index_of_member(id))),
+            messages: 0,
+            situations: None,
+            has_converged: false,
+            violation: None,
+            trace,
+            members,
+            guests,
+            plan,
+        }
+    }
+
+    /// Starts all members, bootstraps the cluster on the initial voters, and schedules the plan's
+    /// actions, the end of the faults and the simulated operator's first check.
+    /// Times are in microseconds.
+    fn begin(&mut self) {
+        self.trace_header();
+
+        let voters = usize::try_from(self.plan.settings.voters).expect("bounded by the settings");
+        let founders = self.members.iter().take(voters).map(Member::as_raft_member);
+        let mut initial = Configuration::new(founders);
+        if let Some(witness) = self.plan.witness() {
+            initial = initial.with_witness(NodeId(witness));
+        }
+        self.configuration = initial.clone();
+
+        for member_idx in 0..self.members.len() {
+            self.start(member_idx);
+            if member_idx < voters {
+                self.handle(member_idx, holm_raft_core::Input::Form(initial.clone()));
+            }
+        }
+
+        for action_idx in 0..self.plan.steps.len() {
+            let (time, _) = self.plan.steps[action_idx];
+            self.schedule_at(time, SimEvent::BeginAction(action_idx));
+        }
+        self.schedule_at(self.plan.settings.faults_end, SimEvent::EndFaults);
+        self.schedule_at(FIRST_OPERATOR_TICK, SimEvent::OperatorTick);
+    }
+
+    /// Records the header of the trace: the seed, the topology and the start of the safety phase.
+    fn trace_header(&mut self) {
+        let plan = &self.plan;
+        self.trace.record(0, || TraceEvent::Holm {
+            version: crate::trace::VERSION,
+            world: "core",
+            seed: plan.settings.seed,
+            members: (1..)
+                .zip(&plan.islands)
+                .map(|(node, island)| Place { node, island: island.island() })
+                .collect(),
+            links: plan.links.iter().map(|link| (link.from, link.to)).collect(),
+            faults_end: plan.settings.faults_end,
+        });
+        self.trace.record(0, || TraceEvent::Phase { phase: "safety" });
+    }
+
+    fn run(self) -> Outcome {
+        let (outcome, _) = self.run_observed();
+        outcome
+    }
+
+    /// Runs the simulation to its end. Returns the outcome and, in a coverage-guided search, the
+    /// situations (summaries of a member's state at each message) that the run reached.
+    fn run_observed(mut self) -> (Outcome, Option<Situations>) {
+        excuse::reset();
+
+        // A panic in the core or the log counts as an invariant violation.
+        let result = catch_panic(|| {
+            self.begin();
+            self.run_events();
+            self.check_pacing();
+        });
+        if let Err(violation) = result {
+            self.record_violation(violation);
+        }
+
+        let situations = self.situations.take();
+        (self.finish(), situations)
+    }
+
+    /// Processes events in time order until an invariant is violated or the cluster has converged.
+    fn run_events(&mut self) {
+        while self.violation.is_none()
+            && !self.has_converged
+            && let Some(Reverse((time, _, event))) = self.event_queue.pop()
+        {
+            self.now = time;
+            self.events += 1;
+            self.protocol.borrow_mut().set_time(time);
+            self.dispatch(event);
+
+            let violation = self.protocol.borrow().violation.clone();
+            if let Some(violation) = violation {
+                self.record_violation(violation);
+            }
+        }
+    }
+
+    fn schedule_after(&mut self, delay: u64, event: SimEvent) {
+        self.schedule_at(self.now + delay, event);
+    }
+
+    fn schedule_at(&mut self, time: u64, event: SimEvent) {
+        self.scheduled_count += 1;
+        self.event_queue.push(Reverse((time, self.scheduled_count, event)));
+    }
+
+    /// Processes one event from the queue.
+    fn dispatch(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Tick(member_idx, timer) => self.tick(member_idx, timer),
+            SimEvent::Deliver(slot) => self.deliver(slot, event),
+            SimEvent::DiskJobDone(slot) => {
+                let member_idx = self.jobs.get(slot).member_idx;
+                // Defer the job until the member resumes.
+                if self.members[member_idx].paused > 0 {
+                    self.backlogs[member_idx].push(event);
+                    return;
+                }
+
+                let DiskJob { member_idx, job } = self.jobs.remove(slot);
+                let _scope = active_member::enter(member_idx);
+                job();
+                self.run_iteration(member_idx);
+            }
+            SimEvent::Iteration(member_idx) => self.run_batched_iteration(member_idx),
+            SimEvent::BeginAction(action_idx) => self.on_action_due(action_idx),
+            SimEvent::EndAction(action_idx) => self.end_action(action_idx),
+            SimEvent::RepeatAction(action_idx) => self.repeat_action(action_idx),
+            SimEvent::Start(member_idx) => self.start(member_idx),
+            SimEvent::Restart(member_idx) if self.is_paused_survivor(member_idx) => {}
+            SimEvent::Restart(member_idx) => self.restart_unless_corrupt(member_idx),
+            SimEvent::ClientTimeout(client, request) => self.on_client_timeout(client, request),
+            SimEvent::ClientRetry(client, request) => self.retry(client, request),
+            SimEvent::OperatorTick => self.run_operator(),
+            SimEvent::CheckOutage => self.check_outage(),
+            // Persistent faults prolong the phase. `check_outage` ends it after the last one.
+            SimEvent::EndFaults if !self.outages.are_over() => {}
+            SimEvent::EndFaults => self.end_faults(),
+            SimEvent::CheckConvergence => self.check_convergence(),
+            SimEvent::CheckFork => self.advance_fork(),
+            SimEvent::PollBenchmark => self.poll_benchmark(),
+        }
+    }
+
+    /// Runs the final checks. The clients' history must be linearizable, log time must not have run
+    /// too fast, and at least two entries must have been committed.
+    fn check_whole_run(&mut self) {
+        if self.violation.is_none()
+            && let Err(violation) = self.checkers.history.check()
+        {
+            self.record_violation(violation);
+        }
+
+        // Allow twice the simulated time, plus all clock jumps.
+        let log_millis_max = self.now / (MILLISECOND / 2) + self.clock_jumps_millis;
+        if let Err(violation) = self.checkers.committed.check_log_time(log_millis_max) {
+            self.record_violation(violation);
+        }
+
+        // The first entry is only the initial configuration. No progress is required if the witness
+        // is ahead of all remaining data voters, because none of them can be elected.
+        let has_committed = self.checkers.committed.last().0 >= 2;
+        if self.violation.is_none() && !has_committed && !self.is_beyond_witness_limit() {
+            let message = "nothing was committed in the whole run".to_owned();
+            self.record_violation(Violation { checker: "progress", says: message });
+        }
+    }
+
+    /// Runs the final checks and builds the run's outcome.
+    fn finish(mut self) -> Outcome {
+        self.check_whole_run();
+        if let Some(Violation { checker, says }) = &self.violation {
+            self.trace.record(self.now, || TraceEvent::Violation { checker, says: says.clone() });
+        }
+
+        if self.plan.settings.is_wide_area() {
+            self.coverage.count_event("wide-area runs");
+        }
+        self.coverage.count_pairs();
+
+        self.protocol.borrow().count_steps(&mut self.coverage);
+        excuse::collect(&mut self.coverage);
+
+        let (operations, completed) = self.checkers.history.counts();
+        Outcome {
+            seed: self.plan.settings.seed,
+            commits: self.checkers.committed.last().0,
+            elections: self.checkers.election.terms(),
+            installed: self.checkers.machine.installed,
+            operations,
+            answered: completed,
+            stale_leases: self.checkers.fresh_reads.stale_leases,
+            messages: self.messages,
+            events: self.events,
+            micros: self.now,
+            digest: self.checkers.machine.digest,
+            coverage: self.coverage,
+            violation: self.violation,
+            trace: self.trace,
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Turns some plans into runs in which a cluster could become slow or stuck: slow disks, a leader
+//! that can't commit, or faults of minutes and hours. Others only end with a benchmark.
+
+use super::{DEGRADATION_STREAM, long_faults, slow_disks, stuck_leaders};
+use crate::common::random::Random;
+use crate::common::schedule::Mode;
+use crate::core_sim::schedule::{Action, Interface, Plan};
+
+// Each share is of the plans that the previous ones have left.
+const SLOW_DISKS_ONE_IN: u64 = 32;
+const LONG_FAULTS_ONE_IN: u64 = 64;
+const PARTIAL_PARTITION_ONE_IN: u64 = 16;
+const PARTIAL_PARTITION_WITH_WITNESS_ONE_IN: u64 = 4;
+const DROPPED_ENTRIES_ONE_IN: u64 = 16;
+const BENCHMARK_ONE_IN: u64 = 24;
+
+const BENCHMARK_CLIENTS: u64 = 24;
+/// With fewer entries between snapshots, a benchmark would measure snapshot transfers.
+const BENCHMARK_SNAPSHOT_ENTRIES_MIN: u64 = 2 * BENCHMARK_CLIENTS;
+
+impl Plan {
+    /// Adds the degradation that the plan's seed selects, if any. A released plan can't express it.
+    pub fn degraded(mut self) -> Self {
+        if self.settings.mode != Mode::Within || self.settings.interface == Interface::Released {
+            return self;
+        }
+
+        let partial_partition_one_in = match self.witness() {
+            Some(_) => PARTIAL_PARTITION_WITH_WITNESS_ONE_IN,
+            None => PARTIAL_PARTITION_ONE_IN,
+        };
+
+        let random = &mut Random::new(self.settings.seed, DEGRADATION_STREAM);
+        if random.one_in(SLOW_DISKS_ONE_IN) {
+            self.add_benchmark();
+            slow_disks::add(&mut self, random);
+        } else if random.one_in(LONG_FAULTS_ONE_IN) {
+            self.add_benchmark();
+            long_faults::add(&mut self, random);
+        } else if random.one_in(partial_partition_one_in) {
+            stuck_leaders::add_partial_partition(&mut self, random);
+        } else if random.one_in(DROPPED_ENTRIES_ONE_IN) {
+            stuck_leaders::add_dropped_entries(&mut self, random);
+        } else if random.one_in(BENCHMARK_ONE_IN) {
+            self.add_benchmark();
+        }
+
+        self.steps.sort();
+        self
+    }
+
+    /// Ends the run with a benchmark, in place of a second history.
+    fn add_benchmark(&mut self) {
+        self.steps.retain(|(_, step)| !matches!(step.action, Action::RevertOthers { .. }));
+
+        let settings = &mut self.settings;
+        settings.benchmark_clients = BENCHMARK_CLIENTS;
+        settings.snapshot_entries = settings.snapshot_entries.max(BENCHMARK_SNAPSHOT_ENTRIES_MIN);
+        settings.adversarial = false;
+        settings.pre_vote = true;
+    }
+}

@@ -1,0 +1,119 @@
+//! The plan of a run: everything that a seed decides, as data. Random values within the run, such
+//! as latencies, derive from the plan's seed, so equal plans give equal runs.
+
+mod action;
+mod settings;
+pub mod text;
+
+pub use crate::common::schedule::Class;
+use crate::common::schedule::settings::AnySettings;
+use crate::common::schedule::shrink::Schedule;
+use crate::common::schedule::{Site, step, summarize};
+pub use action::Action;
+pub use settings::{Fidelity, Interface, Latency, SEED_MAX, Settings, Variation};
+
+pub type Step = step::Step<Action>;
+
+/// A complete description of one run of the core simulator.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    pub settings: Settings,
+    /// The island (group of members on one network) of each member.
+    pub islands: Vec<Site>,
+    pub links: Vec<Link>,
+    /// The steps in time order, each with its time in microseconds.
+    pub steps: Vec<(u64, Step)>,
+}
+
+/// A link between two members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Link {
+    /// The member that dials.
+    pub from: u64,
+    /// The member that is dialled.
+    pub to: u64,
+    /// The minimum latency, in microseconds.
+    pub low: u64,
+    /// The maximum latency in microseconds, except for the distribution with a long tail.
+    pub high: u64,
+}
+
+impl Plan {
+    /// Appends an action at a time in microseconds. The caller must sort the steps afterwards.
+    pub fn add(&mut self, time: u64, action: Action) {
+        self.steps.push((time, action.into()));
+    }
+
+    /// Like [`add`](Self::add), for several actions.
+    pub fn extend(&mut self, actions: impl IntoIterator<Item = (u64, Action)>) {
+        for (time, action) in actions {
+            self.add(time, action);
+        }
+    }
+
+    /// Summarizes the plan by its numbers of members, faults, operator actions and requests.
+    pub fn summary(&self) -> String {
+        let actions = self.steps.iter().map(|(_, step)| &step.action);
+        let classes: Vec<_> =
+            actions.map(|action| (action.class(), action.field("client"))).collect();
+        summarize(self.settings.members, &classes)
+    }
+
+    pub(super) fn step(&self, action_idx: usize) -> &Step {
+        let (_, step) = &self.steps[action_idx];
+        step
+    }
+
+    pub(super) fn action(&self, action_idx: usize) -> &Action {
+        &self.step(action_idx).action
+    }
+
+    /// Returns the member that is the witness whenever it is in the configuration.
+    pub fn witness(&self) -> Option<u64> {
+        (1..).zip(&self.islands).find(|(_, island)| **island == Site::Witness).map(|(id, _)| id)
+    }
+}
+
+impl Schedule for Plan {
+    type Happening = Step;
+    const CALM: &'static [&'static str] =
+        &["loss", "duplicates", "reorders", "latency", "keep_down"];
+
+    fn happenings(&mut self) -> &mut Vec<(u64, Step)> {
+        &mut self.steps
+    }
+
+    fn value(&mut self, key: &str) -> Option<&mut u64> {
+        match key {
+            "seed" => Some(&mut self.settings.seed),
+            "faults_end" => Some(&mut self.settings.faults_end),
+            _ => None,
+        }
+    }
+
+    fn disable(&mut self, key: &str) {
+        self.settings.disable(key);
+    }
+
+    fn members(&self) -> u64 {
+        self.settings.members
+    }
+
+    fn without_members_above(&self, members: u64) -> Option<Self> {
+        let mut plan = self.clone();
+        plan.settings.members = members;
+        plan.settings.voters = plan.settings.voters.min(members);
+        plan.islands.truncate(usize::try_from(members).unwrap_or(usize::MAX));
+        plan.links.retain(|link| link.from <= members && link.to <= members);
+        plan.steps.retain(|(_, Step { action, .. })| !action.involves_member_above(members));
+        Some(plan)
+    }
+
+    fn lasting(step: &Step) -> Option<u64> {
+        step.action.duration().filter(|_| !step.is_persistent)
+    }
+
+    fn shortened(step: &Step, duration: u64) -> Step {
+        Step { action: step.action.with("lasting", duration), ..*step }
+    }
+}

@@ -1,0 +1,186 @@
+//! The settings of a run in the core simulator.
+
+use crate::checkers::protocol::Assumptions;
+use crate::common::schedule::Mode;
+use crate::common::schedule::settings::settings;
+use crate::common::schedule::value::words;
+use crate::common::units::PERMILLE;
+
+/// The highest seed of a run, which is also the mask of its 63 bits.
+pub const SEED_MAX: u64 = u64::MAX >> 1;
+
+settings! {
+    /// The seed for random values within the run.
+    seed: u64 = 0, Plain in 0..=SEED_MAX;
+    /// The calls through which members drive the Raft core.
+    interface: Interface = Interface::Current;
+    /// How closely the simulated driver follows the real one.
+    fidelity: Fidelity = Fidelity::Full;
+    /// Whether disks, timers and the driver use all the freedom of their contracts.
+    adversarial: bool = false;
+    /// The number of members.
+    members: u64 = 3, Plain in 1..=64;
+    /// The number of members that found the cluster as voters. The others can be added later.
+    voters: u64 = 3, Plain in 1..=64;
+    /// Whether members relay messages for each other.
+    relaying: bool = true;
+    /// The length of a tick, in microseconds of a member's clock.
+    tick: u64 = 10_000, Micros in 1_000..=1_000_000;
+    /// The minimum election timeout, in ticks.
+    election_ticks: u64 = 15, Plain in 2..=1_000;
+    /// The heartbeat interval, in ticks.
+    heartbeat_ticks: u64 = 3, Plain in 1..=100;
+    /// Whether pre-vote is enabled.
+    pre_vote: bool = true;
+    /// The maximum number of entries in one `Append` message.
+    append_entries_max: u64 = 64, Plain in 1..=1_024;
+    /// The maximum number of unacknowledged `Append` messages per follower.
+    inflight_appends_max: u64 = 16, Plain in 1..=64;
+    /// The Raft core's setting `install_log_bytes_max`.
+    install_log_bytes_max: u64 = 8_192, Bytes in 1..=1_073_741_824;
+    /// The number of applied entries between two snapshots.
+    snapshot_entries: u64 = 40, Plain in 1..=1_000_000;
+    /// The size of a snapshot chunk, in bytes.
+    snapshot_chunk_bytes: u64 = 100, Bytes in 1..=1_048_576;
+    /// The maximum time for which a member batches inputs before processing them in one iteration,
+    /// in microseconds. With 0, each input is processed at once.
+    batch_window: u64 = 0, Micros in 0..=1_000_000;
+    /// The number of most recent entries that are sent from memory. Older entries are read from the
+    /// log.
+    recent_entries: u64 = 64, Plain in 0..=1_000_000;
+    /// The differences between members.
+    variation: Variation = Variation::None;
+    /// The size of a log segment, in bytes.
+    segment_bytes: u64 = 16_384, Bytes in 2_048..=1_073_741_824;
+    /// The clock drift bound that leases assume, in thousandths.
+    drift: u64 = 100, Permille in 0..=900;
+    /// Whether the faults stay within what Holm tolerates.
+    mode: Mode = Mode::Within;
+    /// The exclusive upper bound of a command's padding, in bytes.
+    padding: u64 = 61, Bytes in 1..=65_536;
+    /// The number of keys that clients use.
+    keys: u64 = 4, Plain in 1..=1_000;
+    /// The distribution of latencies.
+    latency: Latency = Latency::Uniform;
+    /// The fraction of messages that are lost, in millionths.
+    loss: u64 = 0, Millionths in 0..=1_000_000;
+    /// The fraction of messages that arrive twice, in millionths.
+    duplicates: u64 = 0, Millionths in 0..=1_000_000;
+    /// The maximum delay of a duplicate message, in microseconds.
+    duplicate_delay: u64 = 300_000, Micros in 0..=10_000_000;
+    /// The fraction of messages that are reordered, in millionths.
+    reorders: u64 = 0, Millionths in 0..=1_000_000;
+    /// The minimum duration of a disk job, in microseconds.
+    disk_low: u64 = 50, Micros in 0..=1_000_000;
+    /// The maximum duration of a disk job, in microseconds.
+    disk_high: u64 = 4_000, Micros in 0..=10_000_000;
+    /// The time at which the safety phase and all faults end, in microseconds.
+    faults_end: u64 = 8_000_000, Micros in 0..=1_000_000_000_000;
+    /// The time without progress after which the liveness phase fails, in microseconds.
+    recovery_timeout: u64 = 30_000_000, Micros in 0..=1_000_000_000_000;
+    /// Whether one member stays down in the liveness phase, provided that the others keep a quorum.
+    /// If the cluster has a witness and is redundant, a whole island stays down.
+    keep_down: bool = false;
+    /// The number of clients in the benchmark that ends the run, or 0 for no benchmark.
+    benchmark_clients: u64 = 0, Plain in 0..=64;
+    /// The latency that the leader's disk gets during the benchmark, in microseconds.
+    slow_leader: u64 = 0, Micros in 0..=10_000_000;
+}
+
+/// The calls through which members drive the Raft core.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interface {
+    Current,
+    /// The deprecated calls, with which members exchange no reports.
+    Released,
+}
+
+words!(Interface {
+    "current" => Interface::Current,
+    "released" => Interface::Released,
+});
+
+/// How the members of a run differ. Each level includes the previous ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Variation {
+    None,
+    /// Members encode equal states to different snapshot bytes.
+    SnapshotBytes,
+    /// Each start of a member samples its own settings.
+    Settings,
+    /// Most members have priorities and adapt to their links.
+    Adaptive,
+    /// All members adapt, and clients wait longer.
+    WideArea,
+}
+
+words!(Variation {
+    "none" => Variation::None,
+    "snapshot-bytes" => Variation::SnapshotBytes,
+    "settings" => Variation::Settings,
+    "adaptive" => Variation::Adaptive,
+    "wide-area" => Variation::WideArea,
+});
+
+/// The distribution of a link's latency between its bounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Latency {
+    Uniform,
+    /// One message in 50 takes ten times as long.
+    LongTail,
+    MostlyLow,
+}
+
+words!(Latency {
+    "uniform" => Latency::Uniform,
+    "long-tail" => Latency::LongTail,
+    "mostly-low" => Latency::MostlyLow,
+});
+
+/// How closely the simulated driver follows the real one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fidelity {
+    /// All random values come from one stream, request numbers are global, and a full disk stops
+    /// the process. There is no commit hint, fast open or salvage. No seed generates such a run.
+    Simplified,
+    Full,
+}
+
+words!(Fidelity {
+    "simplified" => Fidelity::Simplified,
+    "full" => Fidelity::Full,
+});
+
+impl Settings {
+    pub const fn variation(&self) -> Variation {
+        self.variation
+    }
+
+    pub const fn is_adversarial(&self) -> bool {
+        self.adversarial
+    }
+
+    pub fn is_wide_area(&self) -> bool {
+        self.variation == Variation::WideArea
+    }
+
+    /// Returns what trace validation may assume about the run's clocks and leases.
+    pub(crate) fn assumptions(&self) -> Assumptions {
+        // A member that states no promise still refuses to vote for the plan's election timeout,
+        // minus two ticks that may arrive at once.
+        let refusal_micros = (self.election_ticks - 2) * self.tick;
+
+        Assumptions {
+            lacks_reports: self.interface == Interface::Released,
+            lacks_pre_vote: !self.pre_vote,
+            drift: self.drift,
+            exceeds_drift: self.mode == Mode::BeyondDrift,
+            implicit_promise: refusal_micros * PERMILLE / (PERMILLE + self.drift),
+        }
+    }
+
+    /// Returns whether the plan runs with a simpler driver.
+    pub(crate) fn is_simplified(&self) -> bool {
+        self.fidelity == Fidelity::Simplified
+    }
+}

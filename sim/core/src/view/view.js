@@ -1,0 +1,480 @@
+// Renders a trace. The DOM holds only the state at the current position. Strings from the trace are
+// inserted as text, never as markup.
+
+import { put, Ring } from "../../../../node/picture/src/picture.js";
+import { describe, describeConfiguration, describeState, membership, TraceIndex } from "./index.js";
+import { Timeline } from "./timeline.js";
+
+/** @import { ClusterState, Line } from "./index.js" */
+
+/** The number of log columns shown. */
+const COLUMNS = 28;
+/** The number of lines shown before and after the current one. */
+const LINES_AROUND = 9;
+/** Playback speed, in simulated microseconds per second. */
+const SPEEDS = [500, 2000, 10000, 50000, 200000, 1000000, 5000000];
+/** @type {Record<string, number>} */
+const HUES = { election: 290, log: 210, background: 140, snapshot: 28, proposal: 340, read: 180 };
+/** @type {Record<string, string>} */
+const KINDS = {
+  "pre-vote": "election",
+  "pre-voted": "election",
+  vote: "election",
+  voted: "election",
+  "timeout-now": "election",
+  append: "log",
+  appended: "log",
+  rejected: "log",
+  committed: "log",
+  heartbeat: "background",
+  "heartbeat-ack": "background",
+  control: "background",
+  "match-indexes": "background",
+  snapshot: "snapshot",
+  received: "snapshot",
+  propose: "proposal",
+  proposed: "proposal",
+  read: "read",
+  "read-at": "read",
+};
+/** The number of active faults or requests that are listed. */
+const LISTED_MAX = 40;
+
+/** @param {string} id */
+const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+const slider = /** @type {HTMLInputElement} */ (byId("slider"));
+const speedMenu = /** @type {HTMLSelectElement} */ (byId("speed"));
+/** @param {number} t */
+const seconds = (t) => (t / 1e6).toFixed(6);
+
+/** The cluster diagram: islands, links, members and messages in flight. */
+class Diagram {
+  /** @param {TraceIndex} index */
+  constructor(index) {
+    this.svg = /** @type {SVGSVGElement} */ (document.querySelector("#map"));
+    this.index = index;
+    const members = index.header.members.map(({ node, island }) => ({
+      node,
+      island: index.islandName(island),
+    }));
+    this.ring = new Ring(this.svg, members);
+    this.island = new Map(index.header.members.map((member) => [member.node, member.island]));
+    this.links = index.header.links.map(([a, b]) => ({
+      a,
+      b,
+      shape: this.ring.drawLink(a, b, "direct"),
+    }));
+    this.members = new Map(members.map(({ node }) => [node, this.ring.drawMember(node)]));
+    for (const [node, { group }] of this.members) group.id = `member-${node}`;
+    this.messageLayer = put(this.svg, "g", {});
+    byId("legend").replaceChildren(
+      ...Object.entries(HUES).map(([name, hue]) => {
+        const [entry, dot] = [document.createElement("span"), document.createElement("span")];
+        dot.className = "dot";
+        dot.style.setProperty("--hue", String(hue));
+        entry.append(dot, ` ${name}`);
+        return entry;
+      }),
+    );
+  }
+
+  /**
+   * @param {ClusterState} cluster
+   * @param {number} t
+   * @param {number} position
+   * @param {number} speed
+   */
+  draw(cluster, t, position, speed) {
+    let hasNewCaption = false;
+    for (const [node, { group, title, text }] of this.members) {
+      const now = cluster.members.get(node);
+      const up = now?.e === "member";
+      const role = membership(node, cluster.configured);
+      group.setAttribute("class", `member ${up ? now.role : "down"} ${role.replace(" ", "-")}`);
+      title.textContent = now ? describe(now) : `${node} was never started`;
+      const caption = [up ? `term ${now.term}` : "down", role].filter(Boolean).join(", ");
+      hasNewCaption ||= text.textContent !== caption;
+      text.textContent = caption;
+    }
+    if (hasNewCaption) this.ring.placeLabels([...this.members.values()]);
+    for (const { a, b, shape } of this.links) {
+      const faulty = [...cluster.faults.values()].some((fault) => this.affectsLink(fault, a, b));
+      shape.setAttribute("class", faulty ? "cut" : "direct");
+    }
+    this.messageLayer.replaceChildren();
+    for (const line of cluster.inFlight.values()) this.message(line, t);
+    if (this.index.cause && position === this.index.violation?.position) {
+      this.cause(this.index.cause);
+    }
+    const lossVisibleFor = Math.max(2000, speed / 3);
+    for (let i = this.index.lost.length - 1; i >= 0; i -= 1) {
+      const lost = this.index.lost[i];
+      if (lost.position > position) continue;
+      if (lost.line.t < t - lossVisibleFor) break;
+      this.loss(lost.line);
+    }
+  }
+
+  /**
+   * Returns whether an active fault affects the link between members `a` and `b`.
+   * @param {Line<"begin">} fault
+   * @param {number} a
+   * @param {number} b
+   */
+  affectsLink({ what, with: keys }, a, b) {
+    // In an experiment, bandwidth and loss are permanent properties of a link.
+    if (this.index.header.world === "experiment" && what !== "part") return false;
+    const ends = [keys.from ?? keys.a, keys.to ?? keys.b];
+    if (ends.includes(a) && ends.includes(b)) return true;
+    if (what === "isolate") return keys.member === a || keys.member === b;
+    if (what !== "island-off") return false;
+    return (this.island.get(a) === keys.island) !== (this.island.get(b) === keys.island);
+  }
+
+  /**
+   * Returns the point at `fraction` of a path through members. The point is offset to the right,
+   * so that the two directions of a link do not overlap.
+   * @param {number[]} stops
+   * @param {number} fraction
+   */
+  pointOnPath(stops, fraction) {
+    const places = stops.map((node) => this.ring.port(node));
+    const along = Math.min(fraction, 0.999999) * (places.length - 1);
+    const leg = Math.floor(along);
+    const [from, to] = [places[leg], places[leg + 1]];
+    const [dx, dy] = [to.x - from.x, to.y - from.y];
+    const length = Math.hypot(dx, dy) || 1;
+    const share = along - leg;
+    return {
+      x: from.x + dx * share - (5 * dy) / length,
+      y: from.y + dy * share + (5 * dx) / length,
+    };
+  }
+
+  /**
+   * @param {Line<"sent">} line
+   * @param {number} t
+   */
+  message(line, t) {
+    const fraction = line.due > line.t ? Math.min(1, (t - line.t) / (line.due - line.t)) : 1;
+    const { x, y } = this.pointOnPath([line.from, ...(line.via ?? []), line.to], fraction);
+    const dot = put(this.messageLayer, "circle", { class: "message", cx: x, cy: y, r: 5 });
+    dot.style.setProperty("--hue", String(HUES[KINDS[line.kind]] ?? 0));
+    put(dot, "title", {}).textContent = describe(line);
+  }
+
+  /**
+   * Highlights the path of the last message before the violation.
+   * @param {Line<"sent">} line
+   */
+  cause(line) {
+    const stops = [line.from, ...(line.via ?? []), line.to];
+    const legs = stops.length - 1;
+    for (let leg = 0; leg < legs; leg += 1) {
+      const [from, to] = [leg / legs, (leg + 0.9999) / legs].map((fraction) =>
+        this.pointOnPath(stops, fraction),
+      );
+      const ends = { class: "cause", x1: from.x, y1: from.y, x2: to.x, y2: to.y };
+      put(put(this.messageLayer, "line", ends), "title", {}).textContent = describe(line);
+    }
+    const { x, y } = this.pointOnPath(stops, 1);
+    put(this.messageLayer, "circle", { class: "cause", cx: x, cy: y, r: 7 });
+  }
+
+  /** @param {Line<"lost">} line */
+  loss(line) {
+    const { x, y } = this.pointOnPath([line.from, line.to], 0.35);
+    const path = `M${x - 5} ${y - 5}l10 10m0 -10l-10 10`;
+    const cross = put(this.messageLayer, "path", { class: "lost", d: path });
+    put(cross, "title", {}).textContent = describe(line);
+  }
+}
+
+/** The log of each member, in aligned columns. */
+class Logs {
+  /** @param {TraceIndex} index */
+  constructor(index) {
+    this.box = byId("logs");
+    this.head = this.row("");
+    this.rows = new Map(index.header.members.map(({ node }) => [node, this.row(`log-${node}`)]));
+  }
+
+  /** @param {string} id */
+  row(id) {
+    const [row, label, entries] = ["div", "span", "span"].map((name) =>
+      document.createElement(name),
+    );
+    [row.className, label.className, entries.className, row.id] = ["log", "label", "entries", id];
+    row.append(label, entries);
+    this.box.append(row);
+    return { row, label, entries, drawn: /** @type {unknown[]} */ ([]) };
+  }
+
+  /** @param {ClusterState} cluster */
+  draw(cluster) {
+    const running = [...cluster.members.values()].filter((line) => line.e === "member");
+    const last = Math.max(COLUMNS, ...running.map((line) => line.last));
+    const first = last - COLUMNS + 1;
+    if (this.head.drawn[0] !== first) {
+      this.head.drawn = [first];
+      const heads = this.columns(first).map((position) => this.cell(position, "cell head"));
+      this.head.entries.replaceChildren(...heads);
+    }
+    for (const [node, row] of this.rows) {
+      const now = [cluster.members.get(node), cluster.terms.get(node), first, cluster.configured];
+      if (now.every((input, i) => input === row.drawn[i])) continue;
+      row.drawn = now;
+      this.fill(row, node, cluster, first);
+    }
+  }
+
+  /**
+   * @param {ReturnType<Logs["row"]>} row
+   * @param {number} node
+   * @param {ClusterState} cluster
+   * @param {number} first
+   */
+  fill(row, node, cluster, first) {
+    const [line, terms] = [cluster.members.get(node), cluster.terms.get(node) ?? []];
+    const up = line?.e === "member";
+    const role = membership(node, cluster.configured);
+    row.row.classList.toggle("down", !up);
+    const text = up ? `${line.role}, ${describeState(line)}` : (line?.why ?? "");
+    row.label.textContent = `${node}${role ? ` (${role})` : ""} ${text}`;
+    row.label.title = row.label.textContent;
+    const cells = up ? this.columns(first).map((index) => this.entry(index, line, terms)) : [];
+    row.entries.replaceChildren(...cells);
+  }
+
+  /** @param {number} first */
+  columns(first) {
+    return Array.from({ length: COLUMNS }, (_, i) => first + i);
+  }
+
+  /**
+   * @param {number} position
+   * @param {Line<"member">} line
+   * @param {number[][]} terms
+   */
+  entry(position, line, terms) {
+    const boundary =
+      position === line.commit ? " commit-line" : position === line.durable ? " durable-line" : "";
+    if (position > line.last) return this.cell("", "cell none");
+    if (position <= line.start) return this.cell("s", `cell compacted${boundary}`);
+    const term = terms.findLast(([from]) => from <= position)?.[1] ?? line.last_term;
+    const progress =
+      position <= line.applied
+        ? " applied"
+        : position <= line.commit
+          ? " committed"
+          : position <= line.durable
+            ? " durable"
+            : "";
+    const cell = this.cell(term, `cell term${progress}${boundary}`);
+    cell.style.setProperty("--hue", String((term * 67) % 360));
+    return cell;
+  }
+
+  /**
+   * @param {string | number} text
+   * @param {string} name
+   */
+  cell(text, name) {
+    const cell = document.createElement("span");
+    [cell.textContent, cell.className] = [String(text), name];
+    return cell;
+  }
+}
+
+/** The current position in the trace, and the controls that change it. */
+class View {
+  /** @type {{ position: number, cluster: ClusterState } | undefined} */
+  cached;
+
+  /**
+   * @param {Line[]} lines
+   * @param {Record<string, string>} classes
+   */
+  constructor(lines, classes) {
+    this.index = new TraceIndex(lines);
+    this.diagram = new Diagram(this.index);
+    this.logs = new Logs(this.index);
+    this.timeline = new Timeline(this.index, classes, (t) => this.seek(t));
+    this.position = -1;
+    this.speed = 2;
+    this.t = 0;
+    this.playing = /** @type {number | null} */ (null);
+    slider.max = String(this.index.end);
+    const speeds = SPEEDS.map((speed, i) => new Option(`${speed / 1000} ms/s`, String(i)));
+    speedMenu.replaceChildren(...speeds);
+    if (this.index.header.world === "experiment" && lines[1]?.e === "note") {
+      byId("scenario").textContent = lines[1].says;
+    }
+    const { violation } = this.index;
+    byId("verdict").textContent = violation
+      ? describe(violation.line)
+      : "No invariant is violated.";
+    byId("verdict").className = violation ? "broken" : "passed";
+    byId("to-violation").hidden = !violation;
+    byId("cause").textContent = this.index.cause ? describe(this.index.cause) : "";
+    byId("cause").parentElement?.toggleAttribute("hidden", !this.index.cause);
+  }
+
+  listen() {
+    const clicks = {
+      first: () => this.show(0),
+      last: () => this.show(this.index.lines.length - 1),
+      back: () => this.show(this.position - 1),
+      forward: () => this.show(this.position + 1),
+      play: () => this.toggle(),
+      "zoom-in": () => this.timeline.zoom(2),
+      "zoom-out": () => this.timeline.zoom(0.5),
+      "to-violation": () => this.violation(),
+    };
+    for (const [id, handler] of Object.entries(clicks)) byId(id).addEventListener("click", handler);
+    slider.addEventListener("input", () => this.seek(slider.valueAsNumber));
+    speedMenu.addEventListener("change", () => this.setSpeed(speedMenu.selectedIndex));
+    speedMenu.selectedIndex = this.speed;
+    document.addEventListener("keydown", (event) => this.key(event));
+    window.addEventListener("hashchange", () => this.open());
+  }
+
+  /** @param {KeyboardEvent} event */
+  key(event) {
+    if (event.target === speedMenu || event.ctrlKey || event.altKey || event.metaKey) return;
+    /** @param {boolean} forward */
+    const major = (forward) => this.index.nextMajorEvent(this.position, forward);
+    const { shiftKey } = event;
+    /** @type {Record<string, (() => void) | undefined>} */
+    const handlers = {
+      ArrowLeft: () => this.show(shiftKey ? major(false) : this.position - 1),
+      ArrowRight: () => this.show(shiftKey ? major(true) : this.position + 1),
+      Home: () => this.show(0),
+      End: () => this.show(this.index.lines.length - 1),
+      v: () => this.violation(),
+      i: () => this.timeline.zoom(2),
+      o: () => this.timeline.zoom(0.5),
+      "+": () => this.setSpeed(this.speed + 1),
+      "-": () => this.setSpeed(this.speed - 1),
+      " ": event.target instanceof HTMLButtonElement ? undefined : () => this.toggle(),
+    };
+    if (!Object.hasOwn(handlers, event.key) || !handlers[event.key]) return;
+    event.preventDefault();
+    handlers[event.key]?.();
+  }
+
+  /** Jumps to the position in the URL fragment, or else to the violation, or else to the start. */
+  open() {
+    const [, key, value] = /^#(line|t)=(\d+)$/.exec(location.hash) ?? [];
+    if (key === "t") this.seek(Number(value));
+    else if (key === "line") this.show(Number(value) - 1);
+    else this.show(this.index.violation?.position ?? 0);
+  }
+
+  violation() {
+    if (this.index.violation) this.show(this.index.violation.position);
+  }
+
+  /** @param {number} speed */
+  setSpeed(speed) {
+    this.speed = Math.max(0, Math.min(SPEEDS.length - 1, speed));
+    speedMenu.selectedIndex = this.speed;
+  }
+
+  toggle() {
+    this.playing = this.playing === null ? performance.now() : null;
+    if (this.playing !== null && this.position === this.index.lines.length - 1) this.show(0);
+    byId("play").textContent = this.playing === null ? "Play" : "Pause";
+    if (this.playing !== null) requestAnimationFrame((now) => this.frame(now));
+  }
+
+  /** @param {number} now */
+  frame(now) {
+    if (this.playing === null) return;
+    const t = this.t + (Math.max(0, now - this.playing) / 1000) * SPEEDS[this.speed];
+    this.playing = now;
+    this.seek(Math.min(t, this.index.end));
+    if (t >= this.index.end) this.toggle();
+    else requestAnimationFrame((next) => this.frame(next));
+  }
+
+  /**
+   * Shows the cluster state at simulated time `t`.
+   * @param {number} t
+   */
+  seek(t) {
+    this.draw(this.index.positionAt(t), t);
+  }
+
+  /**
+   * Shows the cluster state after the line at `position`.
+   * @param {number} position
+   */
+  show(position) {
+    const lineIndex = Math.max(0, Math.min(this.index.lines.length - 1, position));
+    this.draw(lineIndex, this.index.lines[lineIndex].t);
+  }
+
+  /**
+   * @param {number} position
+   * @param {number} t
+   */
+  draw(position, t) {
+    const cluster = this.index.stateAt(position, this.cached);
+    const moved = position !== this.position;
+    [this.position, this.t, this.cached] = [position, t, { position, cluster }];
+    this.diagram.draw(cluster, t, position, SPEEDS[this.speed]);
+    slider.value = String(t);
+    this.timeline.moveCursor(t);
+    byId("clock").textContent =
+      `${seconds(t)} s, ${cluster.phase} phase, line ${position + 1} of ${this.index.lines.length}`;
+    document.body.dataset.line = String(position + 1);
+    if (!moved) return;
+    this.logs.draw(cluster);
+    /** @param {Map<number, Line>} map */
+    const list = (map) => {
+      const listed = [...map.values()].slice(0, LISTED_MAX).map((line) => describe(line));
+      return map.size ? `${map.size}: ${listed.join(" | ")}` : "none";
+    };
+    const leaders = [...cluster.members.values()].flatMap((line) =>
+      line.e === "member" && line.role === "leader" ? [`${line.node} in term ${line.term}`] : [],
+    );
+    byId("leader").textContent = leaders.join(", ") || "none";
+    byId("faults").textContent = list(cluster.faults);
+    byId("pending").textContent = list(cluster.pending);
+    const { configured } = cluster;
+    byId("members").textContent = configured
+      ? `${describeConfiguration(configured)} (entry ${configured.index})`
+      : "no configuration applied yet";
+    this.events(position);
+  }
+
+  /** @param {number} position */
+  events(position) {
+    const from = Math.max(0, position - LINES_AROUND);
+    const around = this.index.lines.slice(from, position + LINES_AROUND + 1);
+    byId("events").replaceChildren(
+      ...around.map((line, i) => {
+        const entry = document.createElement("li");
+        entry.textContent = `${seconds(line.t)} ${describe(line)}`;
+        entry.classList.toggle("now", from + i === position);
+        entry.classList.toggle("violation", line.e === "violation");
+        entry.classList.toggle("major", ["down", "begin", "end", "note", "phase"].includes(line.e));
+        entry.addEventListener("click", () => this.show(from + i));
+        return entry;
+      }),
+    );
+  }
+}
+
+window.addEventListener("error", (event) => {
+  document.body.dataset.error = event.message;
+});
+const lines = byId("trace")
+  .textContent.trim()
+  .split("\n")
+  .map((line) => JSON.parse(line));
+const view = new View(lines, JSON.parse(byId("classes").textContent));
+view.listen();
+view.open();
+document.body.dataset.ready = String(lines.length);
