@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::common::schedule::file::ScheduleFile;
 use crate::core_sim::FixedTopology;
 use crate::core_sim::search::Search;
 use crate::node_sim::courier_schedule;
@@ -62,47 +63,6 @@ impl AnySchedule {
         (Self(Plan::Core(plan)), outcome)
     }
 
-    /// Parses a file of any version, for the simulator that its first word names.
-    pub fn parse(text: &str) -> Result<Self, TextError> {
-        let name =
-            text.trim_start_matches('\u{feff}').split_whitespace().next().unwrap_or_default();
-        let plan = if name.eq_ignore_ascii_case(node_sim::schedule::text::FORMAT.name) {
-            Plan::Node(node_sim::schedule::Plan::parse(text)?)
-        } else if name.eq_ignore_ascii_case(courier_schedule::text::FORMAT.name) {
-            Plan::Couriers(courier_schedule::Plan::parse(text)?)
-        } else {
-            Plan::Core(core_sim::schedule::Plan::parse(text)?)
-        };
-        Ok(Self(plan))
-    }
-
-    /// Formats the plan as a file of the latest version.
-    pub fn text(&self) -> String {
-        match &self.0 {
-            Plan::Core(plan) => plan.text(),
-            Plan::Node(plan) => plan.text(),
-            Plan::Couriers(plan) => plan.text(),
-        }
-    }
-
-    /// Summarizes the plan in one line.
-    pub fn summary(&self) -> String {
-        match &self.0 {
-            Plan::Core(plan) => plan.summary(),
-            Plan::Node(plan) => plan.summary(),
-            Plan::Couriers(plan) => plan.summary(),
-        }
-    }
-
-    /// Returns the seed for random values within the run.
-    pub fn seed(&self) -> u64 {
-        match &self.0 {
-            Plan::Core(plan) => plan.settings.seed,
-            Plan::Node(plan) => plan.settings.seed,
-            Plan::Couriers(plan) => plan.settings.seed,
-        }
-    }
-
     /// Returns the number of faults, operator actions and requests.
     pub fn step_count(&self) -> usize {
         match &self.0 {
@@ -110,11 +70,6 @@ impl AnySchedule {
             Plan::Node(plan) => plan.steps.len(),
             Plan::Couriers(plan) => plan.actions.len(),
         }
-    }
-
-    /// Returns whether the plan is for the core simulator.
-    pub fn is_core(&self) -> bool {
-        matches!(self.0, Plan::Core(_))
     }
 
     /// Runs the plan. Returns `None` if this build lacks its simulator.
@@ -140,9 +95,52 @@ impl AnySchedule {
         };
         Some(outcome)
     }
+}
 
-    /// Shrinks the plan, like [`shrink_with_progress`].
-    pub fn shrink(
+impl ScheduleFile for AnySchedule {
+    /// The first word of the file names its simulator.
+    fn parse(text: &str) -> Result<Self, TextError> {
+        let name =
+            text.trim_start_matches('\u{feff}').split_whitespace().next().unwrap_or_default();
+        let plan = if name.eq_ignore_ascii_case(node_sim::schedule::text::FORMAT.name) {
+            Plan::Node(node_sim::schedule::Plan::parse(text)?)
+        } else if name.eq_ignore_ascii_case(courier_schedule::text::FORMAT.name) {
+            Plan::Couriers(courier_schedule::Plan::parse(text)?)
+        } else {
+            Plan::Core(core_sim::schedule::Plan::parse(text)?)
+        };
+        Ok(Self(plan))
+    }
+
+    fn text(&self) -> String {
+        match &self.0 {
+            Plan::Core(plan) => plan.text(),
+            Plan::Node(plan) => plan.text(),
+            Plan::Couriers(plan) => plan.text(),
+        }
+    }
+
+    fn summary(&self) -> String {
+        match &self.0 {
+            Plan::Core(plan) => plan.summary(),
+            Plan::Node(plan) => plan.summary(),
+            Plan::Couriers(plan) => plan.summary(),
+        }
+    }
+
+    fn seed(&self) -> u64 {
+        match &self.0 {
+            Plan::Core(plan) => plan.settings.seed,
+            Plan::Node(plan) => plan.settings.seed,
+            Plan::Couriers(plan) => plan.settings.seed,
+        }
+    }
+
+    fn is_core(&self) -> bool {
+        matches!(self.0, Plan::Core(_))
+    }
+
+    fn shrink(
         &self,
         run: &dyn Fn(Self) -> Outcome,
         tries_max: u64,

@@ -1,6 +1,7 @@
 //! The body of the fuzz target `sim_files`: the files that the simulator reads.
 
 use crate::check::script::Script;
+use crate::common::schedule::file::ScheduleFile;
 use crate::experiment::Experiment;
 use crate::{AnySchedule, core_sim, node_sim, view};
 

@@ -41,7 +41,10 @@ const LAYERS: [(&str, &str); 4] = [
         "testing fuzzing services rendezvous session handle driver storage state config cluster",
     ),
     ("sim/src/", "main cli fuzz any_schedule experiment node_sim restarts check protocol common"),
-    ("sim/core/src/", "main cli report core_sim node_schedule view checkers common trace"),
+    (
+        "sim/core/src/",
+        "main cli mutations report core_sim node_schedule view checkers common trace",
+    ),
     (
         "sim/src/node_sim/",
         "mutations couriers check runner scenarios faults workloads world checkers context \

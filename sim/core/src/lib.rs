@@ -6,11 +6,17 @@
 
 #[doc(hidden)]
 pub mod checkers;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod cli;
 #[doc(hidden)]
 pub mod common;
 #[doc(hidden)]
 pub mod compat;
 pub mod core_sim;
+#[cfg(feature = "mutations")]
+#[doc(hidden)]
+pub mod mutations;
 #[doc(hidden)]
 pub mod node_schedule;
 mod report;

@@ -1,6 +1,7 @@
 //! Tests the schedule files of all simulators, and their conversion from and to the released plans.
 
 use super::AnySchedule;
+use crate::common::schedule::file::ScheduleFile;
 use crate::node_sim::courier_plan;
 use crate::{Mode, Tracing, core_sim, node_sim};
 

@@ -2,9 +2,9 @@
 //! coverage counters.
 
 use super::CommandResult;
-use super::single::{print, silence_panics};
 use holm_sim::Tracing;
 use holm_sim::node_sim::couriers;
+use holm_sim_core::cli::{print, silence_panics};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::process::ExitCode;

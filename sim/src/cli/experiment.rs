@@ -1,9 +1,9 @@
 //! The subcommand `experiment`.
 
 use super::CommandResult;
-use super::single::print;
 use holm_sim::experiment::{Experiment, Subject};
 use holm_sim::protocol::Holm;
+use holm_sim_core::cli::print;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 

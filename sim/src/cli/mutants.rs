@@ -6,15 +6,15 @@
 //! Without a mutation, all seeds must pass. A mutation whose code no seed executes is reported as
 //! *unreached* and counts as not caught.
 
-use super::single::silence_panics;
 use super::{CommandResult, World};
-use holm_raft_core as raft;
 use holm_sim::checkers::describe::find_debug_output;
 use holm_sim::checkers::{SPECIFICATION, SPECIFICATION_ONLY};
 use holm_sim::core_sim::search::Search;
 use holm_sim::core_sim::{Mode, Tracing};
 use holm_sim::{AnySchedule, Outcome, Violation};
-use holm_wal as wal;
+use holm_sim_core::cli::silence_panics;
+use holm_sim_core::common::schedule::file::ScheduleFile;
+use holm_sim_core::mutations::Mutation;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,14 +24,6 @@ use std::sync::mpsc;
 const SEED_SPACING: u64 = 1_000_000;
 /// The number of mutations that are tested in parallel.
 const THREADS: usize = 2;
-
-/// The core's mutations that need the real transport's measurements, and so the node simulator.
-const NEED_TRANSPORT: [raft::Mutation; 4] = [
-    raft::Mutation::CongestionIgnored,
-    raft::Mutation::HeartbeatOnEveryTick,
-    raft::Mutation::HoldTimeTooShort,
-    raft::Mutation::TransferActivatesWitness,
-];
 
 /// The combined result of all searches for one mutation.
 #[derive(Default)]
@@ -272,8 +264,7 @@ const TRIES_MAX: u64 = 3_000;
 enum Mutant {
     /// The control case without a mutation: all seeds must pass.
     None(World),
-    Core(raft::Mutation),
-    Log(wal::Mutation),
+    Core(Mutation),
     #[cfg(madsim)]
     OfNode(holm_sim::node_sim::Bug),
 }
@@ -282,11 +273,7 @@ enum Mutant {
 fn all(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
     let mut all = vec![Mutant::None(world)];
     match world {
-        World::Core => {
-            let own = raft::Mutation::ALL.iter().filter(|bug| !NEED_TRANSPORT.contains(bug));
-            all.extend(own.map(|bug| Mutant::Core(*bug)));
-            all.extend(wal::Mutation::ALL.iter().map(|bug| Mutant::Log(*bug)));
-        }
+        World::Core => all.extend(Mutation::all().map(Mutant::Core)),
         World::Node | World::Couriers => all.extend(node_mutants(world, scope)?),
     }
     Ok(all)
@@ -304,10 +291,10 @@ fn node_mutants(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
     let node = holm_runtime::Mutation::ALL.iter().map(|bug| OfNode::Node(*bug));
     let mut all: Vec<_> = transport.chain(node).collect();
     if scope == Scope::All {
-        all.extend(wal::Mutation::ALL.iter().map(|bug| OfNode::Log(*bug)));
-        all.extend(raft::Mutation::ALL.iter().map(|bug| OfNode::Core(*bug)));
+        all.extend(holm_wal::Mutation::ALL.iter().map(|bug| OfNode::Log(*bug)));
+        all.extend(holm_raft_core::Mutation::ALL.iter().map(|bug| OfNode::Core(*bug)));
     } else {
-        all.extend(NEED_TRANSPORT.map(OfNode::Core));
+        all.extend(holm_sim_core::mutations::NEED_TRANSPORT.map(OfNode::Core));
     }
 
     all.retain(|bug| world == World::Node || bug.needs_couriers());
@@ -316,7 +303,7 @@ fn node_mutants(world: World, scope: Scope) -> Result<Vec<Mutant>, String> {
 
 #[cfg(not(madsim))]
 fn node_mutants(_: World, _: Scope) -> Result<Vec<Mutant>, String> {
-    Err(super::schedule::NEEDS_MADSIM.to_owned())
+    Err(super::simulator::NEEDS_MADSIM.to_owned())
 }
 
 /// Runs a schedule with the named mutation enabled.
@@ -330,8 +317,7 @@ pub(super) fn replay(
     let mutant = mutants.find(|mutant| mutant.name().0.eq_ignore_ascii_case(name));
 
     let outcome = match mutant {
-        Some(Mutant::Core(bug)) => raft::with_mutation(Some(bug), || schedule.run(tracing)).0,
-        Some(Mutant::Log(bug)) => wal::with_mutation(Some(bug), || schedule.run(tracing)).0,
+        Some(Mutant::Core(bug)) => bug.enable(|| schedule.run(tracing)).0,
         #[cfg(madsim)]
         Some(Mutant::OfNode(bug)) => schedule.run_with(bug, tracing),
         _ => None,
@@ -350,8 +336,7 @@ impl Mutant {
     fn name(self) -> (String, &'static str) {
         match self {
             Self::None(_) => ("(none)".to_owned(), ""),
-            Self::Core(bug) => (format!("{bug:?}"), "core"),
-            Self::Log(bug) => (format!("{bug:?}"), "log"),
+            Self::Core(bug) => (bug.name(), bug.component()),
             #[cfg(madsim)]
             Self::OfNode(bug) => node_mutation_name(bug),
         }
@@ -360,11 +345,10 @@ impl Mutant {
     /// Runs the next schedule of a guided search with this mutation enabled (core simulator only).
     /// Returns the violation, if any, and how often the mutated code was executed.
     fn run_next(self, search: &mut Search) -> (Option<Violation>, u64) {
-        let run = || AnySchedule::search(search).1;
+        let mut run = || AnySchedule::search(search).1;
         let (outcome, reached) = match self {
-            Self::Core(bug) => raft::with_mutation(Some(bug), run),
-            Self::Log(bug) => wal::with_mutation(Some(bug), run),
-            _ => raft::with_mutation(None, run),
+            Self::Core(bug) => bug.enable(run),
+            _ => (run(), 0),
         };
         (outcome.violation, reached)
     }
@@ -376,8 +360,7 @@ impl Mutant {
         let run = |plan: AnySchedule| plan.run(Tracing::Off).expect("every build has the core");
         let shrink = || plan.shrink(&run, TRIES_MAX, &mut |_| ());
         let (shrunk, _) = match self {
-            Self::Core(bug) => raft::with_mutation(Some(bug), shrink),
-            Self::Log(bug) => wal::with_mutation(Some(bug), shrink),
+            Self::Core(bug) => bug.enable(shrink),
             _ => return None,
         };
         Some((plan.step_count(), shrunk?.plan.step_count()))
@@ -394,8 +377,7 @@ impl Mutant {
 
         let (outcome, reached) = match self {
             Self::None(World::Core) => (run(), 0),
-            Self::Core(bug) => raft::with_mutation(Some(bug), run),
-            Self::Log(bug) => wal::with_mutation(Some(bug), run),
+            Self::Core(bug) => bug.enable(run),
             #[cfg(madsim)]
             Self::OfNode(bug) => {
                 let (report, reached) = bug.run(seed);

@@ -1,10 +1,11 @@
 //! The `search` subcommand: a coverage-guided search for failing schedules in the core simulator.
 
 use super::CommandResult;
-use super::single::silence_panics;
 use holm_sim::core_sim::Tracing;
 use holm_sim::core_sim::search::Search;
 use holm_sim::{AnySchedule, Outcome};
+use holm_sim_core::cli::silence_panics;
+use holm_sim_core::common::schedule::file::ScheduleFile;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::path::Path;
 use std::process::ExitCode;

@@ -6,6 +6,7 @@ use crate::scratch;
 use holm_sim::AnySchedule;
 use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::{self, Coverage, Mode, Tracing};
+use holm_sim_core::common::schedule::file::ScheduleFile;
 use std::path::Path;
 use std::process::Command;
 

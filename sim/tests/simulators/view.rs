@@ -8,6 +8,7 @@ use holm_sim::core_sim::plan::Plan;
 use holm_sim::core_sim::{self, Mode, Tracing};
 use holm_sim::trace::check;
 use holm_sim::view::page;
+use holm_sim_core::common::schedule::file::ScheduleFile;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::PathBuf;

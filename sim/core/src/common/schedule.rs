@@ -2,6 +2,7 @@
 
 pub mod actions;
 pub mod cluster;
+pub mod file;
 pub mod settings;
 pub mod shrink;
 pub mod step;

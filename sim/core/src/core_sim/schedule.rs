@@ -6,9 +6,10 @@ mod settings;
 pub mod text;
 
 pub use crate::common::schedule::Class;
+use crate::common::schedule::file::ScheduleFile;
 use crate::common::schedule::settings::AnySettings;
-use crate::common::schedule::shrink::Schedule;
 use crate::common::schedule::{Site, step, summarize};
+use crate::{Outcome, Schedule, ShrinkProgress, Shrunk, TextError, shrink_with_progress};
 pub use action::Action;
 pub use settings::{Fidelity, Interface, Latency, SEED_MAX, Settings, Variation};
 
@@ -71,6 +72,37 @@ impl Plan {
     /// Returns the member that is the witness whenever it is in the configuration.
     pub fn witness(&self) -> Option<u64> {
         (1..).zip(&self.islands).find(|(_, island)| **island == Site::Witness).map(|(id, _)| id)
+    }
+}
+
+impl ScheduleFile for Plan {
+    fn parse(text: &str) -> Result<Self, TextError> {
+        Self::parse(text)
+    }
+
+    fn text(&self) -> String {
+        Self::text(self)
+    }
+
+    fn summary(&self) -> String {
+        Self::summary(self)
+    }
+
+    fn seed(&self) -> u64 {
+        self.settings.seed
+    }
+
+    fn is_core(&self) -> bool {
+        true
+    }
+
+    fn shrink(
+        &self,
+        run: &dyn Fn(Self) -> Outcome,
+        tries_max: u64,
+        report: &mut dyn FnMut(ShrinkProgress),
+    ) -> Option<Shrunk<Self>> {
+        shrink_with_progress(run, self, tries_max, report)
     }
 }
 

@@ -1,32 +1,37 @@
 //! Subcommands that work on a single seed or schedule, in any simulator.
 
 use super::schedule;
-use super::{CommandResult, Form, RunOptions, ScheduleSource, ViewSource, compare_traces};
-use holm_sim::trace::Trace;
-use holm_sim::view::page;
-use holm_sim::{AnySchedule, Outcome, Tracing};
+use super::{CommandResult, Form, ScheduleSource, Simulator, ViewSource, compare_traces};
+use crate::common::schedule::file::ScheduleFile;
+use crate::trace::Trace;
+use crate::view::page;
+use crate::{Outcome, Tracing};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-pub(super) fn run(seed: u64, options: &RunOptions) -> CommandResult {
-    options.validate()?;
-    run_and_print(&schedule::generate(seed, options), options)
+pub(super) fn run(seed: u64, simulator: &impl Simulator) -> CommandResult {
+    simulator.validate()?;
+    run_and_print(&simulator.generate(seed), simulator)
 }
 
-pub(super) fn replay(source: &ScheduleSource, options: &RunOptions) -> CommandResult {
-    run_and_print(&schedule::load(source, options)?, options)
+pub(super) fn replay(source: &ScheduleSource, simulator: &impl Simulator) -> CommandResult {
+    run_and_print(&schedule::load(source, simulator)?, simulator)
 }
 
-pub(super) fn schedule(source: &ScheduleSource, options: &RunOptions) -> CommandResult {
-    print(&schedule::load(source, options)?.text())?;
+pub(super) fn schedule(source: &ScheduleSource, simulator: &impl Simulator) -> CommandResult {
+    print(&schedule::load(source, simulator)?.text())?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Runs a schedule and prints its trace in the requested format.
-pub(super) fn trace(source: &ScheduleSource, form: Form, options: &RunOptions) -> CommandResult {
+pub(super) fn trace(
+    source: &ScheduleSource,
+    form: Form,
+    simulator: &impl Simulator,
+) -> CommandResult {
     silence_panics();
-    let outcome = schedule::run(&schedule::load(source, options)?, Tracing::Kept, options)?;
+    let outcome = simulator.run(&schedule::load(source, simulator)?, Tracing::Kept)?;
     print(&match form {
         Form::Text => outcome.trace.text(),
         Form::Json => outcome.trace.json(),
@@ -36,7 +41,7 @@ pub(super) fn trace(source: &ScheduleSource, form: Form, options: &RunOptions) -
 }
 
 /// Writes text to standard output, ignoring a closed pipe.
-pub(super) fn print(text: &str) -> Result<(), String> {
+pub fn print(text: &str) -> Result<(), String> {
     match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(format!("printing: {error}")),
         _ => Ok(()),
@@ -45,11 +50,11 @@ pub(super) fn print(text: &str) -> Result<(), String> {
 
 /// Runs a schedule and prints its trace and outcome. With `--twice`, also checks that a second run
 /// produces the same trace.
-fn run_and_print(schedule: &AnySchedule, options: &RunOptions) -> CommandResult {
+fn run_and_print<S: Simulator>(schedule: &S::Plan, simulator: &S) -> CommandResult {
     silence_panics();
-    let outcome = schedule::run(schedule, Tracing::Kept, options)?;
-    if options.twice {
-        let second_run = schedule::run(schedule, Tracing::Kept, options)?;
+    let outcome = simulator.run(schedule, Tracing::Kept)?;
+    if simulator.options().twice {
+        let second_run = simulator.run(schedule, Tracing::Kept)?;
         compare_traces(outcome.seed, &outcome.trace.json(), &second_run.trace.json())?;
     }
 
@@ -59,10 +64,14 @@ fn run_and_print(schedule: &AnySchedule, options: &RunOptions) -> CommandResult 
 
 /// Shrinks a failing schedule. Prints the result to standard output and a summary to standard
 /// error.
-pub(super) fn shrink(source: &ScheduleSource, tries: u64, options: &RunOptions) -> CommandResult {
+pub(super) fn shrink(
+    source: &ScheduleSource,
+    tries: u64,
+    simulator: &impl Simulator,
+) -> CommandResult {
     silence_panics();
-    let original = schedule::load(source, options)?;
-    let shrunk = schedule::shrink(&original, tries, options)?;
+    let original = schedule::load(source, simulator)?;
+    let shrunk = schedule::shrink(&original, tries, simulator)?;
 
     eprintln!("{} schedules tried", shrunk.tried);
     eprintln!("before: {}", original.summary());
@@ -78,11 +87,11 @@ pub(super) fn regress(
     source: &ScheduleSource,
     directory: &Path,
     tries: u64,
-    options: &RunOptions,
+    simulator: &impl Simulator,
 ) -> CommandResult {
     silence_panics();
-    let original = schedule::load(source, options)?;
-    let shrunk = schedule::shrink(&original, tries, options)?;
+    let original = schedule::load(source, simulator)?;
+    let shrunk = schedule::shrink(&original, tries, simulator)?;
 
     let name = format!("{}-{}.schedule", shrunk.checker.replace(' ', "-"), original.seed());
     let subdirectory = if original.is_core() { "" } else { "node" };
@@ -107,7 +116,7 @@ fn exit_code(outcome: &Outcome) -> ExitCode {
 }
 
 /// Suppresses the output of panics, whose messages are reported as violations in the outcome.
-pub(super) fn silence_panics() {
+pub fn silence_panics() {
     std::panic::set_hook(Box::new(|_| {}));
 }
 
@@ -115,20 +124,19 @@ pub(super) fn silence_panics() {
 pub(super) fn view(
     source: &ViewSource,
     out: Option<PathBuf>,
-    options: &RunOptions,
+    simulator: &impl Simulator,
 ) -> CommandResult {
-    options.validate()?;
+    simulator.validate()?;
     silence_panics();
 
     let (trace, name) = match (source.seed, source.file.as_deref()) {
-        (Some(seed), _) => (
-            json_trace(&schedule::generate(seed, options), options)?,
-            format!("seed-{seed}").into(),
-        ),
+        (Some(seed), _) => {
+            (json_trace(&simulator.generate(seed), simulator)?, format!("seed-{seed}").into())
+        }
         (None, file) => {
             // clap requires either a seed or a file, so the default path is never used.
             let path = file.unwrap_or(Path::new(""));
-            (load_trace(path, options)?, PathBuf::from(path.file_name().unwrap_or_default()))
+            (load_trace(path, simulator)?, PathBuf::from(path.file_name().unwrap_or_default()))
         }
     };
 
@@ -144,13 +152,13 @@ pub(super) fn view(
     Ok(ExitCode::SUCCESS)
 }
 
-fn json_trace(schedule: &AnySchedule, options: &RunOptions) -> Result<String, String> {
-    Ok(schedule::run(schedule, Tracing::Kept, options)?.trace.json())
+fn json_trace<S: Simulator>(schedule: &S::Plan, simulator: &S) -> Result<String, String> {
+    Ok(simulator.run(schedule, Tracing::Kept)?.trace.json())
 }
 
 /// Returns the JSON trace for a file: runs the file if it is a schedule, and otherwise returns its
 /// contents.
-fn load_trace(path: &Path, options: &RunOptions) -> Result<String, String> {
+fn load_trace(path: &Path, simulator: &impl Simulator) -> Result<String, String> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         format!("reading {} failed: {error}; name a schedule or a trace", path.display())
     })?;
@@ -159,7 +167,7 @@ fn load_trace(path: &Path, options: &RunOptions) -> Result<String, String> {
     let first_line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
     let first_line = first_line.trim_start().to_ascii_lowercase();
     if first_line.starts_with("holm-") && first_line.contains("schedule") {
-        return json_trace(&schedule::parse(&text, path)?, options);
+        return json_trace(&schedule::parse(&text, path)?, simulator);
     }
     Ok(text)
 }

@@ -1,10 +1,9 @@
 //! The `sweep` subcommand, which runs a range of seeds on several threads, and `merge`, which
 //! combines the JSON output of several sweeps.
 
-use super::schedule;
 use super::single::silence_panics;
-use super::{CommandResult, RunOptions, Shard, compare_traces};
-use holm_sim::{Coverage, Mode, Outcome, Tracing, World};
+use super::{CommandResult, Shard, Simulator, compare_traces};
+use crate::{Coverage, Mode, Outcome, Tracing, World};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,9 +60,9 @@ pub(super) fn sweep(
     shard: Shard,
     jobs: usize,
     format: Format,
-    options: &RunOptions,
+    simulator: &impl Simulator,
 ) -> CommandResult {
-    options.validate()?;
+    simulator.validate()?;
     silence_panics();
 
     let count = (seeds.end - seeds.start).saturating_sub(shard.first).div_ceil(shard.count);
@@ -71,28 +70,27 @@ pub(super) fn sweep(
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {per_sec}, {eta} {msg}");
     bar.set_style(style.map_err(|error| error.to_string())?);
 
-    // With a fixed kind of cluster, some events can't occur, so full coverage is not required.
-    let is_restricted = options.witness || options.world == super::World::Couriers;
+    let is_restricted = simulator.is_restricted();
     let mut totals = Totals { is_restricted, ..Totals::default() };
 
     let seed_at = |position: u64| seeds.start + shard.first + position * shard.count;
     run_in_parallel(
         count,
         jobs,
-        &|position| run_seed(seed_at(position), options),
-        |position, outcome| totals.record(seed_at(position), outcome, format, options.mode(), &bar),
+        &|position| run_seed(seed_at(position), simulator),
+        |position, outcome| {
+            totals.record(seed_at(position), outcome, format, simulator.mode(), &bar)
+        },
     );
     bar.finish_and_clear();
 
-    // The courier simulation (two clusters that exchange files) has its own coverage events.
-    #[cfg(madsim)]
-    if options.world == super::World::Couriers
-        && format == Format::Table
+    if format != Format::Json
         && totals.failing.is_empty()
+        && let Some(result) = simulator.report_coverage(&totals.coverage, count)
     {
-        return super::couriers::report(&totals.coverage.others, count);
+        return result;
     }
-    totals.report(count, format, options.mode())
+    totals.report(count, format, simulator.mode())
 }
 
 /// Calls `run` for each position in `0..count`, on `jobs` threads. Passes each position and its
@@ -139,14 +137,14 @@ fn run_in_parallel(
 }
 
 /// Runs one seed. With `--twice`, runs it twice and fails if the traces differ.
-fn run_seed(seed: u64, options: &RunOptions) -> Result<Outcome, String> {
-    let schedule = schedule::generate(seed, options);
-    if !options.twice {
-        return schedule::run(&schedule, Tracing::Off, options);
+fn run_seed(seed: u64, simulator: &impl Simulator) -> Result<Outcome, String> {
+    let schedule = simulator.generate(seed);
+    if !simulator.options().twice {
+        return simulator.run(&schedule, Tracing::Off);
     }
 
-    let first = schedule::run(&schedule, Tracing::Kept, options)?;
-    let second = schedule::run(&schedule, Tracing::Kept, options)?;
+    let first = simulator.run(&schedule, Tracing::Kept)?;
+    let second = simulator.run(&schedule, Tracing::Kept)?;
     compare_traces(seed, &first.trace.json(), &second.trace.json())?;
     Ok(first)
 }

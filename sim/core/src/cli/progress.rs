@@ -1,6 +1,6 @@
 //! Shows the progress of shrinking on standard error.
 
-use holm_sim::ShrinkProgress;
+use crate::ShrinkProgress;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::time::{Duration, Instant};
 

@@ -1,0 +1,57 @@
+//! [`Mutation`]: the injected bugs that the core simulator can catch.
+
+use holm_raft_core as raft;
+use holm_wal as wal;
+
+/// The core's mutations that need the real transport's measurements, and so the node simulator.
+pub const NEED_TRANSPORT: [raft::Mutation; 4] = [
+    raft::Mutation::CongestionIgnored,
+    raft::Mutation::HeartbeatOnEveryTick,
+    raft::Mutation::HoldTimeTooShort,
+    raft::Mutation::TransferActivatesWitness,
+];
+
+/// An injected bug of the Raft core or of the log.
+#[derive(Clone, Copy)]
+pub enum Mutation {
+    Core(raft::Mutation),
+    Log(wal::Mutation),
+}
+
+impl Mutation {
+    pub fn all() -> impl Iterator<Item = Self> {
+        let of_core = raft::Mutation::ALL.iter().filter(|bug| !NEED_TRANSPORT.contains(bug));
+        let of_log = wal::Mutation::ALL.iter();
+        of_core.copied().map(Self::Core).chain(of_log.copied().map(Self::Log))
+    }
+
+    /// Finds a mutation by its name, in any case.
+    pub fn named(name: &str) -> Result<Self, String> {
+        Self::all().find(|mutation| mutation.name().eq_ignore_ascii_case(name)).ok_or_else(|| {
+            let names: Vec<_> = Self::all().map(Self::name).collect();
+            format!("this simulator has no mutation `{name}`; write one of {}", names.join(", "))
+        })
+    }
+
+    pub fn name(self) -> String {
+        match self {
+            Self::Core(bug) => format!("{bug:?}"),
+            Self::Log(bug) => format!("{bug:?}"),
+        }
+    }
+
+    pub const fn component(self) -> &'static str {
+        match self {
+            Self::Core(_) => "core",
+            Self::Log(_) => "log",
+        }
+    }
+
+    /// Calls `run` with this mutation. Also returns how often the mutated code was executed.
+    pub fn enable<T>(self, run: impl FnOnce() -> T) -> (T, u64) {
+        match self {
+            Self::Core(bug) => raft::with_mutation(Some(bug), run),
+            Self::Log(bug) => wal::with_mutation(Some(bug), run),
+        }
+    }
+}
