@@ -253,11 +253,11 @@ fn campaign(core: u64, node: u64, first_seed: Option<u64>) -> Result<(), String>
     if core > 0 {
         let sweep = ["run", "--release", "-p", "holm-sim", "--", "sweep", "--world", "core"];
         let seeds = format!("{first}..{}", first + core);
-        run(cargo(&[&sweep[..], &["--seeds", &seeds, "--jobs", &jobs]].concat()))?;
+        run(cargo(&[&sweep[..], &["--seeds", &seeds, "--jobs", &jobs, "--counters"]].concat()))?;
     }
     if node > 0 {
         let seeds = format!("{first}..{}", first + node);
-        run(cargo(&["sim", "sweep", "--seeds", &seeds, "--jobs", &jobs]))?;
+        run(cargo(&["sim", "sweep", "--seeds", &seeds, "--jobs", &jobs, "--counters"]))?;
     }
     Ok(())
 }

@@ -37,6 +37,9 @@ pub enum Command<S: Simulator> {
         /// Print only one JSON line per seed.
         #[arg(long)]
         json: bool,
+        /// Also print how often each fault, event and message occurred.
+        #[arg(long)]
+        counters: bool,
         /// Run one shard of the seeds, as I/N: every N-th seed, starting at offset I (from 0).
         #[arg(long, value_parser = parse_shard, default_value = "0/1")]
         shard: Shard,
@@ -51,6 +54,9 @@ pub enum Command<S: Simulator> {
         /// Files written by `sweep --json`.
         #[arg(required = true)]
         files: Vec<PathBuf>,
+        /// Also print how often each fault, event and message occurred.
+        #[arg(long)]
+        counters: bool,
     },
     /// Run a schedule and print its trace; exit with 1 if an invariant is violated.
     Replay {
@@ -182,11 +188,14 @@ impl<S: Simulator> Command<S> {
     pub fn run(self) -> CommandResult {
         match self {
             Self::Run { seed, simulator } => single::run(seed, &simulator),
-            Self::Sweep { seeds, jobs, json, shard, simulator } => {
-                let format = if json { sweep::Format::Json } else { sweep::Format::Table };
+            Self::Sweep { seeds, jobs, json, counters, shard, simulator } => {
+                let format =
+                    if json { sweep::Format::Json } else { sweep::Format::Text { counters } };
                 sweep::sweep(seeds, shard, jobs, format, &simulator)
             }
-            Self::Merge { seeds, files } => sweep::merge(seeds, &files),
+            Self::Merge { seeds, files, counters } => {
+                sweep::merge(seeds, &files, sweep::Format::Text { counters })
+            }
             Self::Replay { source, simulator } => single::replay(&source, &simulator),
             Self::Schedule { source, simulator } => single::schedule(&source, &simulator),
             Self::Trace { source, format_args, simulator } => {

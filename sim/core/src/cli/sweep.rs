@@ -16,7 +16,10 @@ use std::sync::mpsc;
 /// The output format of a sweep.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
-    Table,
+    /// The failures and a summary, with the tables of coverage counters on request.
+    Text {
+        counters: bool,
+    },
     Json,
 }
 
@@ -151,7 +154,7 @@ fn run_seed(seed: u64, simulator: &impl Simulator) -> Result<Outcome, String> {
 
 /// Sums the JSON lines of several sweeps and reports them like a single sweep. Fails if a seed
 /// appears twice or if one of `seeds` is missing.
-pub(super) fn merge(seeds: Option<Range<u64>>, files: &[PathBuf]) -> CommandResult {
+pub(super) fn merge(seeds: Option<Range<u64>>, files: &[PathBuf], format: Format) -> CommandResult {
     let mut totals = Totals::default();
     let mut seen_seeds = BTreeSet::new();
     for path in files {
@@ -185,7 +188,7 @@ pub(super) fn merge(seeds: Option<Range<u64>>, files: &[PathBuf]) -> CommandResu
         let others = missing.count();
         return Err(format!("seed {first} and {others} others are missing; pass all shards"));
     }
-    totals.report(seen_seeds.len() as u64, Format::Table, Mode::Within)
+    totals.report(seen_seeds.len() as u64, format, Mode::Within)
 }
 
 impl Totals {
@@ -217,8 +220,8 @@ impl Totals {
         // A violation is expected, and no failure, if `mode` lets the disks of a majority fail.
         if let Some(checker) = outcome.expected_violation(mode) {
             *self.expected_violations.entry(checker).or_default() += 1;
-        } else if outcome.violation.is_some() {
-            bar.suspend(|| eprintln!("{outcome}"));
+        } else if let Some(violation) = &outcome.violation {
+            bar.suspend(|| eprintln!("seed {seed}: BROKEN: {violation}"));
             self.failing.insert(seed, outcome.to_string());
             bar.set_message(format!("{} failing", self.failing.len()));
         }
@@ -254,8 +257,10 @@ impl Totals {
     fn report(&self, count: u64, format: Format, mode: Mode) -> CommandResult {
         let sums: Vec<String> =
             self.sums.iter().map(|(key, sum)| format!("{sum} {}", key.replace('_', " "))).collect();
-        if format == Format::Table {
-            println!("{}", self.coverage.table());
+        if let Format::Text { counters } = format {
+            if counters {
+                println!("{}", self.coverage.table());
+            }
             for (checker, seeds) in &self.expected_violations {
                 println!("outside the fault model, {checker} was violated in {seeds} seeds");
             }
