@@ -3,6 +3,7 @@
 
 mod action;
 mod settings;
+mod simplify;
 pub mod text;
 
 pub use crate::common::schedule::Class;
@@ -125,6 +126,10 @@ impl Schedule for Plan {
 
     fn disable(&mut self, key: &str) {
         self.settings.disable(key);
+    }
+
+    fn simplifications(&self) -> Vec<Self> {
+        simplify::variants(self)
     }
 
     fn members(&self) -> u64 {

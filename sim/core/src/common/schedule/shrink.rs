@@ -1,9 +1,9 @@
 //! Shrinks failing schedules to minimal reproductions.
 //!
-//! [`shrink`] shortens the run, removes members, actions and random faults, shortens the remaining
-//! faults and moves actions closer together, keeping each change only if the same checker still
-//! fails. When no change succeeds, it repeats the process and also tries each candidate with other
-//! seeds. The [`Schedule`] trait makes it work for all simulators.
+//! [`shrink`] shortens the run, removes members, actions and random faults, simplifies links and
+//! settings, shortens the remaining faults and moves actions closer together. It keeps a change
+//! only if the same checker still fails. When no change succeeds, it also tries each candidate with
+//! other seeds. The [`Schedule`] trait makes it work for all simulators.
 
 use crate::common::outcome::Outcome;
 
@@ -24,6 +24,11 @@ pub trait Schedule: Clone + PartialEq {
         if let Some(value) = self.value(key) {
             *value = 0;
         }
+    }
+    /// Returns valid variants of the schedule whose members, links or settings are simpler.
+    #[doc(hidden)]
+    fn simplifications(&self) -> Vec<Self> {
+        Vec::new()
     }
     /// Returns the number of members.
     fn members(&self) -> u64;
@@ -108,6 +113,7 @@ pub fn shrink_with_progress<P: Schedule>(
         shrinker.remove_actions(&mut plan);
         shrinker.remove_members(&mut plan);
         shrinker.disable_settings(&mut plan);
+        shrinker.simplify(&mut plan);
         shrinker.shorten_durations(&mut plan);
         shrinker.close_gaps(&mut plan);
 
@@ -215,6 +221,25 @@ impl<P: Schedule> Shrinker<'_, P> {
     fn disable_settings(&mut self, plan: &mut P) {
         for key in P::CALM {
             self.try_change(plan, |plan| plan.disable(key));
+        }
+    }
+
+    /// Tries each of the [`Schedule::simplifications`].
+    fn simplify(&mut self, plan: &mut P) {
+        // Settings that don't suit each other can prevent progress without any bug.
+        if ["liveness", "progress"].contains(&self.checker) {
+            return;
+        }
+
+        // An adopted variant leaves the list, so the next one takes its position.
+        let mut rejected = 0;
+        let mut variants = plan.simplifications();
+        while let Some(simpler) = variants.get(rejected) {
+            if self.try_change(plan, |plan| plan.clone_from(simpler)) {
+                variants = plan.simplifications();
+            } else {
+                rejected += 1;
+            }
         }
     }
 

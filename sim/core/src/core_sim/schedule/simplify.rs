@@ -1,0 +1,134 @@
+//! The simpler clusters that the shrinker tries: fewer members, plain links and default settings.
+
+use super::{Link, Plan, Settings};
+use crate::common::schedule::Site;
+use crate::common::schedule::actions::AnyAction;
+use crate::common::schedule::settings::AnySettings;
+use crate::common::schedule::step::Naming;
+use crate::common::units::MILLISECOND;
+use crate::core_sim::network::{Network, index_of_member};
+
+/// The settings that other steps shrink, or that state which faults the run must tolerate.
+const KEPT_SETTINGS: [&str; 7] =
+    ["seed", "members", "voters", "faults_end", "mode", "drift", "fidelity"];
+
+/// Returns the valid variants of `plan` that are simpler in one respect, the largest steps first.
+pub(super) fn variants(plan: &Plan) -> Vec<Plan> {
+    let keys = Settings::NOTATIONS.iter().map(|notation| notation.key);
+    let keys: Vec<_> = keys.filter(|key| !KEPT_SETTINGS.contains(key)).collect();
+
+    let mut variants = vec![with_defaults(plan, &keys)];
+    variants.extend((1..=plan.settings.members).filter_map(|id| without_member(plan, id)));
+    variants.extend(keys.iter().map(|key| with_defaults(plan, &[key])));
+    variants.extend([on_one_island(plan), with_plain_latencies(plan)]);
+    variants.extend((0..plan.links.len()).filter_map(|link_idx| without_link(plan, link_idx)));
+
+    variants.retain(|variant| variant != plan && variant.validate().is_ok());
+    variants
+}
+
+fn with_defaults(plan: &Plan, keys: &[&str]) -> Plan {
+    let defaults = Settings::default();
+    let mut plan = plan.clone();
+    for key in keys {
+        plan.settings.set(key, defaults.get(key));
+    }
+    plan
+}
+
+/// Removes a member with its links and steps, and renumbers the later members.
+fn without_member(plan: &Plan, removed: u64) -> Option<Plan> {
+    let renumber = |id: u64| id - u64::from(id > removed);
+
+    let mut plan = plan.clone();
+    plan.settings.members -= 1;
+    plan.settings.voters -= u64::from(removed <= plan.settings.voters);
+    plan.islands.remove(index_of_member(removed));
+
+    plan.links.retain(|link| link.from != removed && link.to != removed);
+    for link in &mut plan.links {
+        link.from = renumber(link.from);
+        link.to = renumber(link.to);
+    }
+
+    // A step that names members by their roles is not about this member.
+    plan.steps.retain(|(_, step)| {
+        step.naming == Naming::ByRole || step.action.members().all(|(_, id)| id != removed)
+    });
+    for (_, step) in plan.steps.iter_mut().filter(|(_, step)| step.naming == Naming::ById) {
+        step.action.renumber(renumber);
+    }
+
+    // A cluster needs a voter, and a witness needs two others.
+    let voters_min = if plan.witness().is_some() { 3 } else { 1 };
+    (plan.settings.voters >= voters_min).then_some(plan)
+}
+
+/// Puts all members on the same island, unless a witness decides between the islands.
+fn on_one_island(plan: &Plan) -> Plan {
+    let mut plan = plan.clone();
+    if plan.witness().is_none() {
+        plan.islands.fill(Site::Data(1));
+    }
+    plan
+}
+
+fn with_plain_latencies(plan: &Plan) -> Plan {
+    let plain = |link: &Link| Link { low: MILLISECOND, high: MILLISECOND, ..*link };
+    Plan { links: plan.links.iter().map(plain).collect(), ..plan.clone() }
+}
+
+/// Removes a link if relays can replace it.
+fn without_link(plan: &Plan, link_idx: usize) -> Option<Plan> {
+    let mut plan = plan.clone();
+    let Link { from, to, .. } = plan.links.remove(link_idx);
+
+    let mut network = Network::new(&plan);
+    let has_route = network.route(index_of_member(from), index_of_member(to)).is_some();
+    has_route.then_some(plan)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::schedule::shrink::shrink;
+    use crate::core_sim::run_plan;
+    use crate::{Outcome, Tracing, Violation};
+
+    #[test]
+    fn only_what_the_failure_needs_remains() {
+        let text = "holm-schedule 4
+            set members 4
+            set voters 4
+            set keys 9
+            set padding 7B
+            member id=1 island=1
+            member id=2 island=2
+            member id=3 island=3
+            member id=4 island=4
+            link from=1 to=2 latency=7ms jitter=1ms
+            link from=2 to=3 latency=7ms jitter=1ms
+            link from=2 to=4 latency=7ms jitter=1ms
+            link from=3 to=4 latency=7ms jitter=1ms
+            at 0s snapshot member=4";
+        let plan = Plan::parse(text).unwrap();
+        let passed = run_plan(plan.clone(), Tracing::Off);
+        let run = |plan: Plan| {
+            let fails =
+                plan.settings.members >= 3 && plan.settings.keys == 9 && plan.steps.len() == 1;
+            let violation = fails.then(|| Violation { checker: "test", says: String::new() });
+            Outcome { violation, ..passed.clone() }
+        };
+
+        let expected = "holm-schedule 4
+            set keys 9
+            set faults_end 1us
+            member id=1 island=1
+            member id=2 island=1
+            member id=3 island=1
+            link from=1 to=3 latency=1ms jitter=0us
+            link from=2 to=3 latency=1ms jitter=0us
+            at 0s snapshot member=3";
+        assert_eq!(shrink(&run, &plan, 500).unwrap().plan, Plan::parse(expected).unwrap());
+    }
+}
