@@ -24,6 +24,7 @@ pub mod replication;
 
 pub use crate::common::violation::Violation;
 pub use crate::compat::checkers::*;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The name of the checker that validates traces against the specification.
 pub const SPECIFICATION: &str = "specification";
@@ -32,12 +33,31 @@ pub const SPECIFICATION: &str = "specification";
 /// Has an effect only with the feature `mutations`.
 pub static SPECIFICATION_ONLY: std::sync::OnceLock<()> = std::sync::OnceLock::new();
 
-/// Whether violations of `checker` are ignored, to measure what trace validation catches alone.
-/// The liveness checker stays on, because it ends a run that makes no progress.
+/// The checkers of what Raft guarantees to its users, as opposed to the rules by which it does so.
+const GUARANTEES: [&str; 8] = [
+    "committed entries never change",
+    "election safety",
+    "exactly once",
+    "fresh reads",
+    "linearizability",
+    "log matching",
+    "own assertions",
+    "state machine safety",
+];
+
+/// Switches off all checkers in this process except those of the guarantees. A run then continues
+/// past a broken rule until harm is done. Has an effect only with the feature `mutations`.
+pub static GUARANTEES_ONLY: AtomicBool = AtomicBool::new(false);
+
+/// Whether violations of `checker` are ignored. The liveness checker stays on, because it ends a
+/// run that makes no progress.
 pub fn is_off(checker: &str) -> bool {
-    cfg!(feature = "mutations")
-        && SPECIFICATION_ONLY.get().is_some()
-        && ![SPECIFICATION, "liveness"].contains(&checker)
+    if !cfg!(feature = "mutations") || checker == "liveness" {
+        return false;
+    }
+
+    (SPECIFICATION_ONLY.get().is_some() && checker != SPECIFICATION)
+        || (GUARANTEES_ONLY.load(Ordering::Relaxed) && !GUARANTEES.contains(&checker))
 }
 
 /// The result of a check.

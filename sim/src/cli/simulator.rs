@@ -86,6 +86,7 @@ impl Simulator for AnySimulator {
     fn run(&self, schedule: &AnySchedule, tracing: Tracing) -> Result<Outcome, String> {
         #[cfg(feature = "mutations")]
         if let Some(name) = &self.options.mutation {
+            self.options.select_checkers();
             return super::mutants::replay(name, schedule, tracing);
         }
 

@@ -1,6 +1,8 @@
 //! [`Simulator`]: what the subcommands need from a simulator, and the core simulator's version.
 
 use super::CommandResult;
+#[cfg(feature = "mutations")]
+use crate::checkers::GUARANTEES_ONLY;
 use crate::common::schedule::file::ScheduleFile;
 use crate::core_sim::run_plan;
 use crate::core_sim::schedule::Plan;
@@ -57,6 +59,18 @@ pub struct RunOptions {
     #[cfg(feature = "mutations")]
     #[arg(long, value_name = "NAME")]
     pub mutation: Option<String>,
+    /// Continue past the broken rule until a guarantee fails, as when a term has two leaders.
+    #[cfg(feature = "mutations")]
+    #[arg(long, requires = "mutation")]
+    guarantees_only: bool,
+}
+
+#[cfg(feature = "mutations")]
+impl RunOptions {
+    /// Selects the checkers for a run with a mutation.
+    pub fn select_checkers(&self) {
+        GUARANTEES_ONLY.store(self.guarantees_only, std::sync::atomic::Ordering::Relaxed);
+    }
 }
 
 impl Simulator for RunOptions {
@@ -80,6 +94,7 @@ impl Simulator for RunOptions {
 
         #[cfg(feature = "mutations")]
         if let Some(name) = &self.mutation {
+            self.select_checkers();
             let (outcome, _) = crate::mutations::Mutation::named(name)?.enable(run);
             return Ok(outcome);
         }

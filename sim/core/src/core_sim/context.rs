@@ -15,7 +15,8 @@ impl Simulation {
         }
 
         // An illegal step earlier in this event is the cause.
-        let violation = self.protocol.borrow().violation.clone().unwrap_or(violation);
+        let cause = self.protocol.borrow().violation.clone();
+        let violation = cause.filter(|cause| !is_off(cause.checker)).unwrap_or(violation);
         if is_off(violation.checker) {
             return;
         }
