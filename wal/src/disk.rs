@@ -2,18 +2,26 @@
 //! `real` module implements the interface on the file system, `memory` in memory, and `sim` as a
 //! simulated disk with fault injection.
 
+#[cfg(not(target_family = "wasm"))]
 mod jobs;
+#[cfg(not(target_family = "wasm"))]
 pub(crate) mod map;
+#[cfg(not(target_family = "wasm"))]
 mod mappings;
 pub(crate) mod memory;
+#[cfg(not(target_family = "wasm"))]
 pub(crate) mod read_only;
+#[cfg(not(target_family = "wasm"))]
 pub(crate) mod real;
 #[cfg(target_os = "linux")]
 mod removal;
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod sim;
+#[cfg(not(target_family = "wasm"))]
 mod space;
+#[cfg(not(target_family = "wasm"))]
 mod system;
+#[cfg(not(target_family = "wasm"))]
 mod write_buffer;
 
 use bytes::Bytes;

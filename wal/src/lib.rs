@@ -95,6 +95,8 @@
 //! ```
 #![deny(unsafe_code)]
 #![deny(unsafe_op_in_unsafe_fn)]
+// WebAssembly has no file system, so it gets only the disks in memory.
+#![cfg_attr(target_family = "wasm", allow(dead_code, unused_imports))]
 
 mod compat;
 mod disk;
@@ -104,20 +106,23 @@ mod fuzzing;
 mod log;
 #[cfg_attr(not(feature = "mutations"), allow(unreachable_pub))]
 mod mutation;
+#[cfg(not(target_family = "wasm"))]
 mod reader;
 mod recovery;
 mod snapshot;
 
 pub use bytes::Bytes;
 pub use compat::*;
+#[cfg(not(target_family = "wasm"))]
 pub use disk::map::exit_on_unreadable_page;
 #[doc(hidden)]
+#[cfg(not(target_family = "wasm"))]
 pub use disk::read_only::ReadOnlyDisk;
+#[cfg(not(target_family = "wasm"))]
+pub use disk::real::RealDisk;
 #[cfg(any(test, feature = "sim"))]
 pub use disk::sim::{Faults, Lie, Runner, SimDisk};
-pub use disk::{
-    Disk, Durability, File, Job, JobCallback, Slice, memory::MemoryDisk, real::RealDisk,
-};
+pub use disk::{Disk, Durability, File, Job, JobCallback, Slice, memory::MemoryDisk};
 pub use error::Error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzzing::{
@@ -138,7 +143,9 @@ pub use log::sync::SyncJob;
 pub use log::{Options, Wal};
 #[cfg(feature = "mutations")]
 pub use mutation::{Mutation, on as mutation_is_on, with as with_mutation};
+#[cfg(not(target_family = "wasm"))]
 pub use reader::ReadOnlyWal;
+#[cfg(not(target_family = "wasm"))]
 pub use recovery::inspect::{Depth, Verdict, inspect};
 pub use recovery::repair::{Proof, Repair};
 pub use recovery::salvage::Salvage;

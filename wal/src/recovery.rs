@@ -11,6 +11,7 @@
 //! it for records.
 
 pub(crate) mod discard;
+#[cfg(not(target_family = "wasm"))]
 pub(crate) mod inspect;
 pub(crate) mod repair;
 pub(crate) mod replay;
@@ -18,6 +19,7 @@ pub(crate) mod salvage;
 pub(crate) mod scan;
 
 use crate::disk::Disk;
+#[cfg(not(target_family = "wasm"))]
 use crate::disk::real::RealDisk;
 use crate::error::Error;
 use crate::log::footer::{self, footer_sequence};
@@ -133,6 +135,7 @@ impl Wal {
     ///
     /// # Errors
     /// As for [`RealDisk::open`], [`open`](Self::open) and [`create`](Self::create).
+    #[cfg(not(target_family = "wasm"))]
     pub fn open_or_create(directory: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
         options.check()?;
         let disk = Arc::new(RealDisk::open(directory)?);
