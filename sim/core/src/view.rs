@@ -5,6 +5,7 @@
 
 use crate::common::coverage::World;
 use crate::common::schedule::Class;
+use crate::compat::reports::RENAMED;
 use crate::trace::{TraceError, check};
 use holm_picture as picture;
 use serde_json::{Value, json};
@@ -43,6 +44,7 @@ pub fn page(trace: &str) -> Result<String, TraceError> {
         "style" => Some(format!("{}{STYLE}", picture::STYLE)),
         "script" => Some(script()),
         "classes" => Some(escape_script(&classes)),
+        "renamed" => Some(json!(RENAMED).to_string()),
         "trace" => Some(escape_script(trace)),
         _ => None,
     };

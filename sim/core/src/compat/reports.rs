@@ -9,7 +9,7 @@ use crate::trace::{Trace, TraceEvent};
 use std::collections::BTreeMap;
 
 /// The keywords that have changed, each followed by the released one.
-pub(super) const RENAMED: &[(&str, &str)] = &[
+pub(crate) const RENAMED: &[(&str, &str)] = &[
     ("partition", "part"),
     ("duplicate", "repeat"),
     ("throttle", "narrow"),

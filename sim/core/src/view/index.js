@@ -45,6 +45,7 @@ const WITNESS_ISLAND = 100;
 /** The state of the cluster after a trace line. */
 export class ClusterState {
   /** @type {Map<number, Line<"member" | "down">>} */ members;
+  /** @type {Map<number, Line<"member">>} */ lastRunning;
   /** @type {Map<number, number[][]>} */ terms;
   /** @type {Map<number, Line<"sent">>} */ inFlight;
   /** @type {Map<number, Line<"begin">>} */ faults;
@@ -55,6 +56,7 @@ export class ClusterState {
   /** @param {ClusterState} [from] */
   constructor(from) {
     this.members = new Map(from?.members);
+    this.lastRunning = new Map(from?.lastRunning);
     this.terms = new Map(from?.terms);
     this.inFlight = new Map(from?.inFlight);
     this.faults = new Map(from?.faults);
@@ -69,6 +71,7 @@ export class ClusterState {
       case "member":
       case "down":
         this.members.set(line.node, line);
+        if (line.e === "member") this.lastRunning.set(line.node, line);
         break;
       case "log":
         this.terms.set(line.node, line.terms);
@@ -290,10 +293,12 @@ export function membership(node, configured) {
  * @param {Line} line
  */
 export function describe(line) {
+  /** @param {number} micros */
+  const duration = (micros) => (micros >= 2 ** 63 ? "forever" : `${micros / 1000}ms`);
   /** @param {Record<string, number>} map */
   const keys = (map) =>
     Object.entries(map)
-      .map(([key, value]) => ` ${key}=${key === "lasting" && value >= 2 ** 63 ? "forever" : value}`)
+      .map(([key, value]) => ` ${key}=${key === "lasting" ? duration(value) : value}`)
       .join("");
   switch (line.e) {
     case "holm":
@@ -314,8 +319,8 @@ export function describe(line) {
     case "down":
       return `${line.node} is down: ${line.why}`;
     case "log": {
-      const terms = line.terms.map(([first, term]) => `${term} from ${first}`);
-      return `${line.node} has terms ${terms.join(", ")}`;
+      const terms = line.terms.map(([first, term]) => `term ${term} from entry ${first}`);
+      return `${line.node} has ${terms.join(", ")}`;
     }
     case "configured":
       return `entry ${line.index} is applied: ${describeConfiguration(line)}`;

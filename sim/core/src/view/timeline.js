@@ -15,6 +15,8 @@ import { describe } from "./index.js";
 const GUTTER = 84;
 const AXIS_HEIGHT = 18;
 const ROW_HEIGHT = 14;
+/** Keeps a bar visible that begins as the run ends, such as that of a second leader. */
+const LAST_BAR_WIDTH = 10;
 const TICK_SPACING_MIN = 60;
 /** Overlapping bars get thinner if a lane would exceed this height. */
 const LANE_HEIGHT_MAX = 2 * ROW_HEIGHT;
@@ -205,7 +207,8 @@ export class Timeline {
       context.fillText(name, 4, top + height / 2, GUTTER - 8);
       for (const { from, to, row = 0, label, colour } of bars) {
         if (!this.isVisible(from, to)) continue;
-        const [x, y] = [this.x(from), top + (row * height) / rows];
+        const x = Math.min(this.x(from), this.width - LAST_BAR_WIDTH);
+        const y = top + (row * height) / rows;
         const width = Math.max(1.5, this.x(to ?? Infinity) - x - 1);
         setColour(colour);
         context.fillRect(x, y, width, height / rows - 1);

@@ -123,11 +123,11 @@ class Diagram {
    */
   affectsLink({ what, with: keys }, a, b) {
     // In an experiment, bandwidth and loss are permanent properties of a link.
-    if (this.index.header.world === "experiment" && what !== "part") return false;
+    if (this.index.header.world === "experiment" && what !== "partition") return false;
     const ends = [keys.from ?? keys.a, keys.to ?? keys.b];
     if (ends.includes(a) && ends.includes(b)) return true;
     if (what === "isolate") return keys.member === a || keys.member === b;
-    if (what !== "island-off") return false;
+    if (what !== "isolate-island") return false;
     return (this.island.get(a) === keys.island) !== (this.island.get(b) === keys.island);
   }
 
@@ -242,7 +242,10 @@ class Logs {
     const text = up ? `${line.role}, ${describeState(line)}` : (line?.why ?? "");
     row.label.textContent = `${node}${role ? ` (${role})` : ""} ${text}`;
     row.label.title = row.label.textContent;
-    const cells = up ? this.columns(first).map((index) => this.entry(index, line, terms)) : [];
+
+    // A member that is down shows its last log, which may hold the only copy of an entry.
+    const log = cluster.lastRunning.get(node);
+    const cells = log ? this.columns(first).map((index) => this.entry(index, log, terms)) : [];
     row.entries.replaceChildren(...cells);
   }
 
@@ -474,7 +477,15 @@ const lines = byId("trace")
   .textContent.trim()
   .split("\n")
   .map((line) => JSON.parse(line));
-const view = new View(lines, JSON.parse(byId("classes").textContent));
+
+// A trace has the released keywords of some actions. Show those that schedules have.
+const classes = JSON.parse(byId("classes").textContent);
+for (const [current, released] of JSON.parse(byId("renamed").textContent)) {
+  classes[current] = classes[released];
+  for (const line of lines) if (line.what === released) line.what = current;
+}
+
+const view = new View(lines, classes);
 view.listen();
 view.open();
 document.body.dataset.ready = String(lines.length);

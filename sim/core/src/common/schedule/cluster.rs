@@ -40,7 +40,8 @@ pub fn check_member_count(listed: usize, members: u64) -> Result<(), Problem> {
         return Ok(());
     }
     Err(Item::Setting("members").problem(format!(
-        "`members` is {members}, but the schedule lists {listed}; write one line per member"
+        "`members` is {members}, but the schedule lists {listed}; write one line per member, \
+         or `set members {listed}`"
     )))
 }
 
