@@ -39,6 +39,8 @@ mod compat;
 pub mod experiment;
 #[cfg(all(feature = "cli", any(test, feature = "fuzzing")))]
 mod fuzz;
+#[cfg(all(doctest, feature = "cli", not(madsim)))]
+mod guides;
 pub mod node_sim;
 pub mod protocol;
 mod restarts;

@@ -48,6 +48,19 @@ pub(super) fn cargo_for(action: Action, triple: &str) -> Result<Command, String>
     Ok(command)
 }
 
+/// Returns `cargo rustc` for the target `triple`, with a standard library built from its source.
+pub(super) fn cargo_with_own_standard_library(triple: &str) -> Result<Command, String> {
+    let mut command = cargo(&["rustc", "--locked", "-Zbuild-std", "--target", triple]);
+    command.arg("--target-dir").arg(directory()).env("RUSTC_BOOTSTRAP", "1");
+
+    if output("micromamba", &["--version"]).is_ok() {
+        use_conda_rust(&mut command)?;
+    } else {
+        output("rustup", &["component", "add", "rust-src"])?;
+    }
+    Ok(command)
+}
+
 /// Returns a command that runs Zig's C compiler.
 pub(super) fn c_compiler() -> Result<Command, String> {
     let mut command = Command::new(install_zig()?.join("python3"));
@@ -95,11 +108,7 @@ fn provide_standard_library(command: &mut Command, triple: &str) -> Result<(), S
         return run(add);
     }
 
-    let programs = install_conda_rust()?;
-    let inherited = std::env::var_os("PATH").unwrap_or_default();
-    let directories = [programs.clone()].into_iter().chain(std::env::split_paths(&inherited));
-    command.env("PATH", std::env::join_paths(directories).map_err(|error| error.to_string())?);
-    command.env("CARGO", programs.join("cargo"));
+    let programs = use_conda_rust(command)?;
 
     // Building the standard library is an unstable feature of cargo.
     command.env("RUSTC_BOOTSTRAP", "1");
@@ -110,6 +119,16 @@ fn provide_standard_library(command: &mut Command, triple: &str) -> Result<(), S
         }
     }
     Ok(())
+}
+
+/// Makes `command` use conda-forge's Rust, and returns the directory of its programs.
+fn use_conda_rust(command: &mut Command) -> Result<PathBuf, String> {
+    let programs = install_conda_rust()?;
+    let inherited = std::env::var_os("PATH").unwrap_or_default();
+    let directories = [programs.clone()].into_iter().chain(std::env::split_paths(&inherited));
+    command.env("PATH", std::env::join_paths(directories).map_err(|error| error.to_string())?);
+    command.env("CARGO", programs.join("cargo"));
+    Ok(programs)
 }
 
 /// rustc links musl's startup objects from its sysroot, where only rustup installs them.

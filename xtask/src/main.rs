@@ -9,6 +9,7 @@ mod ignored;
 mod lab;
 mod performance;
 mod platforms;
+mod playground;
 mod sim_coverage;
 mod wal;
 
@@ -43,6 +44,8 @@ enum Task {
         /// By default all.
         platforms: Vec<platforms::Platform>,
     },
+    /// Build docs/playground.html: the core simulator in a browser, as one file.
+    Playground,
     /// Fuzz each target in turn (installs cargo-fuzz; only the target that runs `unsafe` code gets
     /// a sanitizer, if there is a nightly toolchain).
     Fuzz {
@@ -152,6 +155,7 @@ fn main() -> ExitCode {
         Task::Ignored { filters } => return exit_code(ignored::run(&filters)),
         Task::Dist { binaries } => dist::dist(&binaries),
         Task::Platforms { platforms } => return exit_code(platforms::platforms(&platforms)),
+        Task::Playground => playground::build(),
         Task::Fuzz { target, seconds } => fuzz::fuzz(target.as_deref(), seconds),
         Task::Campaign { core, node, first_seed } => campaign(core, node, first_seed),
         Task::SimCoverage { seeds } => sim_coverage::measure(seeds),

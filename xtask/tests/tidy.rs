@@ -40,7 +40,10 @@ const LAYERS: [(&str, &str); 4] = [
         "node/runtime/src/",
         "testing fuzzing services rendezvous session handle driver storage state config cluster",
     ),
-    ("sim/src/", "main cli fuzz any_schedule experiment node_sim restarts check protocol common"),
+    (
+        "sim/src/",
+        "main guides cli fuzz any_schedule experiment node_sim restarts check protocol common",
+    ),
     (
         "sim/core/src/",
         "main cli mutations report core_sim node_schedule view checkers common trace",

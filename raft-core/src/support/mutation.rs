@@ -36,11 +36,11 @@ pub(crate) use bug;
 #[doc(hidden)]
 #[macro_export]
 macro_rules! mutations {
-    ($($(#[$doc:meta])* $name:ident,)*) => {
+    ($($(#[doc = $doc:literal])* $name:ident,)*) => {
         /// An injected bug, named after its faulty behaviour.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Mutation {
-            $($(#[$doc])* $name,)*
+            $($(#[doc = $doc])* $name,)*
         }
 
         /// Returns `false`, because this build has no mutations.
@@ -69,6 +69,12 @@ macro_rules! mutations {
             impl Mutation {
                 /// All mutations of this crate.
                 pub const ALL: &[Self] = &[$(Self::$name,)*];
+
+                /// Describes the faulty behaviour.
+                #[doc(hidden)]
+                pub const fn description(self) -> &'static str {
+                    match self { $(Self::$name => concat!($($doc),*).trim_ascii(),)* }
+                }
             }
 
             /// Whether this mutation is enabled on the current thread.

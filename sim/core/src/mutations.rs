@@ -40,6 +40,13 @@ impl Mutation {
         }
     }
 
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::Core(bug) => bug.description(),
+            Self::Log(bug) => bug.description(),
+        }
+    }
+
     pub const fn component(self) -> &'static str {
         match self {
             Self::Core(_) => "core",
