@@ -1,6 +1,6 @@
 //! Shrinks failing schedules to minimal reproductions.
 //!
-//! [`shrink`] shortens the run, removes members, actions and random faults, simplifies links and
+//! Shrinking shortens the run, removes members, actions and random faults, simplifies links and
 //! settings, shortens the remaining faults and moves actions closer together. It keeps a change
 //! only if the same checker still fails. When no change succeeds, it also tries each candidate with
 //! other seeds. The [`Schedule`] trait makes it work for all simulators.

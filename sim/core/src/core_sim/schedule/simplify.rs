@@ -84,8 +84,8 @@ fn without_link(plan: &Plan, link_idx: usize) -> Option<Plan> {
     let Link { from, to, .. } = plan.links.remove(link_idx);
 
     let mut network = Network::new(&plan);
-    let has_route = network.route(index_of_member(from), index_of_member(to)).is_some();
-    has_route.then_some(plan)
+    network.up.fill(true);
+    network.route(index_of_member(from), index_of_member(to)).map(|_| plan)
 }
 
 #[cfg(test)]
