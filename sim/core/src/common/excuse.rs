@@ -12,6 +12,7 @@ macro_rules! excuses {
     ($($name:ident: $file:literal, $quotation:literal;)+) => {
         /// A documented limit of Holm's guarantees.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[allow(rustdoc::broken_intra_doc_links, reason = "some quote the runtime's documentation")]
         pub enum Excuse {
             $(#[doc = $quotation] $name,)+
         }

@@ -1,6 +1,6 @@
 //! Support for running an application's state machine, the *guest*, in the core simulator.
 //!
-//! A [`GuestFactory`] creates the guests and their [`GuestClients`]. A [`GuestState`] combines a
+//! A [`GuestFactory`] creates the guests and their [`GuestClients`]. A `GuestState` combines a
 //! member's built-in state machine with its optional guest. Each guest command is appended to one
 //! of the simulator's own commands, so that the two are retried, forwarded and deduplicated
 //! together.
