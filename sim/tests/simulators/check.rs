@@ -371,14 +371,12 @@ fn sweep_overrides_are_respected() {
     let chain = "[[islands]]\nname = \"a\"\n[[members]]\nid = 1\nisland = \"a\"\n\
                  [[members]]\nid = 2\nisland = \"a\"\n[[members]]\nid = 3\nisland = \"a\"\n\
                  address = \"10.0.0.3\"\n";
-    let topology = Topology::parse(chain).expect("a topology");
-    let failed = check(
-        Auction::default(),
-        workload::<None>().with_invariant(|_| Err("any".into())),
-        sweep().topology(&topology).expect("one for the simulator"),
-    );
-    let links: Vec<_> = failed.as_ref().unwrap_err().schedule.lines().collect();
-    assert_eq!(links.iter().filter(|line| line.starts_with("link ")).count(), 2, "{links:?}");
+    let mesh = chain.replace("id = 2\n", "id = 2\naddress = \"10.0.0.2\"\n");
+    for (text, needs_relay) in [(chain, true), (&mesh, false)] {
+        let topology = Topology::parse(text).expect("a topology");
+        let checked = run(sweep().faults(&[]).topology(&topology).expect("one for the simulator"));
+        assert_eq!(checked.coverage.others.contains_key("relayed"), needs_relay, "{text}");
+    }
 }
 
 #[test]
