@@ -128,7 +128,7 @@ impl Schedule for Plan {
         self.settings.disable(key);
     }
 
-    fn simplifications(&self) -> Vec<Self> {
+    fn simplifications(&self) -> impl Iterator<Item = Self> {
         simplify::variants(self)
     }
 

@@ -27,8 +27,8 @@ pub trait Schedule: Clone + PartialEq {
     }
     /// Returns valid variants of the schedule whose members, links or settings are simpler.
     #[doc(hidden)]
-    fn simplifications(&self) -> Vec<Self> {
-        Vec::new()
+    fn simplifications(&self) -> impl Iterator<Item = Self> {
+        std::iter::empty()
     }
     /// Returns the number of members.
     fn members(&self) -> u64;
@@ -233,12 +233,12 @@ impl<P: Schedule> Shrinker<'_, P> {
 
         // An adopted variant leaves the list, so the next one takes its position.
         let mut rejected = 0;
-        let mut variants = plan.simplifications();
-        while let Some(simpler) = variants.get(rejected) {
-            if self.try_change(plan, |plan| plan.clone_from(simpler)) {
-                variants = plan.simplifications();
-            } else {
-                rejected += 1;
+        loop {
+            let original = plan.clone();
+            let mut variants = original.simplifications().skip(rejected);
+            match variants.position(|simpler| self.try_change(plan, |plan| *plan = simpler)) {
+                Some(position) => rejected += position,
+                None => return,
             }
         }
     }

@@ -13,18 +13,17 @@ const KEPT_SETTINGS: [&str; 7] =
     ["seed", "members", "voters", "faults_end", "mode", "drift", "fidelity"];
 
 /// Returns the valid variants of `plan` that are simpler in one respect, the largest steps first.
-pub(super) fn variants(plan: &Plan) -> Vec<Plan> {
+/// They are built on demand, because a mesh has thousands of links.
+pub(super) fn variants(plan: &Plan) -> impl Iterator<Item = Plan> {
     let keys = Settings::NOTATIONS.iter().map(|notation| notation.key);
     let keys: Vec<_> = keys.filter(|key| !KEPT_SETTINGS.contains(key)).collect();
 
-    let mut variants = vec![with_defaults(plan, &keys)];
-    variants.extend((1..=plan.settings.members).filter_map(|id| without_member(plan, id)));
-    variants.extend(keys.iter().map(|key| with_defaults(plan, &[key])));
-    variants.extend([on_one_island(plan), with_plain_latencies(plan)]);
-    variants.extend((0..plan.links.len()).filter_map(|link_idx| without_link(plan, link_idx)));
-
-    variants.retain(|variant| variant != plan && variant.validate().is_ok());
-    variants
+    std::iter::once(with_defaults(plan, &keys))
+        .chain((1..=plan.settings.members).filter_map(|id| without_member(plan, id)))
+        .chain(keys.into_iter().map(|key| with_defaults(plan, &[key])))
+        .chain([on_one_island(plan), with_plain_latencies(plan)])
+        .chain((0..plan.links.len()).filter_map(|link_idx| without_link(plan, link_idx)))
+        .filter(move |variant| variant != plan && variant.validate().is_ok())
 }
 
 fn with_defaults(plan: &Plan, keys: &[&str]) -> Plan {
