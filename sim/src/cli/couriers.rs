@@ -34,16 +34,19 @@ pub(super) fn sweep(seeds: Range<u64>) -> CommandResult {
         }
     }
 
+    print_counters(&totals)?;
     report(&totals, count)
 }
 
-/// Prints the coverage totals of `count` seeds that have passed. A long sweep fails if an expected
-/// event never occurred.
-pub(super) fn report(totals: &BTreeMap<String, u64>, count: u64) -> CommandResult {
+pub(super) fn print_counters(totals: &BTreeMap<String, u64>) -> Result<(), String> {
     for (event, occurrences) in totals {
         print(&format!("{occurrences:>9}  {event}\n"))?;
     }
+    Ok(())
+}
 
+/// Reports that `count` seeds have passed. A long sweep fails if an expected event never occurred.
+pub(super) fn report(totals: &BTreeMap<String, u64>, count: u64) -> CommandResult {
     let missing: Vec<_> =
         couriers::EXPECTED.iter().copied().filter(|event| !totals.contains_key(*event)).collect();
     if count >= SEEDS_FOR_COVERAGE && !missing.is_empty() {

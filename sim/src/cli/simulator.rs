@@ -102,8 +102,14 @@ impl Simulator for AnySimulator {
         &self,
         coverage: &holm_sim::Coverage,
         seeds: u64,
+        counters: bool,
     ) -> Option<super::CommandResult> {
-        (self.world == World::Couriers).then(|| super::couriers::report(&coverage.others, seeds))
+        (self.world == World::Couriers).then(|| {
+            if counters {
+                super::couriers::print_counters(&coverage.others)?;
+            }
+            super::couriers::report(&coverage.others, seeds)
+        })
     }
 }
 

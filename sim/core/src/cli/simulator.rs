@@ -38,7 +38,12 @@ pub trait Simulator: Args + Sync {
     }
 
     /// Reports a sweep without failures, if this simulator has coverage events of its own.
-    fn report_coverage(&self, _coverage: &Coverage, _seeds: u64) -> Option<CommandResult> {
+    fn report_coverage(
+        &self,
+        _coverage: &Coverage,
+        _seeds: u64,
+        _counters: bool,
+    ) -> Option<CommandResult> {
         None
     }
 }

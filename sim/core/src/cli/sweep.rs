@@ -87,9 +87,9 @@ pub(super) fn sweep(
     );
     bar.finish_and_clear();
 
-    if format != Format::Json
+    if let Format::Text { counters } = format
         && totals.failing.is_empty()
-        && let Some(result) = simulator.report_coverage(&totals.coverage, count)
+        && let Some(result) = simulator.report_coverage(&totals.coverage, count, counters)
     {
         return result;
     }
