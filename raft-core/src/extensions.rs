@@ -73,7 +73,7 @@ impl Raft {
     pub(crate) fn extensions_deadline(&self) -> u32 {
         let core = &self.core;
         let own = core.promise_deadline().min(self.timeouts_deadline());
-        let own = own.min(core.exchange.deadline());
+        let own = own.min(core.stall_deadline()).min(core.exchange.deadline());
 
         let Role::Leader(leader) = &self.role else { return own };
         own.min(core.handover_deadline(leader))

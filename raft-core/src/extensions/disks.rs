@@ -7,6 +7,7 @@
 
 use crate::extensions::peers::NEVER;
 use crate::mutation::bug;
+use crate::protocol::deadline::NO_DEADLINE;
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft};
 use crate::vocabulary::NodeId;
@@ -154,6 +155,14 @@ impl Core {
 
     pub(super) fn is_disk_stalled(&self) -> bool {
         self.pending_sync_ticks() >= self.stall_limit_ticks()
+    }
+
+    /// Returns the ticks until the sync in progress counts as stalled.
+    pub(super) fn stall_deadline(&self) -> u32 {
+        if !self.writes.has_issued_write() || self.is_disk_stalled() {
+            return NO_DEADLINE;
+        }
+        self.stall_limit_ticks() - self.pending_sync_ticks()
     }
 
     /// Returns the time without progress after which a disk or a commit counts as stalled.

@@ -240,7 +240,7 @@ impl Core {
     /// Counts the time for which entries wait while another quorum is faster. Idle time neither
     /// counts nor restarts the count, so that a light load leaves a slow disk too.
     fn watch_speed(&self, leader: &mut Leader) {
-        let is_idle = self.log.committed().min(self.log.durable()) == self.log.last().index;
+        let is_idle = !self.has_waiting_entries();
         if is_idle && leader.watchdog.slow_ticks == 0 {
             return;
         }
@@ -252,15 +252,40 @@ impl Core {
         }
     }
 
-    /// Returns the ticks until a leader without waiting entries may begin or end a handover.
+    fn has_waiting_entries(&self) -> bool {
+        self.log.committed().min(self.log.durable()) < self.log.last().index
+    }
+
+    /// Returns the ticks until a handover may begin or end.
     pub(crate) fn handover_deadline(&self, leader: &Leader) -> u32 {
-        if leader.watchdog.handover.is_some() || self.has_been_slow(leader) {
+        if let Some(handover) = leader.watchdog.handover {
+            return handover.ticks_left;
+        }
+
+        // A handover needs both an exceeded limit and a faster quorum.
+        match self.ticks_until_limit(leader) {
+            NO_DEADLINE => NO_DEADLINE,
+            ticks => ticks.max(self.ticks_until_faster_quorum(leader)),
+        }
+    }
+
+    /// Returns the least number of ticks after which this leader is stuck or has been slow.
+    fn ticks_until_limit(&self, leader: &Leader) -> u32 {
+        if self.has_disk_failed() || self.has_been_slow(leader) {
             return NEXT_TICK;
         }
 
-        // The time that has already counted may exceed the limit once that has halved.
-        let may_become_due = leader.watchdog.slow_ticks > 0 && self.backoff.doublings > 0;
-        if may_become_due { self.backoff.halving_ticks } else { NO_DEADLINE }
+        // The time that has already counted may exceed a limit once that has halved.
+        let backoff = &self.backoff;
+        let halving_ticks = if backoff.doublings > 0 { backoff.halving_ticks } else { NO_DEADLINE };
+        if !self.has_waiting_entries() {
+            return halving_ticks;
+        }
+
+        let Watchdog { stuck_ticks, slow_ticks, .. } = *leader.watchdog;
+        let until_stuck = backoff.apply_to(self.stall_limit_ticks()).saturating_sub(stuck_ticks);
+        let until_slow = self.slow_limit_ticks().saturating_sub(slow_ticks);
+        halving_ticks.min(until_stuck).min(until_slow)
     }
 
     /// Whether this leader's disk or its next commit has stopped advancing.
@@ -276,8 +301,11 @@ impl Core {
 
     fn has_been_slow(&self, leader: &Leader) -> bool {
         bug!(SlowLeaderStays => return false);
-        let limit_ticks = self.config.ticks(SLOW_MILLIS_MAX).max(self.stall_limit_ticks());
-        leader.watchdog.slow_ticks >= self.backoff.apply_to(limit_ticks)
+        leader.watchdog.slow_ticks >= self.slow_limit_ticks()
+    }
+
+    fn slow_limit_ticks(&self) -> u32 {
+        self.backoff.apply_to(self.config.ticks(SLOW_MILLIS_MAX).max(self.stall_limit_ticks()))
     }
 
     /// Returns the time for which a leader that steps down lets the others campaign. Their
@@ -338,6 +366,24 @@ impl Core {
 
         let tolerated_millis = self.tolerated_millis(voter, self.alternative_millis(progress));
         self.delay_millis(leader) > tolerated_millis && self.is_replaceable(leader)
+    }
+
+    /// Returns the least number of ticks after which another quorum is faster. This leader's delay
+    /// grows at most as fast as time passes.
+    fn ticks_until_faster_quorum(&self, leader: &Leader) -> u32 {
+        bug!(LeaderYieldsToAnyVoter => return NEXT_TICK);
+        let voters = self.configuration().voters();
+        let tolerated_millis = voters
+            .filter_map(|voter| leader.followers.get(&voter.id.node))
+            .map(|voter| self.tolerated_millis(voter.member.node, self.alternative_millis(voter)))
+            .fold(NEVER, u64::min);
+        if tolerated_millis == NEVER {
+            return NO_DEADLINE;
+        }
+
+        let stuck_millis = self.config.millis(leader.watchdog.stuck_ticks);
+        let delay_millis = self.sync_millis_as_leader(None).max(stuck_millis);
+        self.config.ticks(tolerated_millis.saturating_sub(delay_millis))
     }
 
     /// Whether `voter` would hand the leadership back to this member, because its disk is slower.

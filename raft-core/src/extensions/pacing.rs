@@ -4,6 +4,7 @@
 
 use crate::extensions::peers::{ASSUMED_BYTES_PER_SECOND, PeerLink};
 use crate::mutation::bug;
+use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
 use crate::protocol::install_snapshot::ChunkLimits;
 use crate::protocol::progress::{InflightLimits, Progress};
 use crate::protocol::quorum;
@@ -102,9 +103,39 @@ impl Core {
             if let Some(sender) = progress.snapshot_sender_mut() {
                 sender.wait_for_transmission(self.chunk_transmission_ticks(*node));
                 sender.tick(self.timeout_with(*node), self.chunk_limits(*node));
-                leader.dirty = true;
+                leader.dirty |= sender.has_next_chunk(self.chunk_limits(*node));
             }
         }
+    }
+
+    /// Returns the ticks until a follower may be sent more data without a response.
+    pub(crate) fn followers_deadline(&self, leader: &Leader) -> u32 {
+        let deadlines = leader.followers.values().map(|progress| self.follower_deadline(progress));
+        deadlines.min().unwrap_or(NO_DEADLINE)
+    }
+
+    fn follower_deadline(&self, progress: &Progress) -> u32 {
+        let node = progress.member.node;
+
+        // The end of a slow start releases the entries that wait for the window.
+        let may_release_entries = progress.is_in_slow_start()
+            && progress.matched >= self.log.committed()
+            && progress.next <= self.log.last().index
+            && (progress.pacing.keeps_up || self.ends_catch_up_round(progress));
+        if may_release_entries {
+            return NEXT_TICK;
+        }
+
+        match progress.snapshot_sender() {
+            Some(sender) if sender.has_next_chunk(self.chunk_limits(node)) => NEXT_TICK,
+            Some(sender) => sender.retry_deadline(self.timeout_with(node)),
+            None => NO_DEADLINE,
+        }
+    }
+
+    /// Whether the next tick judges again whether a follower keeps up.
+    pub(crate) fn ends_catch_up_round(&self, progress: &Progress) -> bool {
+        self.timeouts.is_adaptive() && progress.matched >= progress.pacing.catch_up_target
     }
 
     /// Advances a follower's timers, and judges whether it keeps up with the log (thesis §4.2.1).

@@ -11,7 +11,7 @@
 mod tests;
 
 use crate::mutation::bug;
-use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
+use crate::protocol::deadline::NO_DEADLINE;
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum;
 use crate::protocol::raft::{Core, Raft, Role};
@@ -244,8 +244,7 @@ impl Raft {
         let may_transfer =
             self.check_can_change().is_ok() && self.core.preference.suspended_ticks == 0;
         let Role::Leader(leader) = &mut self.role else { return None };
-        let mut hold_ticks = self.core.config.ticks(self.core.preference.hold_millis);
-        bug!(HoldTimeTooShort => hold_ticks /= 10);
+        let hold_ticks = self.core.hold_ticks();
 
         let mut best = None;
         for (node, progress) in &mut leader.followers {
@@ -292,12 +291,20 @@ impl Core {
 
     /// Returns the ticks until a transfer by priority may be due.
     pub(crate) fn priority_deadline(&self, leader: &Leader) -> u32 {
-        let mut followers = leader.followers.values();
-        if followers.any(|progress| self.priority_if_eligible(progress).is_some()) {
-            self.preference.suspended_ticks.max(NEXT_TICK)
-        } else {
-            NO_DEADLINE
+        if !self.peers.has_links() {
+            return NO_DEADLINE;
         }
+
+        // The hold time may decay before a follower has been eligible for that long.
+        let eligible_ticks = leader.followers.values().map(|progress| progress.eligibility.ticks);
+        let ticks_left = self.hold_ticks().saturating_sub(eligible_ticks.max().unwrap_or(0));
+        ticks_left.min(self.preference.hold_decay_ticks).max(self.preference.suspended_ticks)
+    }
+
+    fn hold_ticks(&self) -> u32 {
+        let mut ticks = self.config.ticks(self.preference.hold_millis);
+        bug!(HoldTimeTooShort => ticks /= 10);
+        ticks
     }
 
     /// Returns a follower's priority, if the priority is higher than this leader's and the follower

@@ -228,21 +228,25 @@ impl Core {
         leader.witness = Some(witness);
     }
 
-    /// Returns the ticks until a leader without waiting entries may send the witness entries, or
-    /// activate it.
+    /// Returns the ticks until the leader may send the witness entries, or activate it.
     pub(crate) fn witness_deadline(&self, leader: &Leader) -> u32 {
         let Some(witness) = &leader.witness else { return NO_DEADLINE };
         if witness.released < self.log.committed() {
             return NEXT_TICK;
         }
 
-        // A return to standby sends nothing, and the next quorum check precedes a new activation.
-        if witness.mode.is_active() {
-            return NO_DEADLINE;
+        match witness.mode {
+            // The throttle grants credit at each tick, which releases waiting entries.
+            Mode::Active { .. } if self.log.committed() < self.log.last().index => NEXT_TICK,
+            // A return to standby sends nothing, and a quorum check precedes the next activation.
+            Mode::Active { .. } => NO_DEADLINE,
+            Mode::Standby { stalled_ticks, .. } => {
+                bug!(WitnessActiveEarly => return NEXT_TICK);
+                let limit_ticks =
+                    self.timeouts.effective_ticks().saturating_mul(ACTIVATION_TIMEOUTS);
+                limit_ticks.saturating_sub(witness.silent_ticks.max(stalled_ticks))
+            }
         }
-
-        let activation_ticks = self.timeouts.effective_ticks().saturating_mul(ACTIVATION_TIMEOUTS);
-        activation_ticks.saturating_sub(witness.silent_ticks)
     }
 
     /// Returns the witness's mode after this tick.

@@ -1,8 +1,8 @@
 //! The next tick at which the core acts by itself. Until then ticks only count, so an idle driver
 //! can sleep, and pass them later.
 //!
-//! Each part of the core names its own deadline, in ticks from now. A part with work in progress
-//! names the next tick, because that work is short and depends on fresh measurements.
+//! Each part of the core names its own deadline, in ticks from now. A deadline may be too early,
+//! which costs a wake-up, but never too late.
 
 #[cfg(test)]
 mod tests;
@@ -10,9 +10,8 @@ mod tests;
 use crate::mutation::bug;
 use crate::protocol::raft::{Raft, Role};
 use crate::protocol::replication::Leader;
-use crate::vocabulary::MemberRole;
 
-/// The deadline of a part with work in progress.
+/// The deadline of a part that may act at once.
 pub(crate) const NEXT_TICK: u32 = 1;
 /// The deadline of a part that waits only for inputs.
 pub(crate) const NO_DEADLINE: u32 = u32::MAX;
@@ -29,7 +28,7 @@ impl Raft {
     /// rely on their length. Any input may change the result.
     #[must_use]
     pub fn ticks_until_deadline(&self) -> u32 {
-        if self.has_output() || !self.core.writes.is_idle() {
+        if self.has_output() {
             return NEXT_TICK;
         }
 
@@ -37,7 +36,10 @@ impl Raft {
             Role::Leader(leader) => self.leader_deadline(leader),
             _ => self.election_deadline(),
         };
-        role_deadline.min(self.extensions_deadline()).max(NEXT_TICK)
+        role_deadline
+            .min(self.core.writes.deadline())
+            .min(self.extensions_deadline())
+            .max(NEXT_TICK)
     }
 
     /// Returns the ticks until the election timer expires, or until the leader is overdue. From
@@ -55,31 +57,29 @@ impl Raft {
         timer_ticks.min(overdue_ticks.saturating_sub(core.ticks_since_leader))
     }
 
-    /// Returns the ticks until the next heartbeat round or quorum check.
+    /// Returns the earliest deadline of a leader's duties.
     fn leader_deadline(&self, leader: &Leader) -> u32 {
         let core = &self.core;
-        if self.has_work_in_progress(leader) {
+
+        // Whether a follower still needs the entries depends on the measurements of its link.
+        if core.deferred_compaction.is_some() {
             return NEXT_TICK;
         }
 
+        self.heartbeat_deadline(leader)
+            .min(core.followers_deadline(leader))
+            .min(core.transfer_deadline(leader))
+            .min(self.promotion_deadline(leader))
+    }
+
+    /// Returns the ticks until the next heartbeat round or quorum check.
+    fn heartbeat_deadline(&self, leader: &Leader) -> u32 {
+        let core = &self.core;
         let round_interval = core.round_interval(leader);
         let round_ticks = round_interval - core.elapsed_ticks % round_interval;
         bug!(HeartbeatDeadlineMissed => return round_ticks + 1);
 
         let check_ticks = core.timeouts.effective_ticks().saturating_sub(core.elapsed_ticks);
         round_ticks.min(check_ticks)
-    }
-
-    /// Whether a commit, a transfer, a snapshot or a promotion is unfinished.
-    fn has_work_in_progress(&self, leader: &Leader) -> bool {
-        let core = &self.core;
-        let mut followers = leader.followers.values();
-        let mut members = core.configuration().members();
-
-        core.log.committed() < core.log.last().index
-            || leader.transfer.is_some()
-            || core.deferred_compaction.is_some()
-            || followers.any(|progress| progress.snapshot_sender().is_some())
-            || members.any(|(_, role)| *role == MemberRole::Joining)
     }
 }

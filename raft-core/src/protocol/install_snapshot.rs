@@ -142,6 +142,11 @@ impl SnapshotSender {
         }
     }
 
+    /// Whether the window allows another chunk.
+    pub(crate) fn has_next_chunk(&self, limits: ChunkLimits) -> bool {
+        self.clone().next_chunk(limits).is_some()
+    }
+
     /// Records that the follower has stored `stored_bytes` of `snapshot`. Returns whether the
     /// transfer state changed.
     pub(crate) fn on_received(&mut self, snapshot: SnapshotId, stored_bytes: u64) -> bool {
@@ -239,10 +244,7 @@ impl SnapshotSender {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         self.retry_elapsed += 1;
         let backoff_max = election_ticks.saturating_mul(BACKOFF_FACTOR_MAX);
-
-        // Wait for the longest of the backoff, one election timeout, and twice the latency of
-        // recent chunks.
-        let timeout_ticks = self.slowest_ticks.saturating_mul(2).clamp(election_ticks, backoff_max);
+        let timeout_ticks = self.timeout_ticks(election_ticks);
 
         // Time without progress counts as chunk latency only while the follower is responsive, and
         // only up to two timeouts, because a single long pause says little about the next chunk.
@@ -250,7 +252,7 @@ impl SnapshotSender {
         let stalled_max = if is_responsive { timeout_ticks.saturating_mul(2) } else { 0 };
         self.stalled_ticks = stalled_max.min(self.stalled_ticks + 1);
 
-        if self.retry_elapsed < self.backoff_ticks.max(timeout_ticks) {
+        if self.retry_deadline(election_ticks) > 0 {
             return;
         }
 
@@ -271,6 +273,19 @@ impl SnapshotSender {
                 self.slow_start.on_loss();
             }
         }
+    }
+
+    /// Returns the ticks until a chunk is retransmitted.
+    pub(crate) fn retry_deadline(&self, election_ticks: u32) -> u32 {
+        self.backoff_ticks
+            .max(self.timeout_ticks(election_ticks))
+            .saturating_sub(self.retry_elapsed)
+    }
+
+    /// Returns twice the latency of recent chunks, and at least one election timeout.
+    fn timeout_ticks(&self, election_ticks: u32) -> u32 {
+        let backoff_max = election_ticks.saturating_mul(BACKOFF_FACTOR_MAX);
+        self.slowest_ticks.saturating_mul(2).clamp(election_ticks, backoff_max)
     }
 
     /// Whether a follower that matches up to `matched` has installed the snapshot.

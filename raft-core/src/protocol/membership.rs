@@ -5,8 +5,10 @@
 //! §4.1, §4.3).
 
 use crate::mutation::bug;
+use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
 use crate::protocol::progress::Progress;
 use crate::protocol::raft::{Core, Raft, Role};
+use crate::protocol::replication::Leader;
 use crate::vocabulary::{
     ChangeError, Configuration, Entry, EntryId, EntryKind, Index, Leave, LogTime, MemberId,
     MemberRole, SnapshotMeta, Step, Term,
@@ -230,6 +232,20 @@ impl Raft {
         {
             self.append_configuration(&next);
         }
+    }
+
+    /// Returns the ticks until a joining member may be promoted. One that lags must respond first.
+    pub(crate) fn promotion_deadline(&self, leader: &Leader) -> u32 {
+        let core = &self.core;
+        let may_be_ready = |member: MemberId| {
+            let progress = leader.followers.get(&member.node);
+            self.has_caught_up(member) || progress.is_some_and(|it| core.ends_catch_up_round(it))
+        };
+
+        let mut members = core.configuration().members();
+        let is_due =
+            members.any(|(member, role)| *role == MemberRole::Joining && may_be_ready(member.id));
+        if is_due { NEXT_TICK } else { NO_DEADLINE }
     }
 
     /// Whether `member` is a follower of this leader, has caught up, and can store more entries.

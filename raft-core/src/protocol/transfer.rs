@@ -2,7 +2,9 @@
 //! when an extension prefers another leader.
 
 use crate::mutation::bug;
-use crate::protocol::raft::{Raft, Role};
+use crate::protocol::deadline::NO_DEADLINE;
+use crate::protocol::raft::{Core, Raft, Role};
+use crate::protocol::replication::Leader;
 use crate::vocabulary::{Body, MemberId, NodeId};
 
 /// A leadership transfer is aborted after this many election timeouts, plus the target's syncs.
@@ -74,12 +76,18 @@ impl Raft {
         let Some(transfer) = &mut leader.transfer else { return };
         transfer.ticks += 1;
 
-        let timeout_ticks = self.core.timeout_with(transfer.to.node);
-        let disk_ticks = self.core.disk_allowance_ticks(transfer.to.node);
-        if transfer.ticks
-            >= timeout_ticks.saturating_mul(TRANSFER_TIMEOUTS).saturating_add(disk_ticks)
-        {
+        if self.core.transfer_deadline(leader) == 0 {
             leader.transfer = None;
         }
+    }
+}
+
+impl Core {
+    /// Returns the ticks until the transfer in progress is abandoned.
+    pub(crate) fn transfer_deadline(&self, leader: &Leader) -> u32 {
+        let Some(transfer) = &leader.transfer else { return NO_DEADLINE };
+        let timeout_ticks = self.timeout_with(transfer.to.node).saturating_mul(TRANSFER_TIMEOUTS);
+        let disk_ticks = self.disk_allowance_ticks(transfer.to.node);
+        timeout_ticks.saturating_add(disk_ticks).saturating_sub(transfer.ticks)
     }
 }

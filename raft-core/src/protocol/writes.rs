@@ -10,6 +10,7 @@
 
 use crate::limit::{self, Limit};
 use crate::mutation::bug;
+use crate::protocol::deadline::{NEXT_TICK, NO_DEADLINE};
 use crate::vocabulary::{
     Body, Entry, HardState, Index, LogStart, MemberId, Message, Persist, SnapshotMeta, Term,
     WriteNumber,
@@ -341,9 +342,16 @@ impl Writes {
         self.dirty && !self.is_deferred
     }
 
-    /// Whether no write is waiting, in flight or due for a retry.
-    pub(crate) fn is_idle(&self) -> bool {
-        !self.dirty && self.inflight.is_empty() && self.space == DiskSpace::Available
+    /// Returns the ticks until a refused write is retried, or until a retry counts as accepted.
+    pub(crate) fn deadline(&self) -> u32 {
+        match self.space {
+            DiskSpace::Available => NO_DEADLINE,
+            DiskSpace::Full { since, .. } => {
+                let waited_ticks = (self.ticks - since) % RETRY_TICKS;
+                u32::try_from(RETRY_TICKS - waited_ticks).unwrap_or(NEXT_TICK)
+            }
+            DiskSpace::Retried { .. } => NEXT_TICK,
+        }
     }
 
     /// Whether the disk was too full for the most recent attempt to write.
@@ -381,6 +389,11 @@ impl Writes {
     pub(crate) fn is_pending(&self, number: WriteNumber) -> bool {
         number > self.last_number
             || self.inflight.front().is_some_and(|write| write.number <= number)
+    }
+
+    /// Whether a write was issued and is not acknowledged yet.
+    pub(crate) fn has_issued_write(&self) -> bool {
+        !self.inflight.is_empty() || self.first_issued_at_tick.is_some()
     }
 
     /// The age in ticks of the oldest unacknowledged write.
