@@ -418,7 +418,9 @@ impl<S: StateMachine> Node<S> {
         Self { settings, ..self.clone() }
     }
 
-    /// Returns a channel that publishes the member's status whenever the status changes.
+    /// Returns a channel that publishes the member's status whenever the status changes. An idle
+    /// member updates its traffic counts, routes and errors once a second, or in a larger cluster
+    /// after at most a second for each four members.
     ///
     /// **Do not hold the result of `borrow` or `wait_for` across an `await`.** That guard locks the
     /// status, and the member blocks until the guard is dropped. [`status_now`](Self::status_now)

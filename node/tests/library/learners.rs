@@ -1,4 +1,4 @@
-//! Members that join as learners: quorums, the first use of a feature, and store limits.
+//! Members that join as learners: quorums, the first use of a feature, store limits, and idling.
 
 use holm::join::join;
 use holm::members::{Change, MemberRole};
@@ -7,6 +7,8 @@ use holm::topology::Member;
 use holm::{Error, Node, ProposeOptions};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::testing::{Cluster, Medium, TIMEOUT, wait_until};
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// Starts the only voter, member 1. Member 2 will have the lowest store limit.
 async fn start_hub() -> Cluster<Store> {
@@ -85,4 +87,27 @@ async fn changed_limit_reaches_other_learner() {
     // An offline learner limits nobody.
     first.shutdown().await;
     wait_until(async || second.store_usage().limit_bytes == Some(1 << 30)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_learner_of_large_cluster_refreshes_status_on_request() {
+    const LEARNERS: usize = 23;
+    /// Shorter than a learner's pause between two refreshes, and longer than a voter's.
+    const PAUSE: Duration = Duration::from_secs(4);
+
+    let mut cluster = start_hub().await;
+    for _ in 0..LEARNERS {
+        admit_learner(&mut cluster, None).await;
+    }
+    let learner = cluster.open(3).await;
+    let mut status = learner.status();
+
+    // Heartbeats change the traffic counts, so each refresh changes the status.
+    let pause = async { while timeout(PAUSE, status.changed()).await.is_ok() {} };
+    timeout(100 * PAUSE, pause).await.expect("the refreshes pause");
+
+    let received_bytes = || learner.status_now().members[0].received_bytes;
+    let before = received_bytes();
+    learner.refresh_status().await;
+    assert!(received_bytes() > before);
 }

@@ -14,7 +14,7 @@ use super::open;
 use super::schedule::RateLimit;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
-use holm_raft_core::{Input, MemberId, WitnessStatus};
+use holm_raft_core::{Input, MemberId, MemberRole, WitnessStatus};
 
 /// The number of ticks between two scans for expired requests, calls and snapshot transfers.
 const EXPIRY_TICKS: u64 = 64;
@@ -25,6 +25,8 @@ const REFRESH_MS: u64 = 1_000;
 /// Housekeeping and the status grow with the cluster. Each this many members therefore add a tick
 /// between two updates of the status, and `REFRESH_MS` between two refreshes.
 const MEMBERS_PER_INTERVAL: u64 = 10;
+/// A learner's pause between two refreshes is `REFRESH_MS` for each this many members.
+const LEARNER_MEMBERS_PER_REFRESH: u64 = 4;
 
 /// The timers of the work that belongs to no component.
 #[derive(Default)]
@@ -73,8 +75,20 @@ impl Housekeeping {
     /// so the pause then starts at one tick, and doubles.
     fn schedule_refresh(&self, cx: &Context) {
         let links_age_ms = cx.uptime_ms() - self.links_changed_at_ms;
-        cx.schedule.wake_after(links_age_ms.clamp(1, REFRESH_MS * size_factor(cx)));
+        cx.schedule.wake_after(links_age_ms.clamp(1, refresh_interval_ms(cx)));
     }
+}
+
+/// Returns the time between two refreshes of an idle member.
+fn refresh_interval_ms(cx: &Context) -> u64 {
+    let configuration = cx.raft.configuration();
+    if configuration.role(cx.me) != Some(MemberRole::Learner) {
+        return REFRESH_MS * size_factor(cx);
+    }
+
+    // The pause grows like the cost of a refresh, so a learner costs the same in any cluster.
+    let members = configuration.members().len() as u64;
+    REFRESH_MS * (members / LEARNER_MEMBERS_PER_REFRESH).max(1)
 }
 
 /// Returns the factor by which a cluster of this size extends the intervals of periodic work.
@@ -161,6 +175,13 @@ impl Driver {
         }
         self.housekeeping.schedule_refresh(&self.cx);
         Ok(())
+    }
+
+    /// Publishes the status for a caller, unless it is as recent as that of a small cluster.
+    pub(super) fn refresh_status(&mut self) {
+        if self.status.age_ms(&self.cx) > REFRESH_MS {
+            self.publish_status(None);
+        }
     }
 
     /// Checks the state machine's identity and health, replaces a lost database, and announces the

@@ -50,9 +50,12 @@ impl LoopInput {
             Self::Inbound(Inbound::Message(message)) => {
                 !matches!(message.body, Body::Heartbeat { .. } | Body::HeartbeatAck { .. })
             }
-            Self::Request(request) => {
-                !matches!(request, DriverRequest::Members { .. } | DriverRequest::Committed { .. })
-            }
+            Self::Request(request) => !matches!(
+                request,
+                DriverRequest::Members { .. }
+                    | DriverRequest::Committed { .. }
+                    | DriverRequest::RefreshStatus(_)
+            ),
             _ => true,
         }
     }

@@ -55,6 +55,10 @@ impl Driver {
             DriverRequest::Members { reply } => {
                 let _ = reply.send(self.status.members(&self.cx));
             }
+            DriverRequest::RefreshStatus(reply) => {
+                self.refresh_status();
+                let _ = reply.send(());
+            }
             DriverRequest::Committed { reply } => {
                 let (index, members) = self.cx.committed_configuration();
                 let _ = reply.send((self.cx.me, index, members.clone()));

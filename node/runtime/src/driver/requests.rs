@@ -62,6 +62,8 @@ pub(crate) enum DriverRequest {
     Members {
         reply: oneshot::Sender<Members>,
     },
+    /// Publishes the status if it is outdated, and then replies.
+    RefreshStatus(oneshot::Sender<()>),
     /// Returns this member's id, and the index and content of the locally committed configuration.
     Committed {
         reply: oneshot::Sender<(MemberId, Index, Configuration)>,

@@ -81,6 +81,8 @@ pub(super) struct StatusPublisher {
     /// The assignment of keys to members under the newest committed configuration.
     placement: watch::Sender<Placement>,
     status: watch::Sender<Status>,
+    /// The uptime at which the status was last published.
+    published_at_ms: u64,
     /// Wakes the callers that wait for a leader.
     leader_changed: Arc<Notify>,
     health_log: HealthLog,
@@ -118,6 +120,7 @@ impl StatusPublisher {
             overview_rate: RateLimit::default(),
             placement,
             status,
+            published_at_ms: 0,
             leader_changed,
             health_log: HealthLog::default(),
             write_problem_log: WriteProblemLog::default(),
@@ -242,6 +245,12 @@ impl StatusPublisher {
         }
 
         self.send_status(cx, status, causes);
+        self.published_at_ms = cx.uptime_ms();
+    }
+
+    /// Returns the time since the status was last published.
+    pub(super) fn age_ms(&self, cx: &Context) -> u64 {
+        cx.uptime_ms() - self.published_at_ms
     }
 
     /// Replaces the published status and the `causes` of its members' errors under one lock, so

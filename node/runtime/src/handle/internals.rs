@@ -14,6 +14,7 @@ use crate::compat::releases::decode_status;
 use crate::config::environment::Clock;
 use crate::config::metrics::Distribution;
 use crate::driver::CallError;
+use crate::driver::DriverRequest;
 use crate::handle::deadline::Deadline;
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::{BackupStream, Node, RpcError, SnapshotReport, check_size};
@@ -27,6 +28,10 @@ use holm_state::usage::LimitCause;
 use holm_transport::Secret;
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
 use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The longest wait for the driver to refresh the status.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
@@ -77,6 +82,9 @@ pub trait NodeInternals<S: StateMachine> {
         options: ChangeOptions,
         original_index: Index,
     ) -> impl Future<Output = Result<Index, MembershipError>> + Send;
+
+    /// Updates the status if it is more than a second old, as on an idle member of a large cluster.
+    fn refresh_status(&self) -> impl Future<Output = ()> + Send;
 
     /// Like [`status_now`](Node::status_now), with the causes of the errors.
     fn status_with_causes(&self) -> StatusWithCauses;
@@ -178,6 +186,14 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
     ) -> Result<Index, MembershipError> {
         let expect = options.expect.unwrap_or(original_index);
         self.request_change(change, options, expect, Attempt::Retry).await
+    }
+
+    async fn refresh_status(&self) {
+        // The last status of a member that is stopped or overloaded is better than none.
+        let (reply, response) = oneshot::channel();
+        if self.send_request(DriverRequest::RefreshStatus(reply)).is_ok() {
+            let _ = tokio::time::timeout(REFRESH_TIMEOUT, response).await;
+        }
     }
 
     fn status_with_causes(&self) -> StatusWithCauses {

@@ -93,6 +93,8 @@ pub(crate) async fn status<S: StateMachine>(
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
 
     let node = &app.node;
+    node.refresh_status().await;
+
     let body = StatusJson {
         store: app.store_usage().filter(|_| !node.is_witness()),
         build: node.system().build(),
@@ -180,6 +182,7 @@ pub(crate) async fn collect_member_views<S: StateMachine>(
     wait: Duration,
 ) -> Vec<Value> {
     let own_id = app.node.id();
+    app.node.refresh_status().await;
     let own_status = app.node.status_with_causes();
     let mut ids: BTreeSet<u64> =
         own_status.status.members.iter().map(|member| member.node).collect();
@@ -338,6 +341,7 @@ pub(crate) async fn metrics<S: StateMachine>(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    app.node.refresh_status().await;
 
     // Only the metrics of couriers (links to remote clusters) require a read of the state machine.
     // If it is busy or stopped, omit them rather than fail, so that the others stay available.
