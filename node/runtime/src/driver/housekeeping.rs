@@ -86,7 +86,7 @@ fn refresh_interval_ms(cx: &Context) -> u64 {
         return REFRESH_MS * size_factor(cx);
     }
 
-    // The pause grows like the cost of a refresh, so a learner costs the same in any cluster.
+    // The pause grows like the cost of a refresh, so the cost per second stays about the same.
     let members = configuration.members().len() as u64;
     REFRESH_MS * (members / LEARNER_MEMBERS_PER_REFRESH).max(1)
 }
