@@ -101,9 +101,10 @@ impl Core {
             }
 
             if let Some(sender) = progress.snapshot_sender_mut() {
+                let limits = self.chunk_limits(*node);
                 sender.wait_for_transmission(self.chunk_transmission_ticks(*node));
-                sender.tick(self.timeout_with(*node), self.chunk_limits(*node));
-                leader.dirty |= sender.has_next_chunk(self.chunk_limits(*node));
+                sender.tick(self.timeout_with(*node), limits);
+                leader.dirty |= sender.has_next_chunk(limits);
             }
         }
     }
@@ -146,6 +147,7 @@ impl Core {
             progress.pacing.snapshot_bytes = length;
         }
 
+        let ends_round = self.ends_catch_up_round(progress);
         let pacing = &mut progress.pacing;
         pacing.heartbeat_age_ticks = pacing.heartbeat_age_ticks.map(|age| age.saturating_add(1));
         pacing.catch_up_ticks = pacing.catch_up_ticks.saturating_add(1);
@@ -155,7 +157,7 @@ impl Core {
         pacing.keeps_up &= is_in_time;
 
         // A completed round starts the next one. The first round has no target, and proves nothing.
-        if progress.matched >= pacing.catch_up_target {
+        if ends_round {
             pacing.keeps_up = is_in_time && pacing.catch_up_target > Index(0);
             pacing.catch_up_target = self.log.last().index;
             pacing.catch_up_ticks = 0;

@@ -393,13 +393,17 @@ impl Writes {
 
     /// Whether a write was issued and is not acknowledged yet.
     pub(crate) fn has_issued_write(&self) -> bool {
-        !self.inflight.is_empty() || self.first_issued_at_tick.is_some()
+        self.oldest_issued_at_tick().is_some()
     }
 
     /// The age in ticks of the oldest unacknowledged write.
     pub(crate) fn oldest_write_age_ticks(&self) -> u64 {
+        self.oldest_issued_at_tick().map_or(0, |tick| self.ticks - tick)
+    }
+
+    fn oldest_issued_at_tick(&self) -> Option<u64> {
         let in_flight = self.inflight.front().map(|write| write.issued_at_tick);
-        in_flight.or(self.first_issued_at_tick).map_or(0, |tick| self.ticks - tick)
+        in_flight.or(self.first_issued_at_tick)
     }
 
     /// Returns the age in ticks of the oldest unacknowledged write with data, up to `number`.
