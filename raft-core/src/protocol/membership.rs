@@ -245,7 +245,7 @@ impl Raft {
         let mut members = core.configuration().members();
         let is_due =
             members.any(|(member, role)| *role == MemberRole::Joining && may_be_ready(member.id));
-        if is_due { NEXT_TICK } else { NO_DEADLINE }
+        if is_due && self.check_can_change().is_ok() { NEXT_TICK } else { NO_DEADLINE }
     }
 
     /// Whether `member` is a follower of this leader, has caught up, and can store more entries.
