@@ -6,6 +6,10 @@
 //! or twice the latency of recent chunks if that is longer. While the follower does not respond at
 //! all, retransmissions back off exponentially.
 //!
+//! The wait for a lost chunk must not count as latency, but a response does not name the
+//! transmission that it answers (Karn's problem). A retransmission therefore carries only half a
+//! chunk. If the follower's count ends there, the original was lost.
+//!
 //! The follower ([`SnapshotReceiver`]) passes the chunks to its driver in order. Once all chunks
 //! are stored, the snapshot replaces the log. A new leader resumes the previous leader's transfer
 //! if its own snapshot has identical bytes.
@@ -85,6 +89,15 @@ pub(crate) struct ChunkLimits {
     pub(crate) inflight_max: u64,
 }
 
+/// The part of a snapshot that the driver is to send next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ChunkRange {
+    /// `None` means the newest snapshot.
+    pub(crate) snapshot: Option<SnapshotId>,
+    pub(crate) offset: u64,
+    pub(crate) bytes_max: u64,
+}
+
 impl Config {
     pub(crate) const fn chunk_limits(&self) -> ChunkLimits {
         ChunkLimits {
@@ -112,18 +125,23 @@ impl SnapshotSender {
         }
     }
 
-    /// Returns the snapshot id and offset of the next chunk, or `None` if no chunk may be sent now.
-    /// An id of `None` means the newest snapshot.
-    pub(crate) fn next_chunk(&mut self, limits: ChunkLimits) -> Option<(Option<SnapshotId>, u64)> {
+    /// Returns the next chunk, or `None` if no chunk may be sent now.
+    pub(crate) fn next_chunk(&mut self, limits: ChunkLimits) -> Option<ChunkRange> {
         match &mut self.state {
             Phase::Offer { sent: true } => None,
             Phase::Offer { sent } => {
                 *sent = true;
-                Some((None, 0))
+                Some(ChunkRange { snapshot: None, offset: 0, bytes_max: limits.bytes_max })
             }
             Phase::Transfer { snapshot, stored, next } => {
+                // The last chunk is repeated whole, because no later one needs the estimate.
                 let offset = *next;
-                let end = snapshot.length.min(offset.saturating_add(limits.bytes_max));
+                let is_last = offset.saturating_add(limits.bytes_max) >= snapshot.length;
+                let bytes_max = match self.window {
+                    ChunkWindow::SingleChunk if !is_last => limits.bytes_max.div_ceil(2),
+                    _ => limits.bytes_max,
+                };
+                let end = snapshot.length.min(offset.saturating_add(bytes_max));
 
                 // A chunk may always be sent if no other chunk is in flight. Further chunks must
                 // fit into the byte limit, which is 0 after a retransmission.
@@ -137,7 +155,7 @@ impl SnapshotSender {
                 }
 
                 *next = end;
-                Some((Some(*snapshot), offset))
+                Some(ChunkRange { snapshot: Some(*snapshot), offset, bytes_max })
             }
         }
     }
@@ -158,6 +176,7 @@ impl SnapshotSender {
             return false;
         }
 
+        let was_lost = self.answers_retransmission(stored_bytes);
         match &mut self.state {
             Phase::Transfer { snapshot: current, stored, next } if *current == snapshot => {
                 if stored_bytes == *stored {
@@ -184,18 +203,25 @@ impl SnapshotSender {
             }
         }
 
-        self.record_latency();
+        self.record_latency(if was_lost { self.retry_elapsed } else { self.stalled_ticks });
         self.window = ChunkWindow::Open;
         true
     }
 
-    /// Updates the estimate of the chunk latency after progress, and restarts the timers.
-    fn record_latency(&mut self) {
-        // A prompt response to a retransmission indicates a loss, which must not count as latency.
-        let was_lost = self.window == ChunkWindow::SingleChunk
-            && self.retry_elapsed.saturating_mul(PROMPT_RESPONSE_DIVISOR) < self.stalled_ticks;
-        let latency_ticks = if was_lost { self.retry_elapsed } else { self.stalled_ticks };
+    /// Whether a report of `stored_bytes` answers a retransmission, and not a delayed original.
+    fn answers_retransmission(&self, stored_bytes: u64) -> bool {
+        let ends_with_it =
+            matches!(self.state, Phase::Transfer { next, .. } if next == stored_bytes);
 
+        // If only the response to the original was lost, the timing is the sole evidence.
+        let is_prompt =
+            self.retry_elapsed.saturating_mul(PROMPT_RESPONSE_DIVISOR) < self.stalled_ticks;
+
+        self.window == ChunkWindow::SingleChunk && (ends_with_it || is_prompt)
+    }
+
+    /// Updates the estimate of the chunk latency after progress, and restarts the timers.
+    fn record_latency(&mut self, latency_ticks: u32) {
         let decayed_ticks = self.slowest_ticks - self.slowest_ticks / LATENCY_DECAY_DIVISOR;
         self.slowest_ticks = latency_ticks.max(decayed_ticks);
 
@@ -333,9 +359,9 @@ impl Core {
     /// Sends the next snapshot chunk if the window allows it. Returns whether a chunk was sent.
     pub(crate) fn send_chunk(&mut self, to: MemberId, sender: &mut SnapshotSender) -> bool {
         let limits = self.chunk_limits(to.node);
-        let Some((snapshot, offset)) = sender.next_chunk(limits) else { return false };
+        let Some(chunk) = sender.next_chunk(limits) else { return false };
+        let ChunkRange { snapshot, offset, bytes_max } = chunk;
         let term = self.term;
-        let bytes_max = limits.bytes_max;
         self.out.send.push(Outbound::Snapshot { to, term, snapshot, offset, bytes_max });
         true
     }

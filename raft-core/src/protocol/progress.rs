@@ -545,6 +545,7 @@ mod tests {
         sender.on_received(SnapshotId { last, length: 5, checksum: 0 }, 5);
         follower.on_appended(Index(8), LogPosition { log_start: Index(9), ..START });
         let sender = follower.snapshot_sender_mut().expect("once more");
-        assert_eq!(sender.next_chunk(limits), Some((None, 0)));
+        let offer = sender.next_chunk(limits).unwrap();
+        assert_eq!((offer.snapshot, offer.offset), (None, 0));
     }
 }

@@ -12,14 +12,18 @@ fn snapshot_id(index: u64, length: u64) -> SnapshotId {
     SnapshotId { last: EntryId::new(Term(1), Index(index)), length, checksum: 7 }
 }
 
+fn whole_chunk(snapshot: Option<SnapshotId>, offset: u64) -> Option<ChunkRange> {
+    Some(ChunkRange { snapshot, offset, bytes_max: LIMITS.bytes_max })
+}
+
 fn offsets(sender: &mut SnapshotSender) -> [Option<u64>; 4] {
-    [(); 4].map(|()| sender.next_chunk(LIMITS).map(|(_, offset)| offset))
+    [(); 4].map(|()| sender.next_chunk(LIMITS).map(|chunk| chunk.offset))
 }
 
 #[test]
 fn sender_opens_window_after_first_response() {
     let mut sender = SnapshotSender::new(START);
-    assert_eq!(sender.next_chunk(LIMITS), Some((None, 0)));
+    assert_eq!(sender.next_chunk(LIMITS), whole_chunk(None, 0));
     assert_eq!(sender.next_chunk(LIMITS), None, "one offer at a time");
     let snapshot = snapshot_id(5, 100);
     assert!(sender.on_received(snapshot, 10));
@@ -35,7 +39,7 @@ fn sender_skips_stored_bytes() {
     let mut sender = SnapshotSender::new(START);
     sender.next_chunk(LIMITS);
     sender.on_received(snapshot_id(5, 100), 95);
-    assert_eq!(sender.next_chunk(LIMITS), Some((Some(snapshot_id(5, 100)), 95)));
+    assert_eq!(sender.next_chunk(LIMITS), whole_chunk(Some(snapshot_id(5, 100)), 95));
     assert_eq!(sender.next_chunk(LIMITS), None);
 }
 
@@ -113,13 +117,39 @@ fn sender_retransmits_soon_after_full_disk() {
 }
 
 #[test]
-fn losses_do_not_raise_the_timeout() {
+fn lost_responses_do_not_raise_the_timeout() {
     let mut sender = SnapshotSender::new(START);
     for stored_bytes in [10, 20, 30] {
         sender.on_received(snapshot_id(5, 100), stored_bytes);
         offsets(&mut sender);
         (0..15).for_each(|_| sender.tick(15, LIMITS));
         assert_eq!(offsets(&mut sender)[0], Some(stored_bytes));
+    }
+}
+
+#[test]
+fn lost_chunks_on_long_link_do_not_raise_the_timeout() {
+    const ELECTION_TICKS: u32 = 15;
+    const ROUND_TRIP_TICKS: u32 = 6;
+    let wait = |sender: &mut SnapshotSender, ticks: u32| {
+        for _ in 0..ticks {
+            sender.on_any_response();
+            sender.tick(ELECTION_TICKS, LIMITS);
+        }
+    };
+
+    let snapshot = snapshot_id(5, 100);
+    let mut sender = SnapshotSender::new(START);
+    sender.on_received(snapshot, 10);
+
+    for _ in 0..3 {
+        // The whole window is lost.
+        offsets(&mut sender);
+        wait(&mut sender, ELECTION_TICKS);
+
+        let chunk = sender.next_chunk(LIMITS).expect("a retransmission");
+        wait(&mut sender, ROUND_TRIP_TICKS);
+        assert!(sender.on_received(snapshot, chunk.offset + chunk.bytes_max));
     }
 }
 
@@ -134,7 +164,7 @@ fn sender_does_not_retransmit_queued_chunk() {
         assert_eq!(sender.next_chunk(LIMITS), None);
     }
     (0..2).for_each(|_| sender.tick(3, LIMITS));
-    assert_eq!(sender.next_chunk(LIMITS), Some((Some(snapshot_id(5, 100)), 10)), "it may be lost");
+    assert_eq!(offsets(&mut sender)[0], Some(10), "it may be lost");
 }
 
 #[test]
@@ -146,7 +176,7 @@ fn sender_resends_lost_chunks() {
     assert_eq!(offsets(&mut sender)[0], Some(0));
     assert!(!sender.on_received(snapshot_id(4, 80), 80), "of an older snapshot");
     assert!(sender.on_received(snapshot_id(6, 50), 0), "of a newer one, since the older is gone");
-    assert_eq!(sender.next_chunk(LIMITS), Some((Some(snapshot_id(6, 50)), 0)));
+    assert_eq!(sender.next_chunk(LIMITS), whole_chunk(Some(snapshot_id(6, 50)), 0));
 }
 
 #[test]
@@ -155,7 +185,7 @@ fn sender_accepts_switch_of_snapshot() {
     sender.next_chunk(LIMITS);
     assert!(sender.on_received(snapshot_id(5, 100), 10), "the previous leader's snapshot");
     assert!(sender.on_received(snapshot_id(5, 90), 20), "restarted with this leader's snapshot");
-    assert_eq!(sender.next_chunk(LIMITS), Some((Some(snapshot_id(5, 90)), 20)));
+    assert_eq!(sender.next_chunk(LIMITS), whole_chunk(Some(snapshot_id(5, 90)), 20));
 }
 
 #[test]
@@ -164,7 +194,7 @@ fn sender_repeats_last_chunk_when_complete() {
     sender.on_received(snapshot_id(5, 95), 95);
     assert_eq!(sender.next_chunk(LIMITS), None);
     (0..3).for_each(|_| sender.tick(3, LIMITS));
-    assert_eq!(sender.next_chunk(LIMITS), Some((Some(snapshot_id(5, 95)), 85)));
+    assert_eq!(sender.next_chunk(LIMITS), whole_chunk(Some(snapshot_id(5, 95)), 85));
     assert_eq!(sender.next_chunk(LIMITS), None);
 }
 
@@ -174,7 +204,7 @@ fn sender_repeats_offer_of_empty_snapshot() {
     for _ in 0..3 {
         let offered = (0..50).any(|_| {
             sender.tick(3, LIMITS);
-            sender.next_chunk(LIMITS) == Some((None, 0))
+            sender.next_chunk(LIMITS) == whole_chunk(None, 0)
         });
         assert!(offered);
         assert!(!sender.on_received(snapshot_id(5, 0), 0), "there is no next chunk");
