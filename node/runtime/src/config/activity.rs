@@ -42,6 +42,7 @@ impl Activity {
     }
 
     /// Waits until the cluster is active, which it may be already.
+    #[cfg_attr(madsim, expect(clippy::disallowed_methods, reason = "only test clusters wait"))]
     pub(crate) async fn wait_until_active(&self) {
         // The wait cannot fail, because `self` is a sender.
         let _ = self.idle_from.subscribe().wait_for(|idle_from| Instant::now() < *idle_from).await;

@@ -254,7 +254,7 @@ impl StatusPublisher {
     }
 
     /// Replaces the published status and the `causes` of its members' errors under one lock, so
-    /// that they match. Wakes the callers that wait for a change of leader.
+    /// that they match. Wakes the tasks that wait for a change.
     fn send_status(&self, cx: &Context, status: Status, causes: Vec<MemberCause>) {
         // A member may be elected again between two statuses, so a leader's term counts too.
         let leadership = |status: &Status| {
@@ -266,7 +266,7 @@ impl StatusPublisher {
         };
 
         let mut has_new_leader = false;
-        self.status.send_if_modified(|published| {
+        let has_changed = self.status.send_if_modified(|published| {
             has_new_leader = leadership(published) != leadership(&status);
             let changed = *published != status;
             *published = status;
@@ -274,6 +274,9 @@ impl StatusPublisher {
             changed
         });
 
+        if has_changed {
+            cx.system.status_changed.notify_waiters();
+        }
         if has_new_leader {
             self.leader_changed.notify_waiters();
         }

@@ -154,13 +154,13 @@ pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
     node.set_store_bytes_max(limit, LimitCause::StoreBytesMax);
 
     let weak = WeakNode::downgrade(node);
-    let mut status = node.status();
     tokio::task::spawn(async move {
         let mut announcer = Announcer::default();
         while let Some(node) = weak.upgrade().filter(|node| node.status.borrow().stopped.is_none())
         {
+            // Register first, so that a change during the check causes another one.
+            let status_changed = weak.template.system.status_changed.notified();
             let checked_at = Instant::now();
-            status.mark_unchanged();
 
             // Only a linearizable read reveals the store's size after a start, or after a write
             // with an unknown outcome.
@@ -176,8 +176,9 @@ pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
             drop(node);
 
             // A commit or a change of the members shows in the status.
-            let idle_ms = IDLE_MONITOR_INTERVAL_MS * interval_factor(status.borrow().members.len());
-            let _ = timeout(Duration::from_millis(idle_ms), status.changed()).await;
+            let members = weak.template.status.borrow().members.len();
+            let idle_ms = IDLE_MONITOR_INTERVAL_MS * interval_factor(members);
+            let _ = timeout(Duration::from_millis(idle_ms), status_changed).await;
             sleep_until(checked_at + MONITOR_INTERVAL).await;
         }
     });

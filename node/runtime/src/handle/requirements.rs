@@ -126,13 +126,9 @@ impl<S: StateMachine> Node<S> {
 /// Upgrades the state whenever this member leads, until the member stops.
 pub(super) async fn upgrade_in_background<S: StateMachine>(weak: WeakNode<S>) {
     let id = weak.template.id();
-    let mut status = weak.template.status();
     loop {
-        // The wait fails once the member is gone.
         let is_due = |status: &Status| status.leader == Some(id) || status.stopped.is_some();
-        if status.wait_for(is_due).await.is_err() {
-            return;
-        }
+        weak.template.wait_for_status(|status| is_due(status).then_some(())).await;
         tokio::time::sleep(UPGRADE_INTERVAL).await;
 
         // No member's version changes while a test cluster is idle.

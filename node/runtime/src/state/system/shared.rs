@@ -55,6 +55,8 @@ pub struct SharedState {
     clusters: Mutex<Vec<ClusterDescription>>,
     /// Notified when the state or the secrets change.
     changed: Notify,
+    /// Notified when the published status changes.
+    pub(crate) status_changed: Notify,
     clock: Arc<dyn Clock>,
     /// The cluster secrets. `None` if the cluster uses insecure links.
     secrets: RwLock<Option<KeyRing>>,
@@ -126,6 +128,7 @@ impl SharedState {
             last_write_ms: AtomicU64::new(NO_WRITE_MS),
             clusters: Mutex::default(),
             changed: Notify::new(),
+            status_changed: Notify::new(),
             clock,
             secrets: RwLock::new(None),
             // 0 means that the member has no earlier run to catch up with.
