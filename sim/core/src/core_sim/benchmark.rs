@@ -42,6 +42,9 @@ pub(super) struct Benchmark {
     /// The rounds that have begun in this stage.
     rounds: u64,
     round_began_at: u64,
+    /// The time that a measured round may take, or 0 in any other. Its clients don't retry sooner,
+    /// because each retry is one more entry than the bound allows for.
+    pub(super) round_bound: u64,
     /// The total duration of the measured rounds of this stage.
     measured_time: u64,
     leadership: Leadership,
@@ -144,6 +147,9 @@ impl Simulation {
 
         let is_measured = self.benchmark.stage == Stage::Measurement;
         let clients = if is_measured { self.plan.settings.benchmark_clients } else { 1 };
+        let bound = if is_measured { self.time_for_writes(leader, clients) } else { None };
+        self.benchmark.round_bound = bound.unwrap_or(0);
+
         for client in BENCHMARK_CLIENT..BENCHMARK_CLIENT + clients {
             let key = client % self.plan.settings.keys;
             self.enqueue(client, Action::AddTo { client, key, value: 1, at: leader as u64 + 1 });

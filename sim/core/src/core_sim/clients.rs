@@ -269,7 +269,7 @@ impl Simulation {
 
         // Back off, because retries alone can overload a leader with small replication windows.
         let doublings = (request.timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
-        let timeout = self.client_timeout() << doublings;
+        let timeout = (self.client_timeout() << doublings).max(self.benchmark.round_bound);
         self.schedule_after(timeout, SimEvent::ClientTimeout(client, attempt));
 
         self.deliver_request(client, &request, guest_command);
