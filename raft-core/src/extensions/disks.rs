@@ -37,6 +37,9 @@ pub(crate) struct Disk {
     election_age_ticks: Option<u32>,
     /// The earlier terms that have had no leader since the last one that had.
     failed_elections: u32,
+    /// The first member that has refused a pre-vote in this term. That is how a candidate
+    /// announces itself while its vote requests wait for its disk.
+    presumed_candidate: Option<NodeId>,
 }
 
 /// The actual length of a tick. A process that gets too little CPU time misses ticks, and so counts
@@ -95,6 +98,12 @@ impl Disk {
             None => 0,
         };
         self.election_age_ticks = Some(0);
+        self.presumed_candidate = None;
+    }
+
+    /// Records that `voter` has refused a pre-vote in the current term.
+    pub(crate) fn on_pre_vote_refused(&mut self, voter: NodeId) {
+        self.presumed_candidate.get_or_insert(voter);
     }
 }
 
@@ -242,7 +251,16 @@ impl Core {
         bug!(ElectionIgnoresDisks => return false);
         let Some(age_ticks) = self.disk.election_age_ticks else { return false };
         let quorum_ticks = self.allowance_ticks(self.quorum_sync_millis(None));
-        self.peers.has_links() && age_ticks < quorum_ticks.max(self.slow_vote_ticks())
+        let allowed_ticks = quorum_ticks.max(self.candidate_ticks()).max(self.slow_vote_ticks());
+        self.peers.has_links() && age_ticks < allowed_ticks
+    }
+
+    /// Returns the ticks that an election allows for its candidate, which need not be part of the
+    /// fastest quorum. Among several, only the one that has this member's vote counts.
+    fn candidate_ticks(&self) -> u32 {
+        let candidate = self.vote.map(|vote| vote.node).or(self.disk.presumed_candidate);
+        let voter = self.configuration().data_voters().find(|voter| Some(*voter) == candidate);
+        voter.map_or(0, |voter| self.disk_allowance_ticks(voter))
     }
 
     /// Returns the ticks that an election allows for voters outside the fastest quorum, whose

@@ -197,6 +197,11 @@ impl Raft {
         let granted = ballot == Ballot::Granted;
         bug!(PreVoteCountsAsVote => self.count_vote(from.node, granted));
 
+        // No refusal is due outside a pre-vote, so it may come from `forestall_rivals`.
+        if !granted && term == self.core.term && matches!(self.role, Role::Follower(_)) {
+            self.core.disk.on_pre_vote_refused(from.node);
+        }
+
         // A grant is valid only for the term that this round proposed.
         match &mut self.role {
             Role::PreCandidate(candidate) if !granted || term == self.core.term.next() => {
