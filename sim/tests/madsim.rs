@@ -51,6 +51,15 @@ fn node_sweep_passes_and_is_deterministic() {
 }
 
 #[test]
+fn courier_sweep_prints_counters_only_on_request() {
+    let sweep = ["sweep", "--world", "couriers", "--seeds", "0..2"];
+    assert_eq!(stdout(&sweep), "2 seeds; 0 failing\n");
+
+    let with_counters = stdout(&[&sweep[..], &["--counters"]].concat());
+    assert!(with_counters.contains("bundles lost"), "{with_counters}");
+}
+
+#[test]
 fn courier_sweep_passes_and_is_deterministic() {
     let out = stdout(&["couriers", "--seeds", "0..20"]);
     assert!(out.ends_with("20 seeds; 0 failing\n"), "{out}");
