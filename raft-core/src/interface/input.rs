@@ -73,7 +73,9 @@ pub enum Input {
     /// keeps the write, adds later changes to it, and issues no write until
     /// [`Writable`](Self::Writable), or until it has a snapshot to install.
     Deferred(Persist),
-    /// The core may issue the [`Deferred`](Self::Deferred) write again. Ignored if there is none.
+    /// The disk has completed some work, and can take writes. The core issues any
+    /// [`Deferred`](Self::Deferred) write again, and times the next sync from now. Also pass this
+    /// after a sync without entries, whose duration would otherwise count towards a stall.
     Writable,
     /// Reports how much of a received snapshot is durably stored. The driver must report on all
     /// chunks from [`Output::chunks`], in order; one report may cover several chunks. The core

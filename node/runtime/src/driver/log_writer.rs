@@ -163,6 +163,13 @@ impl LogWriter {
         };
 
         self.release_durable_writes(cx);
+
+        // The core times only the syncs of entries and votes. The sync of a compaction or a new
+        // segment would count as part of the next one, and a slow disk would appear to be stalled.
+        if !self.space.is_reserving() {
+            cx.raft.step(Input::Writable);
+        }
+
         self.start_sync(cx, committed);
         Ok(())
     }
