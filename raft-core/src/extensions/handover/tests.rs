@@ -156,6 +156,17 @@ fn slow_disks_elect_without_aborted_terms() {
 
 #[test]
 fn transfer_waits_for_slow_target() {
+    let mut cluster = local(3);
+    cluster.sync_millis.extend([(1, 1_000), (2, 1_000), (3, 1_000)]);
+    write_for_seconds(&mut cluster, 5);
+
+    cluster.raft(1).step(Input::Transfer { to: NodeId(3) });
+    write_for_seconds(&mut cluster, 8);
+    assert_eq!(cluster.leader(), Some(3));
+}
+
+#[test]
+fn election_waits_for_slow_candidate() {
     for others_millis in [1_000, 300, 0] {
         let mut cluster = local(3);
         cluster.sync_millis.extend([(1, others_millis), (2, others_millis), (3, 1_000)]);

@@ -164,7 +164,8 @@ fn sender_does_not_retransmit_queued_chunk() {
         assert_eq!(sender.next_chunk(LIMITS), None);
     }
     (0..2).for_each(|_| sender.tick(3, LIMITS));
-    assert_eq!(offsets(&mut sender)[0], Some(10), "it may be lost");
+    let half_chunk = ChunkRange { snapshot: Some(snapshot_id(5, 100)), offset: 10, bytes_max: 5 };
+    assert_eq!(sender.next_chunk(LIMITS), Some(half_chunk), "it may be lost");
 }
 
 #[test]
