@@ -3,6 +3,9 @@
 //! A handle owns no Raft state. Each method sends a `DriverRequest` to the driver (the task that
 //! runs Raft for the member) and waits for the response. Where a retry is safe, the method retries
 //! until its deadline.
+//!
+//! Generic code is compiled again for each state machine. `Node<S>` therefore only converts
+//! commands, replies and closures, and leaves all other work to a [`Handle`].
 
 mod admission;
 mod backup;
@@ -19,8 +22,11 @@ mod fingerprint;
 mod internals;
 pub mod join;
 mod leadership;
+mod machine;
 mod maintenance;
+mod member;
 pub(crate) mod membership;
+mod proposal;
 pub mod read;
 pub mod remote;
 mod requirements;
@@ -39,44 +45,36 @@ pub use events::Subscription;
 pub use internals::NodeInternals;
 pub use join::access::fetch_access_rules;
 pub use leadership::Leadership;
+pub use machine::Untyped;
 pub use maintenance::SnapshotReport;
+pub use member::Handle;
+pub(crate) use member::WeakHandle;
 pub use verify::{MemberVerdict, Verdict, Verification};
 pub use versions::{MemberVersion, Versions};
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::cluster::fault_tolerance::{FaultTolerance, Situation};
+use crate::cluster::fault_tolerance::FaultTolerance;
 use crate::cluster::placement::Placement;
 use crate::cluster::problem::StateProblem;
 use crate::cluster::status::Status;
-use crate::cluster::timeouts::Timeouts;
 use crate::cluster::witness::WitnessStatus;
 use crate::config::environment::{Clock, Entropy};
-use crate::config::metrics::{Metrics, MetricsRecorder};
+use crate::config::metrics::Metrics;
 use crate::config::stop::Stop;
-use crate::config::time::millis;
-use crate::driver::memory_budget::{MemoryBudget, Reservation};
-use crate::driver::{DriverRequest, Proposal};
+use crate::driver::DriverRequest;
 use crate::handle::client::Client;
-use crate::handle::deadline::Settings;
-use crate::handle::read::{Consistency, ReadOptions, ReadResult};
-use crate::state::envelope::{Body, Dedup};
-use crate::state::reply::{Applied, ProposalOutput, RequestError};
-use crate::state::system::{Command, LogPosition, Reply, State};
-use crate::state::{replica, system};
-use backup::BackupState;
+use crate::handle::read::ReadOptions;
+use crate::state::envelope::Body;
+use crate::state::reply::Applied;
 use bytes::Bytes;
 use holm_raft_core::bug;
-use holm_raft_core::limit::{self, Limit};
 use holm_state::codec;
 use holm_transport::KeyRing;
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio::time::Instant;
+use tokio::sync::watch;
 
 /// A handle to a running member of a cluster, which replicates the state machine `S`.
 ///
@@ -136,32 +134,7 @@ use tokio::time::Instant;
 /// # }
 /// ```
 pub struct Node<S: StateMachine> {
-    pub(crate) requests: mpsc::Sender<DriverRequest>,
-    status: watch::Receiver<Status>,
-    placement: watch::Receiver<Placement>,
-    timeouts: watch::Receiver<Timeouts>,
-    witness: watch::Receiver<Option<WitnessStatus>>,
-    situation: watch::Receiver<Option<Situation>>,
-    stopped: watch::Receiver<Option<Stop>>,
-    /// Notified when the known leader changes or the member stops. The status channel is not used
-    /// for this purpose, because the order in which a `watch` channel wakes its waiters depends on
-    /// process-wide state, and a simulation could not reproduce that order from a seed.
-    leader_changed: Arc<Notify>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) entropy: Arc<dyn Entropy>,
-    /// The system state as applied on this member: Holm's own replicated data, such as claims,
-    /// tickets and session keys.
-    pub(crate) system: Arc<system::SharedState>,
-    /// Limits the total size of the commands that wait for a reply.
-    command_budget: Arc<MemoryBudget>,
-    /// The state that [`backup`](Self::backup) needs.
-    backups: Arc<BackupState>,
-    /// Limits the number of open [`Watch`](crate::Watch) streams.
-    watch_budget: Arc<MemoryBudget>,
-    /// The time on `clock` until which proposals assume that no member is older than 0.1.4.
-    no_old_member_until_ms: Arc<AtomicU64>,
-    pub(crate) settings: Settings,
-    pub(crate) metrics: Arc<MetricsRecorder>,
+    pub(crate) handle: Handle,
     state_machine: PhantomData<fn() -> S>,
 }
 
@@ -204,26 +177,7 @@ impl ProposeOptions {
 
 impl<S: StateMachine> Clone for Node<S> {
     fn clone(&self) -> Self {
-        Self {
-            requests: self.requests.clone(),
-            status: self.status.clone(),
-            placement: self.placement.clone(),
-            timeouts: self.timeouts.clone(),
-            witness: self.witness.clone(),
-            situation: self.situation.clone(),
-            stopped: self.stopped.clone(),
-            leader_changed: Arc::clone(&self.leader_changed),
-            clock: Arc::clone(&self.clock),
-            entropy: Arc::clone(&self.entropy),
-            system: Arc::clone(&self.system),
-            command_budget: Arc::clone(&self.command_budget),
-            backups: Arc::clone(&self.backups),
-            watch_budget: Arc::clone(&self.watch_budget),
-            no_old_member_until_ms: Arc::clone(&self.no_old_member_until_ms),
-            settings: self.settings,
-            metrics: Arc::clone(&self.metrics),
-            state_machine: PhantomData,
-        }
+        self.handle.clone().into_node()
     }
 }
 
@@ -252,14 +206,14 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<Applied<S::Reply>, Error> {
         // The command may be large and the wait long, so keep only the encoded copy.
         let body = Body::Command(self.encode(&command)?);
-        let key = self.caller_key(options.key, &command, &body)?;
+        let key = self.handle.caller_key(options.key, &command, &body)?;
         let version = S::required_version(&command);
         drop(command);
 
-        let deadline = self.proposal_deadline(options.timeout);
-        self.require_version(version, &deadline).await?;
-        let output = self.propose_under_key(body, key, &deadline).await?;
-        Ok(output.into_applied())
+        let deadline = self.handle.proposal_deadline(options.timeout);
+        self.handle.require_version(version, &deadline).await?;
+        let output = self.handle.propose_under_key(body, key, &deadline).await?;
+        Ok(output.downcast())
     }
 
     /// Creates a [`Client`], which proposes through this member and retries each command with
@@ -269,99 +223,11 @@ impl<S: StateMachine> Node<S> {
         Client::new(self.clone())
     }
 
-    /// Proposes `body` and retries until the command is applied or the deadline passes. An attempt
-    /// with an unknown outcome is retried only if `dedup` guarantees that the command takes effect
-    /// at most once.
-    pub(crate) async fn propose_with_retries(
-        &self,
-        body: Body,
-        dedup: Dedup,
-        deadline: &Deadline,
-    ) -> Result<ProposalOutput<S::Reply>, Error> {
-        let pending = self.metrics.start_proposal(deadline.started_at);
-        let reservation = self.command_budget.reserve(body.bytes().len());
-        limit::is_hit(Limit::WaitingBytes, reservation.is_none());
-        let reservation = reservation.ok_or(Error::Busy { limit: Limit::WaitingBytes.name() })?;
-
-        // Count the command's growth against the store's size limit while it is in flight.
-        let charge = match self.admit_quickly(&body) {
-            Some(charge) => charge,
-            None => Box::pin(self.admit_exactly(&body, &dedup, deadline)).await?,
-        };
-
-        let command = Arc::new((body, reservation));
-        let mut effect = Effect::None;
-        let result = self.attempt_proposal(command, dedup, deadline, &mut effect).await;
-        let output = result.map_err(|error| deadline.final_error(effect, error))?;
-
-        // The store's size now includes the command, so its growth must not count twice.
-        charge.settle();
-        Ok(pending.succeed(output))
-    }
-
-    /// Makes the attempts of a proposal, and returns the result of the last one. Records in
-    /// `effect` whether an earlier attempt may have taken effect.
-    async fn attempt_proposal(
-        &self,
-        command: Arc<(Body, Reservation)>,
-        mut dedup: Dedup,
-        deadline: &Deadline,
-        effect: &mut Effect,
-    ) -> Result<ProposalOutput<S::Reply>, Error> {
-        // A large command gets more time, for as long as the links are transmitting.
-        let (body, _) = &*command;
-        let extended_until = deadline.extended_for(body.bytes().len());
-        let mut may_evict = true;
-        loop {
-            let (reply, response) = oneshot::channel();
-            let proposal = Proposal {
-                command: Arc::clone(&command),
-                deduplication: dedup.clone(),
-                deadline: extended_until,
-                leader_term: self.settings.leader_term,
-                reply: Box::new(reply),
-            };
-            self.send_request(DriverRequest::Propose(proposal))?;
-
-            let is_transmitting = || self.timeouts.borrow().is_transmitting;
-            let failure =
-                match deadline.run_extended(response, extended_until, is_transmitting).await {
-                    Some(Ok(Ok(output))) => return Ok(output),
-                    Some(Ok(Err(failure))) => failure,
-                    // The driver has stopped and dropped the reply channel.
-                    Some(Err(_)) => return Err(self.wait_for_stop_error().await),
-                    None => {
-                        bug!(TimeoutMeansNoEffect => return Err(deadline.unavailable()));
-                        return Err(deadline.unknown());
-                    }
-                };
-
-            match failure {
-                // This attempt had no effect, for example because there was no leader.
-                RequestError::Refused => {}
-                RequestError::Unknown if can_retry(&dedup) => *effect = Effect::Possible,
-                // The cache of replies is full. Try once to make room by evicting large replies.
-                RequestError::KeysFull { limit: Limit::IdempotencyBytes }
-                | RequestError::SessionsFull { limit: Limit::SessionBytes } => {
-                    if !std::mem::take(&mut may_evict) || !self.evict_replies(deadline).await {
-                        return Err(deadline.error(failure));
-                    }
-                }
-                other => return Err(self.request_error(deadline, other)),
-            }
-
-            if !self.pause_before_retry(deadline).await {
-                return Err(self.request_error(deadline, failure));
-            }
-            bug!(RetryWithoutItsKey => if can_retry(&dedup) { dedup = Dedup::None });
-        }
-    }
-
     /// Encodes a command, and checks that the encoding fits the size limit and can be decoded
     /// again.
     pub(crate) fn encode(&self, command: &S::Command) -> Result<Bytes, Error> {
         let encoded = codec::to_bytes(command).map_err(Error::Encode)?;
-        check_size("a command", encoded.len(), self.settings.command_bytes_max)?;
+        check_size("a command", encoded.len(), self.handle.settings.command_bytes_max)?;
 
         // A committed command that cannot be decoded would stop every member.
         (S::HOLM_HOOKS.check_encoded)(&encoded).map_err(Error::Encode)?;
@@ -371,7 +237,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns this member's id, [`Config::node`](crate::Config::node).
     #[must_use]
     pub const fn id(&self) -> u64 {
-        self.settings.node
+        self.handle.id()
     }
 
     /// Whether this member is the [witness](crate::topology::Member::witness). A witness ignores
@@ -379,13 +245,13 @@ impl<S: StateMachine> Node<S> {
     /// membership changes fail with [`Error::Witness`].
     #[must_use]
     pub const fn is_witness(&self) -> bool {
-        self.settings.is_witness
+        self.handle.is_witness()
     }
 
     /// Returns the state of the cluster's witness, or `None` if the cluster has no witness.
     #[must_use]
     pub fn witness(&self) -> Option<WitnessStatus> {
-        *self.witness.borrow()
+        self.handle.witness()
     }
 
     /// Returns which losses of a member or a site the cluster would survive now, or `None` while
@@ -393,29 +259,21 @@ impl<S: StateMachine> Node<S> {
     /// a silent failure shows only once the link has timed out.
     #[must_use]
     pub fn fault_tolerance(&self) -> Option<FaultTolerance> {
-        let situation = self.situation.borrow().clone()?;
-        Some(situation.with_links(&self.status_now()).fault_tolerance())
-    }
-
-    /// Fails on a witness, which stores no data.
-    pub(crate) fn require_data(&self) -> Result<(), Error> {
-        bug!(WitnessBlamesItsDisk => if self.is_witness() { return Err(Error::DiskFull) });
-        if self.is_witness() { Err(Error::Witness) } else { Ok(()) }
+        self.handle.fault_tolerance()
     }
 
     /// Returns the default timeout of proposals and reads through this handle, as configured.
     /// [`timeouts`](Self::timeouts) has the value in effect on long links.
     #[must_use]
     pub const fn request_timeout(&self) -> Duration {
-        self.settings.request_timeout
+        self.handle.request_timeout()
     }
 
     /// Returns a handle to the same member with a different default
     /// [`request_timeout`](Self::request_timeout).
     #[must_use]
     pub fn with_request_timeout(&self, request_timeout: Duration) -> Self {
-        let settings = Settings { request_timeout, is_default_timeout: false, ..self.settings };
-        Self { settings, ..self.clone() }
+        self.handle.with_request_timeout(request_timeout).into_node()
     }
 
     /// Returns a channel that publishes the member's status whenever the status changes. An idle
@@ -427,7 +285,7 @@ impl<S: StateMachine> Node<S> {
     /// returns a copy instead.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {
-        self.status.clone()
+        self.handle.status()
     }
 
     /// Returns the cluster's epoch, a number that is 0 for a new cluster and changes with each
@@ -437,9 +295,9 @@ impl<S: StateMachine> Node<S> {
     /// As for [`read`](Self::read).
     pub async fn epoch(&self) -> Result<u64, Error> {
         // A new member learns the epoch only when it applies an entry, so catch up first.
-        self.read(|_| ()).await?;
+        self.handle.read_barrier(ReadOptions::default()).await?;
         bug!(EpochNotReported => return Ok(0));
-        Ok(self.system.epoch())
+        Ok(self.handle.system.epoch())
     }
 
     /// Estimates the time until `expiry`, a [log time](crate::Position::time) at which something in
@@ -448,51 +306,40 @@ impl<S: StateMachine> Node<S> {
     /// an item exists until the log entry that expires it is applied.
     #[must_use]
     pub fn time_until(&self, expiry: Duration) -> Duration {
-        let now = Duration::from_millis(self.system.capped_now().0);
-        expiry.saturating_sub(now).max(Duration::from_millis(1))
+        self.handle.time_until(expiry)
     }
 
     /// Returns a random number from the member's [`Entropy`] source. In a simulation, the seed
     /// determines the number.
     #[must_use]
     pub fn random(&self) -> u64 {
-        self.entropy.draw()
+        self.handle.random()
     }
 
     /// Returns a copy of the member's current status.
     #[must_use]
     pub fn status_now(&self) -> Status {
-        self.status.borrow().clone()
+        self.handle.status_now()
     }
 
     /// Returns the current problem of this member's state machine, if it has one. The member's own
     /// entry in [`Status::members`] has the same as text, in `last_error`.
     #[must_use]
     pub fn state_problem(&self) -> Option<StateProblem> {
-        self.system.problem().clone()
-    }
-
-    /// Converts a failure to its error, which names the state machine if that is the cause.
-    fn request_error(&self, deadline: &Deadline, failure: RequestError) -> Error {
-        match self.state_problem().filter(StateProblem::blocks_requests) {
-            Some(problem) if matches!(failure, RequestError::Refused | RequestError::Busy) => {
-                Error::StateUnavailable { problem }
-            }
-            _ => deadline.error(failure),
-        }
+        self.handle.state_problem()
     }
 
     /// Returns the counters and histograms that this member has collected since it was opened.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        self.metrics.snapshot()
+        self.handle.metrics()
     }
 
     /// Returns how often this member has detected corruption since it was opened, by file kind:
     /// `log` or `snapshot`.
     #[must_use]
     pub fn corruptions(&self) -> Vec<(&'static str, u64)> {
-        self.metrics.corruptions().to_vec()
+        self.handle.corruptions()
     }
 
     /// Returns the placement, which assigns application keys to members by rendezvous hashing. The
@@ -500,7 +347,7 @@ impl<S: StateMachine> Node<S> {
     /// and may lag by one Raft tick.
     #[must_use]
     pub fn placement(&self) -> Placement {
-        self.placement.borrow().clone()
+        self.handle.placement()
     }
 
     /// Replaces this member's cluster secrets, the shared secrets that authenticate connections
@@ -518,13 +365,13 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     /// [`Error::Insecure`] or [`Error::Stopped`].
     pub async fn change_secrets(&self, ring: KeyRing) -> Result<(), Error> {
-        self.ask_driver(|reply| DriverRequest::ChangeSecrets { ring, reply }).await?
+        self.handle.change_secrets(ring).await
     }
 
     /// Waits until the member has stopped, and returns the reason. A member also stops when its
     /// tokio runtime is dropped.
     pub async fn stopped(&self) -> Stop {
-        self.wait_for_status(|_| self.stopped.borrow().clone()).await
+        self.handle.stopped().await
     }
 
     /// Shuts the member down gracefully, and returns when the member has stopped.
@@ -535,78 +382,10 @@ impl<S: StateMachine> Node<S> {
     /// already durable.
     pub async fn shutdown(&self) -> Stop {
         // Sending fails only if the member has already stopped.
-        let _ = self.requests.send(DriverRequest::Shutdown).await;
+        let _ = self.handle.requests.send(DriverRequest::Shutdown).await;
         bug!(ShutdownReturnsEarly => return Stop::Shutdown);
         self.stopped().await
     }
-
-    /// Sends a request to the driver, and waits for the response without a timeout.
-    async fn ask_driver<T>(
-        &self,
-        request: impl FnOnce(oneshot::Sender<T>) -> DriverRequest,
-    ) -> Result<T, Error> {
-        let (reply, response) = oneshot::channel();
-        self.requests.send(request(reply)).await.map_err(|_| self.stopped_error())?;
-        response.await.map_err(|_| self.stopped_error())
-    }
-
-    /// Queues a request for the driver without waiting. Fails if the queue is full or the member
-    /// has stopped, or if the member is a witness and the request needs the data.
-    pub(crate) fn send_request(&self, request: DriverRequest) -> Result<(), Error> {
-        use DriverRequest::{Copy, Membership, Propose, Read, ReadLocal};
-        if let Propose(_) | Read { .. } | ReadLocal { .. } | Copy { .. } | Membership { .. } =
-            request
-        {
-            self.require_data()?;
-        }
-
-        bug!(BusyWithoutCause => if self.random().is_multiple_of(200) {
-            return Err(Error::Busy { limit: Limit::InboxRequests.name() });
-        });
-        bug!(StoppedWithoutCause => if self.random().is_multiple_of(200) {
-            return Err(self.stopped_error());
-        });
-        self.requests.try_send(request).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => {
-                limit::record_hit(Limit::InboxRequests);
-                Error::Busy { limit: Limit::InboxRequests.name() }
-            }
-            mpsc::error::TrySendError::Closed(_) => self.stopped_error(),
-        })
-    }
-
-    /// Converts a caller's deadline to a time on the member's clock, in milliseconds.
-    pub(crate) fn clock_deadline_ms(&self, deadline: &Deadline) -> u64 {
-        self.clock.now().saturating_add(millis(deadline.remaining()))
-    }
-
-    /// Waits before a retry, until the leader changes or [`RETRY_PAUSE`] elapses. Returns `false`
-    /// if the deadline has passed.
-    pub(crate) async fn pause_before_retry(&self, deadline: &Deadline) -> bool {
-        bug!(RetryPauseOverruns => tokio::time::sleep(RETRY_PAUSE).await);
-        deadline.at_most(RETRY_PAUSE).run(self.leader_changed.notified()).await;
-        Instant::now() < deadline.expires_at
-    }
-
-    /// Builds the error for a request that was dropped. A failing applier drops its requests before
-    /// the driver publishes the reason.
-    pub(crate) async fn wait_for_stop_error(&self) -> Error {
-        let published = self.wait_for_status(|status| status.stopped.as_ref().map(drop));
-        Box::pin(Deadline::new(self.default_timeout()).run(published)).await;
-        self.stopped_error()
-    }
-
-    /// Builds the error for a member that has stopped, with the reason from its status.
-    pub(crate) fn stopped_error(&self) -> Error {
-        let reason = self.status.borrow().stopped.clone();
-        Error::Stopped { why: reason.unwrap_or_else(|| "the driver's task has ended".into()) }
-    }
-}
-
-/// Whether an attempt with an unknown outcome may be repeated.
-fn can_retry(dedup: &Dedup) -> bool {
-    bug!(PlainProposalRetried => return true);
-    dedup.is_retryable()
 }
 
 /// The longest pause before a refused request is retried.
@@ -616,84 +395,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// message.
 pub(crate) fn check_size(subject: &'static str, bytes: usize, limit: usize) -> Result<(), Error> {
     if bytes > limit { Err(Error::TooLarge { what: subject, bytes, limit }) } else { Ok(()) }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Proposes a command for the system state (Holm's own replicated data, such as leases and
-    /// session keys), and waits until this member has applied the command. The command takes effect
-    /// at most once despite retries: unless the command is idempotent, it gets a random idempotency
-    /// key. Dropping the future does not cancel the command.
-    ///
-    /// # Errors
-    /// As for [`propose`](Self::propose).
-    pub(crate) async fn propose_system(&self, command: &Command) -> Result<Applied<Reply>, Error> {
-        let bytes = command.encode();
-        let dedup = if command.is_idempotent() {
-            Dedup::Idempotent
-        } else {
-            let key = [self.entropy.draw().to_le_bytes(), self.entropy.draw().to_le_bytes()];
-            let key = Bytes::copy_from_slice(key.as_flattened());
-            Dedup::Keyed(replica::system_idempotency_key(key, &bytes, self.retention_ms()))
-        };
-
-        let deadline = Deadline::new(self.default_timeout());
-        let body = Body::System(bytes);
-        match self.propose_with_retries(body.clone(), dedup, &deadline).await {
-            // The cluster's table of idempotency keys is full. Clients must not be able to block
-            // system commands that way, so propose the command without a key. An attempt with an
-            // unknown outcome is then not retried.
-            Err(Error::KeysFull { .. }) => {
-                Ok(self.propose_with_retries(body, Dedup::None, &deadline).await?.into_system())
-            }
-            other => Ok(other?.into_system()),
-        }
-    }
-
-    /// Runs `read` on the system state (Holm's own replicated data, such as leases and session
-    /// keys) with the given consistency level.
-    ///
-    /// # Errors
-    /// As for [`read_with`](Self::read_with).
-    pub(crate) async fn read_system<R>(
-        &self,
-        consistency: Consistency,
-        read: impl FnOnce(&State, LogPosition) -> R,
-    ) -> Result<ReadResult<R>, Error> {
-        let options = ReadOptions { consistency, timeout: None };
-        // One task applies log entries to both the system state and the application's state. After
-        // an empty read of the application's state, the system state therefore has the requested
-        // consistency too.
-        self.read_with(options, |_| ()).await?;
-        if matches!(consistency, Consistency::Linearizable | Consistency::Lease) {
-            // From now on, the state is known to be no older than before the last restart.
-            self.system.set_caught_up();
-        }
-
-        Ok(self.system.with_state(|state, position| ReadResult {
-            value: read(state, position),
-            index: position.index,
-        }))
-    }
-}
-
-/// A handle that does not keep its member running.
-pub(crate) struct WeakNode<S: StateMachine> {
-    requests: mpsc::WeakSender<DriverRequest>,
-    /// The other fields of the handle. The request channel of this `Node` is a closed placeholder.
-    template: Node<S>,
-}
-
-impl<S: StateMachine> WeakNode<S> {
-    pub(crate) fn downgrade(node: &Node<S>) -> Self {
-        let (closed_sender, _) = mpsc::channel(1);
-        let template = Node { requests: closed_sender, ..node.clone() };
-        Self { requests: node.requests.downgrade(), template }
-    }
-
-    /// Returns a full handle, or `None` if all full handles have been dropped.
-    pub(crate) fn upgrade(&self) -> Option<Node<S>> {
-        Some(Node { requests: self.requests.upgrade()?, ..self.template.clone() })
-    }
 }
 
 #[cfg(test)]
@@ -706,10 +407,13 @@ mod tests {
     use crate::cluster::members::{Change, LeaderResponse, MembershipError, Refusal};
     use crate::cluster::status::Status;
     use crate::driver::DriverRequest;
+    use crate::handle::Handle;
+    use crate::handle::member::Shared;
     use crate::state::reply::RequestError;
     use crate::testing::Cluster;
     use holm_raft_core::Index;
     use holm_store::store::Store;
+    use std::sync::Arc;
     use std::time::Duration;
     use tokio::sync::{mpsc, watch};
 
@@ -722,7 +426,7 @@ mod tests {
     ) -> T {
         let node = Cluster::<Store>::start(1).await.take(1);
         let (requests, mut received) = mpsc::channel(1);
-        let handle = Node { requests: requests.clone(), ..node.clone() };
+        let handle = Handle { requests: requests.clone(), ..node.handle.clone() }.into_node();
         let driver = async {
             for _ in 0..count {
                 respond(received.recv().await.unwrap());
@@ -744,7 +448,8 @@ mod tests {
                 let DriverRequest::Propose(proposal) = request else { panic!() };
                 proposal.reply.fail(failure);
             };
-            let result = with_mock_driver(1, respond, async |node| node.propose_no_op().await);
+            let result =
+                with_mock_driver(1, respond, async |node| node.handle.propose_no_op().await);
             match (failure, result.await.unwrap_err()) {
                 (RequestError::Refused, Error::Busy { .. })
                 | (RequestError::Unknown, Error::Unknown { .. }) => {}
@@ -790,7 +495,7 @@ mod tests {
         let node = Cluster::<Store>::new(1).open(1).await;
         let mut status = node.status();
         while status.borrow_and_update().leader.is_none() {
-            let leader_changed = std::pin::pin!(node.leader_changed.notified());
+            let leader_changed = std::pin::pin!(node.handle.leader_changed.notified());
             // If both branches are ready, prefer the notification.
             tokio::select! {
                 biased;
@@ -804,7 +509,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn transfer_with_lost_response_is_not_repeated() {
         let node = Cluster::<Store>::start(1).await.take(1);
-        let timeout = node.transfer_timeout();
+        let timeout = node.handle.transfer_timeout();
         let cases = [
             (None, 2, Ok(2)),
             (Some(3), 3, Ok(3)),
@@ -816,7 +521,8 @@ mod tests {
             let (requests, mut received) = mpsc::channel(1);
             let (status_sender, status) =
                 watch::channel(Status { leader: Some(1), ..Status::default() });
-            let handle = Node { requests, status, ..node.clone() };
+            let shared = Arc::new(Shared { status, ..Shared::clone(&node.handle) });
+            let handle = Handle { requests, shared, settings: node.handle.settings };
             let transfer = async move { handle.transfer(to).await };
             let driver = async {
                 let Some(DriverRequest::Membership { reply, .. }) = received.recv().await else {

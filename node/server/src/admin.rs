@@ -19,7 +19,7 @@ use holm_runtime::cluster::certificate::CertificateStatus;
 use holm_runtime::cluster::topology::{FileError, Topology};
 use holm_runtime::config::settings::{Settings, with_default_port};
 use holm_runtime::config::setup::HTTP_PORT;
-use holm_runtime::handle::NodeInternals;
+use holm_runtime::handle::{Handle, NodeInternals};
 use holm_runtime::{Node, StateMachine, Stop};
 use rustls::ServerConfig;
 use std::io::{self, ErrorKind};
@@ -69,7 +69,7 @@ pub struct Admin {
 /// `/metrics` route. They are the metrics that [`Admin`] serves, without its HTTP requests.
 #[must_use]
 pub fn metrics<S: StateMachine>(node: &Node<S>) -> String {
-    http::node_metrics(node)
+    http::node_metrics(node.handle())
 }
 
 impl Admin {
@@ -101,16 +101,11 @@ impl Admin {
     /// If the address cannot be bound.
     pub async fn serve<S: StateMachine>(&self, node: &Node<S>) -> io::Result<Stop> {
         let listener = self.bind().await?;
-        let routes = Routes::Admin(http::admin_router(Arc::clone(&self.gate), node));
-        Ok(self.serve_routes(node, listener, routes).await)
+        let routes = Routes::Admin(http::admin_router(Arc::clone(&self.gate), node.handle()));
+        Ok(self.serve_routes(node.handle(), listener, routes).await)
     }
 
-    async fn serve_routes<S: StateMachine>(
-        &self,
-        node: &Node<S>,
-        listener: TcpListener,
-        routes: Routes,
-    ) -> Stop {
+    async fn serve_routes(&self, node: &Handle, listener: TcpListener, routes: Routes) -> Stop {
         self.announce(node, &listener);
 
         let (stop_sender, stop) = watch::channel(false);
@@ -136,7 +131,7 @@ impl Admin {
     /// Holm can't tell who reaches your server, so the settings must have `[[tokens]]` or
     /// `auth = "off"`. They must not have `tls_client_ca`, which the routes can't enforce.
     pub fn router<S: StateMachine>(&self, node: &Node<S>) -> Result<Router, FileError> {
-        self.mountable(|| http::admin_router(Arc::clone(&self.gate), node))
+        self.mountable(|| http::admin_router(Arc::clone(&self.gate), node.handle()))
     }
 
     /// Builds `routes` for another server, unless the settings would be unsafe there.
@@ -179,7 +174,7 @@ impl Admin {
         let serving_result = Settings::load(directory.as_ref(), reload);
 
         // The secrets are reloaded even if the HTTP settings are invalid.
-        let secrets_result = self.reload_secrets(node).await;
+        let secrets_result = self.reload_secrets(node.handle()).await;
         serving_result.and(secrets_result)
     }
 
@@ -244,7 +239,7 @@ impl Admin {
     }
 
     /// Logs the listener's address, and advertises the web page to the other members.
-    pub(crate) fn announce<S: StateMachine>(&self, node: &Node<S>, listener: &TcpListener) {
+    pub(crate) fn announce(&self, node: &Handle, listener: &TcpListener) {
         let Ok(bound) = listener.local_addr() else { return };
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         tracing::info!("member {} is listening for HTTP on {scheme}://{bound}", node.id());
@@ -272,10 +267,7 @@ impl Admin {
     }
 
     /// Reads the secrets file again, and passes the secrets to the node.
-    pub(crate) async fn reload_secrets(
-        &self,
-        node: &Node<impl StateMachine>,
-    ) -> Result<(), FileError> {
+    pub(crate) async fn reload_secrets(&self, node: &Handle) -> Result<(), FileError> {
         let Some(path) = &self.secrets else {
             tracing::info!("no secrets to reload, because no file of secrets is configured");
             return Ok(());

@@ -18,7 +18,7 @@ pub(crate) mod fuzz;
 mod request_body;
 mod stream;
 
-use crate::http::commands::FastCommands;
+use crate::http::commands::CommandRoutes;
 use crate::http::{ClientInfo, Dispatcher, Gate, StartupRoutes, may_long_poll};
 use crate::limits::HttpLimit;
 use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX, Slot};
@@ -86,7 +86,7 @@ pub(crate) enum Routes {
     /// Like `Admin`, with the embedder's commands and queries.
     Commands {
         router: axum::Router,
-        fast: Arc<dyn FastCommands>,
+        fast: Arc<CommandRoutes>,
     },
     Startup(StartupRoutes),
 }

@@ -39,13 +39,13 @@ pub(crate) use dispatch::Dispatcher;
 pub(crate) use gate::ClientInfo;
 pub use gate::{Gate, Guarded};
 pub(crate) use guard::Buffered;
-use holm_runtime::StateMachine;
 use holm_runtime::handle::read::{ReadOptions, ReadResult};
-use holm_runtime::handle::{Node, NodeInternals};
+use holm_runtime::handle::{Handle, Node, NodeInternals};
 use holm_runtime::store::Store;
 use metrics::HttpMetrics;
 use openapi::document;
 pub(crate) use origin::{KnownHosts, WebOrigin};
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub(crate) use store::long_polls::may_long_poll;
@@ -79,31 +79,30 @@ pub fn router_behind(gate: Arc<Gate>, node: Node<Store>) -> Router {
 }
 
 /// Returns the routes that do not depend on the state machine, and starts sampling for the charts.
-pub(crate) fn admin_router<S: StateMachine>(gate: Arc<Gate>, node: &Node<S>) -> Router {
+pub(crate) fn admin_router(gate: Arc<Gate>, node: &Handle) -> Router {
     let app = Arc::new(Context::without_store(gate, node.clone()));
     history::start_recording(&app);
     assemble_router(app, cluster::routes())
 }
 
 /// Renders the metrics of a node that serves no HTTP requests.
-pub(crate) fn node_metrics<S: StateMachine>(node: &Node<S>) -> String {
+pub(crate) fn node_metrics(node: &Handle) -> String {
     Context::without_store(Arc::default(), node.clone()).render_metrics(&[])
 }
 
-/// The state shared by all handlers, cloned for each request.
-type App<S = Store> = Arc<Context<S>>;
+/// The state shared by all handlers, cloned for each request. It has no type parameter, so that
+/// the handlers are compiled here, and not again for each embedder's state machine.
+type App = Arc<Context>;
 
-pub(crate) struct Context<S: StateMachine = Store> {
-    node: Arc<Node<S>>,
+pub(crate) struct Context {
+    node: Handle,
     /// `None` if only the administrative routes are served.
-    store: Option<Arc<dyn cluster::StoreMonitor>>,
+    store: Option<Node<Store>>,
     /// The routes for an embedder's commands and queries that are served.
     command_paths: Vec<&'static str>,
-    /// Returns whether a client may propose a command on those routes.
-    command_filter: commands::Filter<S>,
     metrics: Arc<HttpMetrics>,
     gate: Arc<Gate>,
-    claims: Arc<ClaimCache<S>>,
+    claims: Arc<ClaimCache>,
     /// The clients' quotas for idempotency keys.
     quotas: Arc<quotas::Quotas>,
     long_polls: Arc<store::long_polls::LongPolls>,
@@ -140,25 +139,22 @@ fn route_label(matched: &MatchedPath) -> &str {
 
 impl Context {
     fn new(gate: Arc<Gate>, node: Node<Store>) -> App {
-        let context = Self::without_store(gate, node);
-        Arc::new(Self { store: Some(context.node.clone()), ..context })
+        let context = Self::without_store(gate, node.handle().clone());
+        Arc::new(Self { store: Some(node), ..context })
     }
 
     /// Returns the remaining TTL, in milliseconds, of a key that expires at the log time `expiry`.
     fn ttl_ms(&self, expiry: Duration) -> u64 {
         u64::try_from(self.node.time_until(expiry).as_millis()).unwrap_or(u64::MAX)
     }
-}
 
-impl<S: StateMachine> Context<S> {
     /// Creates the handlers' shared state for a member that serves only the administrative routes.
-    fn without_store(gate: Arc<Gate>, node: Node<S>) -> Self {
+    fn without_store(gate: Arc<Gate>, node: Handle) -> Self {
         let long_polls = store::long_polls::LongPolls::new(gate.limits().long_polls_max());
         Self {
-            node: Arc::new(node),
+            node,
             store: None,
             command_paths: Vec::new(),
-            command_filter: |_| false,
             metrics: Arc::default(),
             gate,
             claims: Arc::default(),
@@ -171,10 +167,23 @@ impl<S: StateMachine> Context<S> {
 
     /// Returns a node handle that uses the request's `timeout`, or the default handle if the
     /// request has none.
-    fn node_with_timeout(&self, timeout: Option<Duration>) -> Arc<Node<S>> {
+    fn node_with_timeout(&self, timeout: Option<Duration>) -> Cow<'_, Handle> {
         match timeout {
-            Some(timeout) => Arc::new(self.node.with_request_timeout(timeout)),
-            None => Arc::clone(&self.node),
+            Some(timeout) => Cow::Owned(self.node.with_request_timeout(timeout)),
+            None => Cow::Borrowed(&self.node),
+        }
+    }
+
+    /// Returns the node for the handlers of the store's routes.
+    fn store(&self) -> &Node<Store> {
+        self.store.as_ref().expect("only a member with the store has the store's routes")
+    }
+
+    /// Like [`node_with_timeout`](Self::node_with_timeout), for the handlers of the store's routes.
+    fn store_with_timeout(&self, timeout: Option<Duration>) -> Cow<'_, Node<Store>> {
+        match timeout {
+            Some(timeout) => Cow::Owned(self.store().with_request_timeout(timeout)),
+            None => Cow::Borrowed(self.store()),
         }
     }
 
@@ -182,9 +191,9 @@ impl<S: StateMachine> Context<S> {
     async fn read<R: Send + 'static>(
         &self,
         options: ReadOptions,
-        read: impl FnOnce(&S) -> R + Send + 'static,
+        read: impl FnOnce(&Store) -> R + Send + 'static,
     ) -> Result<ReadResult<R>, Problem> {
-        let result = self.node.read_with(options, read).await;
+        let result = self.store().read_with(options, read).await;
         result.map_err(|error| Problem::from_read_error_at(&error, options.consistency))
     }
 
@@ -213,10 +222,7 @@ fn build_router(app: App) -> Router {
 }
 
 /// Builds a router, with middleware for metrics, access checks and the body size limit.
-fn assemble_router<S: StateMachine>(
-    app: App<S>,
-    routes: Vec<(&str, MethodRouter<App<S>>)>,
-) -> Router {
+fn assemble_router(app: App, routes: Vec<(&str, MethodRouter<App>)>) -> Router {
     // From now on, the member has an API, whose rules the other members may ask for.
     app.node.system().set_access_rules(app.gate.rules.clone());
 
@@ -226,20 +232,16 @@ fn assemble_router<S: StateMachine>(
     }
 
     router
-        .fallback(fallback::<S>)
+        .fallback(fallback)
         .method_not_allowed_fallback(method_not_allowed)
         .layer(DefaultBodyLimit::max(VALUE_BYTES_MAX))
-        .layer(middleware::from_fn_with_state(app.clone(), guard::guard_middleware::<S>))
-        .layer(middleware::from_fn_with_state(app.clone(), metrics_middleware::<S>))
+        .layer(middleware::from_fn_with_state(app.clone(), guard::guard_middleware))
+        .layer(middleware::from_fn_with_state(app.clone(), metrics_middleware))
         .with_state(app)
 }
 
 /// Middleware that records every response of the router in the metrics.
-async fn metrics_middleware<S: StateMachine>(
-    State(app): State<App<S>>,
-    request: Request,
-    next: Next,
-) -> Response {
+async fn metrics_middleware(State(app): State<App>, request: Request, next: Next) -> Response {
     let matched = request.extensions().get::<MatchedPath>().cloned();
     let method = request.method().clone();
     let started = Instant::now();
@@ -252,7 +254,7 @@ async fn metrics_middleware<S: StateMachine>(
 
 /// Handles a request that matches no route. The status is 501 for a route of the key-value store on
 /// a member without that store, and 404 otherwise.
-async fn fallback<S: StateMachine>(State(app): State<App<S>>, request: Request) -> Problem {
+async fn fallback(State(app): State<App>, request: Request) -> Problem {
     if app.store.is_some() || !store::owns_path(request.uri().path()) {
         return unknown_route(request).await;
     }

@@ -22,7 +22,7 @@ use holm_runtime::cluster::topology::{FileError, Topology};
 use holm_runtime::config;
 use holm_runtime::config::stop::Stop;
 use holm_runtime::config::{Config, Listen, Start};
-use holm_runtime::handle::{Node, NodeBuilder};
+use holm_runtime::handle::{Node, NodeBuilder, NodeInternals};
 use holm_runtime::storage::open::{JOIN_HINT, OpenError};
 use holm_runtime::store::Store;
 use rustix::io::Errno;
@@ -134,7 +134,7 @@ async fn run_member(
     let node_or_stopped = open(&thread, builder, &storage, &listener, admin, stop.clone()).await?;
     let Some(node) = node_or_stopped else { return Ok(()) };
     log_addresses(&node, peer_address.as_deref());
-    admin.announce(&node, &listener);
+    admin.announce(node.handle(), &listener);
 
     // `with_history` starts recording samples for the charts on the web page.
     let http_routes = Dispatcher::new(Arc::clone(&admin.gate), node.clone()).with_history();
@@ -154,7 +154,7 @@ async fn run_member(
             Ok(())
         }
         stop = node.stopped() => Err(ServeError::Stopped { node: member_id, stop }),
-        never = expiry::monitor(&node, &admin.certificates) => match never {},
+        never = expiry::monitor(node.handle(), &admin.certificates) => match never {},
         never = store_limit.enforce(&node, admin.gate.slots()) => match never {},
         never = reload_on_signal(admin, &node, load_config, &reload_signal) => match never {},
         never = warn_of_unlisted_member(&node, &topology), if bootstrap_if_empty => match never {},
@@ -402,7 +402,7 @@ async fn reload_on_signal(
     loop {
         signal.notified().await;
 
-        if let Err(error) = admin.reload_secrets(node).await {
+        if let Err(error) = admin.reload_secrets(node.handle()).await {
             tracing::error!("the secrets {outcome}: {error}");
         }
 

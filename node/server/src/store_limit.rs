@@ -50,7 +50,7 @@ impl StoreLimit {
             let sampled_at = Instant::now();
             let sampled_commit = status.borrow().commit;
             let (bytes, cause) = self.lowest_limit(node, slots);
-            node.set_store_bytes_max(bytes, cause);
+            node.handle().set_store_bytes_max(bytes, cause);
             self.limit_connections(slots, node.store_usage().bytes);
 
             // Only commits make the store and the log grow.

@@ -77,7 +77,7 @@ async fn changed_limit_reaches_other_learner() {
         (admit_learner(&mut cluster, None).await, admit_learner(&mut cluster, None).await);
     let (first, second) = (cluster.open(first).await, cluster.open(second).await);
     for limit in [2_000, 3_000] {
-        first.set_store_bytes_max(limit, holm::store::LimitCause::DiskSpace);
+        first.handle().set_store_bytes_max(limit, holm::store::LimitCause::DiskSpace);
         wait_until(async || second.store_usage().limit_bytes == Some(limit)).await;
     }
     assert_eq!(second.store_usage().limit_cause, holm::store::LimitCause::DiskSpace);
@@ -108,6 +108,6 @@ async fn idle_learner_of_large_cluster_refreshes_status_on_request() {
 
     let received_bytes = || learner.status_now().members[0].received_bytes;
     let before = received_bytes();
-    learner.refresh_status().await;
+    learner.handle().refresh_status().await;
     assert!(received_bytes() > before);
 }

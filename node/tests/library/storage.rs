@@ -94,8 +94,9 @@ async fn large_backup_streams_one_at_a_time() {
     for key in (0..5).map(|number| format!("{number}")) {
         node.propose(Command::Put { key, value: value.clone(), expect: None }).await.unwrap();
     }
-    let mut stream = node.stream_backup(ReadOptions::default(), NAMED_VERSION).await.unwrap();
-    let second = node.stream_backup(ReadOptions::default(), NAMED_VERSION).await;
+    let mut stream =
+        node.handle().stream_backup(ReadOptions::default(), NAMED_VERSION).await.unwrap();
+    let second = node.handle().stream_backup(ReadOptions::default(), NAMED_VERSION).await;
     assert!(matches!(second, Err(Error::Busy { limit: "backups_max" })), "{second:?}");
     let mut file = Vec::new();
     while let Some(chunk) = stream.chunks.recv().await {
@@ -103,5 +104,5 @@ async fn large_backup_streams_one_at_a_time() {
     }
     assert_eq!(file.len() as u64, stream.length);
     assert_eq!(Backup::read(file.into()).unwrap().index(), stream.index);
-    assert!(node.stream_backup(ReadOptions::default(), NAMED_VERSION).await.is_ok());
+    assert!(node.handle().stream_backup(ReadOptions::default(), NAMED_VERSION).await.is_ok());
 }

@@ -15,7 +15,7 @@ use crate::state::applier::{
     AnyReplica, ApplierShared, Batch, Channels, CommittedCommand, Report, StateCopy, Work,
 };
 use crate::state::envelope::{Body, Dedup, Envelope};
-use crate::state::reply::{BoxedRead, Watcher};
+use crate::state::reply::{ReadAttempt, Watcher};
 use crate::state::system::Command;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
@@ -229,7 +229,7 @@ impl ApplierHandle {
     }
 
     /// Queues a read. The applier serves the read after all entries that were sent before it.
-    pub(super) fn read(&self, serve: BoxedRead) {
+    pub(super) fn read(&self, serve: ReadAttempt) {
         self.shared.waiting_callers.fetch_add(1, Ordering::Relaxed);
         self.send(Work::Read(serve));
     }

@@ -129,7 +129,7 @@ mod tests {
     use crate::driver::memory_budget::MemoryBudget;
     use crate::state::envelope;
     use crate::state::envelope::Dedup;
-    use crate::state::reply::ReplyTo;
+    use crate::state::reply::Proposer;
     use bytes::Bytes;
     use std::sync::Arc;
 
@@ -139,14 +139,8 @@ mod tests {
             budget.reserve(1).expect("the budget has a free byte"),
         ));
         let (once, deadline) = (Dedup::None, tokio::time::Instant::now());
-        let reply: ReplyTo<()> = tokio::sync::oneshot::channel().0;
-        Proposal {
-            command,
-            deduplication: once,
-            deadline,
-            leader_term: None,
-            reply: Box::new(reply),
-        }
+        let reply = Proposer(tokio::sync::oneshot::channel().0);
+        Proposal { command, deduplication: once, deadline, leader_term: None, reply }
     }
 
     #[test]

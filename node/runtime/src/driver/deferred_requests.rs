@@ -4,7 +4,7 @@
 use super::applier::ApplierHandle;
 use super::context::Context;
 use super::requests::PendingRequests;
-use crate::state::reply::{BoxedRead, Watcher};
+use crate::state::reply::{ReadAttempt, Watcher};
 use holm_raft_core::{Index, Message};
 
 /// The total size of the deferred proposals, in bytes. Further ones are lost, as on a full link.
@@ -24,11 +24,11 @@ pub(super) struct DeferredRequests {
 struct LocalRead {
     from: Index,
     deadline_ms: u64,
-    serve: BoxedRead,
+    serve: ReadAttempt,
 }
 
 impl DeferredRequests {
-    pub(super) fn push_read(&mut self, from: Index, deadline_ms: u64, serve: BoxedRead) {
+    pub(super) fn push_read(&mut self, from: Index, deadline_ms: u64, serve: ReadAttempt) {
         self.reads.push(LocalRead { from, deadline_ms, serve });
     }
 

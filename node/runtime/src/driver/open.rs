@@ -94,40 +94,37 @@ pub(crate) enum BootstrapPolicy {
 pub(crate) type ReplicaFactory =
     Box<dyn FnOnce(Arc<system::SharedState>) -> Box<dyn AnyReplica> + Send>;
 
-/// Opens the storage, starts the transport, and spawns the driver. The future is boxed so that it
-/// is compiled once with this crate, and not again in each application.
-pub(crate) fn start(
+/// Opens the storage, starts the transport, and spawns the driver.
+pub(crate) async fn start(
     config: Config,
     env: Environment,
     policy: BootstrapPolicy,
     progress: watch::Sender<Status>,
     options: DriverOptions,
     make_replica: ReplicaFactory,
-) -> Pin<Box<dyn Future<Output = Result<DriverHandle, OpenError>> + Send>> {
-    Box::pin(async move {
-        // Count the disk's background jobs, so that a stop or a failed start can wait for them.
-        let disk = Arc::new(TrackedDisk::new(env.disk));
-        let (stop_sender, stopped) = watch::channel(None);
-        let env = Environment { disk: disk.clone(), ..env };
+) -> Result<DriverHandle, OpenError> {
+    // Count the disk's background jobs, so that a stop or a failed start can wait for them.
+    let disk = Arc::new(TrackedDisk::new(env.disk));
+    let (stop_sender, stopped) = watch::channel(None);
+    let env = Environment { disk: disk.clone(), ..env };
 
-        let listening = ListeningPeriod::open(&*env.disk, config.start, policy)?;
-        match open(config, env, policy, progress, options, make_replica, stopped).await {
-            Ok((mut driver, handle)) => {
-                driver.listening = listening;
+    let listening = ListeningPeriod::open(&*env.disk, config.start, policy)?;
+    match open(config, env, policy, progress, options, make_replica, stopped).await {
+        Ok((mut driver, handle)) => {
+            driver.listening = listening;
 
-                // A member that has lost its disk may have staged the backup again.
-                if options.join_if_formed || driver.restoration.is_staged() {
-                    driver.formation.allow_joining();
-                }
-                spawn(driver, disk, stop_sender);
-                Ok(handle)
+            // A member that has lost its disk may have staged the backup again.
+            if options.join_if_formed || driver.restoration.is_staged() {
+                driver.formation.allow_joining();
             }
-            Err(error) => {
-                disk.wait_until_idle().await;
-                Err(error)
-            }
+            spawn(driver, disk, stop_sender);
+            Ok(handle)
         }
-    })
+        Err(error) => {
+            disk.wait_until_idle().await;
+            Err(error)
+        }
+    }
 }
 
 /// Recovers the storage, restores the Raft core and the state machine, starts the transport, and

@@ -14,7 +14,7 @@ use crate::config::time::millis;
 use crate::driver::memory_budget::Reservation;
 use crate::state::applier::StateCopy;
 use crate::state::envelope::{Body, Dedup, Envelope};
-use crate::state::reply::{AnyProposer, BoxedRead, RequestError, Watcher};
+use crate::state::reply::{Proposer, ReadAttempt, RequestError, Watcher};
 use bytes::{Bytes, BytesMut};
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{
@@ -41,13 +41,13 @@ pub(crate) enum DriverRequest {
     Read {
         mode: ReadMode,
         deadline: u64,
-        serve: BoxedRead,
+        serve: ReadAttempt,
     },
     /// A read of the local state, served once the index `from` is applied.
     ReadLocal {
         from: Index,
         deadline: u64,
-        serve: BoxedRead,
+        serve: ReadAttempt,
     },
     /// Registers a watcher that inspects the local state until it finds a result.
     Watch(Box<dyn Watcher>),
@@ -127,7 +127,7 @@ pub(crate) struct Proposal {
     pub(crate) deadline: Instant,
     /// If set, the command is appended only while this member is the leader of this term.
     pub(crate) leader_term: Option<Term>,
-    pub(crate) reply: AnyProposer,
+    pub(crate) reply: Proposer,
 }
 
 /// The way in which a linearizable read confirms that the leader is current.
@@ -169,7 +169,7 @@ struct PendingProposal {
     /// The index at which that leader appended the command, once known.
     index: Option<Index>,
     retry: Retry,
-    reply: AnyProposer,
+    reply: Proposer,
 }
 
 /// Whether the caller may retry a proposal whose outcome is unknown.
@@ -181,7 +181,7 @@ enum Retry {
 
 struct PendingRead {
     deadline_ms: u64,
-    serve: BoxedRead,
+    serve: ReadAttempt,
 }
 
 impl PendingRequests {
@@ -190,7 +190,7 @@ impl PendingRequests {
     }
 
     /// Removes a proposal that is about to be applied, and returns its caller's response channel.
-    pub(super) fn take_proposer(&mut self, number: RequestNumber) -> Option<AnyProposer> {
+    pub(super) fn take_proposer(&mut self, number: RequestNumber) -> Option<Proposer> {
         let pending = self.proposals.remove(&number)?;
         if pending.index.is_none() {
             // The Raft core still waits for the leader's response, and must forget the proposal.
@@ -324,7 +324,7 @@ impl PendingRequests {
         cx: &mut Context,
         mode: ReadMode,
         deadline_ms: u64,
-        serve: BoxedRead,
+        serve: ReadAttempt,
     ) {
         let number = cx.next_request_number();
         self.reads.insert(number, PendingRead { deadline_ms, serve });
@@ -343,7 +343,7 @@ impl PendingRequests {
         applier: &ApplierHandle,
         from: Index,
         deadline_ms: u64,
-        serve: BoxedRead,
+        serve: ReadAttempt,
     ) {
         bug!(ReadIgnoresIndex => return applier.read(serve));
         let from = from.max(applier.read_floor());
@@ -486,12 +486,11 @@ impl PendingRequests {
 mod tests {
     use super::*;
     use crate::handle::read::SharedRead;
-    use crate::state::reply::ProposalOutput;
+    use crate::state::reply::AnyApplied;
     use holm_store::store::Store;
     use tokio::sync::oneshot;
 
-    type ReplyReceiver =
-        oneshot::Receiver<Result<ProposalOutput<holm_store::store::Reply>, RequestError>>;
+    type ReplyReceiver = oneshot::Receiver<Result<AnyApplied, RequestError>>;
 
     fn add_proposal(requests: &mut PendingRequests, term: u64) -> (RequestNumber, ReplyReceiver) {
         let (reply, response) = oneshot::channel();
@@ -503,7 +502,7 @@ mod tests {
             term,
             index: None,
             retry,
-            reply: Box::new(reply),
+            reply: Proposer(reply),
         };
         requests.proposals.insert(number, pending);
         (number, response)
@@ -561,8 +560,8 @@ mod tests {
         assert_eq!(requests.expire(6), [late]);
         assert_eq!(response.try_recv().unwrap().unwrap_err(), RequestError::Unknown);
         assert!(unexpired.try_recv().is_err());
-        let (_seen, reading) = SharedRead::new(|_: &Store| ());
-        let (serve, mut refused) = reading.new_attempt();
+        let (reading, _seen) = SharedRead::new(|_| ());
+        let (serve, mut refused) = ReadAttempt::new(reading.clone());
         requests.confirmed.insert((Index(9), late), PendingRead { deadline_ms: 5, serve });
         requests.expire(6);
         assert_eq!(refused.try_recv(), Ok(RequestError::Refused));

@@ -9,11 +9,12 @@
 //! - If that bound does not fit, the member catches up with a linearizable read, and applies the
 //!   command to a clone of the store to measure the growth exactly.
 
-use crate::StateMachine;
 use crate::cluster::error::{Error, Size};
 use crate::driver::interval_factor;
+use crate::handle::machine::TrialState;
+use crate::handle::read::ReadOptions;
 use crate::handle::store_limits::Announcer;
-use crate::handle::{Deadline, Node, NodeInternals, WeakNode};
+use crate::handle::{Deadline, Handle, WeakHandle};
 use crate::state::capacity::{Capacity, Charge};
 use crate::state::envelope::{Body, Dedup};
 use holm_raft_core::bug;
@@ -31,7 +32,7 @@ const IDLE_MONITOR_INTERVAL_MS: u64 = 2_000;
 /// warning begins, so that a store near that mark does not flood the log.
 const ALL_CLEAR_PERCENT: u64 = 75;
 
-impl<S: StateMachine> Node<S> {
+impl Handle {
     /// Checks a command against the store's size limit without reading the store, and reserves
     /// (charges) an upper bound of its growth. Returns `None` if the command may not fit.
     pub(super) fn admit_quickly(&self, body: &Body) -> Option<Charge<'_>> {
@@ -39,7 +40,7 @@ impl<S: StateMachine> Node<S> {
         bug!(StoreLimitIgnored => return Some(capacity.no_charge()));
 
         let growth_max = if capacity.has_limit() {
-            body.commands().map(S::HOLM_HOOKS.growth_max).sum()
+            body.commands().map(self.machine.growth_max).sum()
         } else {
             0
         };
@@ -64,14 +65,15 @@ impl<S: StateMachine> Node<S> {
         let capacity = &self.system.capacity;
         loop {
             let state = self.current_state(deadline.remaining()).await;
-            let (bytes, state) = state.map_err(|error| deadline.not_proposed(error))?;
+            let state = state.map_err(|error| deadline.not_proposed(error))?;
+            let bytes = state.bytes;
 
             // The retry gets the cached reply of the first attempt.
             if self.system.retries().has_reply(dedup) {
                 return Ok(capacity.no_charge());
             }
 
-            let growth = measure::<S>(capacity, state, body.clone()).await;
+            let growth = measure(capacity, state, body.clone()).await;
             let usage = capacity.usage();
             let Some((limit, node)) = usage.limit_bytes.zip(usage.limit_node) else {
                 return Ok(capacity.no_charge());
@@ -103,24 +105,23 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns the size and a copy of a state that includes every committed write, and therefore
     /// releases the space that is still reserved for writes whose outcome this member did not see.
-    async fn current_state(&self, timeout: Duration) -> Result<(u64, S::Snapshot), Error> {
+    async fn current_state(&self, timeout: Duration) -> Result<TrialState, Error> {
         let unsettled = self.system.capacity.take_unsettled();
-        let copy = |state: &S| {
-            let (_, bytes) = (S::HOLM_HOOKS.size)(state);
-            (bytes, state.snapshot())
-        };
-        self.read_within(timeout, copy).await.inspect(|_| unsettled.settle())
+        let options = ReadOptions::default().with_timeout(timeout);
+        let copy = self.read_any(options, self.machine.copy_for_trial).await?;
+        unsettled.settle();
+        Ok(copy.value)
     }
 }
 
 /// Measures a command's growth on a blocking thread, because a command may change many keys.
-async fn measure<S: StateMachine>(capacity: &Capacity, state: S::Snapshot, body: Body) -> u64 {
+async fn measure(capacity: &Capacity, state: TrialState, body: Body) -> u64 {
     // The lock limits these trial runs to one thread.
     let exclusive = capacity.trial_lock.clone().lock_owned().await;
     #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
     let growth = tokio::task::spawn_blocking(move || {
         let _exclusive = exclusive;
-        (S::HOLM_HOOKS.growth)(state, &mut body.commands())
+        (state.growth)(body)
     });
 
     // The task fails only if the runtime is shutting down, or if `apply` would panic too.
@@ -150,16 +151,16 @@ fn log_usage(capacity: &Capacity, node: u64) {
 
 /// Sets this member's limit, and spawns the task that exchanges limits with other members and logs
 /// when the store is nearly full.
-pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
+pub(super) fn spawn_limit_monitor(node: &Handle, limit: u64) {
     node.set_store_bytes_max(limit, LimitCause::StoreBytesMax);
 
-    let weak = WeakNode::downgrade(node);
+    let weak = WeakHandle::downgrade(node);
     tokio::task::spawn(async move {
         let mut announcer = Announcer::default();
         while let Some(node) = weak.upgrade().filter(|node| node.status.borrow().stopped.is_none())
         {
             // Register first, so that a change during the check causes another one.
-            let status_changed = weak.template.system.status_changed.notified();
+            let status_changed = weak.shared.system.status_changed.notified();
             let checked_at = Instant::now();
 
             // Only a linearizable read reveals the store's size after a start, or after a write
@@ -176,7 +177,7 @@ pub(super) fn spawn_limit_monitor<S: StateMachine>(node: &Node<S>, limit: u64) {
             drop(node);
 
             // A commit or a change of the members shows in the status.
-            let members = weak.template.status.borrow().members.len();
+            let members = weak.shared.status.borrow().members.len();
             let idle_ms = IDLE_MONITOR_INTERVAL_MS * interval_factor(members);
             let _ = timeout(Duration::from_millis(idle_ms), status_changed).await;
             sleep_until(checked_at + MONITOR_INTERVAL).await;

@@ -4,12 +4,11 @@
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::identity::MachineName;
-use crate::compat::state_name;
 use crate::config::blocking::run_blocking;
 use crate::driver::DriverRequest;
 use crate::driver::memory_budget::{MemoryBudget, Reservation};
 use crate::handle::read::ReadOptions;
-use crate::handle::{Deadline, Node};
+use crate::handle::{Deadline, Handle, Node};
 use crate::state::applier::StateCopy;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::Encoded;
@@ -68,6 +67,49 @@ impl<S: StateMachine> Node<S> {
     /// progress, [`Error::Encode`] if the state cannot be encoded, and [`Error::Write`] if a
     /// database cannot be saved to temporary files.
     pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
+        self.handle.backup(options).await
+    }
+
+    /// Like [`backup`](Self::backup), but writes the file to `writer` on a blocking thread, and
+    /// does not build it in memory. Returns the backup's log index, and the flushed writer, which
+    /// the caller should sync. A [database](crate::DurableStateMachine) is first saved to temporary
+    /// files in the member's storage, so a slow writer does not prolong its view.
+    ///
+    /// Dropping the future cancels the backup, unless the state is already encoded.
+    ///
+    /// # Errors
+    /// [`Error::Write`], or as for [`backup`](Self::backup).
+    pub async fn backup_to<W: Write + Send + 'static>(
+        &self,
+        options: ReadOptions,
+        mut writer: W,
+    ) -> Result<(Index, W), Error> {
+        let (StateCopy { meta, encode }, reservation) = self.handle.copy_state(options).await?;
+        let cancel_on_drop = CancelOnDrop::default();
+        let control = cancel_on_drop.0.clone();
+
+        let backups = Arc::clone(&self.handle.backups);
+        let machine = self.handle.machine_in_backups();
+        let write = move || {
+            let _reservation = reservation;
+            let data =
+                encode(BUFFERED_BYTES_MAX, &control).map_err(|error| encode_error(&error))?;
+
+            let BackupState { cluster, member, .. } = &*backups;
+            let file = BackupWriter::new(cluster, machine.as_ref(), *member, &meta, data.len());
+            let result = file.write(&mut writer, |writer| data.write(writer));
+            result
+                .and_then(|()| writer.flush())
+                .map_err(|error| Error::Write(error.to_string()))?;
+            Ok((meta.last.index, writer))
+        };
+        run_blocking(write).await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::backup`].
+    pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
         let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
         let cancel_on_drop = CancelOnDrop::default();
         let control = cancel_on_drop.0.clone();
@@ -85,45 +127,9 @@ impl<S: StateMachine> Node<S> {
         encoded.await.map_err(|_| panic_error())?
     }
 
-    /// Like [`backup`](Self::backup), but writes the file to `writer` on a blocking thread, and
-    /// does not build it in memory. Returns the backup's log index, and the flushed writer, which
-    /// the caller should sync. A [database](crate::DurableStateMachine) is first saved to temporary
-    /// files in the member's storage, so a slow writer does not prolong its view.
-    ///
-    /// Dropping the future cancels the backup, unless the state is already encoded.
-    ///
-    /// # Errors
-    /// [`Error::Write`], or as for [`backup`](Self::backup).
-    pub async fn backup_to<W: Write + Send + 'static>(
-        &self,
-        options: ReadOptions,
-        mut writer: W,
-    ) -> Result<(Index, W), Error> {
-        let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
-        let cancel_on_drop = CancelOnDrop::default();
-        let control = cancel_on_drop.0.clone();
-
-        let backups = Arc::clone(&self.backups);
-        let machine = self.machine_in_backups();
-        let write = move || {
-            let _reservation = reservation;
-            let data =
-                encode(BUFFERED_BYTES_MAX, &control).map_err(|error| encode_error(&error))?;
-
-            let BackupState { cluster, member, .. } = &*backups;
-            let file = BackupWriter::new(cluster, machine.as_ref(), *member, &meta, data.len());
-            let result = file.write(&mut writer, |writer| data.write(writer));
-            result
-                .and_then(|()| writer.flush())
-                .map_err(|error| Error::Write(error.to_string()))?;
-            Ok((meta.last.index, writer))
-        };
-        run_blocking(write).await
-    }
-
-    /// Like [`backup`](Self::backup), but does not hold a large file in memory. Such a state is
-    /// encoded twice: once to measure its length, and once while the stream is read.
-    pub(super) async fn start_backup_stream(
+    /// Like [`backup`](Node::backup), but encodes the file while it is read. `format_max` is the
+    /// newest format version that the reader supports.
+    pub async fn stream_backup(
         &self,
         options: ReadOptions,
         format_max: u32,
@@ -173,7 +179,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the state machine that backups name. Those of the built-in store and of an unnamed
     /// state machine name none, so that every release can read them.
     fn machine_in_backups(&self) -> Option<MachineName> {
-        let name = state_name::<S>();
+        let name = self.machine.name;
         if name.is_empty() || name == STORE_NAME {
             return None;
         }
@@ -201,7 +207,7 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<StateCopy, Error> {
         bug!(BackupSkipsReadIndex => options.consistency = crate::Consistency::Local);
         // The read waits until the local state satisfies the requested consistency.
-        self.read_with(options, |_| ()).await?;
+        self.read_barrier(options).await?;
 
         let (reply, response) = oneshot::channel();
         self.send_request(DriverRequest::Copy { reply })?;

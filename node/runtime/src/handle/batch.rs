@@ -68,13 +68,13 @@ impl<S: StateMachine> Node<S> {
                 kept.push(command);
             }
         })?;
-        let key = self.caller_key(options.key, &kept, &body)?;
+        let key = self.handle.caller_key(options.key, &kept, &body)?;
         drop(kept);
 
-        let deadline = self.proposal_deadline(options.timeout);
-        self.require(Capability::Batches, &deadline).await?;
-        self.require_version(version, &deadline).await?;
-        Ok(self.propose_under_key(body, key, &deadline).await?.into_batch())
+        let deadline = self.handle.proposal_deadline(options.timeout);
+        self.handle.require(Capability::Batches, &deadline).await?;
+        self.handle.require_version(version, &deadline).await?;
+        Ok(self.handle.propose_under_key(body, key, &deadline).await?.downcast())
     }
 
     /// Encodes and checks a batch. Also returns the highest version that its commands require.
@@ -97,7 +97,7 @@ impl<S: StateMachine> Node<S> {
         for command in commands {
             encoded.clear();
             encoded = codec::encode(&command, encoded).map_err(Error::Encode)?;
-            check_size("a batch", list.push(&encoded), self.settings.command_bytes_max)?;
+            check_size("a batch", list.push(&encoded), self.handle.settings.command_bytes_max)?;
 
             // A committed command that cannot be decoded would stop every member.
             (S::HOLM_HOOKS.check_encoded)(&encoded).map_err(Error::Encode)?;

@@ -4,16 +4,18 @@ use super::admission::spawn_limit_monitor;
 use super::backup::BackupState;
 use super::deadline::Settings;
 use super::join::server::JoinServer;
+use super::machine::Machine;
 use super::maintenance::spawn_maintenance;
 use super::requirements::upgrade_in_background;
-use super::{Node, WeakNode};
+use super::{Handle, Node, WeakHandle};
 use crate::StateMachine;
 use crate::cluster::status::{Role, Status};
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::driver::memory_budget::MemoryBudget;
-use crate::driver::open::{BootstrapPolicy, DriverHandle, start};
+use crate::driver::open::{BootstrapPolicy, DriverHandle, ReplicaFactory, start};
 use crate::driver::{DriverOptions, UnknownDatabase};
+use crate::handle::member::Shared;
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::{OpenError, system_environment};
@@ -21,6 +23,7 @@ use holm_raft_core::limit::{self, Limit};
 use holm_transport::Proxy;
 use std::fmt;
 use std::marker::PhantomData;
+use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
@@ -43,6 +46,13 @@ const DEFAULT_WATCHES_MAX: usize = 256;
 /// ```
 #[must_use = "the member starts only when `open` is called"]
 pub struct NodeBuilder<S: StateMachine> {
+    pub(crate) options: StartOptions,
+    state_machine: PhantomData<fn() -> S>,
+}
+
+/// The part of a [`NodeBuilder`] that does not depend on the state machine's type.
+pub(crate) struct StartOptions {
+    machine: Machine,
     pub(super) config: Config,
     pub(super) driver_options: DriverOptions,
     policy: BootstrapPolicy,
@@ -54,19 +64,19 @@ pub struct NodeBuilder<S: StateMachine> {
     build_name: Option<String>,
     startup_status: watch::Sender<Status>,
     pub(crate) store_bytes_max: Option<u64>,
-    state_machine: PhantomData<fn() -> S>,
 }
 
 impl<S: StateMachine> fmt::Debug for NodeBuilder<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeBuilder").field("config", &self.config).finish_non_exhaustive()
+        f.debug_struct("NodeBuilder").field("config", &self.options.config).finish_non_exhaustive()
     }
 }
 
 impl<S: StateMachine> Node<S> {
     /// Returns a builder that starts a member with `config` and further options.
     pub fn builder(config: Config) -> NodeBuilder<S> {
-        NodeBuilder {
+        let options = StartOptions {
+            machine: Machine::of::<S>(),
             config,
             driver_options: DriverOptions::default(),
             policy: BootstrapPolicy::AsConfigured,
@@ -78,8 +88,8 @@ impl<S: StateMachine> Node<S> {
             build_name: None,
             startup_status: watch::Sender::default(),
             store_bytes_max: None,
-            state_machine: PhantomData,
-        }
+        };
+        NodeBuilder { options, state_machine: PhantomData }
     }
 
     /// Starts a member with the initial state `state`. Shorthand for [`builder`](Self::builder)
@@ -115,7 +125,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     #[cfg(madsim)]
     #[doc(hidden)]
     pub const fn declare_release(mut self, protocol: u8, extension: u8) -> Self {
-        let capabilities = &mut self.driver_options.capabilities;
+        let capabilities = &mut self.options.driver_options.capabilities;
         capabilities.protocol = protocol;
         capabilities.extension = extension;
         self
@@ -125,14 +135,14 @@ impl<S: StateMachine> NodeBuilder<S> {
     #[cfg(madsim)]
     #[doc(hidden)]
     pub const fn declare_state_version(mut self, version: u32) -> Self {
-        self.state_version = version;
+        self.options.state_version = version;
         self
     }
 
     /// Changes the configuration, for example after [`from_dir`](Self::from_dir) or
     /// [`join`](Self::join).
     pub fn configure(mut self, change: impl FnOnce(&mut Config)) -> Self {
-        change(&mut self.config);
+        change(&mut self.options.config);
         self
     }
 
@@ -148,16 +158,18 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// The only member of a topology, if it has a disk and an address, listens for 2.5 s before it
     /// forms a cluster, so that it learns of members that were added before it lost its disk.
-    pub fn form_if_new(self, form_if_new: bool) -> Self {
+    pub fn form_if_new(mut self, form_if_new: bool) -> Self {
         let policy =
             if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
-        Self { policy, ..self }
+        self.options.policy = policy;
+        self
     }
 
     /// Like `form_if_new(true)`, but a sole founder does not listen first. For `--dev` and tests.
     #[doc(hidden)]
-    pub fn form_at_once_if_new(self) -> Self {
-        Self { policy: BootstrapPolicy::IfNewAtOnce, ..self }
+    pub fn form_at_once_if_new(mut self) -> Self {
+        self.options.policy = BootstrapPolicy::IfNewAtOnce;
+        self
     }
 
     /// If `true`, a member that tries to form a cluster that exists already does not stop, but
@@ -168,7 +180,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// Such a member listens for 2.5 s before it forms a cluster, so that it also learns of one
     /// whose remaining members are missing from its topology.
     pub fn join_if_formed(mut self, join_if_formed: bool) -> Self {
-        self.driver_options.join_if_formed = join_if_formed;
+        self.options.driver_options.join_if_formed = join_if_formed;
         self
     }
 
@@ -179,15 +191,16 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// With `false`, a new cluster also serves at version 0 until that call. Give each command that
     /// relies on `on_upgrade` a [`required_version`](StateMachine::required_version).
-    pub fn upgrade_automatically(self, upgrades_automatically: bool) -> Self {
-        Self { upgrades_automatically, ..self }
+    pub fn upgrade_automatically(mut self, upgrades_automatically: bool) -> Self {
+        self.options.upgrades_automatically = upgrades_automatically;
+        self
     }
 
     /// If `true`, a member of an existing cluster replaces a database that Holm has never written
     /// to, even if it has data that a new database lacks. The member first saves that data to a
     /// file in its storage. Default: `false`, which refuses such a database.
     pub fn replace_unknown_database(mut self, replace: bool) -> Self {
-        self.driver_options.unknown_database =
+        self.options.driver_options.unknown_database =
             if replace { UnknownDatabase::Replace } else { UnknownDatabase::Refuse };
         self
     }
@@ -197,7 +210,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// quorum, at least [`Config::election_ticks`], and otherwise at most 10 s. Leases depend only
     /// on the configured value. [`Node::timeouts`] returns the values in effect. Default: `true`.
     pub fn adaptive_timeouts(mut self, adaptive_timeouts: bool) -> Self {
-        self.driver_options.adaptive_timeouts = adaptive_timeouts;
+        self.options.driver_options.adaptive_timeouts = adaptive_timeouts;
         self
     }
 
@@ -209,54 +222,59 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// [`transfer`](Node::transfer) overrides priorities for ten minutes. Votes never depend on
     /// priorities, so any voter can be elected.
     pub fn priority(mut self, priority: u8) -> Self {
-        self.driver_options.priority = priority;
+        self.options.driver_options.priority = priority;
         self
     }
 
     /// Sets the maximum number of concurrent streams from [`Node::watch`] on this member. The
     /// closure of each waiting stream runs after every batch of commands, so many streams slow down
     /// writes. Default: 256.
-    pub fn watches_max(self, watches_max: usize) -> Self {
-        Self { watches_max, ..self }
+    pub fn watches_max(mut self, watches_max: usize) -> Self {
+        self.options.watches_max = watches_max;
+        self
     }
 
     /// Replaces the member's disk, clock, entropy source and network, for example in a simulation.
     /// [`Config::storage`] is then ignored. Default: the machine's own resources.
-    pub fn environment(self, env: Environment) -> Self {
-        Self { env: Some(env), ..self }
+    pub fn environment(mut self, env: Environment) -> Self {
+        self.options.env = Some(env);
+        self
     }
 
     /// Dials the members on other islands through an HTTP CONNECT or SOCKS5 proxy. Members on this
     /// member's island are always dialed directly. Default: no proxy, whatever variables such as
     /// `HTTPS_PROXY` say.
-    pub fn proxy(self, proxy: Proxy) -> Self {
-        Self { proxy: Some(proxy), ..self }
+    pub fn proxy(mut self, proxy: Proxy) -> Self {
+        self.options.proxy = Some(proxy);
+        self
     }
 
     /// Names your program's build, such as `shop 2.1.0`, for [`Node::versions`], `holm status` and
     /// the web page. The name has no other effect. Default: none.
-    pub fn build_name(self, name: impl Into<String>) -> Self {
-        Self { build_name: Some(name.into()), ..self }
+    pub fn build_name(mut self, name: impl Into<String>) -> Self {
+        self.options.build_name = Some(name.into());
+        self
     }
 
     /// Publishes the member's status to `sender` during [`open`](Self::open), before a [`Node`]
     /// exists. The status is published while the member waits for peers to repair its corrupt log,
     /// and when the member refuses to start because log entries are lost. Once the member is open,
     /// use [`Node::status`] instead.
-    pub fn startup_status(self, sender: watch::Sender<Status>) -> Self {
-        Self { startup_status: sender, ..self }
+    pub fn startup_status(mut self, sender: watch::Sender<Status>) -> Self {
+        self.options.startup_status = sender;
+        self
     }
 
     /// Publishes the role `starting`, and returns the member's status until it is open.
     #[doc(hidden)]
     pub fn announce_start(&self) -> watch::Receiver<Status> {
-        self.startup_status.send_replace(Status {
-            cluster: self.config.cluster.clone(),
-            node: self.config.node,
+        self.options.startup_status.send_replace(Status {
+            cluster: self.options.config.cluster.clone(),
+            node: self.options.config.node,
             role: Role::Starting.name().into(),
             ..Status::default()
         });
-        self.startup_status.subscribe()
+        self.options.startup_status.subscribe()
     }
 
     /// Starts the member. `state` is the initial state, and is replaced if the storage contains a
@@ -273,7 +291,23 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// # Errors
     /// If the configuration, the storage or the listen address is unusable.
-    pub async fn open(mut self, state: S) -> Result<Node<S>, OpenError> {
+    pub async fn open(self, state: S) -> Result<Node<S>, OpenError> {
+        let make_replica =
+            move |system| Box::new(Replica::new(state, system)) as Box<dyn AnyReplica>;
+        Ok(self.options.open_boxed(Box::new(make_replica)).await?.into_node())
+    }
+}
+
+impl StartOptions {
+    /// Without the box, each crate that awaits the future would compile it, and its tasks, again.
+    fn open_boxed(
+        self,
+        make_replica: ReplicaFactory,
+    ) -> Pin<Box<dyn Future<Output = Result<Handle, OpenError>> + Send>> {
+        Box::pin(self.open(make_replica))
+    }
+
+    async fn open(mut self, make_replica: ReplicaFactory) -> Result<Handle, OpenError> {
         let Self { mut config, policy, env, startup_status, store_bytes_max, .. } = self;
 
         // Validate first, so that an invalid configuration creates no data directory.
@@ -303,8 +337,6 @@ impl<S: StateMachine> NodeBuilder<S> {
         let cluster = config.cluster.clone();
         let join_server = JoinServer::new(&config);
 
-        let make_replica =
-            move |system| Box::new(Replica::new(state, system)) as Box<dyn AnyReplica>;
         let DriverHandle {
             me,
             requests,
@@ -318,14 +350,13 @@ impl<S: StateMachine> NodeBuilder<S> {
             system,
             unknown_peers: non_members,
             metrics,
-        } = start(config, env, policy, startup_status, self.driver_options, Box::new(make_replica))
-            .await?;
+        } = start(config, env, policy, startup_status, self.driver_options, make_replica).await?;
 
         // A budget of 1 allows one backup at a time.
         let backups = Arc::new(BackupState { cluster, member: me, budget: MemoryBudget::new(1) });
         let watches_max = limit::value(Limit::Watches, self.watches_max);
-        let node = Node {
-            requests,
+        let shared = Shared {
+            machine: self.machine,
             status,
             placement,
             timeouts,
@@ -340,13 +371,12 @@ impl<S: StateMachine> NodeBuilder<S> {
             backups,
             watch_budget: MemoryBudget::new(watches_max),
             no_old_member_until_ms: Arc::default(),
-            settings,
             metrics,
-            state_machine: PhantomData,
         };
+        let node = Handle { requests, settings, shared: Arc::new(shared) };
 
         join_server.spawn(&node, non_members).await;
-        tokio::task::spawn(upgrade_in_background(WeakNode::downgrade(&node)));
+        tokio::task::spawn(upgrade_in_background(WeakHandle::downgrade(&node)));
         if let Some(limit) = store_bytes_max.filter(|_| !node.is_witness()) {
             spawn_limit_monitor(&node, limit);
         }

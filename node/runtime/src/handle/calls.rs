@@ -3,7 +3,7 @@
 use crate::StateMachine;
 use crate::cluster::control::Call;
 use crate::driver::{CallError, CallId, DriverRequest, INCOMING_CALLS_MAX, IncomingCall, Service};
-use crate::handle::{Deadline, Node};
+use crate::handle::{Deadline, Handle, Node};
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{NodeId, bug};
@@ -41,7 +41,7 @@ impl<S: StateMachine> Node<S> {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
-        self.send_call(Call::Service(request), to, timeout).await
+        self.handle.send_call(Call::Service(request), to, timeout).await
     }
 
     /// Returns a channel that receives the [calls](Self::call) of other members. Pass each response
@@ -51,10 +51,17 @@ impl<S: StateMachine> Node<S> {
     /// A member has one such channel, so this method closes any earlier one. The HTTP router for
     /// rendezvous uses the channel too, and therefore excludes calls of your own.
     pub async fn serve_calls(&self) -> mpsc::Receiver<IncomingCall> {
-        self.serve(Service::Application).await
+        self.handle.serve(Service::Application).await
     }
 
     /// Sends the response to the incoming call with this id.
+    pub async fn respond_to_call(&self, id: CallId, response: Bytes) {
+        self.handle.respond_to_call(id, response).await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::respond_to_call`].
     pub async fn respond_to_call(&self, id: CallId, response: Bytes) {
         // Sending fails only if the member has stopped.
         let _ = self.requests.send(DriverRequest::RespondToCall(id, response)).await;

@@ -4,9 +4,9 @@ use crate::StateMachine;
 use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
 use crate::handle::client_session::ClientSession;
-use crate::handle::{Deadline, Node, NodeInternals};
+use crate::handle::{Deadline, Handle, Node, NodeInternals};
 use crate::state::envelope::{Body, Dedup};
-use crate::state::reply::{Applied, ProposalOutput};
+use crate::state::reply::{AnyApplied, Applied};
 use bytes::Bytes;
 use holm_raft_core::Index;
 use std::fmt;
@@ -57,7 +57,7 @@ impl<S: StateMachine> Client<S> {
     /// After [`Error::ReplyLost`], the command has taken effect. After any other error, the command
     /// never takes effect.
     pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
-        self.propose_until(self.node.proposal_deadline(None), command).await
+        self.propose_until(self.node.handle.proposal_deadline(None), command).await
     }
 
     /// Like [`propose`](Self::propose), with a custom timeout.
@@ -81,9 +81,9 @@ impl<S: StateMachine> Client<S> {
         commands: impl IntoIterator<Item = S::Command>,
     ) -> Result<Applied<Vec<S::Reply>>, Error> {
         let (body, version) = self.node.encode_batch(commands)?;
-        let deadline = self.node.proposal_deadline(None);
-        self.node.require(Capability::Batches, &deadline).await?;
-        self.propose_in_session(deadline, body, version).await.map(ProposalOutput::into_batch)
+        let deadline = self.node.handle.proposal_deadline(None);
+        self.node.handle.require(Capability::Batches, &deadline).await?;
+        self.propose_in_session(deadline, body, version).await.map(AnyApplied::downcast)
     }
 
     async fn propose_until(
@@ -94,7 +94,7 @@ impl<S: StateMachine> Client<S> {
         let version = S::required_version(&command);
         let command = self.node.encode(&command)?;
         let output = self.propose_in_session(deadline, Body::Command(command), version).await;
-        output.map(ProposalOutput::into_applied)
+        output.map(AnyApplied::downcast)
     }
 
     /// Proposes `body`, which needs this `version` of the state, under the next sequence number.
@@ -103,18 +103,22 @@ impl<S: StateMachine> Client<S> {
         deadline: Deadline,
         body: Body,
         version: u32,
-    ) -> Result<ProposalOutput<S::Reply>, Error> {
-        self.node.require_version(version, &deadline).await?;
+    ) -> Result<AnyApplied, Error> {
+        self.node.handle.require_version(version, &deadline).await?;
 
-        let open = || self.node.open_client_session(&deadline);
+        let open = || self.node.handle.open_client_session(&deadline);
         let send = |position| {
-            self.node.propose_with_retries(body.clone(), Dedup::InSession(position), &deadline)
+            self.node.handle.propose_with_retries(
+                body.clone(),
+                Dedup::InSession(position),
+                &deadline,
+            )
         };
         self.session.propose(&deadline, open, send).await
     }
 }
 
-impl<S: StateMachine> Node<S> {
+impl Handle {
     /// Opens a client session, and returns its id.
     pub(super) async fn open_client_session(&self, deadline: &Deadline) -> Result<Index, Error> {
         // A session is opened by an empty command with this deduplication mode.
@@ -123,6 +127,6 @@ impl<S: StateMachine> Node<S> {
 
         // If a retry opens a second session, the unused session simply expires.
         let opened = self.propose_with_retries(empty_command, dedup, deadline).await;
-        Ok(opened.map_err(|error| deadline.not_proposed(error))?.into_session())
+        Ok(opened.map_err(|error| deadline.not_proposed(error))?.index)
     }
 }

@@ -1,7 +1,7 @@
 //! `Deadline`, which bounds how long a caller waits and builds the timeout errors, the
 //! `Settings` of a handle, and the timeouts that follow the links.
 
-use super::Node;
+use super::{Handle, Node};
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::timeouts::Timeouts;
@@ -79,6 +79,13 @@ impl<S: StateMachine> Node<S> {
     /// Returns the timeouts in effect on this member, and the round-trip times that they follow.
     /// The values are updated every ten ticks.
     #[must_use]
+    pub fn timeouts(&self) -> Timeouts {
+        self.handle.timeouts()
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::timeouts`].
     pub fn timeouts(&self) -> Timeouts {
         self.timeouts.borrow().clone()
     }

@@ -20,7 +20,7 @@ impl<S: StateMachine> Node<S> {
         &self,
         select: impl Fn(&S) -> &Outbox<E> + Send + Sync + 'static,
     ) -> Selector<S, E> {
-        let system = Arc::clone(&self.system);
+        let system = Arc::clone(&self.handle.system);
         Arc::new(move |state: &S| {
             let outbox = select(state);
             if system.epoch() != 0 && outbox.last_position() > 0 && !has_changed_epoch(outbox) {

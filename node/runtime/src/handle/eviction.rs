@@ -3,16 +3,15 @@
 //! Older builds cache replies of any size, and all members must reject the same commands. Large
 //! replies are therefore evicted by a log entry, and only once the cache is full.
 
-use crate::StateMachine;
 use crate::cluster::capabilities::Capability;
-use crate::handle::{Deadline, Node};
+use crate::handle::{Deadline, Handle};
 use crate::state::system::Command;
 use std::pin::Pin;
 
 /// The pause after a search of the cache that has freed nothing, in milliseconds.
 const SEARCH_PAUSE_MS: u64 = 1_000;
 
-impl<S: StateMachine> Node<S> {
+impl Handle {
     /// Evicts the large replies from the cache that serves retries, and returns whether a rejected
     /// command may fit now. The future is boxed, because it proposes a command and is itself part
     /// of a proposal.
@@ -63,7 +62,7 @@ mod tests {
         assert_eq!((propose(1, "small").await, propose(2, "small").await), (Ok(1), Ok(1)));
         let key = idempotency_key("large".into(), &cluster[1].encode(&1).unwrap(), u64::MAX);
         for node in cluster.nodes() {
-            node.system.retries().insert(&key, LogTime(0), vec![0; 64 << 20], Index(1));
+            node.handle.system.retries().insert(&key, LogTime(0), vec![0; 64 << 20], Index(1));
         }
         assert_eq!((propose(1, "large").await, propose(1, "new").await), (Ok(0), Ok(2)));
         assert_eq!(propose(2, "large").await, Err(Error::ReplyLost));

@@ -12,13 +12,13 @@
 
 use super::deadline::Settings;
 use super::internals::check_key;
-use super::{Deadline, Node, NodeInternals};
+use super::{Deadline, Handle, Node, NodeInternals};
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capability, Presence};
 use crate::cluster::error::Error;
 use crate::config::blocking::run_blocking;
 use crate::state::envelope::{Body, Dedup, Fingerprint, IdempotencyKey};
-use crate::state::reply::ProposalOutput;
+use crate::state::reply::AnyApplied;
 use bytes::Bytes;
 use holm_raft_core::bug;
 use holm_state::digest::digest;
@@ -54,7 +54,8 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn with_fingerprint(&self, fingerprint: impl AsRef<[u8]>) -> Self {
         let fingerprint = Some(digest(fingerprint.as_ref()));
-        Self { settings: Settings { fingerprint, ..self.settings }, ..self.clone() }
+        let settings = Settings { fingerprint, ..self.handle.settings };
+        Handle { settings, ..self.handle.clone() }.into_node()
     }
 
     /// Like [`with_fingerprint`](Self::with_fingerprint), but the key alone identifies a command.
@@ -63,7 +64,9 @@ impl<S: StateMachine> Node<S> {
     pub fn without_fingerprint(&self) -> Self {
         self.with_fingerprint("")
     }
+}
 
+impl Handle {
     /// Validates the caller's `key`, if there is one, and computes those fingerprints of `command`
     /// that its encoding, `body`, does not determine.
     pub(crate) fn caller_key(
@@ -107,7 +110,7 @@ impl<S: StateMachine> Node<S> {
         body: Body,
         key: Option<CallerKey>,
         deadline: &Deadline,
-    ) -> Result<ProposalOutput<S::Reply>, Error> {
+    ) -> Result<AnyApplied, Error> {
         match key {
             None => self.propose_with_retries(body, Dedup::None, deadline).await,
             // Boxing keeps the future of the usual case small.
@@ -122,7 +125,7 @@ impl<S: StateMachine> Node<S> {
         body: Body,
         key: CallerKey,
         deadline: &Deadline,
-    ) -> Result<ProposalOutput<S::Reply>, Error> {
+    ) -> Result<AnyApplied, Error> {
         let CallerKey { supplied, unordered, bytes } = key;
         let mut input = body.bytes().clone();
         if matches!(body, Body::Batch(_)) {
@@ -203,8 +206,8 @@ mod tests {
     ) -> Result<Applied<i64>, Error> {
         let body = Body::Command(node.encode(&encoding)?);
         let set: HashSet<u8> = (0..items).collect();
-        let key = node.caller_key(Some("key".into()), &set, &body)?;
-        Ok(node.propose_under_key(body, key, &Deadline::new(TIMEOUT)).await?.into_applied())
+        let key = node.handle.caller_key(Some("key".into()), &set, &body)?;
+        Ok(node.handle.propose_under_key(body, key, &Deadline::new(TIMEOUT)).await?.downcast())
     }
 
     /// Proposes a command with the only fingerprint that earlier releases have.
@@ -233,7 +236,7 @@ mod tests {
         let cluster = Cluster::<Counter>::start(3).await;
         cluster.stop([3]).await;
         let mut builder = cluster.builder::<Counter>(3);
-        builder.driver_options.capabilities.protocol = PROTOCOL_OF_0_1_3;
+        builder.options.driver_options.capabilities.protocol = PROTOCOL_OF_0_1_3;
         let old = builder.open(Counter::default()).await.unwrap();
         old.propose(0).await.unwrap();
         wait_for_links(&cluster[1]).await;

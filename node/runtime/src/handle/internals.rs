@@ -1,5 +1,5 @@
-//! [`NodeInternals`], the operations of a handle that the `holm` crate needs for its HTTP server
-//! but does not offer to applications.
+//! The operations of a [`Handle`] that the HTTP server needs, but that applications are not
+//! offered.
 //!
 //! *Records* are write-once values in the system state (Holm's own replicated data), which make
 //! multi-step HTTP requests idempotent. A record is retained as long as an idempotency key.
@@ -16,8 +16,8 @@ use crate::config::metrics::Distribution;
 use crate::driver::CallError;
 use crate::driver::DriverRequest;
 use crate::handle::deadline::Deadline;
-use crate::handle::read::{Consistency, ReadOptions};
-use crate::handle::{BackupStream, Node, RpcError, SnapshotReport, check_size};
+use crate::handle::read::Consistency;
+use crate::handle::{Handle, Node, RpcError, check_size};
 use crate::state::envelope::{Body, Dedup, IdempotencyKey};
 use crate::state::replica;
 use crate::state::system::{Command, SharedState};
@@ -36,131 +36,61 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 
-/// The operations of a [`Node`] that only Holm's own crates use. The `holm` crate does not export
-/// this trait, so the methods are not part of the public API.
+/// Gives Holm's own crates the [`Handle`] of a [`Node`]. The `holm` crate does not export this
+/// trait, so the handle is not part of the public API.
 #[doc(hidden)]
 pub trait NodeInternals<S: StateMachine> {
+    /// Returns the operations that don't depend on the state machine's type.
+    fn handle(&self) -> &Handle;
+}
+
+#[doc(hidden)]
+impl<S: StateMachine> NodeInternals<S> for Node<S> {
+    fn handle(&self) -> &Handle {
+        &self.handle
+    }
+}
+
+impl Handle {
     /// Returns the member's clock.
-    fn clock(&self) -> &dyn Clock;
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.clock
+    }
 
     /// Returns the system state (claims, tickets, session keys) as applied on this member.
-    fn system(&self) -> &SharedState;
+    pub fn system(&self) -> &SharedState {
+        &self.system
+    }
 
     /// Waits until this member has applied every entry that was committed before the call.
-    fn catch_up(&self) -> impl Future<Output = Result<(), Error>> + Send;
+    pub async fn catch_up(&self) -> Result<(), Error> {
+        self.read_system(Consistency::Linearizable, |_, _| ()).await.map(|_| ())
+    }
 
     /// Changes the limit of a member that was opened with a limit on the size of the store.
-    fn set_store_bytes_max(&self, limit: u64, cause: LimitCause);
+    pub fn set_store_bytes_max(&self, limit: u64, cause: LimitCause) {
+        let own_limit = [(self.id(), Some((limit, cause)))].into();
+        self.system.capacity.learn_limits(own_limit, [].into());
+    }
 
     /// Returns how long the cluster remembers idempotency keys, in milliseconds of log time.
-    fn retention_ms(&self) -> u64;
+    pub fn retention_ms(&self) -> u64 {
+        self.settings.retention_ms
+    }
 
     /// Validates a caller's idempotency key and binds the key to a fingerprint of the encoded
     /// `command`.
-    fn idempotency_key(&self, bytes: Bytes, command: &[u8]) -> Result<IdempotencyKey, Error>;
+    pub fn idempotency_key(&self, bytes: Bytes, command: &[u8]) -> Result<IdempotencyKey, Error> {
+        check_key(&bytes)?;
+        Ok(replica::idempotency_key(bytes, command, self.settings.retention_ms))
+    }
 
     /// Records a caller's idempotency key as used, with a no-op command.
     ///
     /// # Errors
     /// [`Error::KeyReused`] if the key was used for another command, or as for
     /// [`propose`](Node::propose).
-    fn reserve_idempotency_key(&self, key: Bytes)
-    -> impl Future<Output = Result<(), Error>> + Send;
-
-    /// Appends an entry that has no effect.
-    fn propose_no_op(&self) -> impl Future<Output = Result<(), Error>> + Send;
-
-    /// Returns the latency distribution of the proposals made on this member, in microseconds.
-    fn proposal_latencies(&self) -> Distribution;
-
-    /// Retries a membership change whose outcome is unknown. Has no effect if the change was
-    /// already made. `original_index` is the log index of the configuration before the first
-    /// attempt.
-    fn retry_change_members(
-        &self,
-        change: Change,
-        options: ChangeOptions,
-        original_index: Index,
-    ) -> impl Future<Output = Result<Index, MembershipError>> + Send;
-
-    /// Updates the status if it is more than a second old, as on an idle member of a large cluster.
-    fn refresh_status(&self) -> impl Future<Output = ()> + Send;
-
-    /// Like [`status_now`](Node::status_now), with the causes of the errors.
-    fn status_with_causes(&self) -> StatusWithCauses;
-
-    /// Requests the status of the member `to` and the URL of its web page, which is empty if the
-    /// member has no page. The error is a message for operators.
-    fn remote_status(
-        &self,
-        to: u64,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<(StatusWithCauses, String), String>> + Send;
-
-    /// Runs [`snapshot`](Node::snapshot) on the member `to`, which may be this member. The error is
-    /// a message for operators.
-    fn snapshot_on(&self, to: u64) -> impl Future<Output = Result<SnapshotReport, String>> + Send;
-
-    /// Like [`backup`](Node::backup), but encodes the file while it is read. `format_max` is the
-    /// newest format version that the reader supports.
-    fn stream_backup(
-        &self,
-        options: ReadOptions,
-        format_max: u32,
-    ) -> impl Future<Output = Result<BackupStream, Error>> + Send;
-
-    /// Stores `value` as a record (a replicated write-once value) under `name`, unless a record
-    /// with that name exists. Returns the value that the record holds afterwards.
-    ///
-    /// # Errors
-    /// As for [`propose`](Node::propose).
-    fn put_record_if_absent(
-        &self,
-        name: &[&[u8]],
-        value: &[u8],
-    ) -> impl Future<Output = Result<Vec<u8>, Error>> + Send;
-
-    /// Returns the value of the record `name` in this member's applied state.
-    fn record(&self, name: &[&[u8]]) -> Option<Vec<u8>>;
-
-    /// Encrypts the value of a record, which would otherwise be readable in the log. Decryption
-    /// requires `key`, and the cluster's secret if there is one.
-    fn encrypt_record(&self, key: &[u8], plaintext: &[u8]) -> Vec<u8>;
-
-    /// Decrypts the value of a record, trying each of the cluster's secrets. Returns `None` if the
-    /// value was encrypted with another key or secret.
-    fn decrypt_record(&self, key: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>>;
-}
-
-#[doc(hidden)]
-impl<S: StateMachine> NodeInternals<S> for Node<S> {
-    fn clock(&self) -> &dyn Clock {
-        &*self.clock
-    }
-
-    fn system(&self) -> &SharedState {
-        &self.system
-    }
-
-    async fn catch_up(&self) -> Result<(), Error> {
-        self.read_system(Consistency::Linearizable, |_, _| ()).await.map(|_| ())
-    }
-
-    fn set_store_bytes_max(&self, limit: u64, cause: LimitCause) {
-        let own_limit = [(self.id(), Some((limit, cause)))].into();
-        self.system.capacity.learn_limits(own_limit, [].into());
-    }
-
-    fn retention_ms(&self) -> u64 {
-        self.settings.retention_ms
-    }
-
-    fn idempotency_key(&self, bytes: Bytes, command: &[u8]) -> Result<IdempotencyKey, Error> {
-        check_key(&bytes)?;
-        Ok(replica::idempotency_key(bytes, command, self.settings.retention_ms))
-    }
-
-    async fn reserve_idempotency_key(&self, key: Bytes) -> Result<(), Error> {
+    pub async fn reserve_idempotency_key(&self, key: Bytes) -> Result<(), Error> {
         // `AdvanceClock` serves as the no-op command that carries the key.
         let bytes = Command::AdvanceClock.encode();
         let dedup = Dedup::Keyed(replica::system_idempotency_key(key, &bytes, self.retention_ms()));
@@ -170,15 +100,20 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         Ok(())
     }
 
-    async fn propose_no_op(&self) -> Result<(), Error> {
+    /// Appends an entry that has no effect.
+    pub async fn propose_no_op(&self) -> Result<(), Error> {
         self.propose_system(&Command::AdvanceClock).await.map(|_| ())
     }
 
-    fn proposal_latencies(&self) -> Distribution {
+    /// Returns the latency distribution of the proposals made on this member, in microseconds.
+    pub fn proposal_latencies(&self) -> Distribution {
         self.metrics.proposal_latency_histogram()
     }
 
-    async fn retry_change_members(
+    /// Retries a membership change whose outcome is unknown. Has no effect if the change was
+    /// already made. `original_index` is the log index of the configuration before the first
+    /// attempt.
+    pub async fn retry_change_members(
         &self,
         change: Change,
         options: ChangeOptions,
@@ -188,7 +123,8 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         self.request_change(change, options, expect, Attempt::Retry).await
     }
 
-    async fn refresh_status(&self) {
+    /// Updates the status if it is more than a second old, as on an idle member of a large cluster.
+    pub async fn refresh_status(&self) {
         // The last status of a member that is stopped or overloaded is better than none.
         let (reply, response) = oneshot::channel();
         if self.send_request(DriverRequest::RefreshStatus(reply)).is_ok() {
@@ -196,7 +132,8 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         }
     }
 
-    fn status_with_causes(&self) -> StatusWithCauses {
+    /// Like [`status_now`](Node::status_now), with the causes of the errors.
+    pub fn status_with_causes(&self) -> StatusWithCauses {
         let status = self.status.borrow();
         let error_causes = self.system.error_causes().clone();
         let writes = Some(*self.system.write_health());
@@ -213,7 +150,9 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         }
     }
 
-    async fn remote_status(
+    /// Requests the status of the member `to` and the URL of its web page, which is empty if the
+    /// member has no page. The error is a message for operators.
+    pub async fn remote_status(
         &self,
         to: u64,
         timeout: Duration,
@@ -231,19 +170,16 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         Ok((response.status, response.page_url.to_owned()))
     }
 
-    async fn snapshot_on(&self, to: u64) -> Result<SnapshotReport, String> {
-        self.request_snapshot(to).await
-    }
-
-    async fn stream_backup(
+    /// Stores `value` as a record (a replicated write-once value) under `name`, unless a record
+    /// with that name exists. Returns the value that the record holds afterwards.
+    ///
+    /// # Errors
+    /// As for [`propose`](Node::propose).
+    pub async fn put_record_if_absent(
         &self,
-        options: ReadOptions,
-        format_max: u32,
-    ) -> Result<BackupStream, Error> {
-        self.start_backup_stream(options, format_max).await
-    }
-
-    async fn put_record_if_absent(&self, name: &[&[u8]], value: &[u8]) -> Result<Vec<u8>, Error> {
+        name: &[&[u8]],
+        value: &[u8],
+    ) -> Result<Vec<u8>, Error> {
         // The command carries a deadline in log time, which this member can only estimate.
         let mut now = self.system.capped_now().0;
         loop {
@@ -263,11 +199,14 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         }
     }
 
-    fn record(&self, name: &[&[u8]]) -> Option<Vec<u8>> {
+    /// Returns the value of the record `name` in this member's applied state.
+    pub fn record(&self, name: &[&[u8]]) -> Option<Vec<u8>> {
         self.system.with_state(|state, _| RecordKey::new(name).get(state))
     }
 
-    fn encrypt_record(&self, key: &[u8], plaintext: &[u8]) -> Vec<u8> {
+    /// Encrypts the value of a record, which would otherwise be readable in the log. Decryption
+    /// requires `key`, and the cluster's secret if there is one.
+    pub fn encrypt_record(&self, key: &[u8], plaintext: &[u8]) -> Vec<u8> {
         // The result is a random nonce, followed by the ciphertext and its authentication tag.
         let nonce =
             [(); NONCE_BYTES / size_of::<u64>()].map(|()| self.entropy.draw().to_le_bytes());
@@ -282,7 +221,9 @@ impl<S: StateMachine> NodeInternals<S> for Node<S> {
         [&nonce[..], &ciphertext].concat()
     }
 
-    fn decrypt_record(&self, key: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
+    /// Decrypts the value of a record, trying each of the cluster's secrets. Returns `None` if the
+    /// value was encrypted with another key or secret.
+    pub fn decrypt_record(&self, key: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
         let (nonce, ciphertext) = ciphertext.split_first_chunk::<NONCE_BYTES>()?;
         let mut plaintext = vec![0; ciphertext.len().checked_sub(TAG_BYTES)?];
 
@@ -334,7 +275,7 @@ mod tests {
             let delete = Command::Delete { key: "key".into(), expect: None };
             let index = cluster[1].propose(delete).await.unwrap().index.0;
             let (StatusWithCauses { status, .. }, _) =
-                cluster[1].remote_status(2, Duration::from_secs(60)).await.unwrap();
+                cluster[1].handle.remote_status(2, Duration::from_secs(60)).await.unwrap();
             assert!(status.last >= index, "the log ends at {}, before {index}", status.last);
         }
     }

@@ -27,7 +27,7 @@ use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
 use crate::handle::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError, Tickets};
-use crate::handle::{Deadline, Node};
+use crate::handle::{Deadline, Handle, Node, Untyped};
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use holm_raft_core::{MemberId, bug};
 use holm_state::extension::Extension;
@@ -133,7 +133,7 @@ impl<S: StateMachine> Node<S> {
         node: Option<u64>,
         ttl: Duration,
     ) -> Result<JoinTicket, TicketError> {
-        self.issue_join_ticket(node, ttl, TicketKind::Voter).await
+        self.handle.invite(node, ttl).await
     }
 
     /// Like [`invite`](Self::invite), but the new member stays a learner until it is
@@ -150,8 +150,7 @@ impl<S: StateMachine> Node<S> {
         node: Option<u64>,
         ttl: Duration,
     ) -> Result<JoinTicket, TicketError> {
-        bug!(LearnerTicketGrantsVote => return self.invite(node, ttl).await);
-        self.issue_join_ticket(node, ttl, TicketKind::Learner).await
+        self.handle.invite_learner(node, ttl).await
     }
 
     /// Like [`invite`](Self::invite), but the new member is the cluster's witness, which relays and
@@ -164,6 +163,36 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// As for [`invite`](Self::invite).
+    pub async fn invite_witness(
+        &self,
+        node: Option<u64>,
+        ttl: Duration,
+    ) -> Result<JoinTicket, TicketError> {
+        self.handle.invite_witness(node, ttl).await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::invite`].
+    pub async fn invite(
+        &self,
+        node: Option<u64>,
+        ttl: Duration,
+    ) -> Result<JoinTicket, TicketError> {
+        self.issue_join_ticket(node, ttl, TicketKind::Voter).await
+    }
+
+    /// Implements [`Node::invite_learner`].
+    pub async fn invite_learner(
+        &self,
+        node: Option<u64>,
+        ttl: Duration,
+    ) -> Result<JoinTicket, TicketError> {
+        bug!(LearnerTicketGrantsVote => return self.invite(node, ttl).await);
+        self.issue_join_ticket(node, ttl, TicketKind::Learner).await
+    }
+
+    /// Implements [`Node::invite_witness`].
     pub async fn invite_witness(
         &self,
         node: Option<u64>,
@@ -247,7 +276,7 @@ impl<S: StateMachine> Node<S> {
     fn next_free_id(
         &self,
         members: &Members,
-        reservations: &Tickets<S>,
+        reservations: &Tickets<Untyped>,
         reserved: Option<u64>,
     ) -> u64 {
         let highest = members.members.last().map_or(0, |last| last.node);

@@ -1,10 +1,12 @@
 //! [`Leadership`], the handle for work that only the leader should do.
 
 use super::deadline::{Deadline, Settings};
-use super::{Node, ProposeOptions};
+use super::{Handle, Node, ProposeOptions};
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::status::Status;
+use crate::handle::member::Shared;
+use crate::handle::read::ReadOptions;
 use crate::state::reply::Applied;
 use holm_raft_core::{Term, bug};
 use std::fmt;
@@ -51,31 +53,34 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     /// [`Error::Stopped`].
     pub async fn lead(&self) -> Result<Leadership<S>, Error> {
-        self.require_data()?;
+        self.handle.require_data()?;
 
         loop {
             // A stop also ends the wait, but without a term.
-            let term = self.wait_for_status(|status| {
+            let term = self.handle.wait_for_status(|status| {
                 if status.stopped.is_some() { Some(None) } else { own_term(status).map(Some) }
             });
-            let term = term.await.ok_or_else(|| self.stopped_error())?;
+            let term = term.await.ok_or_else(|| self.handle.stopped_error())?;
 
-            let settings = Settings { leader_term: Some(Term(term)), ..self.settings };
-            let leadership = Leadership { node: Node { settings, ..self.clone() }, term };
+            let settings = Settings { leader_term: Some(Term(term)), ..self.handle.settings };
+            let leadership =
+                Leadership { node: Handle { settings, ..self.handle.clone() }.into_node(), term };
             bug!(LeadsBeforeCatchingUp => return Ok(leadership));
 
             // The read index is at least that of this term's first entry (thesis §6.4). The read
             // also proves that a quorum has accepted a leader since this method was called.
-            let is_caught_up = self.read(|_| ()).await.is_ok();
-            if is_caught_up && own_term(&self.status.borrow()) == Some(term) {
+            let is_caught_up = self.handle.read_barrier(ReadOptions::default()).await.is_ok();
+            if is_caught_up && own_term(&self.handle.status.borrow()) == Some(term) {
                 return Ok(leadership);
             }
 
             // A read can fail immediately, for example if the member is busy.
-            self.pause_before_retry(&Deadline::new(std::time::Duration::MAX)).await;
+            self.handle.pause_before_retry(&Deadline::new(std::time::Duration::MAX)).await;
         }
     }
+}
 
+impl Shared {
     /// Waits until `condition` returns a value. Only changes of leadership cause a new check.
     pub(super) async fn wait_for_status<T>(&self, condition: impl Fn(&Status) -> Option<T>) -> T {
         loop {
@@ -106,7 +111,7 @@ impl<S: StateMachine> Leadership<S> {
     /// Waits until this member has stepped down, has learnt of a later term, or has stopped.
     pub async fn ended(&self) {
         let has_ended = |status: &Status| (own_term(status) != Some(self.term)).then_some(());
-        self.node.wait_for_status(has_ended).await;
+        self.node.handle.wait_for_status(has_ended).await;
     }
 
     /// Like [`Node::propose`], but the command is never forwarded, and never appended in a later

@@ -7,7 +7,7 @@ use crate::cluster::error::Error;
 use crate::compat::releases::{decode_response, encode_response};
 use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::store_limits::Announcement;
-use crate::handle::{Node, RpcError, WeakNode};
+use crate::handle::{Handle, Node, RpcError, WeakHandle};
 use crate::state::system::Command;
 use bytes::Bytes;
 use holm_raft_core::bug;
@@ -80,6 +80,13 @@ impl<S: StateMachine> Node<S> {
     /// A member whose log lacks entries that its database has applied can't take a snapshot until a
     /// leader has resent them. Without a quorum, it returns the error of its empty entry.
     pub async fn snapshot(&self) -> Result<SnapshotReport, Error> {
+        self.handle.snapshot().await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::snapshot`].
+    pub async fn snapshot(&self) -> Result<SnapshotReport, Error> {
         match self.unless_blocked(self.default_timeout(), Box::pin(self.compact())).await {
             // A failed `sync` stops the member, which may publish the reason only a moment later.
             Err(Error::Stopped { .. }) => Err(self.wait_for_stop_error().await),
@@ -124,8 +131,9 @@ impl<S: StateMachine> Node<S> {
         Ok(SnapshotReport { index, snapshot_bytes, disk_bytes_before, disk_bytes_after, complete })
     }
 
-    /// Runs [`snapshot`](Self::snapshot) on the member `to`. The error is a message for operators.
-    pub(super) async fn request_snapshot(&self, to: u64) -> Result<SnapshotReport, String> {
+    /// Runs [`snapshot`](Node::snapshot) on the member `to`, which may be this member. The error is
+    /// a message for operators.
+    pub async fn snapshot_on(&self, to: u64) -> Result<SnapshotReport, String> {
         if to == self.id() {
             return self.snapshot().await.map_err(|error| error.to_string());
         }
@@ -253,9 +261,9 @@ pub(super) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) ->
 }
 
 /// Spawns the task that serves maintenance calls until the member stops.
-pub(super) async fn spawn_maintenance<S: StateMachine>(node: &Node<S>) {
+pub(super) async fn spawn_maintenance(node: &Handle) {
     let mut calls = node.serve(Service::Maintenance).await;
-    let weak = WeakNode::downgrade(node);
+    let weak = WeakHandle::downgrade(node);
 
     tokio::task::spawn(async move {
         let mut tasks: Vec<(u64, JoinHandle<()>)> = Vec::new();

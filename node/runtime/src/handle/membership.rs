@@ -13,7 +13,7 @@ use crate::cluster::members::{
 };
 use crate::driver::DriverRequest;
 use crate::handle::read::{Consistency, ReadOptions};
-use crate::handle::{Deadline, Effect, Node};
+use crate::handle::{Deadline, Effect, Handle, Node};
 use holm_raft_core::{Index, bug};
 use tokio::sync::oneshot;
 
@@ -25,7 +25,7 @@ impl<S: StateMachine> Node<S> {
     /// [`Error::Unavailable`] if no leader with a quorum confirms the read before the timeout.
     /// [`members_local`](Self::members_local) works without a leader.
     pub async fn members(&self) -> Result<Members, Error> {
-        self.members_with(ReadOptions::default()).await
+        self.handle.members().await
     }
 
     /// Like [`members`](Self::members), with a custom consistency level and timeout.
@@ -33,12 +33,7 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     /// As for [`members`](Self::members).
     pub async fn members_with(&self, options: ReadOptions) -> Result<Members, Error> {
-        if options.consistency != Consistency::Local {
-            // After the read, this member has applied the read index and knows the configuration at
-            // that index.
-            self.read_with(options, |_| ()).await?;
-        }
-        self.members_local().await
+        self.handle.members_with(options).await
     }
 
     /// Returns the members according to this member's latest configuration, which may be stale.
@@ -47,9 +42,7 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     /// [`Error::Busy`] or [`Error::Stopped`].
     pub async fn members_local(&self) -> Result<Members, Error> {
-        let (reply, response) = oneshot::channel();
-        self.send_request(DriverRequest::Members { reply })?;
-        response.await.map_err(|_| self.stopped_error())
+        self.handle.members_local().await
     }
 
     /// Changes the cluster's membership and waits until the change is committed. Can be called on
@@ -67,8 +60,7 @@ impl<S: StateMachine> Node<S> {
         change: Change,
         expect: Option<Index>,
     ) -> Result<Index, MembershipError> {
-        bug!(ChangeReturnsEarly => return Ok(Index(self.members_local().await?.index)));
-        self.change_members_with(change, ChangeOptions { expect, ..Default::default() }).await
+        self.handle.change_members(change, expect).await
     }
 
     /// Like [`change_members`](Self::change_members), with a custom timeout or with permission for
@@ -77,6 +69,64 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// As for [`change_members`](Self::change_members).
+    pub async fn change_members_with(
+        &self,
+        change: Change,
+        options: ChangeOptions,
+    ) -> Result<Index, MembershipError> {
+        self.handle.change_members_with(change, options).await
+    }
+
+    /// Transfers leadership to the voter `to`, or to the preferred up-to-date voter if `to` is
+    /// `None`. Can be called on any member. Waits for the new leader and returns its id.
+    ///
+    /// Proposals wait during the transfer. If the transfer fails, the old leader accepts proposals
+    /// again after two election timeouts.
+    ///
+    /// # Errors
+    /// [`MembershipError::Refused`] with the reason. The reason is [`Refusal::NotTakenOver`] if
+    /// `to` does not become leader; the transfer is not retried. [`Error::Unknown`] if the request
+    /// times out during the transfer, or if `to` is `None`, the leader's response was lost, and the
+    /// leader has not changed.
+    pub async fn transfer(&self, to: Option<u64>) -> Result<u64, MembershipError> {
+        self.handle.transfer(to).await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::members`].
+    pub async fn members(&self) -> Result<Members, Error> {
+        self.members_with(ReadOptions::default()).await
+    }
+
+    /// Implements [`Node::members_with`].
+    pub async fn members_with(&self, options: ReadOptions) -> Result<Members, Error> {
+        if options.consistency != Consistency::Local {
+            // After the read, this member has applied the read index and knows the configuration at
+            // that index.
+            self.read_barrier(options).await?;
+        }
+        self.members_local().await
+    }
+
+    /// Implements [`Node::members_local`].
+    pub async fn members_local(&self) -> Result<Members, Error> {
+        let (reply, response) = oneshot::channel();
+        self.send_request(DriverRequest::Members { reply })?;
+        response.await.map_err(|_| self.stopped_error())
+    }
+
+    /// Implements [`Node::change_members`].
+    pub async fn change_members(
+        &self,
+        change: Change,
+        expect: Option<Index>,
+    ) -> Result<Index, MembershipError> {
+        bug!(ChangeReturnsEarly => return Ok(Index(self.members_local().await?.index)));
+        self.change_members_with(change, ChangeOptions { expect, ..Default::default() }).await
+    }
+
+    /// Implements [`Node::change_members_with`].
     pub async fn change_members_with(
         &self,
         change: Change,
@@ -178,17 +228,7 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Transfers leadership to the voter `to`, or to the preferred up-to-date voter if `to` is
-    /// `None`. Can be called on any member. Waits for the new leader and returns its id.
-    ///
-    /// Proposals wait during the transfer. If the transfer fails, the old leader accepts proposals
-    /// again after two election timeouts.
-    ///
-    /// # Errors
-    /// [`MembershipError::Refused`] with the reason. The reason is [`Refusal::NotTakenOver`] if
-    /// `to` does not become leader; the transfer is not retried. [`Error::Unknown`] if the request
-    /// times out during the transfer, or if `to` is `None`, the leader's response was lost, and the
-    /// leader has not changed.
+    /// Implements [`Node::transfer`].
     pub async fn transfer(&self, to: Option<u64>) -> Result<u64, MembershipError> {
         let deadline = Deadline::new(self.default_timeout());
         loop {

@@ -5,13 +5,15 @@
 //! watch sends its closure with each call of [`Watch::next`], and gets the closure back together
 //! with the result.
 
+use super::machine::downcast;
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::problem::StateProblem;
-use crate::driver::memory_budget::Reservation;
+use crate::driver::memory_budget::{MemoryBudget, Reservation};
 use crate::driver::{DriverRequest, ReadMode};
-use crate::handle::{Deadline, Node};
-use crate::state::reply::{AnyRead, BoxedRead, RequestError, Watcher};
+use crate::handle::{Deadline, Handle, Node};
+use crate::state::reply::{AnyRead, ReadAttempt, RequestError, Watcher};
+use crate::state::system::{LogPosition, State};
 use holm_raft_core::Index;
 use holm_raft_core::limit::{self, Limit};
 use std::any::Any;
@@ -20,7 +22,7 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::thread;
 use std::time::Duration;
@@ -162,8 +164,64 @@ impl<S: StateMachine> Node<S> {
         options: ReadOptions,
         read: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<ReadResult<R>, Error> {
+        self.handle.read_any(options, move |state| read(downcast(state))).await
+    }
+}
+
+impl Handle {
+    /// Waits until this member's state has the consistency in `options`, and returns its index.
+    ///
+    /// # Errors
+    /// As for [`Node::read_with`].
+    pub async fn read_barrier(&self, options: ReadOptions) -> Result<Index, Error> {
+        Ok(self.read_any(options, |_| ()).await?.index)
+    }
+
+    /// Runs `read` on the system state (Holm's own replicated data, such as leases and session
+    /// keys) with the given consistency level.
+    ///
+    /// # Errors
+    /// As for [`read_with`](Node::read_with).
+    pub(crate) async fn read_system<R>(
+        &self,
+        consistency: Consistency,
+        read: impl FnOnce(&State, LogPosition) -> R,
+    ) -> Result<ReadResult<R>, Error> {
+        let options = ReadOptions { consistency, timeout: None };
+        // One task applies log entries to both the system state and the application's state. After
+        // an empty read of the application's state, the system state therefore has the requested
+        // consistency too.
+        self.read_barrier(options).await?;
+        if matches!(consistency, Consistency::Linearizable | Consistency::Lease) {
+            // From now on, the state is known to be no older than before the last restart.
+            self.system.set_caught_up();
+        }
+
+        Ok(self.system.with_state(|state, position| ReadResult {
+            value: read(state, position),
+            index: position.index,
+        }))
+    }
+
+    /// Runs `read` on the state. Only this function is compiled again for each closure.
+    pub(super) async fn read_any<R: Send + 'static, F: FnOnce(&dyn Any) -> R + Send + 'static>(
+        &self,
+        options: ReadOptions,
+        read: F,
+    ) -> Result<ReadResult<R>, Error> {
+        let (shared, response) = SharedRead::new(read);
+        let index = self.read_with_retries(options, Arc::clone(&shared) as _, response).await?;
+        Ok(ReadResult { value: shared.take_value(), index })
+    }
+
+    /// Makes attempts until one has run the closure, and returns the index of the state it saw.
+    async fn read_with_retries(
+        &self,
+        options: ReadOptions,
+        read: Arc<dyn AnyRead>,
+        mut response: oneshot::Receiver<Index>,
+    ) -> Result<Index, Error> {
         let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
-        let (mut response, read) = SharedRead::new(read);
 
         let mode = match options.consistency {
             Consistency::Linearizable => ReadMode::ReadIndex,
@@ -181,13 +239,13 @@ impl<S: StateMachine> Node<S> {
             // Each attempt has a short deadline, so that a lost ReadIndex request is repeated well
             // before the caller's timeout.
             let attempt = self.attempt_within(&deadline);
-            let (serve, failure_receiver) = read.new_attempt();
+            let (serve, failure_receiver) = ReadAttempt::new(Arc::clone(&read));
             let deadline_ms = self.clock_deadline_ms(&attempt);
             self.send_request(DriverRequest::Read { mode, deadline: deadline_ms, serve })?;
 
             let failure =
-                match attempt.run(read.await_result(&mut response, failure_receiver)).await {
-                    Some(Ok(result)) => return Ok(result),
+                match attempt.run(await_result(&*read, &mut response, failure_receiver)).await {
+                    Some(Ok(index)) => return Ok(index),
                     Some(Err(Some(failure))) => failure,
                     // A failure without a reason means that the member has stopped.
                     Some(Err(None)) => return Err(self.wait_for_stop_error().await),
@@ -209,28 +267,29 @@ impl<S: StateMachine> Node<S> {
 
     /// Runs the read closure once this member has applied the index `from`. Contacts no other
     /// member.
-    async fn read_at_index<R: Send + 'static>(
+    async fn read_at_index(
         &self,
         from: Index,
         deadline: &Deadline,
-        mut response: ResultReceiver<R>,
-        read: SharedRead<S, R>,
-    ) -> Result<ReadResult<R>, Error> {
-        let (serve, failure_receiver) = read.new_attempt();
+        mut response: oneshot::Receiver<Index>,
+        read: Arc<dyn AnyRead>,
+    ) -> Result<Index, Error> {
+        let (serve, failure_receiver) = ReadAttempt::new(Arc::clone(&read));
         self.send_request(DriverRequest::ReadLocal {
             from,
             deadline: self.clock_deadline_ms(deadline),
             serve,
         })?;
 
-        let failure = match deadline.run(read.await_result(&mut response, failure_receiver)).await {
-            Some(Ok(result)) => return Ok(result),
-            Some(Err(Some(failure))) => failure,
-            // A failure without a reason means that the member has stopped.
-            Some(Err(None)) => return Err(self.wait_for_stop_error().await),
-            // A timeout. `Refused` is reported as `Error::Unavailable`.
-            None => RequestError::Refused,
-        };
+        let failure =
+            match deadline.run(await_result(&*read, &mut response, failure_receiver)).await {
+                Some(Ok(index)) => return Ok(index),
+                Some(Err(Some(failure))) => failure,
+                // A failure without a reason means that the member has stopped.
+                Some(Err(None)) => return Err(self.wait_for_stop_error().await),
+                // A timeout. `Refused` is reported as `Error::Unavailable`.
+                None => RequestError::Refused,
+            };
 
         // A busy state machine can be the cause only if the entry was ready to be applied.
         let is_committed = from.0 <= self.status.borrow().commit;
@@ -253,93 +312,73 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
-/// Receives the result or the panic of the read closure, from whichever attempt ran the closure.
-pub(crate) type ResultReceiver<R> = oneshot::Receiver<thread::Result<ReadResult<R>>>;
+/// Waits until any attempt has run the closure, or the current attempt has failed. Returns
+/// `Err(None)` if the member has stopped.
+async fn await_result(
+    read: &dyn AnyRead,
+    response: &mut oneshot::Receiver<Index>,
+    failure_receiver: oneshot::Receiver<RequestError>,
+) -> Result<Index, Option<RequestError>> {
+    let attempt_result = tokio::select! {
+        biased;
+        index = &mut *response => return index.map_err(|_| None),
+        failure = failure_receiver => failure,
+    };
 
-type ReadClosure<S, R> = Box<dyn FnOnce(&S) -> R + Send>;
+    match attempt_result {
+        Ok(failure) => Err(Some(failure)),
+        // The driver has stopped and dropped the attempt.
+        Err(_) if read.is_waiting() => Err(None),
+        // The closure is running or has just finished.
+        Err(_) => response.await.map_err(|_| None),
+    }
+}
 
 /// A caller's read closure, shared between all attempts of the read. The first attempt that is
 /// served runs the closure, even if the caller has started a later attempt.
-pub(crate) struct SharedRead<S, R>(Arc<Mutex<Option<ClosureAndSender<S, R>>>>);
+pub(crate) struct SharedRead<F, R>(Mutex<ReadSlots<F, R>>);
 
-type ClosureAndSender<S, R> = (ReadClosure<S, R>, oneshot::Sender<thread::Result<ReadResult<R>>>);
-
-/// One attempt of a read, as sent to the driver.
-struct ReadAttempt<S, R> {
-    pending: SharedRead<S, R>,
-    failure_sender: oneshot::Sender<RequestError>,
+struct ReadSlots<F, R> {
+    /// The closure until it runs, and the channel that then receives the state's index.
+    pending: Option<(F, oneshot::Sender<Index>)>,
+    result: Option<thread::Result<R>>,
 }
 
-impl<S: StateMachine, R: Send + 'static> SharedRead<S, R> {
-    /// Wraps the closure `read`. Also returns the channel that receives the closure's result.
-    pub(crate) fn new(read: impl FnOnce(&S) -> R + Send + 'static) -> (ResultReceiver<R>, Self) {
-        let (result_sender, result_receiver) = oneshot::channel();
-        let read: ReadClosure<S, R> = Box::new(read);
-        (result_receiver, Self(Arc::new(Mutex::new(Some((read, result_sender))))))
+impl<F: FnOnce(&dyn Any) -> R, R> SharedRead<F, R> {
+    pub(crate) fn new(read: F) -> (Arc<Self>, oneshot::Receiver<Index>) {
+        let (sender, response) = oneshot::channel();
+        let slots = ReadSlots { pending: Some((read, sender)), result: None };
+        (Arc::new(Self(Mutex::new(slots))), response)
     }
 
-    /// Creates an attempt for the driver, and the channel that receives the reason if the attempt
-    /// fails.
-    pub(crate) fn new_attempt(&self) -> (BoxedRead, oneshot::Receiver<RequestError>) {
-        let (failure_sender, failure_receiver) = oneshot::channel();
-        let pending = Self(Arc::clone(&self.0));
-        (Box::new(ReadAttempt { pending, failure_sender }), failure_receiver)
+    /// Returns the result of the closure, or resumes its panic.
+    fn take_value(&self) -> R {
+        let result = self.lock().result.take();
+        or_resume_panic(result.expect("the closure has run"))
     }
 
-    /// Returns whether the caller is still waiting and no attempt has run the closure.
+    fn lock(&self) -> MutexGuard<'_, ReadSlots<F, R>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<F: FnOnce(&dyn Any) -> R + Send, R: Send> AnyRead for SharedRead<F, R> {
+    fn run(&self, state: &dyn Any, index: Index) {
+        let Some((read, sender)) = self.lock().pending.take() else { return };
+        if sender.is_closed() {
+            return;
+        }
+
+        // The closure runs outside the lock, so that a slow one can't block the driver.
+        let result = catch_panic(|| read(state));
+        self.lock().result = Some(result);
+
+        // Sending fails if the caller has stopped waiting.
+        let _ = sender.send(index);
+    }
+
     fn is_waiting(&self) -> bool {
-        let pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        pending.as_ref().is_some_and(|(_, result_sender)| !result_sender.is_closed())
-    }
-
-    /// Waits for the result of the read or for the failure of the current attempt. Returns
-    /// `Err(None)` if the member has stopped. Resumes a panic of the closure.
-    pub(crate) async fn await_result(
-        &self,
-        result_receiver: &mut ResultReceiver<R>,
-        failure_receiver: oneshot::Receiver<RequestError>,
-    ) -> Result<ReadResult<R>, Option<RequestError>> {
-        let attempt_result = tokio::select! {
-            biased;
-            result = &mut *result_receiver => return result.map(or_resume_panic).map_err(|_| None),
-            failure = failure_receiver => failure,
-        };
-
-        match attempt_result {
-            Ok(failure) => Err(Some(failure)),
-            // The driver has stopped and dropped the attempt.
-            Err(_) if self.is_waiting() => Err(None),
-            // The closure is running or has just finished.
-            Err(_) => result_receiver.await.map(or_resume_panic).map_err(|_| None),
-        }
-    }
-}
-
-impl<S: StateMachine, R: Send + 'static> AnyRead for ReadAttempt<S, R> {
-    /// Runs the closure on `state` unless an earlier attempt has run it, or reports why the attempt
-    /// failed.
-    fn serve(self: Box<Self>, state: Result<(&dyn Any, Index), RequestError>) {
-        match state {
-            Ok((state, index)) => {
-                let closure_and_sender =
-                    self.pending.0.lock().ok().and_then(|mut pending| pending.take());
-                if let Some((read, result_sender)) = closure_and_sender
-                    && !result_sender.is_closed()
-                {
-                    let state = state.downcast_ref().expect("a node has one state machine");
-                    let result = catch_panic(|| ReadResult { value: read(state), index });
-                    // Sending fails if the caller has stopped waiting.
-                    let _ = result_sender.send(result);
-                }
-            }
-            Err(failure) => {
-                let _ = self.failure_sender.send(failure);
-            }
-        }
-    }
-
-    fn is_abandoned(&self) -> bool {
-        !self.pending.is_waiting()
+        self.lock().pending.as_ref().is_some_and(|(_, sender)| !sender.is_closed())
     }
 }
 
@@ -440,13 +479,22 @@ impl<S: StateMachine> Node<S> {
         &self,
         select: impl FnMut(&S) -> Option<R> + Send + 'static,
     ) -> Result<Watch<S, R>, Error> {
-        self.require_data()?;
-        let reservation = self.watch_budget.reserve(1);
+        self.watch_within(&self.handle.watch_budget, select)
+    }
+
+    /// Like [`watch`](Self::watch), but counts the stream against `budget`.
+    pub(super) fn watch_within<R: Send + 'static>(
+        &self,
+        budget: &Arc<MemoryBudget>,
+        select: impl FnMut(&S) -> Option<R> + Send + 'static,
+    ) -> Result<Watch<S, R>, Error> {
+        self.handle.require_data()?;
+        let reservation = budget.reserve(1);
         limit::is_hit(Limit::Watches, reservation.is_none());
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::Watches.name() })?;
 
         let closure = Some(Closure { select: Box::new(select), last_index: None });
-        let requests = self.requests.downgrade();
+        let requests = self.handle.requests.downgrade();
         Ok(Watch { requests, closure, in_flight: None, _reservation: reservation })
     }
 }
@@ -537,7 +585,7 @@ impl<S: StateMachine, R: Send + 'static> Watcher for ActiveWatch<S, R> {
             return true;
         }
 
-        let state = state.downcast_ref().expect("a node has one state machine");
+        let state = downcast(state);
         // `None` from the closure means "keep waiting". A value or a panic ends the wait.
         let Some(outcome) = catch_panic(|| (closure.select)(state)).transpose() else {
             return true;

@@ -4,12 +4,12 @@
 #[cfg(test)]
 mod tests;
 
-use crate::StateMachine;
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence, Survey};
 use crate::cluster::error::Error;
 use crate::cluster::status::Status;
 use crate::driver::DriverRequest;
-use crate::handle::{Deadline, Node, WeakNode};
+use crate::handle::read::ReadOptions;
+use crate::handle::{Deadline, Handle, WeakHandle};
 use crate::state::envelope::{Body, Dedup};
 use holm_raft_core::bug;
 use holm_state::extension::Extension;
@@ -21,7 +21,7 @@ const CONNECT_GRACE: Duration = Duration::from_secs(1);
 /// The pause between two attempts of a leader to upgrade the state.
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(1);
 
-impl<S: StateMachine> Node<S> {
+impl Handle {
     /// Checks that the cluster may use `needed`, and returns all capabilities that the request may
     /// use. Returns at once if the applied state already uses `needed`.
     ///
@@ -42,7 +42,7 @@ impl<S: StateMachine> Node<S> {
 
         let first_use = Box::pin(async {
             // The local state may lack an earlier use, or the current members.
-            self.read_within(deadline.remaining(), |_| ()).await?;
+            self.read_barrier(ReadOptions::default().with_timeout(deadline.remaining())).await?;
             self.negotiate(needed, deadline).await
         });
         let result = first_use.await.map_err(|error| deadline.not_proposed(error))?;
@@ -112,7 +112,7 @@ impl<S: StateMachine> Node<S> {
         self.propose_version(supported.automatic_version).await?;
 
         if is_extension_due && supported.includes(Capability::Extension(Extension::AUTOMATIC)) {
-            let body = Body::Command((S::HOLM_HOOKS.upgrade_command)().into());
+            let body = Body::Command((self.machine.upgrade_command)().into());
             let deadline = Deadline::new(self.default_timeout());
             self.propose_with_retries(body, Dedup::Idempotent, &deadline).await?;
             tracing::info!(
@@ -124,15 +124,15 @@ impl<S: StateMachine> Node<S> {
 }
 
 /// Upgrades the state whenever this member leads, until the member stops.
-pub(super) async fn upgrade_in_background<S: StateMachine>(weak: WeakNode<S>) {
-    let id = weak.template.id();
+pub(super) async fn upgrade_in_background(weak: WeakHandle) {
+    let id = weak.settings.node;
     loop {
         let is_due = |status: &Status| status.leader == Some(id) || status.stopped.is_some();
-        weak.template.wait_for_status(|status| is_due(status).then_some(())).await;
+        weak.shared.wait_for_status(|status| is_due(status).then_some(())).await;
         tokio::time::sleep(UPGRADE_INTERVAL).await;
 
         // No member's version changes while a test cluster is idle.
-        if let Some(activity) = weak.template.clock.holm_test_activity() {
+        if let Some(activity) = weak.shared.clock.holm_test_activity() {
             activity.wait_until_active().await;
         }
 

@@ -4,11 +4,10 @@
 //! learners never call each other, so that they need no session. The leader therefore announces the
 //! limits of all members.
 
-use crate::StateMachine;
 use crate::cluster::error::Size;
 use crate::cluster::members::{Member, MemberRole};
 use crate::config::time::millis;
-use crate::handle::Node;
+use crate::handle::Handle;
 use crate::handle::maintenance::{Request, join_all};
 use crate::state::capacity::Limits;
 use holm_state::usage::LimitCause;
@@ -62,7 +61,7 @@ pub(super) struct Announcer {
 impl Announcer {
     /// Updates the members whose limits on the store's size count, and sends the limits to the
     /// peers that lack them.
-    pub(super) async fn announce_changes<S: StateMachine>(&mut self, node: &Node<S>) {
+    pub(super) async fn announce_changes(&mut self, node: &Handle) {
         let now = Instant::now();
         let Ok(members) = node.members_local().await else { return };
         let members = members.without_witness();
@@ -140,7 +139,7 @@ impl Announcer {
 }
 
 /// Sends `limits` to the member `to`, and returns that member's id if it has responded.
-async fn announce<S: StateMachine>(node: &Node<S>, to: u64, limits: &Limits) -> Option<u64> {
+async fn announce(node: &Handle, to: u64, limits: &Limits) -> Option<u64> {
     let request = Request::StoreLimits(Announcement::new(limits));
     let response = node.call_member(to, request, CALL_TIMEOUT).await.ok()?;
 
@@ -153,7 +152,7 @@ async fn announce<S: StateMachine>(node: &Node<S>, to: u64, limits: &Limits) -> 
     Some(to)
 }
 
-impl<S: StateMachine> Node<S> {
+impl Handle {
     /// Records the announced limits, and returns all known limits. A member without a limit of its
     /// own enforces none.
     pub(super) fn on_announcement(&self, announcement: Announcement) -> Announcement {

@@ -12,7 +12,7 @@ use crate::config::environment::Entropy;
 use crate::config::metrics::CredentialKind;
 use crate::config::time::millis;
 use crate::handle::read::Consistency;
-use crate::handle::{Node, check_size};
+use crate::handle::{Handle, Node, Untyped, check_size};
 use crate::state::system;
 use crate::state::system::tickets::{Command, RejectReason, Reply, TICKETS_MAX, TicketHash};
 use holm_state::digest;
@@ -98,6 +98,13 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
+impl Handle {
+    /// Like [`Node::tickets`].
+    pub(crate) fn tickets(&self, purpose: &str) -> Tickets<Untyped> {
+        self.clone().into_node().tickets(purpose)
+    }
+}
+
 impl<S: StateMachine> Tickets<S> {
     /// The maximum length of a purpose, in bytes.
     pub const PURPOSE_BYTES_MAX: usize = 64;
@@ -117,7 +124,7 @@ impl<S: StateMachine> Tickets<S> {
     /// # Errors
     /// [`TicketError::Full`], [`TicketError::Lifetime`], or an error of [`Node::propose`].
     pub async fn issue(&self, ttl: Duration, payload: &[u8]) -> Result<Ticket, TicketError> {
-        let ticket = Ticket::generate(&*self.node.entropy);
+        let ticket = Ticket::generate(&*self.node.handle.entropy);
         self.issue_with_retention(ticket, ttl, Duration::ZERO, payload).await
     }
 
@@ -162,7 +169,7 @@ impl<S: StateMachine> Tickets<S> {
         let ttl = millis(ttl);
         let started_at = Instant::now();
         // An estimate of the log time (the leader's clock), in milliseconds.
-        let mut now = self.node.system.capped_now().0;
+        let mut now = self.node.handle.system.capped_now().0;
         for _ in 0..ATTEMPTS_MAX {
             let issue = Command::Issue {
                 name,
@@ -257,19 +264,23 @@ impl<S: StateMachine> Tickets<S> {
         let count = move |state: &system::State, position: system::LogPosition| {
             state.tickets.count_open(&purpose, position.time)
         };
-        self.node.read_system(Consistency::Linearizable, count).await.map(|result| result.value)
+        self.node
+            .handle
+            .read_system(Consistency::Linearizable, count)
+            .await
+            .map(|result| result.value)
     }
 
     /// Counts a refused ticket in the metrics, and returns `reason` unchanged.
     fn count_refusal<T>(&self, reason: T) -> T {
-        self.node.metrics.record_refusal(CredentialKind::Ticket);
+        self.node.handle.metrics.record_refusal(CredentialKind::Ticket);
         reason
     }
 
     /// Proposes a ticket command, and returns its reply.
     async fn propose(&self, command: Command) -> Result<Reply, Error> {
         let command = system::Command::Ticket(command);
-        match self.node.propose_system(&command).await?.reply {
+        match self.node.handle.propose_system(&command).await?.reply {
             system::Reply::Ticket(reply) => Ok(reply),
             other => unreachable!("unexpected reply to a ticket command: {other:?}"),
         }
@@ -461,7 +472,7 @@ mod tests {
             let is_forgotten = |state: &system::State, position: system::LogPosition| {
                 (state.tickets.count() == 0 && position.index.0 > 2).then_some(())
             };
-            node.system.wait_for(is_forgotten).await;
+            node.handle.system.wait_for(is_forgotten).await;
         }
         let late = cluster[2].tickets("login").consume(&ticket.reveal(), b"x").await;
         assert_eq!(late, Err(TicketError::Refused));

@@ -7,7 +7,7 @@
 use super::maintenance::{Request, explain};
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::handle::{Node, NodeInternals};
+use crate::handle::{Handle, Node, NodeInternals};
 use crate::state::views::Views;
 use bytes::Bytes;
 use holm_raft_core::bug;
@@ -107,6 +107,13 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     /// As for [`propose`](Self::propose). Another member that is down or stalled is
     /// [`Verdict::Unavailable`], and so is a member whose `view` or `hash_state` fails.
+    pub async fn verify(&self) -> Result<Verification, Error> {
+        self.handle.verify().await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::verify`].
     pub async fn verify(&self) -> Result<Verification, Error> {
         let members = self.unless_blocked(self.default_timeout(), Box::pin(self.members())).await?;
         let members = members.without_witness().members;

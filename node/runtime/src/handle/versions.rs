@@ -9,7 +9,8 @@ use crate::StateMachine;
 use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence};
 use crate::cluster::error::Error;
 use crate::handle::maintenance::Request;
-use crate::handle::{Deadline, Node};
+use crate::handle::read::ReadOptions;
+use crate::handle::{Deadline, Handle, Node};
 use crate::state::system::Command;
 use holm_raft_core::bug;
 use serde::{Deserialize, Serialize};
@@ -74,6 +75,43 @@ impl<S: StateMachine> Node<S> {
     /// [`Error::Witness`] on a witness, [`Error::Stopped`], or another error if this member is
     /// overloaded.
     pub async fn versions(&self) -> Result<Versions, Error> {
+        self.handle.versions().await
+    }
+
+    /// Returns the cluster's version of the state. By default it rises to the highest
+    /// [`STATE_VERSION`](StateMachine::STATE_VERSION) that all members support: before a new
+    /// cluster serves anything, and otherwise about a second after the last member was upgraded.
+    /// It never falls, except by a restore from a backup.
+    ///
+    /// # Errors
+    /// As for [`read`](Self::read).
+    pub async fn version(&self) -> Result<u32, Error> {
+        self.handle.version().await
+    }
+
+    /// Raises the cluster's version to at least `version`, and waits until this member has
+    /// migrated its state. The call is needed only if a member does not
+    /// [upgrade automatically](crate::NodeBuilder::upgrade_automatically).
+    ///
+    /// Every member must have confirmed that it supports the version, except a learner that is
+    /// unreachable. A member that was absent stops on its return if its build is too old.
+    ///
+    /// # Errors
+    /// [`Error::NotUpgraded`] names a member that has not confirmed. Otherwise as for
+    /// [`propose`](Self::propose); repeating the call is safe.
+    pub async fn raise_version(&self, version: u32) -> Result<(), Error> {
+        self.handle.raise_version(version).await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::version`].
+    pub async fn version(&self) -> Result<u32, Error> {
+        self.read_barrier(ReadOptions::default()).await.map(|_| self.system.version())
+    }
+
+    /// Implements [`Node::versions`].
+    pub async fn versions(&self) -> Result<Versions, Error> {
         self.require_data()?;
         let deadline = Deadline::new(self.default_timeout());
         let survey = deadline.run(self.survey()).await.ok_or(deadline.unavailable())??;
@@ -104,27 +142,7 @@ impl<S: StateMachine> Node<S> {
         Ok(Versions { state_version, members })
     }
 
-    /// Returns the cluster's version of the state. By default it rises to the highest
-    /// [`STATE_VERSION`](StateMachine::STATE_VERSION) that all members support: before a new
-    /// cluster serves anything, and otherwise about a second after the last member was upgraded.
-    /// It never falls, except by a restore from a backup.
-    ///
-    /// # Errors
-    /// As for [`read`](Self::read).
-    pub async fn version(&self) -> Result<u32, Error> {
-        self.read(|_| ()).await.map(|()| self.system.version())
-    }
-
-    /// Raises the cluster's version to at least `version`, and waits until this member has
-    /// migrated its state. The call is needed only if a member does not
-    /// [upgrade automatically](crate::NodeBuilder::upgrade_automatically).
-    ///
-    /// Every member must have confirmed that it supports the version, except a learner that is
-    /// unreachable. A member that was absent stops on its return if its build is too old.
-    ///
-    /// # Errors
-    /// [`Error::NotUpgraded`] names a member that has not confirmed. Otherwise as for
-    /// [`propose`](Self::propose); repeating the call is safe.
+    /// Implements [`Node::raise_version`].
     pub async fn raise_version(&self, version: u32) -> Result<(), Error> {
         self.require_data()?;
         let deadline = Deadline::new(self.default_timeout());

@@ -1,10 +1,10 @@
 //! How snapshots, backups and verifications wait for the state machine. Their duration
 //! grows with the state, so they have no deadline. A lasting [`StateProblem`] ends them instead.
 
-use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::problem::StateProblem;
-use crate::handle::Node;
+use crate::handle::Handle;
+use crate::handle::read::ReadOptions;
 use holm_raft_core::bug;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest wait for the end of a stall that began before the call.
 const EARLIER_STALL_WAIT_MAX: Duration = Duration::from_secs(1);
 
-impl<S: StateMachine> Node<S> {
+impl Handle {
     /// Runs `work`, which needs the applier. Drops it and fails with [`Error::StateUnavailable`] if
     /// a problem blocks the state machine for `timeout`, or if it is already stalled.
     pub(super) async fn unless_blocked<T>(
@@ -62,10 +62,10 @@ impl<S: StateMachine> Node<S> {
     /// Performs a linearizable read, and repeats it if it times out behind a `sync` or `view`.
     pub(super) async fn read_after_slow_step(&self) -> Result<(), Error> {
         loop {
-            match self.read(|_| ()).await {
+            match self.read_barrier(ReadOptions::default()).await {
                 Err(Error::StateUnavailable { .. }) if !self.system.slow_step_limit().is_zero() => {
                 }
-                result => return result,
+                result => return result.map(drop),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -95,13 +95,13 @@ mod tests {
             let work = async {
                 for _ in 0..2 {
                     sleep(TIMEOUT).await;
-                    *node.system.problem() = Some(problem.clone());
+                    *node.handle.system.problem() = Some(problem.clone());
                     sleep(duration).await;
-                    *node.system.problem() = None;
+                    *node.handle.system.problem() = None;
                 }
                 Ok(())
             };
-            assert_eq!(node.unless_blocked(TIMEOUT, work).await, expected, "{duration:?}");
+            assert_eq!(node.handle.unless_blocked(TIMEOUT, work).await, expected, "{duration:?}");
         }
     }
 
@@ -113,13 +113,13 @@ mod tests {
         for (seconds, succeeds) in [(15, true), (25, false)] {
             let work = async {
                 sleep(POLL_INTERVAL).await;
-                node.system.slow_step_ms_max.store(20_000, Ordering::Relaxed);
-                *node.system.problem() = Some(StateProblem::Stalled);
+                node.handle.system.slow_step_ms_max.store(20_000, Ordering::Relaxed);
+                *node.handle.system.problem() = Some(StateProblem::Stalled);
                 sleep(Duration::from_secs(seconds)).await;
-                *node.system.problem() = None;
+                *node.handle.system.problem() = None;
                 Ok(())
             };
-            let result = node.unless_blocked(Duration::from_secs(2), work).await;
+            let result = node.handle.unless_blocked(Duration::from_secs(2), work).await;
             assert_eq!(result.is_ok(), succeeds, "{seconds} s");
         }
     }

@@ -11,7 +11,7 @@ use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::environment::Clock;
 use crate::config::metrics::CredentialKind;
-use crate::handle::{Node, ProposeOptions};
+use crate::handle::{Handle, Node, ProposeOptions, Untyped};
 use crate::state::envelope::Body;
 use crate::state::reply::Applied;
 use crate::state::system;
@@ -171,12 +171,7 @@ fn validate_duration(duration: Duration) -> Result<u64, ClaimError> {
 
 impl<S: StateMachine> Clone for Claim<S> {
     fn clone(&self) -> Self {
-        Self {
-            node: self.node.clone(),
-            fence: self.fence.clone(),
-            duration_ms: self.duration_ms,
-            lease: Arc::clone(&self.lease),
-        }
+        self.node.handle.adopt_claim(self)
     }
 }
 
@@ -206,7 +201,7 @@ impl<S: StateMachine> Node<S> {
         key: impl Into<Bytes>,
         duration: Duration,
     ) -> Result<Claim<S>, ClaimError> {
-        Claim::acquire(self, key.into(), duration, self.entropy.draw()).await
+        Claim::acquire(&self.handle, key.into(), duration, self.handle.entropy.draw()).await
     }
 
     /// Proposes a command that is applied only if a claim (a lease on a key) is still valid at the
@@ -224,15 +219,15 @@ impl<S: StateMachine> Node<S> {
         check_key(&fence.key)?;
         let version = S::required_version(&command);
         let body = Body::Fenced(fence, self.encode(&command)?);
-        let key = self.caller_key(options.key, &command, &body)?;
+        let key = self.handle.caller_key(options.key, &command, &body)?;
 
-        let deadline = self.proposal_deadline(options.timeout);
-        self.require_version(version, &deadline).await?;
+        let deadline = self.handle.proposal_deadline(options.timeout);
+        self.handle.require_version(version, &deadline).await?;
 
-        match self.propose_under_key(body, key, &deadline).await {
-            Ok(outcome) => Ok(outcome.into_applied()),
+        match self.handle.propose_under_key(body, key, &deadline).await {
+            Ok(outcome) => Ok(outcome.downcast()),
             Err(Error::ClaimOver) => {
-                self.metrics.record_refusal(CredentialKind::Claim);
+                self.handle.metrics.record_refusal(CredentialKind::Claim);
                 Err(ClaimError::Lost)
             }
             Err(error) => Err(error.into()),
@@ -243,6 +238,24 @@ impl<S: StateMachine> Node<S> {
     /// state. The result may be stale: the claim may have expired, and a newer claim may not be
     /// applied here yet. Use the result for routing, not for mutual exclusion.
     #[must_use]
+    pub fn holder(&self, key: &[u8]) -> Option<Holder> {
+        self.handle.holder(key)
+    }
+}
+
+impl Handle {
+    /// Returns a clone of `claim` that uses this handle, and so its timeout. `S` is the member's
+    /// state machine, or [`Untyped`].
+    pub fn adopt_claim<S: StateMachine>(&self, claim: &Claim<impl StateMachine>) -> Claim<S> {
+        Claim {
+            node: self.clone().into_node(),
+            fence: claim.fence.clone(),
+            duration_ms: claim.duration_ms,
+            lease: Arc::clone(&claim.lease),
+        }
+    }
+
+    /// Implements [`Node::holder`].
     pub fn holder(&self, key: &[u8]) -> Option<Holder> {
         self.system.with_state(|state, _| {
             let claim = state.claims.get(key)?;
@@ -264,7 +277,7 @@ impl<S: StateMachine> Claim<S> {
     /// the claim, tracks its expiry on the member's own clock. A repeated call with the same
     /// `holder_id` is granted the same claim.
     pub(crate) async fn acquire(
-        node: &Node<S>,
+        node: &Handle,
         key: Bytes,
         duration: Duration,
         holder_id: u64,
@@ -295,19 +308,19 @@ impl<S: StateMachine> Claim<S> {
     }
 
     /// Creates a claim that is not held until its lease is extended.
-    fn expired(node: &Node<S>, fence: Fence, duration_ms: u64) -> Self {
+    fn expired(node: &Handle, fence: Fence, duration_ms: u64) -> Self {
         let lease = Arc::new(Lease {
             clock: Arc::clone(&node.clock),
             expires_at: AtomicU64::new(0),
             ended: Notify::new(),
         });
-        Self { node: node.clone(), fence, duration_ms, lease }
+        Self { node: node.clone().into_node(), fence, duration_ms, lease }
     }
 
     /// Returns the same claim, with the request timeout of the handle `node`.
     #[doc(hidden)]
     pub fn with_node(&self, node: &Node<S>) -> Self {
-        Self { node: node.clone(), ..self.clone() }
+        node.handle.adopt_claim(self)
     }
 
     /// Returns the claimed key.
@@ -389,14 +402,14 @@ impl<S: StateMachine> Claim<S> {
         let requested_at = self.lease.clock.now();
         let command = Command::Renew { key: key.to_vec(), token, duration_ms };
 
-        match self.node.propose_claim(command).await? {
+        match self.node.handle.propose_claim(command).await? {
             Reply::Granted { .. } => {
                 self.lease.extend(requested_at, duration_ms);
                 Ok(())
             }
             _ => {
                 self.lease.end();
-                self.node.metrics.record_refusal(CredentialKind::Claim);
+                self.node.handle.metrics.record_refusal(CredentialKind::Claim);
                 Err(ClaimError::Lost)
             }
         }
@@ -414,7 +427,7 @@ impl<S: StateMachine> Claim<S> {
             biased;
             () = self.lease.expired() => {}
             // The driver's request channel closes when the member stops.
-            () = self.node.requests.closed() => self.lease.end(),
+            () = self.node.handle.requests.closed() => self.lease.end(),
             () = self.renew_until_lost() => {}
         }
     }
@@ -444,7 +457,7 @@ impl<S: StateMachine> Claim<S> {
 
         let Fence { key, token } = &self.fence;
         let command = Command::Release { key: key.to_vec(), token: *token };
-        self.node.propose_claim(command).await.map(|_| ())
+        self.node.handle.propose_claim(command).await.map(|_| ())
     }
 
     /// Proposes a command that is applied only while the claim is valid. The claim is checked
@@ -465,12 +478,12 @@ impl<S: StateMachine> Claim<S> {
 ///
 /// # Errors
 /// As for [`Node::claim`].
-pub async fn claim_with_holder_id<S: StateMachine>(
-    node: &Node<S>,
+pub async fn claim_with_holder_id(
+    node: &Handle,
     key: Bytes,
     duration: Duration,
     holder_id: u64,
-) -> Result<Claim<S>, ClaimError> {
+) -> Result<Claim<Untyped>, ClaimError> {
     Claim::acquire(node, key, duration, holder_id).await
 }
 
@@ -479,11 +492,11 @@ pub async fn claim_with_holder_id<S: StateMachine>(
 ///
 /// # Errors
 /// As for [`Claim::renew_for`].
-pub async fn renew_with_token<S: StateMachine>(
-    node: &Node<S>,
+pub async fn renew_with_token(
+    node: &Handle,
     fence: Fence,
     duration: Duration,
-) -> Result<Claim<S>, ClaimError> {
+) -> Result<Claim<Untyped>, ClaimError> {
     check_key(&fence.key)?;
 
     // This member does not know the expiry, so the claim counts as expired until it is renewed.

@@ -1,7 +1,6 @@
 //! Lists the claims in a member's applied state. Internal to Holm's HTTP interface.
 
-use crate::StateMachine;
-use crate::handle::Node;
+use crate::handle::Handle;
 use serde::Serialize;
 use std::ops::Bound;
 
@@ -21,8 +20,8 @@ pub struct ListedClaim {
 
 /// Returns up to `count_max` claims whose keys are text, start with `prefix` and sort after
 /// `after`. The result may be stale.
-pub fn list_claims<S: StateMachine>(
-    node: &Node<S>,
+pub fn list_claims(
+    node: &Handle,
     prefix: &str,
     after: Option<&str>,
     count_max: usize,

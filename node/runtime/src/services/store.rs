@@ -34,7 +34,7 @@ impl NodeBuilder<Store> {
     /// Commands are checked before they are proposed, so set a limit on every member. Concurrent
     /// writes through several members can exceed the limit by the size of the writes in flight.
     pub fn store_bytes_max(mut self, bytes: u64) -> Self {
-        self.store_bytes_max = Some(bytes);
+        self.options.store_bytes_max = Some(bytes);
         self
     }
 }
@@ -44,7 +44,7 @@ impl Node<Store> {
     /// enforces. See [`NodeBuilder::store_bytes_max`].
     #[must_use]
     pub fn store_usage(&self) -> StoreUsage {
-        self.system.capacity.usage()
+        self.handle.system.capacity.usage()
     }
 
     /// Changes several keys atomically, and waits until this member has applied the change.
@@ -78,8 +78,9 @@ impl Node<Store> {
             return Err(Error::ClaimOver);
         }
 
-        let deadline = self.proposal_deadline(options.timeout);
-        let supported = self.require(Capability::Extension(Extension::Changes), &deadline).await?;
+        let deadline = self.handle.proposal_deadline(options.timeout);
+        let supported =
+            self.handle.require(Capability::Extension(Extension::Changes), &deadline).await?;
 
         let command = change.encode();
         let dedup = self.dedup_for_key(options.key, &command).await?;
@@ -102,17 +103,17 @@ impl Node<Store> {
         step: &remote::Step,
         options: ProposeOptions,
     ) -> Result<Applied<Result<StepReply, CourierError>>, Error> {
-        let deadline = self.proposal_deadline(options.timeout);
+        let deadline = self.handle.proposal_deadline(options.timeout);
         let needed = match step {
             Step::Checkpoint { .. } | Step::ReplaceKey { .. } => Extension::Checkpoints,
             _ => Extension::Couriers,
         };
-        let mut supported = self.require(Capability::Extension(needed), &deadline).await?;
+        let mut supported = self.handle.require(Capability::Extension(needed), &deadline).await?;
         if !supported.includes(Capability::Extension(Extension::AUTOMATIC)) {
             // The newer format may be usable all the same: a restarted member may not have replayed
             // the store's upgrade yet, or the last old member may have just been upgraded.
             self.read_local(|_| ()).await?;
-            supported = supported.union(self.survey().await?.unanimous());
+            supported = supported.union(self.handle.survey().await?.unanimous());
         }
 
         if let Step::Request { name, epoch, request } = step {
@@ -187,13 +188,13 @@ impl Node<Store> {
         fingerprint_input: &[u8],
     ) -> Result<Dedup, Error> {
         let Some(key) = key else { return Ok(Dedup::None) };
-        let Some(supplied) = self.settings.fingerprint else {
-            return self.hashed_key(key, fingerprint_input).await.map(Dedup::Keyed);
+        let Some(supplied) = self.handle.settings.fingerprint else {
+            return self.handle.hashed_key(key, fingerprint_input).await.map(Dedup::Keyed);
         };
 
         // The command's first byte names its extension, which determines the type of the reply.
         let input = [&b"holm extension "[..], &fingerprint_input[..1], &supplied[..]].concat();
-        self.idempotency_key(key, &input).map(Dedup::Keyed)
+        self.handle.idempotency_key(key, &input).map(Dedup::Keyed)
     }
 
     /// Proposes an encoded command of an extension (a numbered group of store commands that older
@@ -207,11 +208,11 @@ impl Node<Store> {
         dedup: Dedup,
         deadline: &Deadline,
     ) -> Result<Applied<R>, Error> {
-        check_size("a change", command.len(), self.settings.command_bytes_max)?;
+        check_size("a change", command.len(), self.handle.settings.command_bytes_max)?;
 
         // Once all members support this extension, the same log entry upgrades the store to it.
         let automatic = Extension::AUTOMATIC as u8;
-        if supported.extension >= automatic && self.system.extension() < automatic {
+        if supported.extension >= automatic && self.handle.system.extension() < automatic {
             command = upgrade::encode(&command);
         }
 
@@ -220,7 +221,7 @@ impl Node<Store> {
             None => Body::Command(command.into()),
         };
         let Applied { reply, index } =
-            self.propose_with_retries(body, dedup, deadline).await?.into_extension();
+            self.handle.propose_with_retries(body, dedup, deadline).await?.downcast::<Vec<u8>>();
         let reply = postcard::from_bytes(&reply).map_err(|_| Error::ReplyLost)?;
         Ok(Applied { reply, index })
     }

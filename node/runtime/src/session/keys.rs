@@ -4,7 +4,7 @@ use super::error::SessionError;
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::handle::read::Consistency;
-use crate::handle::{Deadline, Effect, Node};
+use crate::handle::{Deadline, Effect, Handle, Node, Untyped};
 use crate::state::system;
 use crate::state::system::keys;
 use holm_raft_core::limit::{self, Limit};
@@ -66,6 +66,13 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
+impl Handle {
+    /// Like [`Node::session_keys`].
+    pub fn session_keys(&self) -> Keys<Untyped> {
+        Keys { node: self.clone().into_node() }
+    }
+}
+
 impl<S: StateMachine> Keys<S> {
     /// Lists all session keys, oldest first, with a linearizable read. The list is empty until
     /// sessions are first used.
@@ -76,7 +83,7 @@ impl<S: StateMachine> Keys<S> {
         let list = |state: &system::State, _| {
             state.keys.all().map(|(key, stored)| key_info(key, stored)).collect()
         };
-        Ok(self.node.read_system(Consistency::Linearizable, list).await?.value)
+        Ok(self.node.handle.read_system(Consistency::Linearizable, list).await?.value)
     }
 
     /// Replaces the active key with a new key. Tokens that were sealed with older keys remain valid
@@ -94,7 +101,7 @@ impl<S: StateMachine> Keys<S> {
     #[doc(hidden)]
     pub async fn newest_number(&self) -> Result<u32, Error> {
         let read_newest = |state: &system::State, _| state.keys.last();
-        Ok(self.node.read_system(Consistency::Linearizable, read_newest).await?.value)
+        Ok(self.node.handle.read_system(Consistency::Linearizable, read_newest).await?.value)
     }
 
     /// Like [`rotate`](Self::rotate), but idempotent: has no effect if a session key with a higher
@@ -102,21 +109,21 @@ impl<S: StateMachine> Keys<S> {
     /// no policy yet.
     #[doc(hidden)]
     pub async fn rotate_after(&self, key: u32) -> Result<u32, SessionError> {
-        if self.node.system.secrets().is_none() {
+        if self.node.handle.system.secrets().is_none() {
             return Err(SessionError::NoSecret);
         }
 
-        if !self.node.system.with_state(|state, _| state.keys.policy().is_some()) {
+        if !self.node.handle.system.with_state(|state, _| state.keys.policy().is_some()) {
             // The cookie name is a placeholder: only the default rotation policy is used.
             let policy = super::SessionOptions::new("session").policy();
             self.propose(keys::Command::SetPolicy(policy)).await?;
         }
 
         // The leader could add no key until an old one expires, which may take days.
-        let is_full = self
-            .node
-            .system
-            .with_state(|state, _| state.keys.last() == key && state.keys.next_number().is_none());
+        let is_full =
+            self.node.handle.system.with_state(|state, _| {
+                state.keys.last() == key && state.keys.next_number().is_none()
+            });
         if limit::is_hit(Limit::SessionKeys, is_full) {
             return Err(Error::Busy { limit: Limit::SessionKeys.name() }.into());
         }
@@ -126,7 +133,7 @@ impl<S: StateMachine> Keys<S> {
         let newer_active_key = |state: &system::State| {
             state.keys.active().map(|(active, _)| active).filter(|active| *active > key)
         };
-        Ok(self.node.wait_for_system_state(Effect::Possible, newer_active_key).await?)
+        Ok(self.node.handle.wait_for_system_state(Effect::Possible, newer_active_key).await?)
     }
 
     /// Revokes a key. Each member refuses tokens that were sealed with the key as soon as that
@@ -136,10 +143,11 @@ impl<S: StateMachine> Keys<S> {
     /// [`SessionError::UnknownKey`], or as for [`rotate`](Self::rotate).
     pub async fn revoke(&self, key: u32) -> Result<(), SessionError> {
         let read_active = |state: &system::State, _| state.keys.active().map(|(active, _)| active);
-        let active = self.node.read_system(Consistency::Linearizable, read_active).await?.value;
+        let active =
+            self.node.handle.read_system(Consistency::Linearizable, read_active).await?.value;
 
         // After a rotation, an error must not tell the caller that nothing was changed.
-        let deadline = Deadline::new(self.node.default_timeout());
+        let deadline = Deadline::new(self.node.handle.default_timeout());
         let mut effect = Effect::None;
         if active == Some(key) {
             self.rotate().await?;
@@ -155,7 +163,7 @@ impl<S: StateMachine> Keys<S> {
 
     /// Proposes a command for the session keys, and returns its reply.
     async fn propose(&self, command: keys::Command) -> Result<keys::Reply, Error> {
-        match self.node.propose_system(&system::Command::Key(command)).await?.reply {
+        match self.node.handle.propose_system(&system::Command::Key(command)).await?.reply {
             system::Reply::Key(reply) => Ok(reply),
             other => unreachable!("unexpected reply to a session key command: {other:?}"),
         }

@@ -110,7 +110,7 @@ impl<S: StateMachine> Opener<S> {
         if last.number <= started_before_arrival {
             // No catch-up has both started and finished since this token arrived, so run one.
             let number = self.catch_ups.started.fetch_add(1, Ordering::AcqRel) + 1;
-            let succeeded = self.node.catch_up().await.is_ok();
+            let succeeded = self.node.handle.catch_up().await.is_ok();
             *last = CatchUp { number, succeeded };
         }
         let succeeded = last.succeeded;
@@ -131,7 +131,7 @@ impl<S: StateMachine> Opener<S> {
         &self,
         token: &str,
     ) -> Result<Opened<T>, Refused> {
-        self.node.catch_up().await.map_err(|_| self.count_refusal())?;
+        self.node.handle.catch_up().await.map_err(|_| self.count_refusal())?;
         self.try_open(token).map_err(|_| self.count_refusal())
     }
 
@@ -205,7 +205,7 @@ impl<S: StateMachine> Opener<S> {
 
     fn count_refusal(&self) -> Refused {
         self.shared.refused.fetch_add(1, Ordering::Relaxed);
-        self.node.metrics.record_refusal(CredentialKind::Session);
+        self.node.handle.metrics.record_refusal(CredentialKind::Session);
         Refused
     }
 }

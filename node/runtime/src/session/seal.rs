@@ -10,7 +10,7 @@ use super::token::{Context, MILLIS_PER_SECOND, SubjectStamp, TOKEN_BYTES_MAX, To
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::config::environment::Entropy;
-use crate::handle::{Deadline, Effect, Node};
+use crate::handle::{Deadline, Effect, Handle, Node};
 use crate::state::system;
 use crate::state::system::epochs::{REVOKED_SUBJECTS_MAX, Reply, Subject};
 use crate::state::system::wrapping::{NONCE_BYTES, fill_random};
@@ -151,25 +151,27 @@ impl<S: StateMachine> Node<S> {
     /// [`propose`](Self::propose).
     pub async fn sessions(&self, options: SessionOptions) -> Result<Sessions<S>, SessionError> {
         options.check()?;
-        if self.system.secrets().is_none() {
+        if self.handle.system.secrets().is_none() {
             return Err(SessionError::NoSecret);
         }
 
         let policy = options.policy();
         let mut effect = Effect::None;
-        if self.system.with_state(|state, _| state.keys.policy()) != Some(policy) {
-            self.propose_system(&system::Command::Key(keys::Command::SetPolicy(policy))).await?;
+        if self.handle.system.with_state(|state, _| state.keys.policy()) != Some(policy) {
+            self.handle
+                .propose_system(&system::Command::Key(keys::Command::SetPolicy(policy)))
+                .await?;
             effect = Effect::Possible;
         }
 
-        let key_cache = KeyCache::new(Arc::clone(&self.system));
+        let key_cache = KeyCache::new(Arc::clone(&self.handle.system));
         let active_key_is_usable = |state: &system::State| {
             let (key, stored) = state.keys.active()?;
             stored.wrapped.as_ref().filter(|wrapped| key_cache.can_unwrap(key, wrapped)).map(|_| ())
         };
         // A timeout is an error only if there is no active key at all.
-        if let Err(error) = self.wait_for_system_state(effect, active_key_is_usable).await
-            && self.system.with_state(|state, _| state.keys.active().is_none())
+        if let Err(error) = self.handle.wait_for_system_state(effect, active_key_is_usable).await
+            && self.handle.system.with_state(|state, _| state.keys.active().is_none())
         {
             return Err(error.into());
         }
@@ -178,15 +180,15 @@ impl<S: StateMachine> Node<S> {
         // long.
         let dummy_key = SecretKey::try_from(&[0; 32][..]).expect("a ChaCha20 key has 32 bytes");
         let shared = SessionShared {
-            system: Arc::clone(&self.system),
+            system: Arc::clone(&self.handle.system),
             key_cache,
             // The cluster's id is final here, because this member has applied the entry that added
             // the key.
-            context: Context::new(&options.purpose, &options.name, self.system.cluster()),
+            context: Context::new(&options.purpose, &options.name, self.handle.system.cluster()),
             cookie: Cookie::new(&options),
             dummy_key: Arc::new(dummy_key),
             lifetime_s: u32::try_from(options.life.as_secs()).expect("the lifetime was validated"),
-            entropy: Arc::clone(&self.entropy),
+            entropy: Arc::clone(&self.handle.entropy),
             refused: AtomicU64::new(0),
         };
         Ok(Sessions { node: self.clone(), shared: Arc::new(shared) })
@@ -198,6 +200,13 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// [`SessionError::SubjectsFull`], or any error of [`propose`](Self::propose).
+    pub async fn revoke_sessions(&self, subject: &[u8]) -> Result<(), SessionError> {
+        self.handle.revoke_sessions(subject).await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::revoke_sessions`].
     pub async fn revoke_sessions(&self, subject: &[u8]) -> Result<(), SessionError> {
         let command = system::Command::Revoke(hash_subject(self.system.name(), subject));
         match self.propose_system(&command).await?.reply {

@@ -69,10 +69,10 @@ async fn replacement_of_revoked_token_is_refused() {
 async fn revocation_works_with_idempotency_keys_full() {
     let (node, sessions) = single_member().await;
     let sealed = sessions.sealer().seal_for(b"ada", &1_u8).unwrap();
-    let now = node.system.now();
+    let now = node.handle.system.now();
     for number in 0..IDEMPOTENCY_KEYS_MAX {
-        let key = node.idempotency_key(number.to_string().into(), b"").unwrap();
-        node.system.retries().insert(&key, now, Vec::new(), Index(1));
+        let key = node.handle.idempotency_key(number.to_string().into(), b"").unwrap();
+        node.handle.system.retries().insert(&key, now, Vec::new(), Index(1));
     }
     let add = Command::Add { name: "hits".into(), by: 1 };
     let options = ProposeOptions { key: Some("key".into()), timeout: None };
@@ -186,7 +186,7 @@ async fn plaintext_keys_never_reach_disk_or_trace() {
     }
     for node in cluster.nodes() {
         // Snapshots are compressed, so search the uncompressed system state too.
-        artifacts.push(postcard::to_stdvec(&node.system.freeze()).unwrap());
+        artifacts.push(postcard::to_stdvec(&node.handle.system.freeze()).unwrap());
         node.shutdown().await;
     }
     assert!(cluster[1].status().borrow().snapshot > 0, "there are snapshots");

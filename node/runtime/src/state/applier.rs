@@ -17,7 +17,7 @@ use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::replica::database::Home;
 use crate::state::replica::frozen::EncodeFn;
 use crate::state::replica::{Replica, ReplicaError};
-use crate::state::reply::{AnyProposer, BoxedRead, ProposalResult, Watcher, send_result};
+use crate::state::reply::{ProposalResult, Proposer, ReadAttempt, Watcher};
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{EntryId, Index, LogTime, SnapshotMeta, bug};
 use holm_state::machine::Position;
@@ -41,7 +41,7 @@ const VIEW_MS_MAX: u64 = 60_000;
 pub(crate) enum Work {
     Apply(Batch),
     /// Run a read against the current state.
-    Read(BoxedRead),
+    Read(ReadAttempt),
     /// Poll a watcher once this index is applied, and again after each change, until the watcher
     /// stops waiting.
     Watch(Index, Box<dyn Watcher>),
@@ -79,7 +79,7 @@ pub(crate) struct CommittedCommand {
     pub(crate) time: LogTime,
     pub(crate) envelope: Envelope,
     /// The waiting caller, if the command was proposed on this member.
-    pub(crate) reply: Option<AnyProposer>,
+    pub(crate) reply: Option<Proposer>,
 }
 
 /// A frozen copy of the state as of the entry that `meta` names. The time that `encode` takes grows
@@ -205,7 +205,7 @@ struct Applier<S: StateMachine> {
     /// The waiting watchers, each with the index that must be applied before the watcher is polled.
     watchers: Vec<(Index, Box<dyn Watcher>)>,
     /// The results that wait for the commit of the database's transaction.
-    uncommitted: Vec<(AnyProposer, ProposalResult<S::Reply>)>,
+    uncommitted: Vec<(Proposer, ProposalResult<S::Reply>)>,
     /// Whether a replay has ended at a missing receipt.
     needs_snapshot: bool,
     channels: Channels,
@@ -450,7 +450,7 @@ impl<S: StateMachine> Applier<S> {
 
         for (reply, outcome) in std::mem::take(&mut self.uncommitted) {
             self.release_caller();
-            send_result(reply, outcome);
+            reply.send(outcome);
         }
         Ok(())
     }
@@ -469,7 +469,7 @@ impl<S: StateMachine> Applier<S> {
             Some(reply) if self.replica.is_durable() => self.uncommitted.push((reply, outcome)),
             Some(reply) => {
                 self.release_caller();
-                send_result(reply, outcome);
+                reply.send(outcome);
             }
             None => {}
         }

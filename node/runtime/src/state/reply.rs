@@ -3,13 +3,14 @@
 //!
 //! The driver, the task that runs the Raft core, accepts requests and forwards each waiting caller
 //! to the applier task. The driver is not generic over the state machine, so that it is compiled
-//! once instead of once per application. `AnyProposer` and `BoxedRead` erase the state machine's
+//! once instead of once per application. `Proposer` and `ReadAttempt` erase the state machine's
 //! type for that purpose.
 
 use crate::state::system;
 use holm_raft_core::limit::Limit;
 use holm_raft_core::{Index, Term};
 use std::any::Any;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// The result of an applied command: the state machine's reply and the command's log index.
@@ -67,86 +68,54 @@ pub(crate) enum ProposalOutput<R> {
     Opened(Index),
 }
 
-impl<R> ProposalOutput<R> {
-    /// Unwraps the result of a state machine command. Panics for any other kind of proposal.
-    pub(crate) fn into_applied(self) -> Applied<R> {
+impl<R: Any + Send> ProposalOutput<R> {
+    pub(crate) fn erase(self) -> AnyApplied {
         match self {
-            Self::Applied(applied) => applied,
-            _ => unreachable!("expected a state machine command"),
+            Self::Applied(applied) => AnyApplied::new(applied),
+            Self::Batch(applied) => AnyApplied::new(applied),
+            Self::Extension(applied) => AnyApplied::new(applied),
+            Self::System(applied) => AnyApplied::new(applied),
+            Self::Opened(index) => AnyApplied::new(Applied { reply: (), index }),
         }
     }
+}
 
-    /// Unwraps the result of a batch. Panics for any other kind of proposal.
-    pub(crate) fn into_batch(self) -> Applied<Vec<R>> {
-        match self {
-            Self::Batch(applied) => applied,
-            _ => unreachable!("expected a batch"),
-        }
+/// The reply in a [`ProposalOutput`], whose type only the caller knows.
+#[derive(Debug)]
+pub(crate) struct AnyApplied {
+    reply: Box<dyn Any + Send>,
+    pub(crate) index: Index,
+}
+
+impl AnyApplied {
+    fn new(applied: Applied<impl Any + Send>) -> Self {
+        Self { reply: Box::new(applied.reply), index: applied.index }
     }
 
-    /// Unwraps the result of an extension command. Panics for any other kind of proposal.
-    pub(crate) fn into_extension(self) -> Applied<Vec<u8>> {
-        match self {
-            Self::Extension(applied) => applied,
-            _ => unreachable!("expected an extension command"),
-        }
-    }
-
-    /// Unwraps the id of the opened session. Panics for any other kind of proposal.
-    pub(crate) fn into_session(self) -> Index {
-        match self {
-            Self::Opened(session) => session,
-            _ => unreachable!("expected an opened session"),
-        }
-    }
-
-    /// Unwraps the result of a system command. Panics for any other kind of proposal.
-    pub(crate) fn into_system(self) -> Applied<system::Reply> {
-        match self {
-            Self::System(applied) => applied,
-            _ => unreachable!("expected a system command"),
-        }
+    /// Restores the reply's type, which must be that of the proposal's kind of command.
+    pub(crate) fn downcast<R: Any>(self) -> Applied<R> {
+        let reply = self.reply.downcast().expect("the reply has the type of its command");
+        Applied { reply: *reply, index: self.index }
     }
 }
 
 /// A caller that waits for the result of a proposal.
-pub(crate) type AnyProposer = Box<dyn Proposer>;
+pub(crate) struct Proposer(pub(crate) oneshot::Sender<Result<AnyApplied, RequestError>>);
 
-/// The channel for a proposal's result, where `R` is the state machine's reply type.
-pub(crate) type ReplyTo<R> = oneshot::Sender<ProposalResult<R>>;
+impl Proposer {
+    pub(crate) fn send<R: Any + Send>(self, result: ProposalResult<R>) {
+        // Sending fails only if the caller has stopped waiting.
+        let _ = self.0.send(result.map(ProposalOutput::erase));
+    }
 
-/// A [`ReplyTo`] with its reply type erased.
-pub(crate) trait Proposer: Send {
-    fn fail(self: Box<Self>, error: RequestError);
+    pub(crate) fn fail(self, error: RequestError) {
+        self.send::<()>(Err(error));
+    }
 
     /// Returns whether the caller has stopped waiting.
-    fn is_abandoned(&self) -> bool;
-
-    /// Converts to `Any`, so that [`send_result`] can downcast to the typed channel.
-    fn into_any(self: Box<Self>) -> Box<dyn Any>;
-}
-
-impl<R: Send + 'static> Proposer for ReplyTo<R> {
-    fn fail(self: Box<Self>, error: RequestError) {
-        // Sending fails only if the caller has stopped waiting.
-        let _ = self.send(Err(error));
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.0.is_closed()
     }
-
-    fn is_abandoned(&self) -> bool {
-        self.is_closed()
-    }
-
-    fn into_any(self: Box<Self>) -> Box<dyn Any> {
-        self
-    }
-}
-
-/// Sends a proposal's result to the waiting caller. `R` must be the reply type of the node's state
-/// machine.
-pub(crate) fn send_result<R: Send + 'static>(proposer: AnyProposer, outcome: ProposalResult<R>) {
-    let sender = proposer.into_any().downcast::<ReplyTo<R>>();
-    // Sending fails only if the caller has stopped waiting.
-    let _ = sender.expect("a node has one state machine").send(outcome);
 }
 
 /// A type-erased closure that waits for a condition on the state.
@@ -159,16 +128,41 @@ pub(crate) trait Watcher: Send {
     fn is_abandoned(&self) -> bool;
 }
 
-/// A read that is waiting for access to the state.
-pub(crate) type BoxedRead = Box<dyn AnyRead>;
+/// A caller's read closure, with its type erased.
+pub(crate) trait AnyRead: Send + Sync {
+    /// Runs the closure on the state as of `index`, if the read is still waiting.
+    fn run(&self, state: &dyn Any, index: Index);
 
-/// One attempt to serve a read, with the state machine's type erased.
-pub(crate) trait AnyRead: Send {
+    /// Returns whether the caller is still waiting, and no attempt has run the closure.
+    fn is_waiting(&self) -> bool;
+}
+
+/// One attempt of a read, which waits for access to the state.
+pub(crate) struct ReadAttempt {
+    read: Arc<dyn AnyRead>,
+    failure_sender: oneshot::Sender<RequestError>,
+}
+
+impl ReadAttempt {
+    /// Also returns the channel that receives the reason if the attempt fails.
+    pub(crate) fn new(read: Arc<dyn AnyRead>) -> (Self, oneshot::Receiver<RequestError>) {
+        let (failure_sender, failure_receiver) = oneshot::channel();
+        (Self { read, failure_sender }, failure_receiver)
+    }
+
     /// Runs the read against the state machine as of the given index, or reports the error to the
     /// reader.
-    fn serve(self: Box<Self>, state: Result<(&dyn Any, Index), RequestError>);
+    pub(crate) fn serve(self, state: Result<(&dyn Any, Index), RequestError>) {
+        match state {
+            Ok((state, index)) => self.read.run(state, index),
+            Err(failure) => {
+                let _ = self.failure_sender.send(failure);
+            }
+        }
+    }
 
-    /// Returns whether the reader has stopped waiting, or another attempt has already served the
-    /// read.
-    fn is_abandoned(&self) -> bool;
+    /// Returns whether the reader has stopped waiting, or another attempt has served the read.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        !self.read.is_waiting()
+    }
 }

@@ -92,7 +92,7 @@ impl<S: StateMachine> Cluster<S> {
     #[track_caller]
     pub fn kill(&self, id: u64) {
         // If the inbox is full, the shutdown that the inner cluster requests stops the member.
-        let _ = self.node(id).requests.try_send(DriverRequest::Kill);
+        let _ = self.node(id).handle.requests.try_send(DriverRequest::Kill);
 
         self.inner.kill(id);
         self.inner.disk(id).power_cut();
@@ -181,7 +181,7 @@ impl<S: StateMachine> Cluster<S> {
             let status = node.status_now();
             if status.leader == Some(node.id()) && status.stopped.is_none() {
                 // Stopping halfway lets the holder of a lease renew it in time.
-                jump = jump.min(Duration::from_millis(node.system.ms_until_expiry() / 2));
+                jump = jump.min(Duration::from_millis(node.handle.system.ms_until_expiry() / 2));
             }
         }
         jump
@@ -292,7 +292,8 @@ impl<S: StateMachine> ClusterBuilder<S> {
 
         // A member that is cut off before it has the initial state version serves no local reads.
         for node in cluster.inner.nodes() {
-            wait_until(async || !node.system.awaits_initial_version.load(Ordering::Relaxed)).await;
+            wait_until(async || !node.handle.system.awaits_initial_version.load(Ordering::Relaxed))
+                .await;
         }
         cluster
     }

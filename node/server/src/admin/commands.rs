@@ -5,6 +5,7 @@ use crate::connections::Routes;
 use crate::http::commands::{self, CommandRoutes, Filter, Route};
 use axum::Router;
 use holm_runtime::cluster::topology::FileError;
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Node, StateMachine, Stop};
 use holm_state::Queryable;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use std::{fmt, io};
 /// [`Admin::with_commands`]. It shares that `Admin`'s settings, so [`Admin::reload`] applies to it.
 pub struct CommandApi<S: StateMachine> {
     admin: Admin,
-    routes: fn() -> Vec<Route<S>>,
+    routes: fn(&Node<S>, Filter<S>) -> Vec<Route>,
     filter: Filter<S>,
 }
 
@@ -50,7 +51,7 @@ impl<S: StateMachine> CommandApi<S> {
     /// If the address cannot be bound.
     pub async fn serve(&self, node: &Node<S>) -> io::Result<Stop> {
         let listener = self.admin.bind().await?;
-        Ok(self.admin.serve_routes(node, listener, self.connection_routes(node)).await)
+        Ok(self.admin.serve_routes(node.handle(), listener, self.connection_routes(node)).await)
     }
 
     /// Like [`Admin::router`].
@@ -66,8 +67,12 @@ impl<S: StateMachine> CommandApi<S> {
         Routes::Commands { router: routes.router(), fast: Arc::new(routes) }
     }
 
-    fn routes_of(&self, node: &Node<S>) -> CommandRoutes<S> {
-        CommandRoutes::new(Arc::clone(&self.admin.gate), node, (self.routes)(), self.filter)
+    fn routes_of(&self, node: &Node<S>) -> CommandRoutes {
+        CommandRoutes::new(
+            Arc::clone(&self.admin.gate),
+            node.handle(),
+            (self.routes)(node, self.filter),
+        )
     }
 }
 

@@ -10,8 +10,8 @@ use crate::web::response::Problem;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::Response;
 use base64ct::{Base64, Encoding};
-use holm_runtime::StateMachine;
 use holm_runtime::handle::read::{ReadOptions, ReadResult};
+use holm_runtime::store::Store;
 use hyper::body::{Frame, SizeHint};
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -222,7 +222,7 @@ fn permits(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-impl<S: StateMachine> Context<S> {
+impl Context {
     /// Reads data for a response, and reserves its memory. `read` adds the size of its result to
     /// the `Demand`.
     ///
@@ -231,13 +231,13 @@ impl<S: StateMachine> Context<S> {
     pub(super) async fn read_within_budget<R: Send + 'static>(
         &self,
         mut options: ReadOptions,
-        mut read: impl Fn(&S, &mut Demand) -> R + Send + 'static,
+        mut read: impl Fn(&Store, &mut Demand) -> R + Send + 'static,
     ) -> Result<(ReadResult<R>, Allocation), Problem> {
         let mut credit = None;
         loop {
             let budget = Arc::clone(&self.gate.budget);
             let started = Instant::now();
-            let attempt = move |state: &S| {
+            let attempt = move |state: &Store| {
                 let mut demand = Demand::default();
                 let value = read(state, &mut demand);
                 match budget.allocate(demand, credit) {

@@ -18,7 +18,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use format::Encoding;
-use holm_runtime::handle::NodeInternals;
+use holm_runtime::handle::Handle;
 use holm_runtime::handle::remote::{Served, SessionId, member};
 use holm_runtime::{Node, ProposeOptions, StateMachine};
 use holm_state::Queryable;
@@ -33,7 +33,8 @@ const COMMAND_PARAMS: &[&str] =
 const SESSION_AND_QUERY_PARAMS: &[&str] = &["cluster", "state", "encoding", "timeout_ms"];
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-type Handler<S> = fn(App<S>, Input) -> BoxFuture<'static, Result<Response, Problem>>;
+type Handler =
+    Arc<dyn Fn(App, Input) -> BoxFuture<'static, Result<Response, Problem>> + Send + Sync>;
 
 /// Returns whether clients may propose a command.
 pub(crate) type Filter<S> = fn(&<S as StateMachine>::Command) -> bool;
@@ -46,47 +47,49 @@ struct Input {
 }
 
 /// A path and the handler of its `POST` requests.
-pub(crate) struct Route<S: StateMachine> {
+pub(crate) struct Route {
     path: &'static str,
-    handler: Handler<S>,
+    handler: Handler,
 }
 
 /// Returns the routes for sessions and commands.
-pub(crate) fn without_queries<S: StateMachine>() -> Vec<Route<S>> {
+pub(crate) fn without_queries<S: StateMachine>(node: &Node<S>, filter: Filter<S>) -> Vec<Route> {
+    let node = Arc::new(node.clone());
+    let sessions: Handler = Arc::new(|app, input| Box::pin(open_session(app, input)));
+    let commands: Handler =
+        Arc::new(move |app, input| Box::pin(propose(app, Arc::clone(&node), filter, input)));
+
     vec![
-        Route {
-            path: SESSIONS_PATH,
-            handler: |app, input| Box::pin(open_session::<S>(app, input)),
-        },
-        Route { path: COMMANDS_PATH, handler: |app, input| Box::pin(propose::<S>(app, input)) },
+        Route { path: SESSIONS_PATH, handler: sessions },
+        Route { path: COMMANDS_PATH, handler: commands },
     ]
 }
 
 /// Returns the routes for sessions, commands and queries.
-pub(crate) fn with_queries<S: StateMachine + Queryable>() -> Vec<Route<S>> {
-    let mut routes = without_queries::<S>();
-    routes
-        .push(Route { path: QUERIES_PATH, handler: |app, input| Box::pin(query::<S>(app, input)) });
+pub(crate) fn with_queries<S: StateMachine + Queryable>(
+    node: &Node<S>,
+    filter: Filter<S>,
+) -> Vec<Route> {
+    let mut routes = without_queries(node, filter);
+
+    let node = Arc::new(node.clone());
+    let handler: Handler =
+        Arc::new(move |app, input| Box::pin(query(app, Arc::clone(&node), input)));
+    routes.push(Route { path: QUERIES_PATH, handler });
     routes
 }
 
 /// The administrative routes and the command routes of one member.
-pub(crate) struct CommandRoutes<S: StateMachine> {
-    app: App<S>,
-    routes: Vec<Route<S>>,
+pub(crate) struct CommandRoutes {
+    app: App,
+    routes: Vec<Route>,
 }
 
-impl<S: StateMachine> CommandRoutes<S> {
+impl CommandRoutes {
     /// Also starts sampling for the web page's charts.
-    pub(crate) fn new(
-        gate: Arc<Gate>,
-        node: &Node<S>,
-        routes: Vec<Route<S>>,
-        filter: Filter<S>,
-    ) -> Self {
+    pub(crate) fn new(gate: Arc<Gate>, node: &Handle, routes: Vec<Route>) -> Self {
         let mut context = Context::without_store(gate, node.clone());
         context.command_paths = routes.iter().map(|route| route.path).collect();
-        context.command_filter = filter;
 
         let app = Arc::new(context);
         history::start_recording(&app);
@@ -94,10 +97,10 @@ impl<S: StateMachine> CommandRoutes<S> {
     }
 
     pub(crate) fn router(&self) -> Router {
-        let mut table = cluster::routes::<S>();
+        let mut table = cluster::routes();
         for route in &self.routes {
-            let handler = route.handler;
-            let extract = move |State(app): State<App<S>>,
+            let handler = Arc::clone(&route.handler);
+            let extract = move |State(app): State<App>,
                                 RawQuery(query): RawQuery,
                                 headers: CommonHeaders,
                                 body: BodyInput| async move {
@@ -108,20 +111,9 @@ impl<S: StateMachine> CommandRoutes<S> {
         }
         assemble_router(Arc::clone(&self.app), table)
     }
-}
 
-/// [`CommandRoutes`] on a connection's fast path, which does not know the state machine's type.
-pub(crate) trait FastCommands: Send + Sync {
     /// Serves a request whose body has been read. Returns `None` if the request needs the router.
-    fn dispatch_fast<'a>(
-        &'a self,
-        request: &'a mut Request,
-        buffered: Buffered,
-    ) -> Option<BoxFuture<'a, Response>>;
-}
-
-impl<S: StateMachine> FastCommands for CommandRoutes<S> {
-    fn dispatch_fast<'a>(
+    pub(crate) fn dispatch_fast<'a>(
         &'a self,
         request: &'a mut Request,
         buffered: Buffered,
@@ -134,9 +126,9 @@ impl<S: StateMachine> FastCommands for CommandRoutes<S> {
     }
 }
 
-impl<S: StateMachine> Route<S> {
+impl Route {
     /// Does the work of the router: checks access, calls the handler and records the metrics.
-    async fn serve(&self, app: &App<S>, request: &mut Request, buffered: Buffered) -> Response {
+    async fn serve(&self, app: &App, request: &mut Request, buffered: Buffered) -> Response {
         let started = Instant::now();
         let handler = |admitted| self.call(app, admitted);
         let mut response =
@@ -146,7 +138,7 @@ impl<S: StateMachine> Route<S> {
         response
     }
 
-    async fn call(&self, app: &App<S>, admitted: Admitted<'_>) -> Result<Response, Problem> {
+    async fn call(&self, app: &App, admitted: Admitted<'_>) -> Result<Response, Problem> {
         let query = admitted.request.uri().query().map(str::to_owned);
         let headers = admitted.headers;
         (self.handler)(Arc::clone(app), Input { query, headers, body: admitted.body }).await
@@ -154,23 +146,23 @@ impl<S: StateMachine> Route<S> {
 }
 
 /// Parses the parameters, and checks the name of the client's state machine if they have one.
-fn parse_params<S: StateMachine>(input: &Input, allowed: &[&str]) -> Result<Query, Problem> {
+fn parse_params(app: &App, input: &Input, allowed: &[&str]) -> Result<Query, Problem> {
     let params = Query::parse(input.query.as_deref(), allowed)?;
     if let Some(name) = params.get("state") {
-        member::check_state_name::<S>(name).map_err(errors::from_read)?;
+        member::check_state_name(&app.node, name).map_err(errors::from_read)?;
     }
     Ok(params)
 }
 
 /// Handles `POST /v1/client-sessions`.
-async fn open_session<S: StateMachine>(app: App<S>, input: Input) -> Result<Response, Problem> {
-    let params = parse_params::<S>(&input, SESSION_AND_QUERY_PARAMS)?;
+async fn open_session(app: App, input: Input) -> Result<Response, Problem> {
+    let params = parse_params(&app, &input, SESSION_AND_QUERY_PARAMS)?;
     let encoding = Encoding::parse(&params)?;
     let history = format::history(&params)?;
     let timeout = params.timeout()?;
 
     // An unused session is harmless, so the client can retry as it would a read.
-    let opened = member::open_session::<S>(&app.node, history, timeout).await;
+    let opened = member::open_session(&app.node, history, timeout).await;
     let opened = opened.map_err(errors::from_read)?;
     if encoding == Encoding::Postcard {
         return Ok(encoding.respond("session", &opened).expect("numbers are always encodable"));
@@ -186,8 +178,13 @@ async fn open_session<S: StateMachine>(app: App<S>, input: Input) -> Result<Resp
 }
 
 /// Handles `POST /v1/commands`.
-async fn propose<S: StateMachine>(app: App<S>, input: Input) -> Result<Response, Problem> {
-    let params = parse_params::<S>(&input, COMMAND_PARAMS)?;
+async fn propose<S: StateMachine>(
+    app: App,
+    node: Arc<Node<S>>,
+    is_allowed: Filter<S>,
+    input: Input,
+) -> Result<Response, Problem> {
+    let params = parse_params(&app, &input, COMMAND_PARAMS)?;
     let encoding = Encoding::parse(&params)?;
     let timeout = params.timeout()?;
     let position = format::session_position(&params)?;
@@ -198,16 +195,15 @@ async fn propose<S: StateMachine>(app: App<S>, input: Input) -> Result<Response,
     }
 
     let command: S::Command = encoding.decode("command", &input.body)?;
-    if !(app.command_filter)(&command) {
+    if !is_allowed(&command) {
         return Err(errors::command_forbidden());
     }
 
-    let node: &Node<S> = &app.node;
     let result = match position {
-        Some(position) => member::propose(node, position, command, timeout).await,
+        Some(position) => member::propose(&node, position, command, timeout).await,
         None => node.propose_with(command, ProposeOptions { key, timeout }).await.map(|applied| {
             Served {
-                history: member::own_history(node),
+                history: member::own_history(&app.node),
                 index: applied.index,
                 value: applied.reply,
             }
@@ -220,10 +216,11 @@ async fn propose<S: StateMachine>(app: App<S>, input: Input) -> Result<Response,
 
 /// Handles `POST /v1/queries`.
 async fn query<S: StateMachine + Queryable>(
-    app: App<S>,
+    app: App,
+    node: Arc<Node<S>>,
     input: Input,
 ) -> Result<Response, Problem> {
-    let params = parse_params::<S>(&input, SESSION_AND_QUERY_PARAMS)?;
+    let params = parse_params(&app, &input, SESSION_AND_QUERY_PARAMS)?;
     let encoding = Encoding::parse(&params)?;
     let history = format::history(&params)?;
     let timeout = params.timeout()?;
@@ -231,8 +228,7 @@ async fn query<S: StateMachine + Queryable>(
 
     // A panic would close the connection, and the client would retry until its timeout.
     let read = move |state: &S| catch_unwind(AssertUnwindSafe(|| state.query(query))).ok();
-    let node: &Node<S> = &app.node;
-    let served = member::query(node, history, timeout, read).await.map_err(errors::from_read)?;
+    let served = member::query(&node, history, timeout, read).await.map_err(errors::from_read)?;
     let answer = served.value.ok_or_else(|| errors::query_failed("`Queryable::query` panicked"))?;
 
     let served = Served { history: served.history, index: served.index, value: answer };

@@ -16,7 +16,6 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use holm_runtime::StateMachine;
 use hyper::body::{Frame, SizeHint};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -27,8 +26,8 @@ use tokio::sync::watch;
 ///
 /// `route` is the route pattern. Without one, the client is only authenticated. The headers
 /// and the body are those in `buffered` if given, and are otherwise read from `request`.
-pub(super) async fn guarded<'a, S: StateMachine, F: Future<Output = Result<Response, Problem>>>(
-    app: &App<S>,
+pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
+    app: &App,
     request: &'a mut Request,
     route: Option<&str>,
     buffered: Option<Buffered>,
@@ -102,8 +101,8 @@ impl Admitted<'_> {
 }
 
 /// Middleware that guards the handlers of the router.
-pub(super) async fn guard_middleware<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(super) async fn guard_middleware(
+    State(app): State<App>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {

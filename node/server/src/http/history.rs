@@ -7,8 +7,8 @@ use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use holm_runtime::handle::{Node, NodeInternals};
-use holm_runtime::{Distribution, StateMachine};
+use holm_runtime::Distribution;
+use holm_runtime::handle::Handle;
 use serde::Serialize;
 use serde_json::json;
 use std::collections::VecDeque;
@@ -42,7 +42,7 @@ impl History {
     /// Records a sample at each interval, until the routes are dropped. `previous` is the histogram
     /// of proposal latencies at the start. `app` is weak, because it would otherwise keep the
     /// member running.
-    async fn record<S: StateMachine>(app: Weak<Context<S>>, mut previous: Distribution) {
+    async fn record(app: Weak<Context>, mut previous: Distribution) {
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let Some(app) = app.upgrade() else { return };
@@ -63,11 +63,7 @@ impl History {
 impl Sample {
     /// Takes a sample. The latency percentiles come from the difference between the `previous` and
     /// `current` cumulative histograms.
-    fn capture<S: StateMachine>(
-        node: &Node<S>,
-        previous: &Distribution,
-        current: &Distribution,
-    ) -> Self {
+    fn capture(node: &Handle, previous: &Distribution, current: &Distribution) -> Self {
         let counts: Vec<u64> = current
             .counts
             .iter()
@@ -114,8 +110,8 @@ fn quantile(bounds: &[u64], counts: &[u64], rank: u64) -> Option<u64> {
 }
 
 /// Handles `GET /v1/history`: returns the recorded samples, oldest first.
-pub(super) async fn samples<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(super) async fn samples(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?;
@@ -126,7 +122,7 @@ pub(super) async fn samples<S: StateMachine>(
 }
 
 /// Spawns the task that records samples for the charts.
-pub(super) fn start_recording<S: StateMachine>(app: &App<S>) {
+pub(super) fn start_recording(app: &App) {
     tokio::spawn(History::record(Arc::downgrade(app), app.node.proposal_latencies()));
 }
 

@@ -12,9 +12,8 @@ use crate::web::response::{Problem, json_response};
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use holm_runtime::StateMachine;
 use holm_runtime::cluster::error::Error;
-use holm_runtime::handle::{Node, NodeInternals};
+use holm_runtime::handle::Handle;
 use holm_state::digest;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -83,7 +82,7 @@ impl IdempotencyKey {
     ///   used.
     /// - If an older member has already used the quoted key, this request is a retry, and the
     ///   quoted key is used.
-    pub(super) async fn resolve<S: StateMachine>(&self, node: &Node<S>) -> Result<Bytes, Problem> {
+    pub(super) async fn resolve(&self, node: &Handle) -> Result<Bytes, Problem> {
         // With its quotes, a key may exceed the length limit. No member accepts that spelling, so
         // it needs no reservation.
         let quoted = self.quoted.as_ref().filter(|key| key.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
@@ -101,8 +100,8 @@ impl IdempotencyKey {
 
 /// Returns the idempotency key under which to propose a request's command, or `None` if the request
 /// has no key.
-pub(super) async fn resolve_key<S: StateMachine>(
-    node: &Node<S>,
+pub(super) async fn resolve_key(
+    node: &Handle,
     key: Option<&IdempotencyKey>,
 ) -> Result<Option<Bytes>, Problem> {
     match key {
@@ -135,8 +134,8 @@ const ATTEMPT_PREFIX: &[u8] = b"begun";
 const RESPONSE_PREFIX: &[u8] = b"answered";
 
 /// A multi-step operation that takes effect at most once per idempotency key.
-pub(super) struct IdempotentOperation<'a, S: StateMachine> {
-    node: &'a Node<S>,
+pub(super) struct IdempotentOperation<'a> {
+    node: &'a Handle,
     /// The idempotency key. If `None`, the request is never treated as a retry.
     key: Option<Bytes>,
     pub(super) attempt: Attempt,
@@ -164,7 +163,7 @@ struct AttemptRecord {
     nonce: u64,
 }
 
-impl<'a, S: StateMachine> IdempotentOperation<'a, S> {
+impl<'a> IdempotentOperation<'a> {
     /// Starts an attempt at the operation that `request` describes, and determines whether the
     /// attempt is a retry. Without an idempotency key, every attempt counts as the first.
     ///
@@ -173,7 +172,7 @@ impl<'a, S: StateMachine> IdempotentOperation<'a, S> {
     /// caller compares with the current state to find out whether the operation has taken effect.
     /// Fails with 422 if the key was used for a different `request`.
     pub(super) async fn begin(
-        node: &'a Node<S>,
+        node: &'a Handle,
         key: Option<IdempotencyKey>,
         request: &[&[u8]],
         baseline: impl Future<Output = Result<u64, Error>>,
@@ -214,7 +213,7 @@ impl<'a, S: StateMachine> IdempotentOperation<'a, S> {
 
     /// Returns the response body that an earlier attempt stored under the idempotency `key`, or
     /// `None` if there is none that this member can decrypt.
-    fn stored_response(node: &Node<S>, key: &Bytes) -> Option<Value> {
+    fn stored_response(node: &Handle, key: &Bytes) -> Option<Value> {
         let encrypted = node.record(&[RESPONSE_PREFIX, key])?;
         let json = node.decrypt_record(key, &encrypted)?;
         serde_json::from_slice(&json).ok()

@@ -13,7 +13,7 @@ use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::cluster::write_health::WriteHealth;
 use holm_runtime::config::metrics::{Distribution, Metrics};
 use holm_runtime::courier::Summary;
-use holm_runtime::handle::{Node, NodeInternals};
+use holm_runtime::handle::Handle;
 use holm_runtime::store::StoreUsage;
 use holm_runtime::{Loss, StateMachine, StateProblem, WitnessState, WitnessStatus};
 use prometheus::{Decimal, PrometheusWriter};
@@ -103,10 +103,10 @@ fn serialize_problem<S: Serializer>(
 
 impl StateHealth {
     /// Returns `None` on a witness, which runs no state machine.
-    pub(super) fn from_node<S: StateMachine>(node: &Node<S>) -> Option<Self> {
+    pub(super) fn from_node(node: &Handle) -> Option<Self> {
         (!node.is_witness()).then(|| Self {
             state_version: node.system().version(),
-            supported_state_version: S::STATE_VERSION,
+            supported_state_version: node.supported_state_version(),
             state_problem: node.state_problem(),
         })
     }

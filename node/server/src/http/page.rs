@@ -11,7 +11,6 @@ use axum::http::header::{
     CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
 use axum::response::{IntoResponse, Response};
-use holm_runtime::StateMachine;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -56,8 +55,8 @@ impl PeerPages {
 
 /// Handles `GET /`: serves the HTML page. First queries the other members if none of their URLs is
 /// known, because the content security policy must list them.
-pub(super) async fn index<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(super) async fn index(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse_known(query.as_deref(), &["timeout_ms"])?.timeout()?;

@@ -15,8 +15,6 @@ use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
-use holm_runtime::StateMachine;
-use holm_runtime::handle::NodeInternals;
 use holm_runtime::state::retries::RetryCache;
 use holm_runtime::store::Changed;
 use holm_state::digest::digest;
@@ -82,11 +80,7 @@ struct RetentionWindow {
 impl ClientId {
     /// Identifies a client by the hash of its token, or by its address. If the member requires no
     /// token, the header is ignored, because a client could change the unchecked value at will.
-    fn from_request(
-        app: &App<impl StateMachine>,
-        caller: ClientInfo,
-        headers: &CommonHeaders,
-    ) -> Self {
+    fn from_request(app: &App, caller: ClientInfo, headers: &CommonHeaders) -> Self {
         match headers.get(Header::Authorization).filter(|_| app.gate.requires_token()) {
             Some(header) => Self::from_authorization(header.as_bytes()),
             None => Self::Address(accounting_address(caller.address)),
@@ -162,7 +156,7 @@ impl Usage {
 }
 
 /// Returns the current time and the retention period of idempotency keys.
-fn retention_window(app: &App<impl StateMachine>) -> RetentionWindow {
+fn retention_window(app: &App) -> RetentionWindow {
     RetentionWindow {
         now: Instant::now(),
         retention: Duration::from_millis(app.node.retention_ms()),
@@ -172,11 +166,11 @@ fn retention_window(app: &App<impl StateMachine>) -> RetentionWindow {
 /// Checks that the idempotency table has space for the request's idempotency key, within the
 /// client's quota. Resolves to an error response if the request must be rejected, and to `None`
 /// otherwise.
-pub(super) fn check_key_quota<'a, S: StateMachine>(
-    app: &'a App<S>,
+pub(super) fn check_key_quota<'a>(
+    app: &'a App,
     request: &Request,
     headers: &CommonHeaders,
-) -> impl Future<Output = Option<Response>> + Send + use<'a, S> {
+) -> impl Future<Output = Option<Response>> + Send + use<'a> {
     let request = KeyedRequest::from_request(app, request, headers);
     async move { Box::pin(request?.check(app)).await }
 }
@@ -192,11 +186,7 @@ struct KeyedRequest {
 impl KeyedRequest {
     /// Returns `None` unless the request is a command or a store write with an idempotency key,
     /// received directly from a client.
-    fn from_request(
-        app: &App<impl StateMachine>,
-        request: &Request,
-        headers: &CommonHeaders,
-    ) -> Option<Self> {
+    fn from_request(app: &App, request: &Request, headers: &CommonHeaders) -> Option<Self> {
         let path = request.uri().path();
         let is_store = ["/v1/kv/", "/v1/counters/"].iter().any(|prefix| path.starts_with(prefix));
         let has_quota = is_store || ["/v1/kv", COMMANDS_PATH].contains(&path);
@@ -214,7 +204,7 @@ impl KeyedRequest {
     }
 
     /// Returns the rejection if the table has no space for the key and the request is not a retry.
-    async fn check(self, app: &App<impl StateMachine>) -> Option<Response> {
+    async fn check(self, app: &App) -> Option<Response> {
         let detail = self.try_charge(app)?;
         reject_unless_retry(app, &self.key, detail).await
     }
@@ -223,7 +213,7 @@ impl KeyedRequest {
     /// the reason why the cluster's table of idempotency keys (`retries`) has no space for the key.
     /// A key that is already in the table is free. Once the table is 95% full, only clients with
     /// fewer than `KEYS_PER_CLIENT` keys may add more.
-    fn try_charge(&self, app: &App<impl StateMachine>) -> Option<&'static str> {
+    fn try_charge(&self, app: &App) -> Option<&'static str> {
         let node = &app.node;
         let retries = node.system().retries();
         if is_known(&self.key, &retries) {
@@ -266,7 +256,7 @@ impl Reservation {
     /// response if the client is over its quota and the table could become nearly full, unless the
     /// request is a retry.
     pub(super) async fn acquire(
-        app: &App<impl StateMachine>,
+        app: &App,
         caller: Option<ClientInfo>,
         headers: &CommonHeaders,
         key: Option<&IdempotencyKey>,
@@ -304,7 +294,7 @@ impl Reservation {
     }
 
     /// Refunds the part of the reservation that the actual reply does not use.
-    pub(super) fn settle(self, app: &App<impl StateMachine>, reply: &Changed) {
+    pub(super) fn settle(self, app: &App, reply: &Changed) {
         let needed = match reply {
             Changed::Applied { .. } => 0,
             Changed::Conflict { revisions } => conflict_bytes(revisions),
@@ -323,11 +313,7 @@ fn conflict_bytes(revisions: &BTreeMap<String, u64>) -> u64 {
 /// Returns a 503 response with `Retry-After`, or `None` if `key` is already in the idempotency
 /// table, because a retry needs no space. Another member may have served the first attempt, so this
 /// member catches up with the leader before the lookup.
-async fn reject_unless_retry(
-    app: &App<impl StateMachine>,
-    key: &IdempotencyKey,
-    detail: &str,
-) -> Option<Response> {
+async fn reject_unless_retry(app: &App, key: &IdempotencyKey, detail: &str) -> Option<Response> {
     let node = &app.node;
     if let Err(error) = node.catch_up().await {
         return Some(Problem::from_read_error(&error).into_response());

@@ -11,13 +11,10 @@ pub(super) mod selection;
 pub(super) mod transactions;
 
 use super::App;
-use super::cluster::{StoreMonitor, Summaries};
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{MethodRouter, get, post, put};
 use couriers::{bundles, details};
 use holm_runtime::courier::CHUNK_BYTES_MAX;
-use holm_runtime::store::{Store, StoreUsage};
-use holm_runtime::{Node, ReadOptions};
 
 pub(super) fn routes() -> Vec<(&'static str, MethodRouter<App>)> {
     vec![
@@ -40,14 +37,4 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<App>)> {
 pub(super) fn owns_path(path: &str) -> bool {
     let resource = path.strip_prefix("/v1/").and_then(|rest| rest.split('/').next());
     matches!(resource, Some("bundles" | "counters" | "couriers" | "kv"))
-}
-
-impl StoreMonitor for Node<Store> {
-    fn usage(&self) -> StoreUsage {
-        self.store_usage()
-    }
-
-    fn couriers(&self, options: ReadOptions) -> Summaries<'_> {
-        Box::pin(async move { couriers::read_summaries(self, options).await.unwrap_or_default() })
-    }
 }

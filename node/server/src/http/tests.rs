@@ -147,7 +147,7 @@ async fn counters_are_deleted_by_name_and_prefix() {
         let response = send(&router, "DELETE", &format!("/v1/counters{target}"), "").await;
         assert_eq!(response.json()["deleted"], deleted, "{target}");
     }
-    let store = router.app().node.read(|store| (store.bytes(), store.extension() as u8)).await;
+    let store = router.app().store().read(|store| (store.bytes(), store.extension() as u8)).await;
     assert_eq!(store, Ok((0, 4)));
 }
 

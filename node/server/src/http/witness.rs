@@ -4,18 +4,13 @@
 use super::Context;
 use crate::web::response::Problem;
 use axum::http::Method;
-use holm_runtime::StateMachine;
 
 /// The routes under `/v1/` that a witness serves to `GET` and `HEAD`.
 const MONITORING_ROUTES: [&str; 4] = ["/v1/status", "/v1/cluster", "/v1/history", "/v1/members"];
 
 /// Fails on a witness, which holds no data to respond from, unless the request only monitors the
 /// cluster. `route` is the route pattern.
-pub(super) fn check_route(
-    app: &Context<impl StateMachine>,
-    method: &Method,
-    route: &str,
-) -> Result<(), Problem> {
+pub(super) fn check_route(app: &Context, method: &Method, route: &str) -> Result<(), Problem> {
     if !app.node.is_witness() {
         return Ok(());
     }

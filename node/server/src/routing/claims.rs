@@ -6,8 +6,7 @@
 //! requests for the key keep arriving.
 
 use bytes::Bytes;
-use holm_runtime::StateMachine;
-use holm_runtime::handle::{Node, NodeInternals};
+use holm_runtime::handle::{Handle, Untyped};
 use holm_runtime::rendezvous::{Claim, ClaimError, Fence, renew_with_token};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,14 +21,15 @@ const CLAIMS_MAX: usize = 10_000;
 const RENEWALS_PER_DURATION: u32 = 3;
 
 /// The claims that this member holds on behalf of HTTP clients, by key.
-pub(crate) struct ClaimCache<S: StateMachine>(Mutex<BTreeMap<Bytes, Arc<CachedClaim<S>>>>);
+#[derive(Default)]
+pub(crate) struct ClaimCache(Mutex<BTreeMap<Bytes, Arc<CachedClaim>>>);
 
 /// A claim that is held or being requested.
-struct CachedClaim<S: StateMachine> {
+struct CachedClaim {
     client: Claimant,
     /// The first request initializes the cell while concurrent requests wait, so that all share one
     /// claim.
-    claim: OnceCell<Claim<S>>,
+    claim: OnceCell<Claim<Untyped>>,
     /// The time of the last request for the key, in milliseconds on the member's clock.
     last_used_ms: AtomicU64,
     /// The time at which the entry was created, on the same clock.
@@ -67,12 +67,12 @@ impl Claimant {
 
     /// Acquires a claim (an exclusive lease) on a key for this client. If the cluster has already
     /// granted the key to this client, the same claim is granted again.
-    async fn claim<S: StateMachine>(
+    async fn claim(
         &self,
-        node: &Node<S>,
+        node: &Handle,
         key: &Bytes,
         duration: Duration,
-    ) -> Result<Claim<S>, ClaimError> {
+    ) -> Result<Claim<Untyped>, ClaimError> {
         // The cluster recognizes the client by `holder_id`. An unidentified client gets a random
         // id.
         let holder_id = self.id.or(self.connection).unwrap_or_else(|| node.random());
@@ -80,24 +80,18 @@ impl Claimant {
     }
 }
 
-impl<S: StateMachine> Default for ClaimCache<S> {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
-}
-
-impl<S: StateMachine> ClaimCache<S> {
+impl ClaimCache {
     /// Acquires a claim (an exclusive lease) on a key for a client, or renews the client's existing
     /// claim. If the fencing token `token` is set, only the claim with that token is renewed,
     /// whichever member acquired it, and no new claim is made.
     pub(crate) async fn claim(
         &self,
-        node: &Node<S>,
+        node: &Handle,
         key: Bytes,
         duration: Duration,
         client: Claimant,
         token: Option<u64>,
-    ) -> Result<Claim<S>, ClaimError> {
+    ) -> Result<Claim<Untyped>, ClaimError> {
         let cached = self.lock().get(&key).cloned();
 
         // Renew the cached claim if the caller has its token or, without a token, is the client
@@ -111,7 +105,7 @@ impl<S: StateMachine> ClaimCache<S> {
         {
             // Try to renew even if the claim has expired on this member's clock, because the
             // cluster expires the claim later.
-            match claim.with_node(node).renew_for(duration).await {
+            match node.adopt_claim::<Untyped>(claim).renew_for(duration).await {
                 Err(ClaimError::Lost) if token.is_none() => {}
                 renewed => return renewed.map(|()| claim.clone()),
             }
@@ -135,12 +129,12 @@ impl<S: StateMachine> ClaimCache<S> {
     }
 
     /// Returns the claim on `key` if the claim is valid on this member's clock.
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Claim<S>> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Claim<Untyped>> {
         self.lock().get(key)?.claim.get().filter(|claim| claim.is_held()).cloned()
     }
 
     /// Returns the origin of the claim on `key` with this fencing token, if it is in the cache.
-    pub(crate) fn origin(&self, node: &Node<S>, key: &[u8], token: u64) -> Option<ClaimOrigin> {
+    pub(crate) fn origin(&self, node: &Handle, key: &[u8], token: u64) -> Option<ClaimOrigin> {
         let entry = self.lock().get(key).cloned()?;
         if entry.claim.get()?.token() != token {
             return None;
@@ -154,20 +148,21 @@ impl<S: StateMachine> ClaimCache<S> {
     /// token.
     pub(crate) async fn release(
         &self,
-        node: &Node<S>,
+        node: &Handle,
         key: &[u8],
         token: Option<u64>,
-    ) -> Result<Claim<S>, ClaimError> {
+    ) -> Result<Claim<Untyped>, ClaimError> {
         let claim = {
             let mut entries = self.lock();
             let claim = entries.get(key).and_then(|entry| entry.claim.get()).cloned();
-            let matches_token = |claim: &Claim<S>| token.is_none_or(|token| token == claim.token());
+            let matches_token =
+                |claim: &Claim<Untyped>| token.is_none_or(|token| token == claim.token());
             let claim = claim.filter(matches_token).ok_or(ClaimError::Lost)?;
             entries.remove(key);
             claim
         };
 
-        claim.with_node(node).release().await?;
+        node.adopt_claim::<Untyped>(&claim).release().await?;
         Ok(claim)
     }
 
@@ -176,11 +171,11 @@ impl<S: StateMachine> ClaimCache<S> {
     /// request has used the key for `idle_timeout`.
     pub(super) async fn claim_for_routing(
         self: &Arc<Self>,
-        node: &Node<S>,
+        node: &Handle,
         key: &Bytes,
         duration: Duration,
         idle_timeout: Duration,
-    ) -> Result<Claim<S>, ClaimError> {
+    ) -> Result<Claim<Untyped>, ClaimError> {
         let entry = self.entry_for_request(node, key)?;
 
         // Concurrent requests share the entry, so only one of them at a time runs this closure.
@@ -203,9 +198,9 @@ impl<S: StateMachine> ClaimCache<S> {
     /// whose claim the caller has yet to acquire.
     fn entry_for_request(
         &self,
-        node: &Node<S>,
+        node: &Handle,
         key: &Bytes,
-    ) -> Result<Arc<CachedClaim<S>>, ClaimError> {
+    ) -> Result<Arc<CachedClaim>, ClaimError> {
         let now = node.clock().now();
         let mut entries = self.lock();
         let client = match entries.get(key) {
@@ -235,7 +230,7 @@ impl<S: StateMachine> ClaimCache<S> {
     fn remove_idle(
         &self,
         key: &Bytes,
-        entry: &Arc<CachedClaim<S>>,
+        entry: &Arc<CachedClaim>,
         now: u64,
         idle_timeout_ms: u64,
     ) -> bool {
@@ -253,17 +248,17 @@ impl<S: StateMachine> ClaimCache<S> {
         is_current
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, Arc<CachedClaim<S>>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, Arc<CachedClaim>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Inserts an entry. If the cache is full, evicts expired entries first, and fails if the cache is
 /// still full.
-fn insert<S: StateMachine>(
-    entries: &mut BTreeMap<Bytes, Arc<CachedClaim<S>>>,
+fn insert(
+    entries: &mut BTreeMap<Bytes, Arc<CachedClaim>>,
     key: Bytes,
-    entry: Arc<CachedClaim<S>>,
+    entry: Arc<CachedClaim>,
 ) -> Result<(), ClaimError> {
     if entries.len() >= CLAIMS_MAX {
         entries.retain(|_, entry| match entry.claim.get() {
@@ -283,11 +278,11 @@ fn insert<S: StateMachine>(
 /// Renews a claim (a lease on a key) after each third of its duration, until the claim is lost or
 /// the cache is dropped. If no request has used the key for `idle_timeout`, releases the claim
 /// instead.
-async fn renew_while_used<S: StateMachine>(
-    claims: Weak<ClaimCache<S>>,
-    node: Node<S>,
-    entry: Arc<CachedClaim<S>>,
-    claim: Claim<S>,
+async fn renew_while_used(
+    claims: Weak<ClaimCache>,
+    node: Handle,
+    entry: Arc<CachedClaim>,
+    claim: Claim<Untyped>,
     idle_timeout: Duration,
 ) {
     let idle_timeout_ms = u64::try_from(idle_timeout.as_millis()).unwrap_or(u64::MAX);
@@ -310,6 +305,7 @@ async fn renew_while_used<S: StateMachine>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holm_runtime::handle::NodeInternals;
     use holm_runtime::store::Store;
     use holm_runtime::testing::Cluster;
 
@@ -317,7 +313,7 @@ mod tests {
     async fn waiter_after_failed_claim_caches_its_claim() {
         let node = Cluster::<Store>::start(1).await.take(1);
         let (claims, key) = (Arc::new(ClaimCache::default()), Bytes::from_static(b"k"));
-        let entry = claims.entry_for_request(&node, &key).expect("the cache has space");
+        let entry = claims.entry_for_request(node.handle(), &key).expect("the cache has space");
         let (fail, fail_signal) = tokio::sync::oneshot::channel::<()>();
         let first = tokio::spawn({
             let entry = Arc::clone(&entry);
@@ -332,7 +328,7 @@ mod tests {
             let duration = Duration::from_secs(60);
             async move {
                 claims
-                    .claim_for_routing(&node, &key, duration, duration)
+                    .claim_for_routing(node.handle(), &key, duration, duration)
                     .await
                     .expect("free")
                     .token()

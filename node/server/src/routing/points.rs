@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holm_runtime::StateMachine;
 use holm_runtime::driver::{CallError, Cancellation, IncomingCall};
-use holm_runtime::handle::{Node, RpcError};
+use holm_runtime::handle::{Node, NodeInternals, RpcError};
 use holm_runtime::rendezvous::{Affinity, Claim, ClaimError, Placement};
 use std::convert::Infallible;
 use std::fmt;
@@ -92,7 +92,7 @@ impl<S: StateMachine> fmt::Debug for Points<S> {
 struct PointsInner<S: StateMachine> {
     node: Node<S>,
     options: Options,
-    claims: Arc<ClaimCache<S>>,
+    claims: Arc<ClaimCache>,
     router: Router,
 }
 
@@ -254,8 +254,12 @@ impl<S: StateMachine> PointsInner<S> {
         let Some(duration) = self.options.claim else { return Ok(None) };
 
         // `kept` is the idle timeout: how long the claim is renewed after the key's last request.
-        match self.claims.claim_for_routing(&self.node, key, duration, self.options.kept).await {
-            Ok(claim) => Ok(Some(claim)),
+        match self
+            .claims
+            .claim_for_routing(self.node.handle(), key, duration, self.options.kept)
+            .await
+        {
+            Ok(claim) => Ok(Some(self.node.handle().adopt_claim(&claim))),
             Err(ClaimError::Taken { member, left: remaining, .. }) => {
                 let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
                 Err(ServeError::Taken { member, remaining_ms })

@@ -4,8 +4,7 @@
 use super::SERVER_SETTINGS;
 use crate::terminal::escape;
 use holm_runtime::cluster::certificate::CertificateStatus;
-use holm_runtime::handle::NodeInternals;
-use holm_runtime::{Node, StateMachine};
+use holm_runtime::handle::Handle;
 use std::convert::Infallible;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -84,7 +83,7 @@ fn renewal_hint(setting: &str) -> &'static str {
 
 /// Keeps the `loaded` certificates in the node's status and metrics, and logs their warnings.
 pub(crate) async fn monitor(
-    node: &Node<impl StateMachine>,
+    node: &Handle,
     loaded: &watch::Sender<Vec<CertificateStatus>>,
 ) -> Infallible {
     let mut reloads = loaded.subscribe();

@@ -13,12 +13,12 @@ pub(crate) struct Histories(BTreeSet<u64>);
 
 impl Histories {
     pub(crate) fn record<S: StateMachine>(&mut self, node: &Node<S>) {
-        self.0.extend(node.system().history());
+        self.0.extend(node.handle().system().history());
     }
 
     /// Checks a member's report. All running members must have been recorded.
     pub(crate) fn check<S: StateMachine>(&self, node: &Node<S>) {
-        let reported = node.system().clusters().len();
+        let reported = node.handle().system().clusters().len();
         let existing = self.0.len().max(1);
         ensure(reported <= existing, NAME, || {
             format!("member {} reports {reported} clusters, but there were {existing}", node.id())

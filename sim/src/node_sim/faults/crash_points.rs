@@ -272,7 +272,7 @@ pub(super) async fn append_entries(member: &Member, bursts: u64) {
 /// Proposes an entry without effect, and does not retry it.
 fn propose_once(member: &Member) {
     if let Some(node) = member.any_node() {
-        let proposal = async move { with_node!(node, node => node.propose_no_op().await) };
+        let proposal = async move { with_node!(node, node => node.handle().propose_no_op().await) };
         // The timeout drops the future after its first poll.
         member.host.spawn(async move { _ = timeout(Duration::ZERO, proposal).await });
     }

@@ -227,7 +227,7 @@ impl Nemesis {
             if let Some(node) = self.member(member).and_then(Member::any_node)
                 && with_node!(node, node => {
                     let node = node.with_request_timeout(PROBE_TIMEOUT);
-                    node.propose_no_op().await.is_ok() && node.read(|_| ()).await.is_ok()
+                    node.handle().propose_no_op().await.is_ok() && node.read(|_| ()).await.is_ok()
                 })
             {
                 return;

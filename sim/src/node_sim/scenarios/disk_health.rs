@@ -69,7 +69,7 @@ impl Nemesis {
         loop {
             if let Some(node) = self.leader().and_then(Member::any_node) {
                 // Writes fail once too many disks have failed.
-                let _ = with_node!(node, node => node.propose_no_op().await);
+                let _ = with_node!(node, node => node.handle().propose_no_op().await);
             }
             sleep(WRITE_PAUSE).await;
         }

@@ -99,10 +99,10 @@ async fn restore(
     let node = builder.open(state).await?;
 
     // Log time follows the leader's clock, so the second entry carries the jump into the log.
-    node.propose_no_op().await?;
+    node.handle().propose_no_op().await?;
     clock.jump(log_millis * 1_000);
-    node.propose_no_op().await?;
-    assert!(node.system().now().0 >= log_millis, "log time follows the clock");
+    node.handle().propose_no_op().await?;
+    assert!(node.handle().system().now().0 >= log_millis, "log time follows the clock");
 
     initial_version::record_data(node.version().await?);
     let backup = node.backup(ReadOptions::default()).await?;

@@ -173,7 +173,8 @@ impl Scenario {
     fn is_refused(&self, member: u64) -> bool {
         if self.cluster.program == Program::Store {
             return self.cluster.nodes().any(|node| {
-                let cause = with_node!(node, node => node.status_with_causes().cause(member));
+                let cause =
+                    with_node!(node, node => node.handle().status_with_causes().cause(member));
                 cause == Some(ErrorCause::Outdated)
             });
         }

@@ -276,11 +276,12 @@ impl Scenario {
     /// Describes a member of a cluster that does not report exactly the running clusters.
     fn find_wrong_report(&self) -> Option<String> {
         let formed: Vec<_> =
-            self.nodes().filter(|node| node.system().history().is_some()).collect();
-        let histories: BTreeSet<_> = formed.iter().map(|node| node.system().history()).collect();
+            self.nodes().filter(|node| node.handle().system().history().is_some()).collect();
+        let histories: BTreeSet<_> =
+            formed.iter().map(|node| node.handle().system().history()).collect();
 
         formed.iter().find_map(|node| {
-            let clusters = node.status_with_causes().clusters;
+            let clusters = node.handle().status_with_causes().clusters;
             let is_described = |other| clusters.iter().any(|cluster| describes(cluster, other));
             let is_correct = clusters.len() == histories.len()
                 && describes(&clusters[0], node)
@@ -327,9 +328,9 @@ impl Scenario {
 
 /// Returns whether `cluster` has the id, members, age and last write of the cluster of `node`.
 fn describes(cluster: &ClusterDescription, node: &Node<Store>) -> bool {
-    let id = node.system().history().map(|history| format!("{history:016x}"));
+    let id = node.handle().system().history().map(|history| format!("{history:016x}"));
     let members: BTreeSet<u64> = node.status_now().members.iter().map(|peer| peer.node).collect();
-    let age_ms = node.system().now().0;
+    let age_ms = node.handle().system().now().0;
     // Only the original cluster has grown, and only that one has had a write.
     let has_write = members.len() == MEMBERS.count();
 

@@ -207,7 +207,7 @@ async fn restore_twice(
 /// idempotency key has expired.
 async fn check_retry(node: &Node<Register>, first: &CompletedCommand) {
     let CompletedCommand { command, key, applied } = first;
-    let age = node.system().now().0.saturating_sub(log_time::time_at(applied.index.0));
+    let age = node.handle().system().now().0.saturating_sub(log_time::time_at(applied.index.0));
     if Excuse::RetentionOver.applies_if(Duration::from_millis(age) >= limits::retention()) {
         return;
     }
@@ -265,7 +265,7 @@ pub(super) async fn open_epoch(
         });
     }
 
-    let time = with_node!(node, node => node.system().now().0);
+    let time = with_node!(node, node => node.handle().system().now().0);
     let expected = log_time::time_at(index);
     if time != expected {
         return Err(format!("log time continues at {time} ms instead of {expected} ms").into());

@@ -372,7 +372,7 @@ impl Holder {
 
         let start = RequestStart {
             index: last_index(),
-            clock_ms: self.node.clock().now(),
+            clock_ms: self.node.handle().clock().now(),
             remaining: claim.remaining(),
         };
         let result =
@@ -454,7 +454,7 @@ async fn claim_checked(
 ) -> Result<Claim<Register>, ClaimError> {
     let start = RequestStart {
         index: last_index(),
-        clock_ms: node.clock().now(),
+        clock_ms: node.handle().clock().now(),
         remaining: Duration::ZERO,
     };
     let result = node.claim(key_bytes(key), Duration::from_millis(ttl_ms)).await;
@@ -503,7 +503,7 @@ fn check_extension(
     // of the TTL. A renewal never shortens a claim.
     let usable = Duration::from_millis(ttl_ms * 9 / 11 - MARGIN_MS).max(start.remaining);
     let expected =
-        usable.saturating_sub(Duration::from_millis(node.clock().now() - start.clock_ms));
+        usable.saturating_sub(Duration::from_millis(node.handle().clock().now() - start.clock_ms));
     let actual = claim.remaining();
     ensure(actual == expected, MARGIN, || {
         format!("member {member} relies on claim {token} for {actual:?} instead of {expected:?}")

@@ -487,13 +487,13 @@ pub(super) async fn timed<T>(
     const TIMER_RESOLUTION: Duration = Duration::from_millis(3);
 
     let start = Instant::now();
-    let reading = node.clock().now();
+    let reading = node.handle().clock().now();
     let timeout = node.request_timeout();
     let result = request.await;
     let elapsed = start.elapsed();
 
     // The member may also measure the timeout with its own clock.
-    let longest = elapsed.max(Duration::from_millis(node.clock().now() - reading));
+    let longest = elapsed.max(Duration::from_millis(node.handle().clock().now() - reading));
     let is_early =
         longest + TIMER_RESOLUTION < timeout && matches!(result, Err(Error::Unavailable { .. }));
     ensure(!is_early && elapsed <= timeout + TIMER_RESOLUTION, "requests time out on time", || {

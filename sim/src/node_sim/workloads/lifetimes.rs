@@ -208,7 +208,7 @@ async fn check_items(
         clock.0.store(start + age, Relaxed);
         // The leader proposes a new key or a clock entry at most every 20 ticks.
         sleep(if age == rotation || age + 1 == rotation { 40 * TICK } else { TICK }).await;
-        node.propose_no_op().await?;
+        node.handle().propose_no_op().await?;
 
         let keys = node.session_keys().list().await?;
         let has_key = |key, state| keys.iter().any(|info| (info.key, info.state) == (key, state));

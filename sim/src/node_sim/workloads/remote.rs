@@ -17,6 +17,7 @@ use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
 use bytes::Bytes;
 use holm_raft_core::limit::Limit;
+use holm_runtime::handle::NodeInternals;
 use holm_runtime::handle::failover::Attempt;
 use holm_runtime::handle::remote::{
     Fault, RemoteClient, Request, Sending, Served, Transport, member, rejected,
@@ -249,7 +250,7 @@ async fn serve(
 ) -> Result<Served, Error> {
     let Served { history, index, value } = match request {
         Request::OpenSession { history } => {
-            let opened = member::open_session(node, history, limit).await?;
+            let opened = member::open_session(node.handle(), history, limit).await?;
             Served { history: opened.history, index: opened.index, value: 0_u64 }
         }
         Request::Command { position, command } => {

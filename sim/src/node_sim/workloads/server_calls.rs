@@ -24,7 +24,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Requests the status and a snapshot of the member `other`.
 pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     let id = node.id();
-    let Ok((response, _)) = node.remote_status(other, STATUS_TIMEOUT).await else {
+    let Ok((response, _)) = node.handle().remote_status(other, STATUS_TIMEOUT).await else {
         let is_busy =
             [Limit::InboxRequests, Limit::OutgoingCalls].into_iter().any(limits::was_reached);
         if !Excuse::LimitReached.applies_if(is_busy) {
@@ -44,7 +44,7 @@ pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     });
 
     // The checkers of restarts and transfers cover the snapshot's content.
-    if node.snapshot_on(other).await.is_ok() {
+    if node.handle().snapshot_on(other).await.is_ok() {
         count_event("remote snapshots");
     }
 }
@@ -55,17 +55,18 @@ pub(super) async fn check_record(node: &Node<Register>, operation: u64) -> Resul
     let id = node.id();
     let name = operation.to_le_bytes();
 
-    let first = node.encrypt_record(&name, b"first");
-    let plaintexts = [&name[..], b"another key"].map(|key| node.decrypt_record(key, &first));
+    let first = node.handle().encrypt_record(&name, b"first");
+    let plaintexts =
+        [&name[..], b"another key"].map(|key| node.handle().decrypt_record(key, &first));
     ensure(plaintexts == [Some(b"first".to_vec()), None], RECORDS, || {
         format!("member {id} does not decrypt record {operation} with exactly its own key")
     });
 
     let start = time_at(last_index());
     for value in [&first[..], b"second"] {
-        let stored = node.put_record_if_absent(&[&name], value).await?;
+        let stored = node.handle().put_record_if_absent(&[&name], value).await?;
         let is_first =
-            stored == first && node.record(&[&name]).is_none_or(|record| record == first);
+            stored == first && node.handle().record(&[&name]).is_none_or(|record| record == first);
         let age = Duration::from_millis(time_at(last_index()) - start);
         ensure(
             is_first || Excuse::RetentionOver.applies_if(age >= limits::retention()),

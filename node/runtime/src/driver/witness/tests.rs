@@ -232,7 +232,7 @@ async fn cloud_member_is_replaced_by_witness() {
     wait_until(async || north.members().await.unwrap().members.iter().any(is_voting)).await;
     // Neither a retry nor a repetition replaces the incarnation that the leader has adopted.
     let replace = || Change::Replace { new: new(&member) };
-    let index = north.retry_change_members(replace(), <_>::default(), added).await.unwrap();
+    let index = north.handle.retry_change_members(replace(), <_>::default(), added).await.unwrap();
     assert_eq!(north.change_members(replace(), None).await.unwrap(), index);
     assert!(north.members().await.unwrap().members.iter().any(is_voting));
     let conversion = Change::Replace { new: new(&Member { weight: 1, ..member }) };

@@ -45,8 +45,8 @@ impl<S: StateMachine> Node<S> {
         F: Future<Output = StateResult<()>> + Send + 'static,
     {
         let delivery: Delivery<S, E> = Delivery {
-            // With a budget of its own, delivery can't be starved of watches by subscribers.
-            node: Self { watch_budget: MemoryBudget::new(1), ..self.clone() },
+            node: self.clone(),
+            watch_budget: MemoryBudget::new(1),
             select: self.outbox_selector(select),
             acknowledgement: Box::new(acknowledge),
             handler: Box::new(move |batch| -> HandlerFuture { Box::pin(handler(batch)) }),
@@ -61,6 +61,8 @@ type HandlerFuture = Pin<Box<dyn Future<Output = StateResult<()>> + Send>>;
 
 struct Delivery<S: StateMachine, E> {
     node: Node<S>,
+    /// With a budget of its own, delivery can't be starved of watches by subscribers.
+    watch_budget: Arc<MemoryBudget>,
     select: Selector<S, E>,
     acknowledgement: Box<dyn Fn(u64) -> S::Command + Send>,
     handler: Box<dyn FnMut(Batch<E>) -> HandlerFuture + Send>,
@@ -110,7 +112,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Delivery<S, E> {
     /// Waits for unacknowledged events after the position `delivered`.
     async fn wait_for_batch(&mut self, delivered: u64) -> Option<Batch<E>> {
         let select = Arc::clone(&self.select);
-        let watch = self.node.watch(move |state| {
+        let watch = self.node.watch_within(&self.watch_budget, move |state| {
             let outbox = select(state);
             (outbox.pending() > 0).then_some(outbox)
         });

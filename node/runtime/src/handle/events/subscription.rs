@@ -2,7 +2,7 @@
 
 use super::Selector;
 use crate::cluster::error::Error;
-use crate::handle::{Node, RETRY_PAUSE, WeakNode};
+use crate::handle::{Node, RETRY_PAUSE, WeakHandle};
 use crate::{StateMachine, Watch};
 use holm_raft_core::bug;
 use holm_state::Outbox;
@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 /// feature `stream`, a subscription is a `Stream`. It does not keep the member running.
 #[must_use = "a subscription does nothing until it is polled"]
 pub struct Subscription<S: StateMachine, E> {
-    node: WeakNode<S>,
+    node: WeakHandle,
     select: Selector<S, E>,
     /// Yields the outbox whenever it has a new event or a new epoch.
     watch: Watch<S, Outbox<E>>,
@@ -63,7 +63,7 @@ impl<S: StateMachine> Node<S> {
             (seen.replace(highest) != Some(highest)).then_some(outbox)
         })?;
 
-        let node = WeakNode::downgrade(self);
+        let node = WeakHandle::downgrade(&self.handle);
         Ok(Subscription { node, select, watch, position: after, phase: Phase::Watching })
     }
 }
@@ -123,7 +123,7 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
 
     fn catch_up(&self) -> Phase<E> {
         let Some(node) = self.node.upgrade() else { return Phase::Ended };
-        let read = read_outbox(WeakNode::downgrade(&node), Arc::clone(&self.select));
+        let read = read_outbox(WeakHandle::downgrade(&node), Arc::clone(&self.select));
 
         // A read holds a handle. Without its own task, it would keep the member running for as long
         // as the subscription is not polled.
@@ -144,12 +144,12 @@ impl<S: StateMachine, E: Clone + Send + Sync + 'static> Subscription<S, E> {
 
 /// Repeats a linearizable read of the outbox until it succeeds or the member stops.
 async fn read_outbox<S: StateMachine, E: Send + Sync + 'static>(
-    node: WeakNode<S>,
+    node: WeakHandle,
     select: Selector<S, E>,
 ) -> Option<Outbox<E>> {
     loop {
         let select = Arc::clone(&select);
-        let result = node.upgrade()?.read(move |state| select(state)).await;
+        let result = node.upgrade()?.into_node().read(move |state| select(state)).await;
         match result {
             Ok(outbox) => return Some(outbox),
             Err(Error::Stopped { .. }) => return None,

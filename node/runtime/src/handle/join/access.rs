@@ -140,7 +140,7 @@ mod tests {
         let mut cluster = cluster.started().await;
         let rules = SharedAccessRules::default();
         rules.update(|rules| rules.client_cas = [vec![7]].into());
-        cluster[2].system.set_access_rules(rules.clone());
+        cluster[2].handle.system.set_access_rules(rules.clone());
 
         let ticket = cluster[1].invite(Some(4), TIMEOUT).await.unwrap();
         cluster.add_machine(4, Medium::Files);
@@ -183,7 +183,7 @@ mod tests {
 
         // Like an old member, one without an HTTP API has no rules in its status.
         for id in 1..=2 {
-            cluster[id].system.set_access_rules(SharedAccessRules::default());
+            cluster[id].handle.system.set_access_rules(SharedAccessRules::default());
             assert_eq!(fetch(&contacts).await, None);
         }
 
@@ -191,7 +191,7 @@ mod tests {
         let with_silent = [cluster.address(1), cluster.address(4)];
         let mut pending = Box::pin(fetch(&with_silent));
         assert!(tokio::time::timeout(RETRY_PAUSE * 2, &mut pending).await.is_err());
-        cluster[3].system.set_access_rules(SharedAccessRules::default());
+        cluster[3].handle.system.set_access_rules(SharedAccessRules::default());
         assert_eq!(pending.await.unwrap().rules, AccessRules::default());
 
         cluster.stop([3]).await;

@@ -1,7 +1,7 @@
 //! `NodeBuilder::join`, which joins a cluster and creates the new member's directory.
 
 use super::access::fetch_access_rules;
-use super::{JoinError, JoinTicket, join_as};
+use super::{JoinError, JoinTicket, request_admission};
 use crate::StateMachine;
 use crate::cluster::topology::{FileError, Island, MEMBER_PORT, Member, Topology, with_port};
 use crate::config::access::ReportedRules;
@@ -125,7 +125,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// Like `holm join`, this call fills `directory` with a private key, the topology, the storage
     /// and a `holm.toml` with the cluster's access rules. The cluster's secret comes from the file
     /// `secrets` in `directory`, or from [`JoinOptions::with_secret_file`]. For insecure links or a
-    /// custom environment, use [`join_as`].
+    /// custom environment, use [`join_as`](super::join_as).
     ///
     /// Once the member has joined, the call ignores `options` and acts as
     /// [`from_dir`](Self::from_dir), so every start can run the same code. After a crash, a timeout
@@ -133,7 +133,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// # Errors
     /// [`JoinError::Formed`] if the directory belongs to another member than the ticket's,
-    /// [`JoinError::File`], or as for [`join_as`].
+    /// [`JoinError::File`], or as for [`join_as`](super::join_as).
     pub async fn join(
         directory: impl AsRef<Path>,
         ticket: &JoinTicket,
@@ -142,11 +142,11 @@ impl<S: StateMachine> NodeBuilder<S> {
         let directory = directory.as_ref();
         let config_path = directory.join(CONFIG);
         if !config_path.exists() {
-            create_member::<S>(directory, ticket, options).await?;
+            create_member(directory, ticket, options, S::STATE_VERSION).await?;
         }
 
         let builder = Self::from_dir(directory)?;
-        let config = &builder.config;
+        let config = &builder.options.config;
         if config.cluster != ticket.cluster || config.node != ticket.node {
             return Err(JoinError::Formed { node: config.node });
         }
@@ -162,10 +162,11 @@ impl<S: StateMachine> NodeBuilder<S> {
 }
 
 /// Gets the member admitted, and writes its files.
-async fn create_member<S: StateMachine>(
+async fn create_member(
     directory: &Path,
     ticket: &JoinTicket,
     mut options: JoinOptions,
+    state_version: u32,
 ) -> Result<(), JoinError> {
     options.complete_addresses()?;
     let deadline = Deadline::new(options.timeout);
@@ -178,7 +179,9 @@ async fn create_member<S: StateMachine>(
     if let Some(proxy) = proxy {
         env = env.with_proxy(proxy);
     }
-    join_as::<S>(&mut config, &env, ticket, &options.members, options.timeout).await?;
+    let version = Some(state_version);
+    request_admission(&mut config, &env, ticket, &options.members, options.timeout, version)
+        .await?;
 
     let member = Member::new(ticket.node, &options.island, options.address.clone());
     let addresses = ListenAddresses {

@@ -11,7 +11,6 @@
 mod access;
 
 use super::{JOIN_PURPOSE, JoinFields, TicketKind, ticket_context, topology_from_admission};
-use crate::StateMachine;
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::control::Call;
 use crate::cluster::description::ClusterDescription;
@@ -34,7 +33,7 @@ use crate::config::Config;
 use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::read::{Consistency, ReadOptions};
 use crate::handle::tickets::Ticket;
-use crate::handle::{Node, WeakNode};
+use crate::handle::{Handle, WeakHandle};
 use crate::state::replica::ReplicaError;
 use crate::state::system::tickets::RejectReason;
 use holm_raft_core::{Incarnation, Index, MemberId, NodeId};
@@ -70,22 +69,22 @@ impl JoinServer {
     }
 
     /// Handles direct and forwarded requests, each in its own task, until the member stops.
-    pub(crate) async fn spawn<S: StateMachine>(
+    pub(crate) async fn spawn(
         self: Arc<Self>,
-        node: &Node<S>,
+        node: &Handle,
         requests: mpsc::Receiver<NonMemberRequest>,
     ) {
-        tokio::task::spawn(Arc::clone(&self).serve_direct(WeakNode::downgrade(node), requests));
+        tokio::task::spawn(Arc::clone(&self).serve_direct(WeakHandle::downgrade(node), requests));
 
-        let weak = WeakNode::downgrade(node);
+        let weak = WeakHandle::downgrade(node);
         let calls = node.serve(Service::NonMembers).await;
         tokio::task::spawn(self.serve_forwarded(weak, calls));
     }
 
     /// Serves the non-members that connect to this member.
-    async fn serve_direct<S: StateMachine>(
+    async fn serve_direct(
         self: Arc<Self>,
-        weak: WeakNode<S>,
+        weak: WeakHandle,
         mut requests: mpsc::Receiver<NonMemberRequest>,
     ) {
         while let Some(request) = requests.recv().await {
@@ -103,9 +102,9 @@ impl JoinServer {
     }
 
     /// Serves the requests of non-members that the witness forwards to this member.
-    async fn serve_forwarded<S: StateMachine>(
+    async fn serve_forwarded(
         self: Arc<Self>,
-        weak: WeakNode<S>,
+        weak: WeakHandle,
         mut calls: mpsc::Receiver<IncomingCall>,
     ) {
         let permits = Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX));
@@ -130,12 +129,7 @@ impl JoinServer {
 
     /// Responds to a request to join, a query whether the sender was removed (`Occupant`), or a
     /// proof of the sender's membership (`Credential`).
-    async fn respond<S: StateMachine>(
-        &self,
-        node: &Node<S>,
-        peer: &Requester,
-        request: &[u8],
-    ) -> JoinResponse {
+    async fn respond(&self, node: &Handle, peer: &Requester, request: &[u8]) -> JoinResponse {
         let links = &self.links;
         let consumer = consumer_id(peer.from, peer.key);
         let forwards = node.is_witness() && !peer.is_forwarded;
@@ -201,8 +195,8 @@ impl JoinServer {
 
 /// On the witness, forwards a request to an eligible, connected member: the leader if possible, or
 /// else a random one.
-async fn forward<S: StateMachine>(
-    node: &Node<S>,
+async fn forward(
+    node: &Handle,
     peer: &Requester,
     request: &[u8],
     is_eligible: impl Fn(u64) -> bool,
@@ -225,8 +219,8 @@ async fn forward<S: StateMachine>(
 }
 
 /// Forwards a request to the member `target`, and returns its response, if any.
-async fn forward_to<S: StateMachine>(
-    node: &Node<S>,
+async fn forward_to(
+    node: &Handle,
     peer: &Requester,
     request: &[u8],
     target: u64,
@@ -239,8 +233,8 @@ async fn forward_to<S: StateMachine>(
 
 /// Passes a peer's credential (its proof of membership, for members whose log does not contain the
 /// peer yet) to the driver, and responds with this member's own credential.
-async fn exchange_credentials<S: StateMachine>(
-    node: &Node<S>,
+async fn exchange_credentials(
+    node: &Handle,
     peer: &Requester,
     credential: Credential,
 ) -> JoinResponse {
@@ -260,8 +254,8 @@ async fn exchange_credentials<S: StateMachine>(
 }
 
 /// Passes the description of a peer's cluster to the driver, and responds with this member's own.
-async fn exchange_descriptions<S: StateMachine>(
-    node: &Node<S>,
+async fn exchange_descriptions(
+    node: &Handle,
     peer: &Requester,
     cluster: ClusterDescription,
 ) -> JoinResponse {
@@ -277,8 +271,8 @@ async fn exchange_descriptions<S: StateMachine>(
 }
 
 /// Returns the join ticket, if any, whose encryption for `context` is `bytes`.
-async fn decrypt_ticket<S: StateMachine>(
-    node: &Node<S>,
+async fn decrypt_ticket(
+    node: &Handle,
     bytes: &[u8; 16],
     context: &[u8],
 ) -> Result<Option<Ticket>, JoinResponse> {
@@ -294,7 +288,7 @@ async fn decrypt_ticket<S: StateMachine>(
 }
 
 /// Returns the local list of members, or fails if this member belongs to no cluster yet.
-async fn joined_members<S: StateMachine>(node: &Node<S>) -> Result<Members, JoinResponse> {
+async fn joined_members(node: &Handle) -> Result<Members, JoinResponse> {
     match node.members_local().await {
         // A configuration index of 0 means that this member has no configuration.
         Ok(members) if members.index > 0 => Ok(members),
@@ -307,8 +301,8 @@ async fn joined_members<S: StateMachine>(node: &Node<S>) -> Result<Members, Join
 /// marks the ticket as spent. If a member with the peer's id exists, the peer replaces that member.
 /// The request is idempotent, so the peer can repeat it after a lost response. `links` are the
 /// dialing rules between islands.
-async fn admit<S: StateMachine>(
-    node: &Node<S>,
+async fn admit(
+    node: &Handle,
     peer: &Requester,
     ticket: &str,
     fields: JoinFields<'_>,
@@ -432,8 +426,8 @@ fn check_relay_remains(entry: Member, members: &Members, links: &[Link]) -> Resu
 
 /// Adds `new` in the role that its ticket grants, or replaces the one of `members` that has the
 /// same id. Returns the log index of the new configuration.
-async fn add_or_replace_member<S: StateMachine>(
-    node: &Node<S>,
+async fn add_or_replace_member(
+    node: &Handle,
     new: NewMember,
     kind: TicketKind,
     members: &Members,
@@ -477,14 +471,14 @@ fn failed_change_response(error: &MembershipError) -> JoinResponse {
 ///
 /// `extension` is the newest level of store commands that the node supports, and `version` the
 /// newest version of the state, if the node has stated one.
-pub(crate) async fn check_build<S: StateMachine>(
-    node: &Node<S>,
+pub(crate) async fn check_build(
+    node: &Handle,
     extension: u8,
     version: Option<u32>,
 ) -> Result<(), JoinResponse> {
     // This member can apply the state, so a build that is at least as new can too.
-    let version = version.unwrap_or(S::STATE_VERSION);
-    if extension >= Capabilities::CURRENT.extension && version >= S::STATE_VERSION {
+    let version = version.unwrap_or(node.machine.state_version);
+    if extension >= Capabilities::CURRENT.extension && version >= node.machine.state_version {
         return Ok(());
     }
 
@@ -519,11 +513,7 @@ const fn ticket_refusal_message(reason: RejectReason) -> &'static str {
 
 /// Builds the response for a node whose admission was committed at `index`. Waits until this member
 /// has applied that index.
-async fn admission_at<S: StateMachine>(
-    node: &Node<S>,
-    index: Index,
-    links: &[Link],
-) -> JoinResponse {
+async fn admission_at(node: &Handle, index: Index, links: &[Link]) -> JoinResponse {
     let options = ReadOptions { consistency: Consistency::From(index), timeout: None };
     match node.members_with(options).await {
         Ok(members) => JoinResponse::Admitted(build_admission(&members, links)),
@@ -545,7 +535,7 @@ fn build_admission(members: &Members, links: &[Link]) -> Admission {
 ///
 /// A quorum must confirm the configuration first. Otherwise this member could wrongly report a
 /// removal while it is lagging, partitioned or itself removed.
-async fn handle_removal_check<S: StateMachine>(node: &Node<S>, peer: &Requester) -> JoinResponse {
+async fn handle_removal_check(node: &Handle, peer: &Requester) -> JoinResponse {
     match find_occupant(node, peer.from.node).await {
         Ok(Some(occupant)) => JoinResponse::Occupant(occupant),
         Ok(None) => {
@@ -558,15 +548,12 @@ async fn handle_removal_check<S: StateMachine>(node: &Node<S>, peer: &Requester)
 /// Looks up which incarnation (storage identity), if any, holds `node_id` in the committed
 /// configuration, after a linearizable read. The result includes the configuration's log index and
 /// cluster epoch. Returns `None` if this member is not in that configuration itself.
-async fn find_occupant<S: StateMachine>(
-    node: &Node<S>,
-    node_id: NodeId,
-) -> Result<Option<Occupant>, Error> {
+async fn find_occupant(node: &Handle, node_id: NodeId) -> Result<Option<Occupant>, Error> {
     // One attempt is shorter than the time for which the transport keeps the peer's request open.
     let timeout = Some(Duration::from_millis(node.timeouts().attempt_timeout_ms));
     let options = ReadOptions { timeout, ..ReadOptions::default() };
     // The empty linearizable read brings this member's configuration up to date.
-    node.read_with(options, |_| ()).await?;
+    node.read_barrier(options).await?;
 
     let (reply, response) = oneshot::channel();
     node.send_request(DriverRequest::Committed { reply })?;
@@ -625,16 +612,17 @@ mod tests {
         let members = cluster[1].members().await.unwrap();
         let third = members.members[2].incarnation.0;
         for node in cluster.nodes() {
-            let occupant = find_occupant(node, NodeId(3)).await.unwrap().expect("it is a member");
+            let occupant =
+                find_occupant(&node.handle, NodeId(3)).await.unwrap().expect("it is a member");
             assert_eq!((occupant.index, occupant.incarnation), (members.index, Some(third)));
-            assert_eq!(Some(occupant.epoch()), node.system.history().map(Epoch));
+            assert_eq!(Some(occupant.epoch()), node.handle.system.history().map(Epoch));
         }
         let index = cluster[1].change_members(Change::Remove { node: 3 }, None).await.unwrap();
         let occupant =
-            find_occupant(&cluster[2], NodeId(3)).await.unwrap().expect("it is a member");
+            find_occupant(&cluster[2].handle, NodeId(3)).await.unwrap().expect("it is a member");
         assert_eq!((occupant.index, occupant.incarnation), (index.0, None));
         cluster[2].shutdown().await;
-        let without_quorum = find_occupant(&cluster[1], NodeId(3)).await;
+        let without_quorum = find_occupant(&cluster[1].handle, NodeId(3)).await;
         assert!(matches!(without_quorum, Err(Error::Unavailable { .. })), "{without_quorum:?}");
     }
 }

@@ -2,20 +2,20 @@
 
 use super::{
     HistoryId, OTHER_CLUSTER, OTHER_HISTORY, OTHER_STATE_MACHINE, Served, SessionId,
-    SessionPosition, rejected, state_name,
+    SessionPosition, rejected,
 };
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::identity::MachineName;
 use crate::handle::read::ReadOptions;
-use crate::handle::{Deadline, Node};
+use crate::handle::{Deadline, Handle, Node};
 use crate::state::envelope::{Body, Dedup};
 use std::time::Duration;
 
 /// Fails unless a client of the state machine `name` may use this member. As between members, the
 /// empty name matches all but the built-in store's.
-pub fn check_state_name<S: StateMachine>(name: &str) -> Result<(), Error> {
-    let own_name = state_name::<S>();
+pub fn check_state_name(node: &Handle, name: &str) -> Result<(), Error> {
+    let own_name = node.machine.name;
     let named = |name: &str| MachineName { name: name.to_owned(), ..MachineName::default() };
     if own_name == name || named(own_name).matches(&named(name)) {
         return Ok(());
@@ -26,8 +26,8 @@ pub fn check_state_name<S: StateMachine>(name: &str) -> Result<(), Error> {
 }
 
 /// Opens a session, if this member continues the `expected` history.
-pub async fn open_session<S: StateMachine>(
-    node: &Node<S>,
+pub async fn open_session(
+    node: &Handle,
     expected: Option<HistoryId>,
     timeout: Option<Duration>,
 ) -> Result<Served<()>, Error> {
@@ -51,15 +51,15 @@ pub async fn propose<S: StateMachine>(
 
     // A restore or a recovery may have lost a session's replies, so it ends the session.
     let SessionPosition { session, number, acknowledged } = position;
-    let deadline = node.proposal_deadline(timeout);
-    let history = check_history(node, Some(session.history), &deadline).await?;
+    let deadline = node.handle.proposal_deadline(timeout);
+    let history = check_history(&node.handle, Some(session.history), &deadline).await?;
     if history != session.history {
         return Err(Error::SessionExpired);
     }
 
-    node.require_version(version, &deadline).await?;
+    node.handle.require_version(version, &deadline).await?;
     let dedup = Dedup::InSession(SessionPosition { session: session.index, number, acknowledged });
-    let applied = node.propose_with_retries(body, dedup, &deadline).await?.into_applied();
+    let applied = node.handle.propose_with_retries(body, dedup, &deadline).await?.downcast();
     Ok(Served { history, index: applied.index, value: applied.reply })
 }
 
@@ -71,25 +71,27 @@ pub async fn query<S: StateMachine, R: Send + 'static>(
     read: impl FnOnce(&S) -> R + Send + 'static,
 ) -> Result<Served<R>, Error> {
     let result = node.read_with(ReadOptions { timeout, ..ReadOptions::default() }, read).await?;
-    let history = require_continuation(own_history(node), expected)?;
+    let history = require_continuation(own_history(&node.handle), expected)?;
     Ok(Served { history, index: result.index, value: result.value })
 }
 
 /// Returns this member's history, which is final once the member has applied an entry.
-pub fn own_history<S: StateMachine>(node: &Node<S>) -> HistoryId {
+pub fn own_history(node: &Handle) -> HistoryId {
     let (name, epoch) = node.system.name_and_epoch();
     HistoryId::new(name, epoch.0)
 }
 
 /// Returns this member's history, or fails if it does not continue the `expected` one.
-async fn check_history<S: StateMachine>(
-    node: &Node<S>,
+async fn check_history(
+    node: &Handle,
     expected: Option<HistoryId>,
     deadline: &Deadline,
 ) -> Result<HistoryId, Error> {
     // A new member may not know its history yet, and learns it by catching up.
     if expected != Some(own_history(node)) {
-        let caught_up = Box::pin(node.read_within(deadline.remaining(), |_| ())).await;
+        let caught_up =
+            Box::pin(node.read_barrier(ReadOptions::default().with_timeout(deadline.remaining())))
+                .await;
         caught_up.map_err(|error| deadline.not_proposed(error))?;
     }
     require_continuation(own_history(node), expected)

@@ -1,6 +1,7 @@
 //! The first use of a feature while members are absent or outdated.
 
 use super::*;
+use crate::Node;
 use crate::cluster::error_cause::ErrorCause;
 use crate::cluster::join_protocol::JoinResponse;
 use crate::cluster::members::{Change, Promotion};
@@ -15,7 +16,7 @@ use tokio::time::sleep;
 async fn downgrade(cluster: &Cluster<Store>, id: u64, extension: Extension) -> Node<Store> {
     cluster.stop([id]).await;
     let mut builder = cluster.builder(id);
-    builder.driver_options.capabilities = Capability::Extension(extension).into();
+    builder.options.driver_options.capabilities = Capability::Extension(extension).into();
     builder.open(Store::default()).await.unwrap()
 }
 
@@ -40,7 +41,7 @@ async fn batch(node: &Node<Store>) -> Result<(), Error> {
 
 /// Waits until `node` reports `cause` for member 3.
 async fn wait_for_cause(node: &Node<Store>, cause: Option<ErrorCause>) {
-    wait_for_status(node, |_| node.status_with_causes().cause(3) == cause).await;
+    wait_for_status(node, |_| node.handle.status_with_causes().cause(3) == cause).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -52,7 +53,7 @@ async fn first_use_works_while_leader_is_down() {
         let cluster = start(if case < 3 { cluster } else { cluster.with_witness(3) }).await;
         let [leader, follower, _] = cluster.leader_and_followers().await;
         let node = &cluster[follower];
-        assert_eq!(node.system.in_use(), Capabilities::default());
+        assert_eq!(node.handle.system.in_use(), Capabilities::default());
         cluster.kill(leader);
         match case % 3 {
             0 => change(node).await.unwrap(),
@@ -132,23 +133,23 @@ async fn automatic_upgrade_waits_for_all_members() {
     old.shutdown().await;
     cluster.open(3).await;
     settle().await;
-    assert_eq!(cluster[1].system.extension(), Extension::Changes as u8);
+    assert_eq!(cluster[1].handle.system.extension(), Extension::Changes as u8);
     cluster.open(2).await;
-    wait_until(async || cluster[1].system.extension() == Extension::AUTOMATIC as u8).await;
+    wait_until(async || cluster[1].handle.system.extension() == Extension::AUTOMATIC as u8).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn first_use_blocks_old_binaries_from_joining() {
     for is_batch in [false, true] {
         let node = &Cluster::<Store>::start(1).await.take(1);
-        let check = |extension: Extension| check_build(node, extension as u8, None);
+        let check = |extension: Extension| check_build(&node.handle, extension as u8, None);
         assert_eq!(check(Extension::Couriers).await, Ok(()));
         if is_batch { batch(node).await } else { change(node).await }.unwrap();
         let refusal = check(Extension::Couriers).await;
         assert!(matches!(refusal, Err(JoinResponse::Refused(why)) if why.contains("too old")));
         assert_eq!(check(Extension::Checkpoints).await, Ok(()));
-        let snapshot = postcard::to_stdvec(&node.system.freeze()).unwrap();
+        let snapshot = postcard::to_stdvec(&node.handle.system.freeze()).unwrap();
         assert_eq!(snapshot == [1, 6, 0], is_batch);
-        assert_eq!(postcard::from_bytes(&snapshot), Ok(node.system.freeze()));
+        assert_eq!(postcard::from_bytes(&snapshot), Ok(node.handle.system.freeze()));
     }
 }

@@ -86,8 +86,9 @@ impl Node<Store> {
             return Err(Error::ClaimOver);
         }
 
-        let deadline = self.proposal_deadline(options.timeout);
-        let supported = self.require(Capability::Extension(edit.extension()), &deadline).await?;
+        let deadline = self.handle.proposal_deadline(options.timeout);
+        let supported =
+            self.handle.require(Capability::Extension(edit.extension()), &deadline).await?;
 
         let command = edit.encode();
         let dedup = self.dedup_for_key(options.key, &command).await?;

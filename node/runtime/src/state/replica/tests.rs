@@ -46,7 +46,7 @@ fn restore(replica: &mut Replica<Sum>, bytes: &[u8]) -> Result<(), ReplicaError>
 }
 
 fn reply(outcome: ProposalResult<i64>) -> (i64, u64) {
-    let Applied { reply, index } = outcome.unwrap().into_applied();
+    let Applied { reply, index } = outcome.unwrap().erase().downcast();
     (reply, index.0)
 }
 
@@ -164,7 +164,7 @@ fn snapshot_includes_system_state() {
     let outcome = other.apply(&envelope(consume), Index(9), LogTime(2)).unwrap();
     let consumed = system::tickets::Reply::Consumed { payload: vec![5] };
     let reply = system::Reply::Ticket(consumed);
-    assert_eq!(outcome.unwrap().into_system(), Applied { reply, index: Index(9) });
+    assert_eq!(outcome.unwrap().erase().downcast(), Applied { reply, index: Index(9) });
     assert_eq!(other.state.0, 7);
 }
 
@@ -184,7 +184,7 @@ fn system_command_key_cannot_be_reused() {
     for index in [Index(1), Index(2)] {
         let outcome = replica.apply(&system, index, LogTime(1)).unwrap();
         let first = Applied { reply: system::Reply::ClockAdvanced, index: Index(1) };
-        assert_eq!(outcome.unwrap().into_system(), first);
+        assert_eq!(outcome.unwrap().erase().downcast(), first);
     }
     let same = envelope(idempotency_key(name, &command, 9), Body::Command(command));
     let outcome = replica.apply(&same, Index(3), LogTime(1)).unwrap();

@@ -11,13 +11,11 @@ use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use holm_raft_core::Index;
-use holm_runtime::StateMachine;
 use holm_runtime::cluster::members::{
     Change, ChangeOptions, IncarnationNumber, Members, MembershipError, NewMember, Promotion,
     Refusal, StorageKind,
 };
 use holm_runtime::cluster::topology::Member;
-use holm_runtime::handle::NodeInternals;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
 use holm_runtime::session::TicketError;
 use holm_runtime::{FaultTolerance, WitnessStatus};
@@ -91,8 +89,8 @@ impl From<ChangeBody> for Change {
 }
 
 /// Handles `GET /v1/members`: returns the membership at the requested consistency level.
-pub(crate) async fn list<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn list(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref(), &["consistency", "timeout_ms"])?;
@@ -107,8 +105,8 @@ pub(crate) async fn list<S: StateMachine>(
 
 /// Handles `POST /v1/members`: applies one membership change. With an idempotency key, a retry
 /// detects whether an earlier attempt has already changed the membership.
-pub(crate) async fn change<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn change(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: CommonHeaders,
     body: BodyInput,
@@ -155,8 +153,8 @@ pub(crate) async fn change<S: StateMachine>(
 
 /// Handles `POST /v1/members/invite`: creates a single-use join ticket for a voter, a learner or a
 /// witness (a voter without data).
-pub(crate) async fn invite<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn invite(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: CommonHeaders,
     body: BodyInput,
@@ -246,8 +244,8 @@ fn witness_exists_error(id: u64) -> Problem {
 
 /// Handles `POST /v1/transfer`: transfers leadership to the member `to`, or to a member that the
 /// leader chooses.
-pub(crate) async fn transfer<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn transfer(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: CommonHeaders,
     body: BodyInput,

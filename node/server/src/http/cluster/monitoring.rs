@@ -8,6 +8,7 @@ use crate::http::headers::CommonHeaders;
 use crate::http::input::Query;
 use crate::http::metrics::{MemberMetrics, StateHealth};
 use crate::http::openapi::document;
+use crate::http::store::couriers::read_summaries;
 use crate::http::{App, Context, Gate, store};
 use crate::web::access::Grant;
 use crate::web::response::{Problem, json_response};
@@ -16,6 +17,7 @@ use axum::extract::{RawQuery, Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use holm_runtime::StateProblem;
 use holm_runtime::cluster::description::{
     ClusterDescription, SPLIT_HINT, describe_split, distinct_clusters,
 };
@@ -25,10 +27,9 @@ use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::courier::Summary;
 use holm_runtime::handle::read::{Consistency, ReadOptions};
-use holm_runtime::handle::{Node, NodeInternals};
+use holm_runtime::handle::{Handle, Node};
 use holm_runtime::store::StoreUsage;
 use holm_runtime::{FaultTolerance, WitnessStatus};
-use holm_runtime::{StateMachine, StateProblem};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -86,8 +87,8 @@ struct StatusJson {
 
 /// Handles `GET /v1/status`: returns this member's status, the size of its store, the timeouts
 /// in effect, the state of the witness, and the fault tolerance.
-pub(crate) async fn status<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn status(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
@@ -109,8 +110,8 @@ pub(crate) async fn status<S: StateMachine>(
 
 /// Handles `GET /v1/cluster`: returns each member's status and web page URL, or an error for
 /// members that do not respond. Also returns the client's role and prefixes, for the web page.
-pub(crate) async fn cluster<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn cluster(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
@@ -147,10 +148,7 @@ fn status_wait(timeouts: &Timeouts, timeout: Option<Duration>) -> Duration {
 }
 
 /// Describes the separate clusters that any member has found. `timeout` is the client's.
-pub(super) async fn find_split<S: StateMachine>(
-    app: &App<S>,
-    timeout: Option<Duration>,
-) -> Option<String> {
+pub(super) async fn find_split(app: &App, timeout: Option<Duration>) -> Option<String> {
     let wait = status_wait(&app.node.timeouts(), timeout);
     reported_split(&collect_member_views(app, wait).await)
 }
@@ -177,10 +175,7 @@ fn cluster_body(own_id: u64, grant: &Grant, members: &[Value]) -> Value {
 
 /// Requests the status and web page URL of all members concurrently. Returns one JSON object per
 /// member in id order, with an `error` field if the member did not respond within `wait`.
-pub(crate) async fn collect_member_views<S: StateMachine>(
-    app: &App<S>,
-    wait: Duration,
-) -> Vec<Value> {
+pub(crate) async fn collect_member_views(app: &App, wait: Duration) -> Vec<Value> {
     let own_id = app.node.id();
     app.node.refresh_status().await;
     let own_status = app.node.status_with_causes();
@@ -190,7 +185,7 @@ pub(crate) async fn collect_member_views<S: StateMachine>(
 
     // Dropping the set of tasks cancels the requests.
     let request = |id: u64| {
-        let node = Node::clone(&app.node);
+        let node = app.node.clone();
         async move { (id, node.remote_status(id, wait).await) }
     };
     let others = ids.into_iter().filter(|id| *id != own_id);
@@ -231,8 +226,8 @@ pub(crate) fn live_response() -> Response {
 }
 
 /// Handles `GET /openapi.json`. A member without the key-value store omits the store's routes.
-pub(crate) async fn openapi<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn openapi(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
@@ -252,8 +247,8 @@ pub(crate) async fn openapi<S: StateMachine>(
 
 /// Handles `GET /health/ready`: returns 200 if the member can serve a linearizable read, or is a
 /// witness that knows a leader. Returns 503 otherwise.
-pub(crate) async fn ready<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn ready(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
@@ -294,16 +289,14 @@ fn no_leader_error(status: &Status) -> Problem {
 
 /// Performs a linearizable read, because a follower's own indexes don't show how far it is behind.
 /// `timeout` can only shorten the wait, since the client may have no token.
-async fn check_read<S: StateMachine>(
-    node: &Node<S>,
-    timeout: Option<Duration>,
-) -> Result<(), Problem> {
+async fn check_read(node: &Handle, timeout: Option<Duration>) -> Result<(), Problem> {
     // The time for one attempt allows for slow disks, which would make all members unready at once.
     let timeouts = node.timeouts();
     let attempt = Duration::from_millis(timeouts.attempt_timeout_ms);
     let wait = READY_TIMEOUT.max(round_trips(&timeouts, READY_ROUND_TRIPS)).max(attempt);
 
-    node.read_within(wait.min(timeout.unwrap_or(wait)), |_| ()).await.map_err(|_| {
+    let options = ReadOptions::default().with_timeout(wait.min(timeout.unwrap_or(wait)));
+    node.read_barrier(options).await.map(drop).map_err(|_| {
         let causes = "it is catching up or overloaded, or its leader has no quorum";
         let detail = format!("member {} can't serve a read: {causes}", node.id());
         Problem::unavailable(detail, "try another member; `holm status` shows each member's lag")
@@ -312,10 +305,7 @@ async fn check_read<S: StateMachine>(
 
 /// Handles `GET /health/probe`, which has the status of [`ready`]. The request needs no token, so
 /// the response has no details.
-pub(crate) async fn probe<S: StateMachine>(
-    app: State<App<S>>,
-    query: RawQuery,
-) -> Result<(), Problem> {
+pub(crate) async fn probe(app: State<App>, query: RawQuery) -> Result<(), Problem> {
     match ready(app, query).await {
         Ok(_) => Ok(()),
         Err(problem) if problem.status() == StatusCode::BAD_REQUEST => Err(problem),
@@ -328,16 +318,16 @@ fn not_ready_error() -> Problem {
 }
 
 /// Handles `OPTIONS /`, which is HAProxy's default health check, like [`probe`].
-pub(crate) async fn ready_without_details<S: StateMachine>(
-    app: State<App<S>>,
+pub(crate) async fn ready_without_details(
+    app: State<App>,
     query: RawQuery,
 ) -> Result<Response, Problem> {
     probe(app, query).await.map(|()| [("allow", "GET, HEAD, OPTIONS")].into_response())
 }
 
 /// Handles `GET /metrics`: renders all metrics in the Prometheus text format.
-pub(crate) async fn metrics<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn metrics(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
@@ -348,15 +338,17 @@ pub(crate) async fn metrics<S: StateMachine>(
     let options =
         ReadOptions { consistency: Consistency::Local, timeout: Some(STATE_READ_TIMEOUT) };
     let text = match &app.store {
-        Some(store) => app.render_metrics(&store.couriers(options).await),
+        Some(store) => {
+            app.render_metrics(&read_summaries(store, options).await.unwrap_or_default())
+        }
         None => app.render_metrics(&[]),
     };
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
 }
 
-impl<S: StateMachine> Context<S> {
+impl Context {
     fn store_usage(&self) -> Option<StoreUsage> {
-        self.store.as_ref().map(|store| store.usage())
+        self.store.as_ref().map(Node::store_usage)
     }
 
     /// Renders all metrics in the Prometheus text format. `couriers` describes the links to remote

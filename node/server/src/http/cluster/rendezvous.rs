@@ -14,11 +14,11 @@ use axum::extract::{Extension, FromRequestParts, RawQuery, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
+use holm_runtime::handle::{Handle, Untyped};
 use holm_runtime::rendezvous::{
     Affinity, CLAIM_TIME_MIN, Claim, ClaimError, Fence, ListedClaim, Placement, list_claims,
     renew_with_token,
 };
-use holm_runtime::{Node, StateMachine};
 use serde::Serialize;
 use serde_json::json;
 use std::convert::Infallible;
@@ -43,7 +43,7 @@ struct ClaimView {
 impl ClaimView {
     /// Describes a claim (an exclusive lease on a key). The replicated state names its holder,
     /// because another member may have acquired a claim that this member has renewed.
-    fn from_claim<S: StateMachine>(node: &Node<S>, claim: &Claim<S>) -> Self {
+    fn from_claim(node: &Handle, claim: &Claim<Untyped>) -> Self {
         let holder = node.holder(claim.key()).filter(|holder| holder.token == claim.token());
         Self {
             key: String::from_utf8_lossy(claim.key()).into_owned(),
@@ -79,8 +79,8 @@ impl<S: Sync> FromRequestParts<S> for ClientConnection {
 /// Handles `GET /v1/rendezvous/{key}`: returns, from local state, the member that owns the key by
 /// rendezvous hashing, the fallback order, and the holder of a claim (exclusive lease) on the key.
 /// The `island` parameter gives preference to the members of that network.
-pub(crate) async fn locate<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn locate(
+    State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -108,8 +108,8 @@ struct ListedClaimView {
 }
 
 /// Handles `GET /v1/claims`: returns one page of the cluster's claims, from local state.
-pub(crate) async fn list<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn list(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
@@ -134,8 +134,8 @@ pub(crate) async fn list<S: StateMachine>(
 /// Handles `PUT /v1/claims/{key}`: acquires or renews a claim, this member's exclusive lease on the
 /// key. The client is identified by the claim's fencing token, by its idempotency key or by its
 /// connection.
-pub(crate) async fn claim<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn claim(
+    State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
     ClientConnection(connection): ClientConnection,
@@ -159,8 +159,8 @@ pub(crate) async fn claim<S: StateMachine>(
 
 /// Handles `GET /v1/claims/{key}`: returns this member's claim (exclusive lease) on the key, or 412
 /// if there is none.
-pub(crate) async fn get_claim<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn get_claim(
+    State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -179,8 +179,8 @@ pub(crate) async fn get_claim<S: StateMachine>(
 ///
 /// A retry with the same idempotency key releases only the claim that the first attempt saw, and
 /// succeeds if that claim has already ended.
-pub(crate) async fn release<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn release(
+    State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
     headers: CommonHeaders,
@@ -226,7 +226,7 @@ pub(crate) async fn release<S: StateMachine>(
 
 /// Returns the fencing token of the lease on `key` that a release would end, if there is one: the
 /// lease with the `requested` token or, if none is requested, this member's lease.
-fn find_token<S: StateMachine>(app: &App<S>, key: &str, requested: Option<u64>) -> Option<u64> {
+fn find_token(app: &App, key: &str, requested: Option<u64>) -> Option<u64> {
     match requested {
         Some(token) => {
             let holder = app.node.holder(key.as_bytes())?;
@@ -238,9 +238,9 @@ fn find_token<S: StateMachine>(app: &App<S>, key: &str, requested: Option<u64>) 
 
 /// Releases the claim (exclusive lease) on `key` that has the fencing `token` or, without a token,
 /// this member's claim. `node` is the handle with the request's timeout.
-async fn release_claim<S: StateMachine>(
-    app: &App<S>,
-    node: &Node<S>,
+async fn release_claim(
+    app: &App,
+    node: &Handle,
     key: &str,
     token: Option<u64>,
 ) -> Result<ClaimView, ClaimError> {
@@ -257,10 +257,7 @@ async fn release_claim<S: StateMachine>(
 
 /// Releases a claim (exclusive lease) that was acquired through another member, or before a
 /// restart. `fence` holds the claim's key and fencing token.
-async fn release_with_token<S: StateMachine>(
-    node: &Node<S>,
-    fence: Fence,
-) -> Result<ClaimView, ClaimError> {
+async fn release_with_token(node: &Handle, fence: Fence) -> Result<ClaimView, ClaimError> {
     // Unlike the reply to a release, the reply to a renewal tells whether the token is valid.
     let claim = renew_with_token(node, fence, CLAIM_TIME_MIN).await?;
     let view = ClaimView { left_ms: 0, ..ClaimView::from_claim(node, &claim) };
@@ -268,9 +265,9 @@ async fn release_with_token<S: StateMachine>(
     Ok(view)
 }
 
-fn claim_response<S: StateMachine>(
-    node: &Node<S>,
-    claim: Result<Claim<S>, ClaimError>,
+fn claim_response(
+    node: &Handle,
+    claim: Result<Claim<Untyped>, ClaimError>,
 ) -> Result<Response, Problem> {
     match claim {
         Ok(claim) => Ok(json_response(StatusCode::OK, &ClaimView::from_claim(node, &claim))),

@@ -9,7 +9,6 @@ use crate::web::response::{Problem, json_response};
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use holm_runtime::StateMachine;
 use holm_runtime::cluster::error::Error;
 use holm_runtime::session::SessionError;
 use serde_json::json;
@@ -19,8 +18,8 @@ use std::time::Duration;
 const NUMBER_BYTES_MAX: usize = 10;
 
 /// Handles `GET /v1/session-keys`: returns the session keys without their key material.
-pub(crate) async fn list<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn list(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let node = app.node_with_timeout(parse_timeout(query.as_deref())?);
@@ -32,8 +31,8 @@ pub(crate) async fn list<S: StateMachine>(
 
 /// Handles `POST /v1/session-keys`: creates a new active key. With an idempotency key, a retry does
 /// not rotate again.
-pub(crate) async fn rotate<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn rotate(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: CommonHeaders,
     body: BodyInput,
@@ -70,8 +69,8 @@ pub(crate) async fn rotate<S: StateMachine>(
 }
 
 /// Handles `DELETE /v1/session-keys/{key}`: revokes a session key.
-pub(crate) async fn revoke<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn revoke(
+    State(app): State<App>,
     path: PathInput,
     RawQuery(query): RawQuery,
     headers: CommonHeaders,

@@ -12,9 +12,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::Error;
-use holm_runtime::StateMachine;
 use holm_runtime::Verdict;
-use holm_runtime::handle::{BackupStream, NodeInternals};
+use holm_runtime::handle::BackupStream;
 use holm_runtime::storage::backup::UNNAMED_VERSION;
 use hyper::body::{Frame, SizeHint};
 use serde_json::json;
@@ -25,8 +24,8 @@ use tokio::task::JoinSet;
 
 /// Handles `POST /v1/snapshot`: takes a snapshot on all data members concurrently, or on the member
 /// `node`. Returns each member's report or error, and 409 if no member has succeeded.
-pub(crate) async fn take<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn take(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: CommonHeaders,
     body: BodyInput,
@@ -40,7 +39,7 @@ pub(crate) async fn take<S: StateMachine>(
     // Dropping the set cancels the tasks, so an abandoned request starts no further snapshots.
     let mut tasks = JoinSet::new();
     for id in ids {
-        let node = app.node_with_timeout(timeout);
+        let node = app.node_with_timeout(timeout).into_owned();
         tasks.spawn(async move { (id, node.snapshot_on(id).await) });
     }
     let mut results = tasks.join_all().await;
@@ -63,7 +62,7 @@ pub(crate) async fn take<S: StateMachine>(
 
 /// Returns the ids of the members that are to take a snapshot: the one in the `node` parameter, or
 /// else all members that hold data.
-fn select_members<S: StateMachine>(app: &App<S>, query: &Query) -> Result<BTreeSet<u64>, Problem> {
+fn select_members(app: &App, query: &Query) -> Result<BTreeSet<u64>, Problem> {
     let members = app.node.status_now().members.into_iter().map(|member| member.node);
     let mut ids: BTreeSet<u64> = members.chain([app.node.id()]).collect();
     let witness = app.node.witness().map(|witness| witness.node);
@@ -86,8 +85,8 @@ fn select_members<S: StateMachine>(app: &App<S>, query: &Query) -> Result<BTreeS
 }
 
 /// Handles `POST /v1/verify`: compares the members' states at one log index.
-pub(crate) async fn verify<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn verify(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: CommonHeaders,
     body: BodyInput,
@@ -122,8 +121,8 @@ pub(crate) async fn verify<S: StateMachine>(
 }
 
 /// Handles `GET /v1/backup`: returns the whole replicated state as a backup file.
-pub(crate) async fn backup<S: StateMachine>(
-    State(app): State<App<S>>,
+pub(crate) async fn backup(
+    State(app): State<App>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {

@@ -17,7 +17,6 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use holm_runtime::cluster::status::Role;
 use holm_runtime::courier::CourierError;
-use holm_runtime::handle::NodeInternals;
 use holm_runtime::handle::read::{Consistency, ReadOptions, ReadResult};
 use holm_runtime::store::Store;
 use holm_runtime::store::page::{Cursor, Page};
@@ -262,7 +261,7 @@ impl ChangesQuery {
         // immediate response, even an empty one.
         let connection = self.connection.as_ref();
         let register =
-            || app.long_polls.register(&app.node, self.selection.filters.clone(), connection);
+            || app.long_polls.register(app.store(), self.selection.filters.clone(), connection);
         let watcher = cursor.is_complete().then(register).transpose()?;
 
         // While polling, read local state. `From` is already a local read, with a minimum index.

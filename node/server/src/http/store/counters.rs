@@ -37,7 +37,7 @@ pub(crate) async fn add(
     let by = query.add()?;
     let options = write_options(&app, &query, &headers, body).await?;
 
-    let applied = app.node.propose_with(Command::Add { name, by }, options).await;
+    let applied = app.store().propose_with(Command::Add { name, by }, options).await;
     let applied = applied.map_err(|error| Problem::from_write_error(&error))?;
     match applied.reply {
         Reply::Added { value } => {
@@ -68,7 +68,7 @@ pub(crate) async fn delete(
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["timeout_ms"])?;
     let options = write_options(&app, &query, &headers, body).await?;
-    deletion_response(app.node.delete_counter(&name, options).await)
+    deletion_response(app.store().delete_counter(&name, options).await)
 }
 
 /// Handles `DELETE /v1/counters`: atomically deletes all counters that start with `prefix`.
@@ -88,7 +88,7 @@ pub(crate) async fn delete_prefix(
     grant.check_name(prefix)?;
 
     let options = write_options(&app, &query, &headers, body).await?;
-    deletion_response(app.node.delete_counters(prefix, options).await)
+    deletion_response(app.store().delete_counters(prefix, options).await)
 }
 
 /// Returns the options of a write, which may have neither a body nor conditional headers.

@@ -52,17 +52,17 @@ pub(crate) async fn list(
     Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
     let options = Query::parse(query.as_deref(), &Query::READ_PARAMS)?.read_options()?;
-    let mut couriers = read_summaries(&app.node, options).await?;
+    let mut couriers = read_summaries(app.store(), options).await?;
     couriers.retain(|courier| grant.allows_courier(&courier.name));
     Ok(json_response(StatusCode::OK, &json!({ "couriers": couriers })))
 }
 
 /// Reads a summary of each courier (a file-based link to an air-gapped remote cluster).
-pub(super) async fn read_summaries(
+pub(crate) async fn read_summaries(
     node: &Node<Store>,
     options: ReadOptions,
 ) -> Result<Vec<Summary>, Problem> {
-    let epoch = node.system().epoch();
+    let epoch = node.handle().system().epoch();
     let read = node.read_with(options, move |store| store.couriers().list(epoch)).await;
     Ok(read.map_err(|error| Problem::from_read_error_at(&error, options.consistency))?.value)
 }
@@ -94,7 +94,7 @@ pub(crate) async fn add(
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["replace", "timeout_ms"])?;
-    let node = app.node_with_timeout(query.timeout()?);
+    let node = app.store_with_timeout(query.timeout()?);
     let replace = query.flag("replace")?;
 
     // Repeating the same settings changes nothing, so the idempotency key is only validated.
@@ -129,7 +129,7 @@ pub(crate) async fn replace_key(
     }
 
     let name = input::path_name(path, NAME_BYTES_MAX)?;
-    let node = app.node_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
+    let node = app.store_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
     conditions::reject_conditional_headers(&headers)?;
     let Body { key } = from_json(&input::read_body(body)?).map_err(|error| {
         Problem::bad_request(format!("invalid body: {error}"), r#"send {"key":KEY}"#)
@@ -151,7 +151,7 @@ pub(crate) async fn remove(
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["force", "timeout_ms"])?;
-    let node = app.node_with_timeout(query.timeout()?);
+    let node = app.store_with_timeout(query.timeout()?);
     let force = query.flag("force")?;
     conditions::reject_conditional_headers(&headers)?;
     input::require_empty_body(body)?;
@@ -177,7 +177,7 @@ async fn propose(
     command: &remote::Step,
     key: Option<IdempotencyKey>,
 ) -> Result<Applied<StepReply>, Problem> {
-    let key = resolve_key(node, key.as_ref()).await?;
+    let key = resolve_key(node.handle(), key.as_ref()).await?;
     let applied = node.courier(command, ProposeOptions { key, timeout: None }).await;
     let Applied { reply, index } = applied.map_err(|error| Problem::from_write_error(&error))?;
     Ok(Applied { reply: reply?, index })
@@ -263,7 +263,7 @@ pub(super) async fn enqueue(
         return Err(Problem::bad_request(detail, "use expect, with the remote cluster's revision"));
     }
 
-    let node = app.node_with_timeout(query.timeout()?);
+    let node = app.store_with_timeout(query.timeout()?);
     let key = IdempotencyKey::from_headers(headers)?;
 
     // The request is tagged with this cluster's epoch, which changes with each recovery or restore.

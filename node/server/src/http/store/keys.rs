@@ -18,7 +18,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holm_runtime::Applied;
 use holm_runtime::cluster::error::Error;
-use holm_runtime::handle::{Node, ProposeOptions};
+use holm_runtime::handle::{Node, NodeInternals, ProposeOptions};
 use holm_runtime::rendezvous::{ClaimError, Fence};
 use holm_runtime::store::remote::{Request, Write};
 use holm_runtime::store::{Command, Put, Renewal, RenewalReply, Reply, Store, Transaction};
@@ -225,8 +225,8 @@ impl WriteOptions {
         build_write: impl Fn(Option<u64>) -> KeyWrite,
     ) -> Result<Applied<Reply>, Problem> {
         let started = Instant::now();
-        let node = app.node_with_timeout(self.timeout);
-        let key = resolve_key(&node, self.key.as_ref()).await?;
+        let node = app.store_with_timeout(self.timeout);
+        let key = resolve_key(node.handle(), self.key.as_ref()).await?;
 
         let initial_revision = self.conditions.initial_revision(self.expect);
         let mut expect =

@@ -16,7 +16,7 @@ use axum::extract::{Extension, RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
-use holm_runtime::handle::ProposeOptions;
+use holm_runtime::handle::{NodeInternals, ProposeOptions};
 use holm_runtime::store::remote::Request;
 use holm_runtime::store::{Change, Changed, Put, Store, Transaction};
 use serde::de::value::MapAccessDeserializer;
@@ -144,8 +144,8 @@ async fn submit(
         Err(rejection) => return Ok(*rejection),
     };
 
-    let node = app.node_with_timeout(timeout);
-    let key = resolve_key(&node, key.as_ref()).await?;
+    let node = app.store_with_timeout(timeout);
+    let key = resolve_key(node.handle(), key.as_ref()).await?;
     let applied = node.transact(&transaction, fence, ProposeOptions { key, timeout }).await;
     let applied = applied.map_err(|error| Problem::from_write_error(&error))?;
 
@@ -180,7 +180,7 @@ async fn mistaken_prefix_warning(app: &App, grant: &Grant, change: &Change) -> O
             keys.rows(Included(prefix)).next().is_some_and(|(key, ..)| key.starts_with(prefix))
         })
     };
-    let name = app.node.read_local(find_name).await.ok()?.value?;
+    let name = app.store().read_local(find_name).await.ok()?.value?;
 
     let prefix = name.trim_end_matches('*');
     Some(format!(

@@ -1,13 +1,13 @@
 //! Tests of the routes for an embedder's commands and queries, as a JSON client uses them.
 
 use super::*;
-use crate::http::commands::{CommandRoutes, FastCommands, with_queries, without_queries};
+use crate::http::commands::{CommandRoutes, with_queries, without_queries};
 use crate::web::access::{Grant, Token, TokenEntry, TokenRole, Tokens};
 use crate::web::commands::PATHS;
 use holm_runtime::testing::Counter;
 
 fn api(node: &Node<Counter>) -> Router {
-    CommandRoutes::new(Arc::default(), node, with_queries(), |_| true).router()
+    CommandRoutes::new(Arc::default(), node.handle(), with_queries(node, |_| true)).router()
 }
 
 /// Sends a request, and checks that the OpenAPI document has the response's status.
@@ -82,7 +82,11 @@ async fn malformed_command_does_not_reach_log() {
 async fn roles_apply_in_router_and_fast_path() {
     let cluster = Cluster::<Counter>::start(1).await;
     let gate = Arc::new(Gate::default());
-    let routes = CommandRoutes::new(Arc::clone(&gate), &cluster[1], with_queries(), |_| true);
+    let routes = CommandRoutes::new(
+        Arc::clone(&gate),
+        cluster[1].handle(),
+        with_queries(&cluster[1], |_| true),
+    );
     let router = routes.router();
     let token = Token::generate().unwrap();
 
@@ -114,10 +118,11 @@ async fn roles_apply_in_router_and_fast_path() {
 async fn routes_exist_and_are_documented_only_on_request() {
     let node = open().await;
     let commands_only =
-        CommandRoutes::new(Arc::default(), &node, without_queries(), |_| true).router();
+        CommandRoutes::new(Arc::default(), node.handle(), without_queries(&node, |_| true))
+            .router();
     for (api, expected) in [
         (router(node.clone()), [false, false, false]),
-        (admin_router(Arc::default(), &node), [false, false, false]),
+        (admin_router(Arc::default(), node.handle()), [false, false, false]),
         (commands_only, [true, true, false]),
     ] {
         let request = Request::get("/openapi.json").body(Body::empty()).unwrap();

@@ -63,7 +63,7 @@ async fn change_retry_detects_earlier_success() {
     let change = || Change::Add { new: new.clone(), votes: Promotion::WhenPromoted };
     let options = ChangeOptions::default;
     let index = node.change_members_with(change(), options()).await.expect("changed");
-    let retry = node.retry_change_members(change(), options(), Index(since)).await;
+    let retry = node.handle().retry_change_members(change(), options(), Index(since)).await;
     assert_eq!(retry, Ok(index));
 }
 
@@ -78,7 +78,7 @@ async fn full_disk_allows_transfer_and_demotion() {
         cluster[leader].propose(put.clone()).await.expect("the others have free space");
     }
     let router = Dispatcher::new(Arc::default(), cluster[full].clone());
-    let record = cluster[full].put_record_if_absent(&[b"name"], b"note").await;
+    let record = cluster[full].handle().put_record_if_absent(&[b"name"], b"note").await;
     assert_eq!(record, Err(Error::DiskFull));
     let demote = json!({ "change": "demote", "node": full }).to_string();
     let to_leader = format!("/v1/transfer?to={leader}");
@@ -103,11 +103,11 @@ async fn heavy_client_cannot_use_reserved_keys() {
     for number in 0..1_000 {
         assert_eq!(increment(1, &format!("a{number}")).await.status(), 200);
     }
-    let now = node.system().now();
+    let now = node.handle().system().now();
     let fill = |range: std::ops::Range<usize>| {
         for number in range {
-            let key = node.idempotency_key(format!("b{number}").into(), b"").unwrap();
-            node.system().retries().insert(&key, now, Vec::new(), Index(1));
+            let key = node.handle().idempotency_key(format!("b{number}").into(), b"").unwrap();
+            node.handle().system().retries().insert(&key, now, Vec::new(), Index(1));
         }
     };
     fill(0..IDEMPOTENCY_KEYS_MAX / 20 * 19 - 1_000);
@@ -134,10 +134,16 @@ async fn large_conflicts_leave_space_for_others() {
     };
     // Leave space for about 8 such replies below the reserved part of the table. The reserved part
     // holds 25.
-    let earlier = node.idempotency_key("earlier".into(), b"").unwrap();
-    let bytes =
-        usize::try_from(node.system().retries().bytes_until_nearly_full()).unwrap() - (1 << 20);
-    node.system().retries().insert(&earlier, node.system().now(), vec![0; bytes], Index(1));
+    let earlier = node.handle().idempotency_key("earlier".into(), b"").unwrap();
+    let bytes = usize::try_from(node.handle().system().retries().bytes_until_nearly_full())
+        .unwrap()
+        - (1 << 20);
+    node.handle().system().retries().insert(
+        &earlier,
+        node.handle().system().now(),
+        vec![0; bytes],
+        Index(1),
+    );
     for number in 0..10 {
         assert_eq!(change(1, format!("applied-{number}"), 0).await, 200, "its reply is short");
     }
@@ -146,7 +152,7 @@ async fn large_conflicts_leave_space_for_others() {
             tokio::join!(change(1, format!("a{number}"), 7), change(1, format!("b{number}"), 7));
         assert!(number < 19 || statuses == (503, 503), "{statuses:?}");
     }
-    assert!(!node.system().retries().is_nearly_full());
+    assert!(!node.handle().system().retries().is_nearly_full());
     assert_eq!(change(1, "a0".into(), 7).await, 409, "a retry");
     assert_eq!(change(2, "other".into(), 7).await, 409);
 }

@@ -117,8 +117,9 @@ struct Nodes {
 impl Nodes {
     async fn open() -> Self {
         let leader = session_keys::with_secret().await;
-        leader.reserve_idempotency_key(REUSED.into()).await.expect("unused");
+        leader.handle().reserve_idempotency_key(REUSED.into()).await.expect("unused");
         leader
+            .handle()
             .put_record_if_absent(&[b"begun", REUSED.as_bytes()], b"another request")
             .await
             .expect("kept");

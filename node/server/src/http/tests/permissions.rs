@@ -345,8 +345,8 @@ async fn idempotency_keys_are_per_token() {
 #[tokio::test(start_paused = true)]
 async fn prefixes_apply_to_remote_keys() {
     let (local, remote) = (side().await, side().await);
-    put_all(&remote.app().node, ["out/a", "out/b"]).await;
-    let client = Client::writer(&local.app().node, &["out/a", "in/a"]);
+    put_all(remote.app().store(), ["out/a", "out/b"]).await;
+    let client = Client::writer(local.app().store(), &["out/a", "in/a"]);
     assert_eq!(client.status("PUT", "/v1/kv/in%2Fa?of=other").await, 202);
     assert_eq!(client.status("PUT", "/v1/kv/in%2Fb?of=other").await, 403);
     assert_eq!(client.send("POST", "/v1/kv?of=other", r#"{"delete":["in/b"]}"#).await.status, 403);
@@ -380,7 +380,7 @@ async fn courier_token_keeps_to_its_couriers() {
     let delivery = postcard::to_stdvec(&delivery).expect("encodable");
     for (courier, status) in [("second", 403), ("other", 200)] {
         let grant = Grant::new(TokenRole::Courier, None, list(&[courier])).expect("valid");
-        let client = Client::new(&admin.app().node, grant);
+        let client = Client::new(admin.app().store(), grant);
         let couriers = client.send("GET", "/v1/couriers", "").await.json();
         assert_eq!(names(&couriers["couriers"], "name"), [courier]);
         assert_eq!(client.status("GET", "/v1/couriers/%6Fther/bundle").await, status);
@@ -394,7 +394,7 @@ async fn courier_token_keeps_to_its_couriers() {
     assert_eq!(send(&admin, "PUT", "/v1/couriers/other/key", new_key).await.status, 200);
     for (courier, error) in [("second", "forbidden"), ("other", "replaced key")] {
         let grant = Grant::new(TokenRole::Courier, None, list(&[courier])).expect("valid");
-        let client = Client::new(&admin.app().node, grant);
+        let client = Client::new(admin.app().store(), grant);
         let response = client.send("POST", "/v1/bundles/pieces", delivery.clone()).await;
         assert_eq!(response.json()["error"], error);
     }
@@ -403,13 +403,13 @@ async fn courier_token_keeps_to_its_couriers() {
 #[tokio::test(start_paused = true)]
 async fn courier_details_hide_other_couriers() {
     let (local, remote) = (side().await, side().await);
-    put_all(&remote.app().node, ["out/a"]).await;
+    put_all(remote.app().store(), ["out/a"]).await;
     transfer_bundle(&remote, &local).await;
     let policy = json!({ "key": PublicKey([8; 32]), "gives": ["out/"] }).to_string();
     assert_eq!(send(&local, "PUT", "/v1/couriers/second", policy).await.status, 200);
     for (couriers, expected) in [(&[][..], json!("other")), (&["second"], Value::Null)] {
         let grant = Grant::new(TokenRole::Courier, None, list(couriers)).expect("valid");
-        let client = Client::new(&local.app().node, grant);
+        let client = Client::new(local.app().store(), grant);
         let details = client.send("GET", "/v1/couriers/second", "").await.json();
         assert_eq!(
             details["empty_prefixes"],
@@ -434,7 +434,7 @@ async fn forwarded_client(grant: Grant) -> (Client, Dispatcher) {
 async fn forwarding_keeps_the_limits() {
     let limited = grant(TokenRole::Write, &["a"]);
     let (client, target) = forwarded_client(limited.clone()).await;
-    put_all(&target.app().node, ["a", "b"]).await;
+    put_all(target.app().store(), ["a", "b"]).await;
     let response = client.send("GET", "/v1/kv/b", "").await;
     assert_eq!((response.status, response.header("holm-served-by")), (403, Some("2")));
     assert_eq!(names(&client.page("", &Value::Null).await["keys"], "key"), ["a"]);

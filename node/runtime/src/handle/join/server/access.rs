@@ -5,21 +5,20 @@
 //! connected data member confirms that.
 
 use super::{Requester, decrypt_ticket, forward, forward_to, joined_members};
-use crate::StateMachine;
 use crate::cluster::join_protocol::{JoinResponse, ResponseKey, consumer_id, encode};
 use crate::config::access::ReportedRules;
+use crate::handle::Handle;
 use crate::handle::join::TicketKind;
 use crate::handle::join::access::rules_context;
 use crate::handle::tickets::Ticket;
-use crate::handle::{Node, NodeInternals};
 use std::time::Duration;
 
 /// How long a member waits for the other members' statuses.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Responds to the encoded `request`, which contains the encrypted `ticket`.
-pub(super) async fn respond<S: StateMachine>(
-    node: &Node<S>,
+pub(super) async fn respond(
+    node: &Handle,
     peer: &Requester,
     request: &[u8],
     ticket: &[u8; 16],
@@ -66,7 +65,7 @@ struct Survey {
 }
 
 /// Reads the other data members' statuses, up to the first that has authentication.
-async fn survey_members<S: StateMachine>(node: &Node<S>, peer: &Requester) -> Survey {
+async fn survey_members(node: &Handle, peer: &Requester) -> Survey {
     let witness = node.witness().map(|witness| witness.node);
     let mut survey = Survey::default();
 
@@ -101,8 +100,8 @@ async fn survey_members<S: StateMachine>(node: &Node<S>, peer: &Requester) -> Su
 }
 
 /// Decrypts the ticket, if the peer is a member and the ticket is for a data member with its id.
-async fn authorize<S: StateMachine>(
-    node: &Node<S>,
+async fn authorize(
+    node: &Handle,
     peer: &Requester,
     ticket: &[u8; 16],
 ) -> Result<Ticket, JoinResponse> {

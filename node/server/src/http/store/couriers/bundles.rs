@@ -59,7 +59,7 @@ pub(in crate::http) async fn export(
 ) -> Result<Response, Problem> {
     let name = input::path_name(path, NAME_BYTES_MAX)?;
     let query = Query::parse(query.as_deref(), &["whole", "from", "timeout_ms"])?;
-    let node = app.node_with_timeout(query.timeout()?);
+    let node = app.store_with_timeout(query.timeout()?);
     let whole = query.flag("whole")?;
     let from = query.get("from").map(str::parse).transpose().map_err(|_| {
         Problem::bad_request("from is not a public key", "use the output of `holm courier key`")
@@ -145,7 +145,7 @@ pub(in crate::http) async fn record_full_export(
     Extension(grant): Extension<Grant>,
     body: BodyInput,
 ) -> Result<Response, Problem> {
-    let node = app.node_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
+    let node = app.store_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
     let manifest: Manifest = decode_body(&input::read_body(body)?)?;
     grant.check_remote_cluster(&node, manifest.to).await?;
 
@@ -162,7 +162,7 @@ pub(in crate::http) async fn import(
     Extension(grant): Extension<Grant>,
     body: BodyInput,
 ) -> Result<Response, Problem> {
-    let node = app.node_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
+    let node = app.store_with_timeout(Query::parse(query.as_deref(), &["timeout_ms"])?.timeout()?);
     let body = input::read_body(body)?;
     let (delivery, ImportChecks { history, force }) =
         match postcard::take_from_bytes::<Delivery>(&body) {

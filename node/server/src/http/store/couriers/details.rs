@@ -8,7 +8,6 @@ use axum::extract::{Extension, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use holm_runtime::courier::{CourierError, Summary};
-use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::Store;
 use serde::{Deserialize, Serialize};
 use std::ops::Bound::Included;

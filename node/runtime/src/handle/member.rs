@@ -1,0 +1,267 @@
+//! [`Handle`], which reaches a running member without knowing the type of its state machine.
+
+use super::backup::BackupState;
+use super::machine::Machine;
+use super::{Deadline, Node, RETRY_PAUSE};
+use crate::StateMachine;
+use crate::cluster::error::Error;
+use crate::cluster::fault_tolerance::{FaultTolerance, Situation};
+use crate::cluster::placement::Placement;
+use crate::cluster::problem::StateProblem;
+use crate::cluster::status::Status;
+use crate::cluster::timeouts::Timeouts;
+use crate::cluster::witness::WitnessStatus;
+use crate::config::environment::{Clock, Entropy};
+use crate::config::metrics::{Metrics, MetricsRecorder};
+use crate::config::stop::Stop;
+use crate::config::time::millis;
+use crate::driver::DriverRequest;
+use crate::driver::memory_budget::MemoryBudget;
+use crate::handle::deadline::Settings;
+use crate::state::reply::RequestError;
+use crate::state::system;
+use holm_raft_core::bug;
+use holm_raft_core::limit::{self, Limit};
+use holm_transport::KeyRing;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+/// The part of a [`Node`] that does not depend on the state machine's type. The member stops when
+/// its last handle is dropped.
+#[derive(Clone)]
+pub struct Handle {
+    pub(crate) requests: mpsc::Sender<DriverRequest>,
+    pub(crate) settings: Settings,
+    pub(super) shared: Arc<Shared>,
+}
+
+/// What all handles of a member have in common.
+#[cfg_attr(test, derive(Clone))]
+pub struct Shared {
+    pub(super) machine: Machine,
+    pub(super) status: watch::Receiver<Status>,
+    pub(super) placement: watch::Receiver<Placement>,
+    pub(super) timeouts: watch::Receiver<Timeouts>,
+    pub(super) witness: watch::Receiver<Option<WitnessStatus>>,
+    pub(super) situation: watch::Receiver<Option<Situation>>,
+    pub(super) stopped: watch::Receiver<Option<Stop>>,
+    /// Notified when the known leader changes or the member stops. The status channel is not used
+    /// for this purpose, because the order in which a `watch` channel wakes its waiters depends on
+    /// process-wide state, and a simulation could not reproduce that order from a seed.
+    pub(super) leader_changed: Arc<Notify>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+    /// The system state as applied on this member: Holm's own replicated data, such as claims,
+    /// tickets and session keys.
+    pub(crate) system: Arc<system::SharedState>,
+    /// Limits the total size of the commands that wait for a reply.
+    pub(super) command_budget: Arc<MemoryBudget>,
+    /// The state that [`backup`](Node::backup) needs.
+    pub(super) backups: Arc<BackupState>,
+    /// Limits the number of open [`Watch`](crate::Watch) streams.
+    pub(super) watch_budget: Arc<MemoryBudget>,
+    /// The time on `clock` until which proposals assume that no member is older than 0.1.4.
+    pub(super) no_old_member_until_ms: Arc<AtomicU64>,
+    pub(crate) metrics: Arc<MetricsRecorder>,
+}
+
+impl Deref for Handle {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}
+
+impl Handle {
+    /// Wraps the handle. `S` is the member's state machine, or [`Untyped`](super::Untyped).
+    pub(crate) const fn into_node<S: StateMachine>(self) -> Node<S> {
+        Node { handle: self, state_machine: PhantomData }
+    }
+
+    /// Implements [`Node::id`].
+    pub const fn id(&self) -> u64 {
+        self.settings.node
+    }
+
+    /// Implements [`Node::is_witness`].
+    pub const fn is_witness(&self) -> bool {
+        self.settings.is_witness
+    }
+
+    /// Implements [`Node::witness`].
+    pub fn witness(&self) -> Option<WitnessStatus> {
+        *self.witness.borrow()
+    }
+
+    /// Implements [`Node::fault_tolerance`].
+    pub fn fault_tolerance(&self) -> Option<FaultTolerance> {
+        let situation = self.situation.borrow().clone()?;
+        Some(situation.with_links(&self.status_now()).fault_tolerance())
+    }
+
+    /// Fails on a witness, which stores no data.
+    pub(crate) fn require_data(&self) -> Result<(), Error> {
+        bug!(WitnessBlamesItsDisk => if self.is_witness() { return Err(Error::DiskFull) });
+        if self.is_witness() { Err(Error::Witness) } else { Ok(()) }
+    }
+
+    /// Implements [`Node::request_timeout`].
+    pub const fn request_timeout(&self) -> Duration {
+        self.settings.request_timeout
+    }
+
+    /// Implements [`Node::with_request_timeout`].
+    pub fn with_request_timeout(&self, request_timeout: Duration) -> Self {
+        let settings = Settings { request_timeout, is_default_timeout: false, ..self.settings };
+        Self { settings, ..self.clone() }
+    }
+
+    /// Implements [`Node::status`].
+    pub fn status(&self) -> watch::Receiver<Status> {
+        self.status.clone()
+    }
+
+    /// Implements [`Node::time_until`].
+    pub fn time_until(&self, expiry: Duration) -> Duration {
+        let now = Duration::from_millis(self.system.capped_now().0);
+        expiry.saturating_sub(now).max(Duration::from_millis(1))
+    }
+
+    /// Implements [`Node::random`].
+    pub fn random(&self) -> u64 {
+        self.entropy.draw()
+    }
+
+    /// Implements [`Node::status_now`].
+    pub fn status_now(&self) -> Status {
+        self.status.borrow().clone()
+    }
+
+    /// Implements [`Node::state_problem`].
+    pub fn state_problem(&self) -> Option<StateProblem> {
+        self.system.problem().clone()
+    }
+
+    /// Converts a failure to its error, which names the state machine if that is the cause.
+    pub(super) fn request_error(&self, deadline: &Deadline, failure: RequestError) -> Error {
+        match self.state_problem().filter(StateProblem::blocks_requests) {
+            Some(problem) if matches!(failure, RequestError::Refused | RequestError::Busy) => {
+                Error::StateUnavailable { problem }
+            }
+            _ => deadline.error(failure),
+        }
+    }
+
+    /// Implements [`Node::metrics`].
+    pub fn metrics(&self) -> Metrics {
+        self.metrics.snapshot()
+    }
+
+    /// Implements [`Node::corruptions`].
+    pub fn corruptions(&self) -> Vec<(&'static str, u64)> {
+        self.metrics.corruptions().to_vec()
+    }
+
+    /// Implements [`Node::placement`].
+    pub fn placement(&self) -> Placement {
+        self.placement.borrow().clone()
+    }
+
+    /// Implements [`Node::change_secrets`].
+    pub async fn change_secrets(&self, ring: KeyRing) -> Result<(), Error> {
+        self.ask_driver(|reply| DriverRequest::ChangeSecrets { ring, reply }).await?
+    }
+
+    /// Implements [`Node::stopped`].
+    pub async fn stopped(&self) -> Stop {
+        self.wait_for_status(|_| self.stopped.borrow().clone()).await
+    }
+
+    /// Sends a request to the driver, and waits for the response without a timeout.
+    pub(super) async fn ask_driver<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> DriverRequest,
+    ) -> Result<T, Error> {
+        let (reply, response) = oneshot::channel();
+        self.requests.send(request(reply)).await.map_err(|_| self.stopped_error())?;
+        response.await.map_err(|_| self.stopped_error())
+    }
+
+    /// Queues a request for the driver without waiting. Fails if the queue is full or the member
+    /// has stopped, or if the member is a witness and the request needs the data.
+    pub(crate) fn send_request(&self, request: DriverRequest) -> Result<(), Error> {
+        use DriverRequest::{Copy, Membership, Propose, Read, ReadLocal};
+        if let Propose(_) | Read { .. } | ReadLocal { .. } | Copy { .. } | Membership { .. } =
+            request
+        {
+            self.require_data()?;
+        }
+
+        bug!(BusyWithoutCause => if self.random().is_multiple_of(200) {
+            return Err(Error::Busy { limit: Limit::InboxRequests.name() });
+        });
+        bug!(StoppedWithoutCause => if self.random().is_multiple_of(200) {
+            return Err(self.stopped_error());
+        });
+        self.requests.try_send(request).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => {
+                limit::record_hit(Limit::InboxRequests);
+                Error::Busy { limit: Limit::InboxRequests.name() }
+            }
+            mpsc::error::TrySendError::Closed(_) => self.stopped_error(),
+        })
+    }
+
+    /// Converts a caller's deadline to a time on the member's clock, in milliseconds.
+    pub(crate) fn clock_deadline_ms(&self, deadline: &Deadline) -> u64 {
+        self.clock.now().saturating_add(millis(deadline.remaining()))
+    }
+
+    /// Waits before a retry, until the leader changes or [`RETRY_PAUSE`] elapses. Returns `false`
+    /// if the deadline has passed.
+    pub(crate) async fn pause_before_retry(&self, deadline: &Deadline) -> bool {
+        bug!(RetryPauseOverruns => tokio::time::sleep(RETRY_PAUSE).await);
+        deadline.at_most(RETRY_PAUSE).run(self.leader_changed.notified()).await;
+        Instant::now() < deadline.expires_at
+    }
+
+    /// Builds the error for a request that was dropped. A failing applier drops its requests before
+    /// the driver publishes the reason.
+    pub(crate) async fn wait_for_stop_error(&self) -> Error {
+        let published = self.wait_for_status(|status| status.stopped.as_ref().map(drop));
+        Box::pin(Deadline::new(self.default_timeout()).run(published)).await;
+        self.stopped_error()
+    }
+
+    /// Builds the error for a member that has stopped, with the reason from its status.
+    pub(crate) fn stopped_error(&self) -> Error {
+        let reason = self.status.borrow().stopped.clone();
+        Error::Stopped { why: reason.unwrap_or_else(|| "the driver's task has ended".into()) }
+    }
+}
+
+/// A handle that does not keep its member running.
+pub(crate) struct WeakHandle {
+    requests: mpsc::WeakSender<DriverRequest>,
+    pub(super) settings: Settings,
+    pub(super) shared: Arc<Shared>,
+}
+
+impl WeakHandle {
+    pub(crate) fn downgrade(handle: &Handle) -> Self {
+        let Handle { requests, settings, shared } = handle;
+        Self { requests: requests.downgrade(), settings: *settings, shared: Arc::clone(shared) }
+    }
+
+    /// Returns a full handle, or `None` if all full handles have been dropped.
+    pub(crate) fn upgrade(&self) -> Option<Handle> {
+        let requests = self.requests.upgrade()?;
+        Some(Handle { requests, settings: self.settings, shared: Arc::clone(&self.shared) })
+    }
+}
