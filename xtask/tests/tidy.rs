@@ -15,21 +15,22 @@ use std::process::Command;
 
 /// The crates of the workspace. Outside tests, each may depend on the listed crates and on what
 /// those may depend on.
-const CRATES: [(&str, &[&str]); 16] = [
+const CRATES: [(&str, &[&str]); 17] = [
     ("raft-core", &[]),
     ("wal", &["raft-core"]),
     ("transport", &["raft-core"]),
     ("node/state", &["wal"]),
     ("node/store", &["node/state", "transport"]),
-    ("node/runtime", &["node/store"]),
+    ("node/topology", &["transport"]),
+    ("node/runtime", &["node/store", "node/topology"]),
     ("node/picture", &[]),
     ("node/server", &["node/picture", "node/runtime"]),
     ("node/cli", &["node/server"]),
     ("node/version", &[]),
     ("node", &["node/cli", "node/version"]),
     ("sim/spec", &[]),
-    ("sim/core", &["node/picture", "node/runtime", "sim/spec"]),
-    ("sim", &["sim/core"]),
+    ("sim/core", &["node/picture", "node/topology", "sim/spec", "wal"]),
+    ("sim", &["node/runtime", "sim/core"]),
     ("benches", &["node"]),
     ("xtask", &[]),
 ];

@@ -22,6 +22,7 @@ pub mod problem;
 pub mod route;
 pub mod status;
 pub mod timeouts;
-pub mod topology;
 pub mod witness;
 pub mod write_health;
+
+pub use holm_topology::topology;

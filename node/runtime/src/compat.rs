@@ -119,7 +119,6 @@ pub(crate) mod members {
 
 mod cluster_and_storage_methods {
     use crate::rendezvous::{Placement, WeightedMember};
-    use crate::topology::Topology;
     use crate::{
         Backup, BackupError, BackupHeader, BackupVerifier, RecoverError, Recovery, RecoverySummary,
     };
@@ -130,15 +129,6 @@ mod cluster_and_storage_methods {
         #[must_use]
         pub fn places(&self) -> &[WeightedMember] {
             self.members()
-        }
-    }
-
-    impl Topology {
-        #[doc(hidden)]
-        #[deprecated = "use `from_addresses`"]
-        #[must_use]
-        pub fn of(addresses: impl IntoIterator<Item = impl Into<String>>) -> Self {
-            Self::from_addresses(addresses)
         }
     }
 

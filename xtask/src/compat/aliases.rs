@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-const CRATE_DIRECTORIES: [&str; 10] = [
+const CRATE_DIRECTORIES: [&str; 11] = [
     "raft-core",
     "wal",
     "transport",
     "node/store",
+    "node/topology",
     "node/runtime",
     "node/server",
     "node/cli",

@@ -6,8 +6,15 @@ use std::path::{Path, PathBuf};
 
 const CRATES: [&str; 5] = ["holm", "holm_raft_core", "holm_sim", "holm_transport", "holm_wal"];
 /// The crates whose items `holm` and `holm_sim` re-export.
-const INTERNAL_CRATES: [&str; 6] =
-    ["holm_cli", "holm_runtime", "holm_server", "holm_sim_core", "holm_state", "holm_store"];
+const INTERNAL_CRATES: [&str; 7] = [
+    "holm_cli",
+    "holm_runtime",
+    "holm_server",
+    "holm_sim_core",
+    "holm_state",
+    "holm_store",
+    "holm_topology",
+];
 
 /// Lists every path that a program can name, with its signature. Names of parameters and values of
 /// constants are left out, because they may change. A type that users can construct or match

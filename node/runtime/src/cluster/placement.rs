@@ -80,7 +80,7 @@ impl Placement {
     /// The maximum length of a key, in bytes.
     pub const KEY_BYTES_MAX: usize = 256;
     /// The maximum weight of a member.
-    pub const WEIGHT_MAX: u16 = 1_000;
+    pub const WEIGHT_MAX: u16 = holm_topology::WEIGHT_MAX;
 
     /// Creates the placement for the given members of the configuration at `index`. If two members
     /// have the same id, the later one is used.

@@ -5,9 +5,7 @@ use crate::cluster::member_info::MemberKind;
 use crate::cluster::members::Member;
 use crate::cluster::route::Route;
 use crate::cluster::status::MemberStatus;
-
-/// The weight that stands for a witness. Versions 0.1.0 and 0.1.1 reject it.
-const WITNESS_WEIGHT: u16 = u16::MAX;
+use holm_topology::WITNESS_WEIGHT;
 
 impl MemberKind {
     pub(crate) const fn decode(weight: u16) -> Self {

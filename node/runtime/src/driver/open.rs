@@ -56,7 +56,7 @@ use holm_raft_core::{
 };
 use holm_transport::{NonMemberRequest, Transport};
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, watch};
 

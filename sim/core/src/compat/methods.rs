@@ -18,7 +18,7 @@ use holm_raft_core::{
     RequestNumber, StatusSummary, Term,
 };
 #[cfg(feature = "topology")]
-use holm_runtime::topology::{FileError, Topology};
+use holm_topology::topology::{FileError, Topology};
 use std::collections::BTreeSet;
 
 /// Defines deprecated methods from lines such as `pub fn former(PARAMETERS) -> TYPE = current;`.

@@ -7,7 +7,7 @@ use super::schedule::{Link, Settings};
 use crate::common::random::Random;
 use crate::common::schedule::Site;
 #[cfg(feature = "topology")]
-use holm_runtime::topology::{FileError, Topology};
+use holm_topology::topology::{FileError, Topology};
 use std::collections::BTreeSet;
 
 /// Returns a full mesh with random latencies, as each member's island number and the links. All

@@ -1,8 +1,7 @@
 //! A member's entry in the topology, and its form in a file.
 
 use super::{MEMBER_PORT, with_port};
-use crate::cluster::member_info::MemberKind;
-use crate::cluster::placement::Placement;
+use crate::{WEIGHT_MAX, WITNESS_WEIGHT};
 use holm_transport::PublicKey;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -23,7 +22,7 @@ pub struct Member {
     pub key: Option<PublicKey>,
     /// Whether the member relays traffic between members that have no direct link. Default: true.
     pub relay: bool,
-    /// The member's share of the keys ([`rendezvous`](crate::rendezvous)), relative to the other
+    /// The member's share of the keys in rendezvous hashing, relative to the other
     /// members' weights. A member with weight 0 owns no keys. Default: 1. The value
     /// `u16::MAX` marks the [witness](Self::witness), which owns no keys either.
     pub weight: u16,
@@ -54,13 +53,13 @@ impl Member {
     /// voters, and its links must be encrypted.
     #[must_use]
     pub fn witness(self) -> Self {
-        Self { weight: MemberKind::Witness.encode(), ..self }
+        Self { weight: WITNESS_WEIGHT, ..self }
     }
 
     /// Whether the member is a [witness](Self::witness).
     #[must_use]
     pub const fn is_witness(&self) -> bool {
-        matches!(MemberKind::decode(self.weight), MemberKind::Witness)
+        self.weight == WITNESS_WEIGHT
     }
 }
 
@@ -97,7 +96,7 @@ impl TryFrom<Entry> for Member {
     fn try_from(entry: Entry) -> Result<Self, String> {
         let Entry { id, island, address, key, relay, weight, witness } = entry;
         let weight = match weight {
-            None | Some(0) if witness => MemberKind::Witness.encode(),
+            None | Some(0) if witness => WITNESS_WEIGHT,
             _ if witness => {
                 return Err(format!("a witness owns no keys; remove the weight of member {id}"));
             }
@@ -115,9 +114,9 @@ const fn default_relay() -> bool {
 /// rejects all other weights that are too high.
 fn weight<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u16>, D::Error> {
     match u16::deserialize(deserializer)? {
-        weight if MemberKind::decode(weight) == MemberKind::Witness => Err(
-            serde::de::Error::custom(format!("is {weight}; use 0 to {}", Placement::WEIGHT_MAX)),
-        ),
+        weight @ WITNESS_WEIGHT => {
+            Err(serde::de::Error::custom(format!("is {weight}; use 0 to {WEIGHT_MAX}")))
+        }
         weight => Ok(Some(weight)),
     }
 }

@@ -33,14 +33,13 @@
 //! ```
 
 mod member;
-pub(crate) mod reach;
 mod sites;
 
 pub use member::Member;
 
-use crate::cluster::placement::Placement;
+use crate::WEIGHT_MAX;
+use crate::reach::LinkGraph;
 use holm_raft_core::Configuration;
-use reach::LinkGraph;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -192,9 +191,9 @@ impl Topology {
             }
 
             self.check_island_exists(key("island"), &member.island)?;
-            if member.weight > Placement::WEIGHT_MAX && !member.is_witness() {
+            if member.weight > WEIGHT_MAX && !member.is_witness() {
                 let problem = format!("is {}", member.weight);
-                let hint = format!("use 0 to {}", Placement::WEIGHT_MAX);
+                let hint = format!("use 0 to {}", WEIGHT_MAX);
                 return Err(FileError::new(key("weight"), problem, hint));
             }
 

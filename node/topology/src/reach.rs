@@ -1,18 +1,18 @@
 //! Checks that every member can reach every other member, directly or through relays. If two
 //! members cannot, the error names them and suggests a fix.
 
-use super::{FileError, Member, Topology};
+use crate::topology::{FileError, Member, Topology};
 use std::collections::{BTreeSet, VecDeque};
 
 /// The graph of the links that a topology allows. Members are identified by their position in the
 /// topology's member list.
-pub(crate) struct LinkGraph<'a> {
+pub struct LinkGraph<'a> {
     topology: &'a Topology,
     /// The ordered island pairs `(from, to)` for which dialing is forbidden.
     forbidden: BTreeSet<(&'a str, &'a str)>,
     /// For each member, the members that it can dial or be dialed by. One connection carries
     /// traffic in both directions.
-    pub(crate) neighbors: Vec<Vec<usize>>,
+    pub neighbors: Vec<Vec<usize>>,
 }
 
 /// The members through which a path may lead.
@@ -28,7 +28,7 @@ impl<'a> LinkGraph<'a> {
     /// Builds the graph of possible links for a topology. Two members are neighbors if either may
     /// dial the other. `topology.links` holds the dialing rules between islands (networks of
     /// members).
-    pub(crate) fn new(topology: &'a Topology) -> Self {
+    pub fn new(topology: &'a Topology) -> Self {
         let forbidden = topology.links.iter().filter(|link| !link.dial);
         let forbidden = forbidden.map(|link| (link.from.as_str(), link.to.as_str())).collect();
         let mut graph = Self { topology, forbidden, neighbors: Vec::new() };
@@ -46,7 +46,7 @@ impl<'a> LinkGraph<'a> {
 
     /// Checks that all members can reach each other. The error names an unreachable island if there
     /// is one, and otherwise two members that cannot reach each other.
-    pub(super) fn check(&self) -> Result<(), FileError> {
+    pub(crate) fn check(&self) -> Result<(), FileError> {
         let count = self.topology.members.len();
         for from in 0..count {
             let reachable = self.reachable_from(from, Via::Relays);
@@ -173,7 +173,7 @@ impl<'a> LinkGraph<'a> {
 }
 
 /// Returns the members that `from` can reach, including itself, by breadth-first search.
-pub(crate) fn reachable(
+pub fn reachable(
     neighbors: &[Vec<usize>],
     from: usize,
     can_forward: impl Fn(usize) -> bool,
