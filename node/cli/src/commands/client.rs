@@ -371,10 +371,8 @@ impl ClientArgs {
     /// Returns the endpoints. With `--ca` or `--cert`, an endpoint without a scheme uses TLS.
     pub(super) fn endpoints(&self) -> &[Endpoint] {
         let has_tls = self.ca.is_some() || self.cert.is_some();
-        let parse = |text: &String| {
-            let scheme = if has_tls && !text.contains("://") { "https://" } else { "" };
-            Endpoint::parse(&format!("{scheme}{text}")).expect("clap has validated the endpoint")
-        };
+        let parse = if has_tls { Endpoint::parse_for_tls } else { Endpoint::parse };
+        let parse = |text: &String| parse(text).expect("clap has validated the endpoint");
         self.endpoints.get_or_init(|| self.endpoint.iter().map(parse).collect())
     }
 

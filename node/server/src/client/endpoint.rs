@@ -43,9 +43,20 @@ impl Endpoint {
     /// # Errors
     /// Returns a description of the problem if the text is not a valid endpoint.
     pub fn parse(text: &str) -> Result<Self, String> {
+        Self::parse_with_default(text, Scheme::Http)
+    }
+
+    /// Like [`parse`](Self::parse), for a client with TLS settings. The default scheme is `https`,
+    /// so that a token travels in plaintext only on request.
+    #[doc(hidden)]
+    pub fn parse_for_tls(text: &str) -> Result<Self, String> {
+        Self::parse_with_default(text, Scheme::Https)
+    }
+
+    fn parse_with_default(text: &str, default_scheme: Scheme) -> Result<Self, String> {
         let text = text.trim();
         let (scheme, rest) = match text.split_once("://") {
-            None => (Scheme::Http, text),
+            None => (default_scheme, text),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (Scheme::Http, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (Scheme::Https, rest),
             Some(_) => return Err("an endpoint's scheme must be http:// or https://".into()),

@@ -47,6 +47,8 @@ const TLS_LABELS: FileLabels = FileLabels { cert: "certificate", key: "key", ca:
 pub struct Remote<S> {
     client: Arc<RemoteClient>,
     transport: Arc<HttpTransport>,
+    /// The endpoints as given, because their default scheme depends on `access`.
+    endpoint_texts: Arc<[String]>,
     access: Arc<Access>,
     timeout: Duration,
     /// The problem with the endpoints or the token, which every call reports.
@@ -60,7 +62,9 @@ impl<S: StateMachine> Remote<S> {
     /// endpoint is invalid or there is none, every call fails at once with [`Error::Rejected`].
     #[must_use]
     pub fn new(endpoints: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        let parsed = parse_endpoints(endpoints);
+        let endpoint_texts: Arc<[String]> =
+            endpoints.into_iter().map(|text| text.as_ref().to_owned()).collect();
+        let parsed = parse_endpoints(&endpoint_texts, &Access::default());
         let invalid_setting = parsed.as_ref().err().cloned();
         let transport = HttpTransport {
             client: Client::new(),
@@ -71,6 +75,7 @@ impl<S: StateMachine> Remote<S> {
         Self {
             client: Arc::default(),
             transport: Arc::new(transport),
+            endpoint_texts,
             access: Arc::default(),
             timeout: DEFAULT_TIMEOUT,
             invalid_setting,
@@ -90,7 +95,7 @@ impl<S: StateMachine> Remote<S> {
         }
     }
 
-    /// Trusts the CAs in a PEM file, and no others, for `https://` endpoints.
+    /// Trusts the CAs in a PEM file, and no others. An endpoint without a scheme then uses TLS.
     ///
     /// # Errors
     /// If the file is unreadable or invalid.
@@ -166,19 +171,23 @@ impl<S: StateMachine> Remote<S> {
     /// Changes the credentials of this handle, which then needs its own connections.
     fn change_access(mut self, change: impl FnOnce(&mut Access)) -> Self {
         change(Arc::make_mut(&mut self.access));
-        Arc::make_mut(&mut self.transport).client = Client::with(Access::clone(&self.access));
+
+        let transport = Arc::make_mut(&mut self.transport);
+        transport.client = Client::with(Access::clone(&self.access));
+        transport.endpoints =
+            parse_endpoints(&self.endpoint_texts, &self.access).unwrap_or_default();
         self
     }
 }
 
-fn parse_endpoints(
-    texts: impl IntoIterator<Item = impl AsRef<str>>,
-) -> Result<Vec<Endpoint>, String> {
+fn parse_endpoints(texts: &[String], access: &Access) -> Result<Vec<Endpoint>, String> {
+    let parse = if access.tls.is_some() { Endpoint::parse_for_tls } else { Endpoint::parse };
+
     let mut endpoints = Vec::new();
     for text in texts {
         let number = endpoints.len() + 1;
         let invalid = |problem| format!("endpoint {number} is invalid: {problem}");
-        endpoints.push(Endpoint::parse(text.as_ref()).map_err(invalid)?);
+        endpoints.push(parse(text).map_err(invalid)?);
     }
 
     if endpoints.is_empty() {
@@ -203,6 +212,7 @@ impl<S> Clone for Remote<S> {
         Self {
             client: Arc::clone(&self.client),
             transport: Arc::clone(&self.transport),
+            endpoint_texts: Arc::clone(&self.endpoint_texts),
             access: Arc::clone(&self.access),
             timeout: self.timeout,
             invalid_setting: self.invalid_setting.clone(),

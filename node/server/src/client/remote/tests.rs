@@ -232,3 +232,14 @@ async fn panic_fails_only_its_query() {
     remote.propose(-Counter::UNREADABLE_SUM).await.unwrap();
     assert_eq!(remote.query(()).await, Ok(0));
 }
+
+#[test]
+fn ca_changes_only_default_scheme() {
+    let ca = tempfile::NamedTempFile::new().unwrap();
+    let certificate = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap().cert;
+    std::fs::write(&ca, certificate.pem()).unwrap();
+
+    let remote = Remote::<Counter>::new(["a", " b/holm", "http://c"]).tls(&ca).unwrap();
+    let urls: Vec<_> = remote.transport.endpoints.iter().map(Endpoint::url).collect();
+    assert_eq!(urls, ["https://a:7680", "https://b:443/holm", "http://c:7680"]);
+}
