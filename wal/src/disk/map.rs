@@ -126,7 +126,7 @@ impl Map {
     /// Maps the first `len` bytes of the file, which must be at least that long. If `mmap` fails,
     /// as on FUSE with `direct_io`, the file stays unmapped, and is read by copying.
     pub(super) fn read_only(file: &fs::File, len: usize, registration: Registration) -> Self {
-        let raw = syscall("mmap", || MmapOptions::new().len(len).map_raw_read_only(file)).ok();
+        let raw = syscall(|| MmapOptions::new().len(len).map_raw_read_only(file)).ok();
         Self { raw, ..Self::unmapped(len, registration) }
     }
 
@@ -137,7 +137,7 @@ impl Map {
         len: usize,
         registration: Registration,
     ) -> io::Result<Self> {
-        let raw = syscall("mmap", || MmapOptions::new().len(len).map_raw(file))?;
+        let raw = syscall(|| MmapOptions::new().len(len).map_raw(file))?;
         Ok(Self { raw: Some(raw), is_writable: true, ..Self::unmapped(len, registration) })
     }
 

@@ -41,7 +41,7 @@ pub(super) fn remove(
     // Sync each step, because a journaling file system discards blocks when the journal is
     // committed. After an error, closing the file frees the rest.
     for steps_left in (0..status.len.div_ceil(SYNC_STEP_BYTES)).rev() {
-        let result = syscall("ftruncate", || file.set_len(steps_left * SYNC_STEP_BYTES));
+        let result = syscall(|| file.set_len(steps_left * SYNC_STEP_BYTES));
         if result.and_then(|()| sync(&file)).is_err() {
             break;
         }

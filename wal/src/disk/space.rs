@@ -58,7 +58,7 @@ pub(super) fn write_zeroes(
         while !is_done(offset) && (offset < end || is_urgent.load(Relaxed)) {
             let remaining = usize::try_from(bytes - offset).unwrap_or(usize::MAX);
             let chunk = &ZEROES[..remaining.min(ZEROES.len())];
-            syscall("pwrite", || file.write_all_at(chunk, offset))?;
+            syscall(|| file.write_all_at(chunk, offset))?;
             offset += chunk.len() as u64;
         }
 
@@ -86,7 +86,7 @@ pub(super) fn create_directory(
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    syscall("mkdir", || builder.recursive(true).create(path))?;
+    syscall(|| builder.recursive(true).create(path))?;
 
     for parent in created.into_iter().filter_map(Path::parent) {
         sync(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })?;

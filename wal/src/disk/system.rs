@@ -107,7 +107,7 @@ impl Platform {
         }
 
         for slice in slices {
-            syscall("pwrite", || file.write_all_at(slice, offset))?;
+            syscall(|| file.write_all_at(slice, offset))?;
             offset += slice.len() as u64;
         }
         Ok(())
@@ -165,19 +165,19 @@ mod linux {
         /// `BTRFS_SUPER_MAGIC` in `linux/magic.h`.
         const BTRFS: u32 = 0x9123_683e;
 
-        match syscall("fallocate", || fallocate(file, FallocateFlags::empty(), 0, bytes)) {
+        match syscall(|| fallocate(file, FallocateFlags::empty(), 0, bytes)) {
             Err(error) if is_unsupported(&error) => return Ok(Allocation::Unknown),
             result => result?,
         }
 
         // The integer type of `f_type` depends on the target, so compare its low bytes.
-        let magic = syscall("fstatfs", || fstatfs(file))?.f_type.to_le_bytes();
+        let magic = syscall(|| fstatfs(file))?.f_type.to_le_bytes();
         let is_btrfs = magic.starts_with(&BTRFS.to_le_bytes());
         Ok(if is_btrfs { Allocation::CopiedOnWrite } else { Allocation::Allocated })
     }
 
     pub(super) fn evict(file: &fs::File) -> io::Result<()> {
-        syscall("fadvise", || fadvise(file, 0, None, Advice::DontNeed))
+        syscall(|| fadvise(file, 0, None, Advice::DontNeed))
     }
 
     /// Writes all slices at `offset` with `pwritev`, and retries partial or interrupted writes.
@@ -188,7 +188,7 @@ mod linux {
         let mut remaining = &mut slices[..];
         while !remaining.is_empty() {
             // One call accepts at most 1,024 slices, and may write only some of them.
-            let count = syscall("pwritev", || pwritev(file, remaining, offset))?;
+            let count = syscall(|| pwritev(file, remaining, offset))?;
             if count == 0 {
                 return Err(io::Error::new(io::ErrorKind::WriteZero, "pwritev: wrote no bytes"));
             }
@@ -200,7 +200,6 @@ mod linux {
     }
 
     pub(super) fn read_ahead(file: &fs::File, offset: u64, len: u64) {
-        let _ =
-            syscall("fadvise", || fadvise(file, offset, NonZeroU64::new(len), Advice::WillNeed));
+        let _ = syscall(|| fadvise(file, offset, NonZeroU64::new(len), Advice::WillNeed));
     }
 }

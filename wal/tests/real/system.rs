@@ -59,7 +59,7 @@ fn replacement_directory_is_never_used() {
 }
 
 #[test]
-fn errors_name_the_call_and_keep_their_kind() {
+fn errors_keep_their_kind_and_code() {
     let disk = disk(&directory("log"));
     let results = [
         ("openat", disk.open("missing").map(drop)),
@@ -69,7 +69,7 @@ fn errors_name_the_call_and_keep_their_kind() {
     for (call, result) in results {
         let error = result.expect_err("missing");
         assert_eq!(error.kind(), ErrorKind::NotFound);
-        assert!(error.to_string().starts_with(call), "{error}");
+        assert_eq!(error.raw_os_error(), Some(libc::ENOENT), "{call}");
     }
 }
 

@@ -221,7 +221,7 @@ impl File for RealFile {
 
         let extents = self.buffer.lock();
         if !extents.contains(offset, buffer.len()) {
-            self.with_current_file(|file| syscall("pread", || file.read_exact_at(buffer, offset)))?;
+            self.with_current_file(|file| syscall(|| file.read_exact_at(buffer, offset)))?;
         }
         extents.overlay(offset, buffer);
         Ok(())

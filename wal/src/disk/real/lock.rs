@@ -30,7 +30,7 @@ impl DirectoryLock {
     }
 
     fn lock(file: fs::File) -> io::Result<Self> {
-        syscall("flock", || file.try_lock())?;
+        syscall(|| file.try_lock())?;
         Ok(Self(file))
     }
 
@@ -66,6 +66,6 @@ impl Drop for DirectoryLock {
     /// thread is spawning has a copy of the descriptor, which would keep the lock held (see
     /// flock(2)).
     fn drop(&mut self) {
-        let _ = syscall("flock", || self.0.unlock());
+        let _ = syscall(|| self.0.unlock());
     }
 }

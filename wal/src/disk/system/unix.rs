@@ -1,6 +1,5 @@
 //! Directories, file status and syncs on Unix.
 
-use super::call::error_code;
 use super::{FileStatus, OpenMode, syscall};
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
@@ -16,11 +15,11 @@ pub(in crate::disk) struct DirectoryHandle(File);
 
 impl DirectoryHandle {
     pub(in crate::disk) fn open(path: &Path) -> io::Result<Self> {
-        syscall("open", || File::open(path)).map(Self)
+        syscall(|| File::open(path)).map(Self)
     }
 
     pub(in crate::disk) fn duplicate(&self) -> io::Result<File> {
-        syscall("fcntl", || self.0.try_clone())
+        syscall(|| self.0.try_clone())
     }
 
     /// Opens a file for reading and writing. A new file is private to its owner.
@@ -31,33 +30,33 @@ impl DirectoryHandle {
             OpenMode::ExistingOrNew => OFlags::CREATE,
         };
         let flags = OFlags::RDWR | OFlags::CLOEXEC | creation;
-        syscall("openat", || openat(&self.0, name, flags, Mode::RUSR | Mode::WUSR)).map(File::from)
+        syscall(|| openat(&self.0, name, flags, Mode::RUSR | Mode::WUSR)).map(File::from)
     }
 
     pub(in crate::disk) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        syscall("renameat", || renameat(&self.0, from, &self.0, to))
+        syscall(|| renameat(&self.0, from, &self.0, to))
     }
 
     pub(in crate::disk) fn unlink(&self, name: &str) -> io::Result<()> {
-        syscall("unlinkat", || unlinkat(&self.0, name, AtFlags::empty()))
+        syscall(|| unlinkat(&self.0, name, AtFlags::empty()))
     }
 
     /// Returns the names of all entries, except those that are not UTF-8.
     pub(in crate::disk) fn names(&self) -> io::Result<Vec<String>> {
         let read_entries = || Dir::read_from(&self.0)?.collect::<Result<Vec<_>, _>>();
-        let entries = syscall("readdir", read_entries)?;
+        let entries = syscall(read_entries)?;
         let names = entries.iter().filter_map(|entry| entry.file_name().to_str().ok());
         Ok(names.filter(|name| !matches!(*name, "." | "..")).map(str::to_owned).collect())
     }
 
     /// Returns the size of a regular file, or `None` for another type. Follows symbolic links.
     pub(in crate::disk) fn file_len(&self, name: &str) -> io::Result<Option<u64>> {
-        let stat = syscall("fstatat", || statat(&self.0, name, AtFlags::empty()))?;
+        let stat = syscall(|| statat(&self.0, name, AtFlags::empty()))?;
         Ok(FileType::from_raw_mode(stat.st_mode).is_file().then_some(stat.st_size.unsigned_abs()))
     }
 
     pub(in crate::disk) fn is_symlink(&self, name: &str) -> io::Result<bool> {
-        let stat = syscall("fstatat", || statat(&self.0, name, AtFlags::SYMLINK_NOFOLLOW))?;
+        let stat = syscall(|| statat(&self.0, name, AtFlags::SYMLINK_NOFOLLOW))?;
         Ok(FileType::from_raw_mode(stat.st_mode).is_symlink())
     }
 
@@ -65,17 +64,16 @@ impl DirectoryHandle {
     /// out only by filling the disk.
     pub(in crate::disk) fn check_free_space(&self, bytes: u64) -> io::Result<()> {
         // A file system without a fixed size reports no blocks.
-        let is_too_large =
-            syscall("fstatvfs", || rustix::fs::fstatvfs(&self.0)).is_ok_and(|stats| {
-                stats.f_blocks > 0 && stats.f_bfree.saturating_mul(stats.f_frsize) < bytes
-            });
+        let is_too_large = syscall(|| rustix::fs::fstatvfs(&self.0)).is_ok_and(|stats| {
+            stats.f_blocks > 0 && stats.f_bfree.saturating_mul(stats.f_frsize) < bytes
+        });
         if is_too_large { Err(Errno::NOSPC.into()) } else { Ok(()) }
     }
 
     /// Makes the file names durable. Succeeds on a file system that cannot sync directories, since
     /// there is no other call to make.
     pub(in crate::disk) fn sync(&self) -> io::Result<()> {
-        match sync_with("fsync", File::sync_all, &self.0) {
+        match sync_with(File::sync_all, &self.0) {
             // Some systems sync only writable descriptors, which a directory cannot have.
             Err(error) if is_unsupported(&error) || errno(&error) == Some(Errno::BADF) => Ok(()),
             result => result,
@@ -85,17 +83,17 @@ impl DirectoryHandle {
 
 /// Makes the contents of a file durable.
 pub(in crate::disk) fn sync_data(file: &File) -> io::Result<()> {
-    sync_with("fdatasync", File::sync_data, file)
+    sync_with(File::sync_data, file)
 }
 
-fn sync_with(name: &'static str, sync: fn(&File) -> io::Result<()>, file: &File) -> io::Result<()> {
+fn sync_with(sync: fn(&File) -> io::Result<()>, file: &File) -> io::Result<()> {
     if !cfg!(target_vendor = "apple") {
-        return syscall(name, || sync(file));
+        return syscall(|| sync(file));
     }
 
     // On macOS, `std` syncs with `F_FULLFSYNC`, which network shares lack.
-    match syscall("fcntl(F_FULLFSYNC)", || sync(file)) {
-        Err(error) if is_unsupported(&error) => syscall("fsync", || rustix::fs::fsync(file)),
+    match syscall(|| sync(file)) {
+        Err(error) if is_unsupported(&error) => syscall(|| rustix::fs::fsync(file)),
         result => result,
     }
 }
@@ -104,7 +102,7 @@ pub(in crate::disk) fn file_status(file: &File) -> io::Result<FileStatus> {
     /// The unit of `st_blocks`.
     const STAT_BLOCK_BYTES: u64 = 512;
 
-    let metadata = syscall("fstat", || file.metadata())?;
+    let metadata = syscall(|| file.metadata())?;
     Ok(FileStatus {
         id: (metadata.dev(), metadata.ino()),
         len: metadata.len(),
@@ -125,7 +123,7 @@ pub(super) fn is_unsupported(error: &io::Error) -> bool {
 }
 
 fn errno(error: &io::Error) -> Option<Errno> {
-    error_code(error).map(Errno::from_raw_os_error)
+    error.raw_os_error().map(Errno::from_raw_os_error)
 }
 
 #[cfg(all(test, target_os = "linux"))]

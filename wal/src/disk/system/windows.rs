@@ -1,6 +1,5 @@
 //! The Windows counterparts of the `unix` module.
 
-use super::call::error_code;
 use super::{FileStatus, OpenMode, syscall};
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -19,45 +18,45 @@ impl DirectoryHandle {
         /// Without this flag, only files can be opened.
         const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
 
-        let path = syscall("GetFullPathName", || std::path::absolute(path))?;
+        let path = syscall(|| std::path::absolute(path))?;
         let mut options = OpenOptions::new();
         options.read(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
-        let file = syscall("CreateFile", || options.open(&path))?;
+        let file = syscall(|| options.open(&path))?;
         Ok(Self { file, path })
     }
 
     pub(in crate::disk) fn duplicate(&self) -> io::Result<File> {
-        syscall("DuplicateHandle", || self.file.try_clone())
+        syscall(|| self.file.try_clone())
     }
 
     pub(in crate::disk) fn open_file(&self, name: &str, mode: OpenMode) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.read(true).write(true);
         options.create(mode == OpenMode::ExistingOrNew).create_new(mode == OpenMode::New);
-        syscall("CreateFile", || options.open(self.path.join(name)))
+        syscall(|| options.open(self.path.join(name)))
     }
 
     pub(in crate::disk) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        syscall("MoveFileEx", || fs::rename(self.path.join(from), self.path.join(to)))
+        syscall(|| fs::rename(self.path.join(from), self.path.join(to)))
     }
 
     pub(in crate::disk) fn unlink(&self, name: &str) -> io::Result<()> {
-        syscall("DeleteFile", || fs::remove_file(self.path.join(name)))
+        syscall(|| fs::remove_file(self.path.join(name)))
     }
 
     pub(in crate::disk) fn names(&self) -> io::Result<Vec<String>> {
         let read_entries = || fs::read_dir(&self.path)?.collect::<io::Result<Vec<_>>>();
-        let entries = syscall("FindNextFile", read_entries)?;
+        let entries = syscall(read_entries)?;
         Ok(entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
     }
 
     pub(in crate::disk) fn file_len(&self, name: &str) -> io::Result<Option<u64>> {
-        let metadata = syscall("CreateFile", || fs::metadata(self.path.join(name)))?;
+        let metadata = syscall(|| fs::metadata(self.path.join(name)))?;
         Ok(metadata.is_file().then_some(metadata.len()))
     }
 
     pub(in crate::disk) fn is_symlink(&self, name: &str) -> io::Result<bool> {
-        Ok(syscall("CreateFile", || fs::symlink_metadata(self.path.join(name)))?.is_symlink())
+        Ok(syscall(|| fs::symlink_metadata(self.path.join(name)))?.is_symlink())
     }
 
     pub(in crate::disk) fn check_free_space(&self, bytes: u64) -> io::Result<()> {
@@ -73,12 +72,11 @@ impl DirectoryHandle {
 }
 
 pub(in crate::disk) fn sync_data(file: &File) -> io::Result<()> {
-    syscall("FlushFileBuffers", || file.sync_data())
+    syscall(|| file.sync_data())
 }
 
 pub(in crate::disk) fn file_status(file: &File) -> io::Result<FileStatus> {
-    let information =
-        syscall("GetFileInformationByHandle", || winapi_util::file::information(file))?;
+    let information = syscall(|| winapi_util::file::information(file))?;
     Ok(FileStatus {
         id: (information.volume_serial_number(), information.file_index()),
         len: information.file_size(),
@@ -129,5 +127,5 @@ impl FileExt for File {
 
 pub(in crate::disk) fn is_out_of_descriptors(error: &io::Error) -> bool {
     const ERROR_TOO_MANY_OPEN_FILES: i32 = 4;
-    error_code(error) == Some(ERROR_TOO_MANY_OPEN_FILES)
+    error.raw_os_error() == Some(ERROR_TOO_MANY_OPEN_FILES)
 }

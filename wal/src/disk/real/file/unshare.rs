@@ -93,8 +93,8 @@ impl RealFile {
         let registration = Registration::for_map(id)?;
 
         // Not every file system has permissions.
-        let metadata = syscall("fstat", || self.original.metadata())?;
-        let _ = syscall("fchmod", || file.set_permissions(metadata.permissions()));
+        let metadata = syscall(|| self.original.metadata())?;
+        let _ = syscall(|| file.set_permissions(metadata.permissions()));
 
         self.with_current_file(|source| self.copy_contents(source, &file))?;
         self.rename_copy(id)?;
@@ -118,8 +118,8 @@ impl RealFile {
             }
 
             buffer.truncate(self.map.len() - start);
-            syscall("pread", || source.read_exact_at(&mut buffer, offset))?;
-            syscall("pwrite", || target.write_all_at(&buffer, offset))?;
+            syscall(|| source.read_exact_at(&mut buffer, offset))?;
+            syscall(|| target.write_all_at(&buffer, offset))?;
         }
         sync_data(target)
     }
