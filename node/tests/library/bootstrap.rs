@@ -93,6 +93,21 @@ async fn wiped_sole_founder_remembers_cluster_until_explicit_bootstrap() {
     founder.propose(1).await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn sole_founder_listens_outside_request_timeouts() {
+    const SHORT: Duration = Duration::from_secs(1);
+    let cluster = Cluster::<Counter>::new(1);
+    let founder = open_sole_founder(&cluster, Start::Join).await.with_request_timeout(SHORT);
+    let client = founder.client();
+
+    let (proposed, in_session, read) = tokio::join!(
+        founder.propose(1),
+        client.propose_within(SHORT, 1),
+        founder.read_within(SHORT, |_| ()),
+    );
+    assert_eq!([proposed.err(), in_session.err(), read.err()], [None, None, None]);
+}
+
 async fn expect_refusal(node: Node<Counter>) {
     let stop = timeout(FORMATION_TIME, node.stopped()).await.expect("the member stops");
     assert!(matches!(stop, Stop::Refused(_)), "{stop}");

@@ -23,6 +23,7 @@ use holm_transport::EpochMismatch;
 use holm_wal::Disk;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The time for which a member listens. A peer dials at least every 2 s: an attempt fails within
 /// 1 s, and the backoff is at most 1 s.
@@ -74,6 +75,18 @@ impl ListeningPeriod {
 
     pub(super) const fn is_active(&self) -> bool {
         self.is_active
+    }
+
+    /// Returns how long a starting member listens before it forms a cluster alone, if it does.
+    pub(super) fn sole_founder_delay(
+        &self,
+        cx: &Context,
+        formation: &Formation,
+    ) -> Option<Duration> {
+        let [founder] = &cx.config.topology.members[..] else { return None };
+        let is_new = formation.is_forming() && cx.raft.configuration().is_empty();
+        let listens = is_new && founder.address.is_some() && self.must_listen(cx, formation);
+        listens.then_some(Duration::from_millis(LISTEN_MS))
     }
 
     /// Notes the query of a cluster, unless the sender may have just formed it with this member.

@@ -76,6 +76,8 @@ pub(crate) struct DriverHandle {
     pub(crate) leader_changed: Arc<Notify>,
     pub(crate) system: Arc<system::SharedState>,
     pub(crate) unknown_peers: mpsc::Receiver<NonMemberRequest>,
+    /// The time for which a sole founder listens before it forms its cluster.
+    pub(crate) founder_delay: Option<std::time::Duration>,
 }
 
 /// The condition under which a starting member bootstraps a new cluster.
@@ -117,8 +119,10 @@ pub(crate) async fn start(
             if options.join_if_formed || driver.restoration.is_staged() {
                 driver.formation.allow_joining();
             }
+
+            let founder_delay = driver.listening.sole_founder_delay(&driver.cx, &driver.formation);
             spawn(driver, disk, stop_sender);
-            Ok(handle)
+            Ok(DriverHandle { founder_delay, ..handle })
         }
         Err(error) => {
             disk.wait_until_idle().await;
@@ -187,6 +191,7 @@ pub(super) async fn open(
     let publisher =
         StatusPublisher::new(status_sender, placement_sender, Arc::clone(&leader_changed));
     let handle = DriverHandle {
+        founder_delay: None,
         me,
         stopped,
         metrics: Arc::clone(&metrics),

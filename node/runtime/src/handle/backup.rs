@@ -194,7 +194,7 @@ impl Handle {
         limit::is_hit(Limit::Backups, reservation.is_none());
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::Backups.name() })?;
 
-        let timeout = options.timeout.unwrap_or_else(|| self.default_timeout());
+        let timeout = self.caller_timeout(options.timeout);
         let copy = Box::pin(self.request_copy(options, Deadline::new(timeout)));
         Ok((self.unless_blocked(timeout, copy).await?, reservation))
     }

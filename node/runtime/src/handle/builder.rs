@@ -26,6 +26,7 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 
 /// The default of [`NodeBuilder::watches_max`].
 const DEFAULT_WATCHES_MAX: usize = 256;
@@ -157,7 +158,8 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// If all members of the topology lose their disks, they form a new, empty cluster.
     ///
     /// The only member of a topology, if it has a disk and an address, listens for 2.5 s before it
-    /// forms a cluster, so that it learns of members that were added before it lost its disk.
+    /// forms a cluster, so that it learns of members that were added before it lost its disk. That
+    /// time does not count against the timeout of a request.
     pub fn form_if_new(mut self, form_if_new: bool) -> Self {
         let policy =
             if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
@@ -349,6 +351,7 @@ impl StartOptions {
             leader_changed,
             system,
             unknown_peers: non_members,
+            founder_delay,
             metrics,
         } = start(config, env, policy, startup_status, self.driver_options, make_replica).await?;
 
@@ -357,6 +360,7 @@ impl StartOptions {
         let watches_max = limit::value(Limit::Watches, self.watches_max);
         let shared = Shared {
             machine: self.machine,
+            listens_until: founder_delay.map(|delay| Instant::now() + delay),
             status,
             placement,
             timeouts,

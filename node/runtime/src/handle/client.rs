@@ -69,7 +69,7 @@ impl<S: StateMachine> Client<S> {
         timeout: Duration,
         command: S::Command,
     ) -> Result<Applied<S::Reply>, Error> {
-        self.propose_until(Deadline::new(timeout), command).await
+        self.propose_until(self.node.handle.proposal_deadline(Some(timeout)), command).await
     }
 
     /// Like [`Node::propose_batch`], and the batch takes effect at most once despite retries.

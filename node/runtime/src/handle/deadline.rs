@@ -92,19 +92,28 @@ impl Handle {
 
     /// Returns the timeout of a request that does not specify its own.
     pub(crate) fn default_timeout(&self) -> Duration {
-        if !self.settings.is_default_timeout {
-            return self.settings.request_timeout;
-        }
-        Duration::from_millis(self.timeouts.borrow().request_timeout_ms)
+        self.caller_timeout(None)
+    }
+
+    /// Returns the time for a request whose caller has chosen `timeout`, or else the default.
+    pub(crate) fn caller_timeout(&self, timeout: Option<Duration>) -> Duration {
+        let timeout = match timeout {
+            Some(timeout) => timeout,
+            None if self.settings.is_default_timeout => {
+                Duration::from_millis(self.timeouts.borrow().request_timeout_ms)
+            }
+            None => self.settings.request_timeout,
+        };
+
+        // A sole founder waits for no peer, so its caller has no reason to allow for a delay.
+        let Some(listens_until) = self.listens_until else { return timeout };
+        timeout.saturating_add(listens_until.saturating_duration_since(Instant::now()))
     }
 
     /// Returns the deadline of a proposal. Only the default timeout can be extended.
     pub(crate) fn proposal_deadline(&self, timeout: Option<Duration>) -> Deadline {
         let is_extensible = timeout.is_none() && self.settings.is_default_timeout;
-        Deadline {
-            is_extensible,
-            ..Deadline::new(timeout.unwrap_or_else(|| self.default_timeout()))
-        }
+        Deadline { is_extensible, ..Deadline::new(self.caller_timeout(timeout)) }
     }
 
     /// Returns the deadline for a single attempt of a request, after which it is sent again.

@@ -44,6 +44,8 @@ pub struct Handle {
 #[cfg_attr(test, derive(Clone))]
 pub struct Shared {
     pub(super) machine: Machine,
+    /// The end of the period in which a sole founder listens for an existing cluster.
+    pub(super) listens_until: Option<Instant>,
     pub(super) status: watch::Receiver<Status>,
     pub(super) placement: watch::Receiver<Placement>,
     pub(super) timeouts: watch::Receiver<Timeouts>,

@@ -153,7 +153,7 @@ impl Handle {
         expect: Index,
         attempt: Attempt,
     ) -> Result<Index, MembershipError> {
-        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
+        let deadline = Deadline::new(self.caller_timeout(options.timeout));
         if matches!(&change, Change::Add { new, .. } if new.member.is_witness()) {
             self.require(Capability::Witness, &deadline).await?;
         }

@@ -221,7 +221,7 @@ impl Handle {
         read: Arc<dyn AnyRead>,
         mut response: oneshot::Receiver<Index>,
     ) -> Result<Index, Error> {
-        let deadline = Deadline::new(options.timeout.unwrap_or_else(|| self.default_timeout()));
+        let deadline = Deadline::new(self.caller_timeout(options.timeout));
 
         let mode = match options.consistency {
             Consistency::Linearizable => ReadMode::ReadIndex,
