@@ -25,6 +25,7 @@ fn wait_for_bounds(cluster: &TestCluster, id: u64) {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn long_run_with_kills_keeps_disk_bounded() {
     let mut cluster = TestCluster::start(3, &format!("snapshot_entries = {SNAPSHOT_ENTRIES}"));
     for round in 1..=ROUNDS {

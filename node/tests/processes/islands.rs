@@ -67,6 +67,7 @@ const WAVE: u64 = 100;
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn connection_flood_does_not_disturb_leader() {
     let cluster = TestCluster::new(3, "").bootstrap_with_stable_leader();
     let elections = || [1, 2, 3].map(|id| cluster.status(id)).map(|it| (it.term, it.elections));

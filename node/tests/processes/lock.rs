@@ -139,6 +139,7 @@ fn lock_at_terminal_follows_job_control() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn lock_contenders_never_overlap_under_faults() {
     // Member 3 only dials, and all connections between members pass through the proxies.
     let listens = [free_address(), free_address()];

@@ -23,6 +23,7 @@ fn start() -> TestCluster {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn all_members_are_replaced_under_load() {
     let mut cluster = start();
     let clients = Clients::start(&cluster);

@@ -66,6 +66,7 @@ fn overwrite_in_burst(cluster: &TestCluster, value: &Bytes) {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn full_store_survives_under_memory_cap() {
     admit_alone();
     let mut cluster = TestCluster::new(3, "thread_layout = 'shared'");

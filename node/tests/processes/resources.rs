@@ -123,6 +123,7 @@ async fn write(endpoint: Endpoint, value: Bytes, responses: mpsc::Sender<ClientR
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn overload_is_rejected_with_limit_name() {
     admit_alone();
     let mut cluster = TestCluster::start(2, "");
