@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -42,8 +43,15 @@ struct Acceptor {
 
 impl HttpServer {
     /// Accepts and serves connections until shutdown begins, then waits for the open connections to
-    /// close.
-    pub(crate) async fn serve(self, listener: TcpListener) {
+    /// close. Without the box, each embedder's crate would compile the whole server again.
+    pub(crate) fn serve(
+        self,
+        listener: TcpListener,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send + Sync>> {
+        Box::pin(self.accept_until_stopped(listener))
+    }
+
+    async fn accept_until_stopped(self, listener: TcpListener) {
         let thread = std::thread::current();
         tracing::debug!("accepting HTTP on thread {}", thread.name().unwrap_or_default());
 
