@@ -59,7 +59,6 @@ use crate::cluster::placement::Placement;
 use crate::cluster::problem::StateProblem;
 use crate::cluster::status::Status;
 use crate::cluster::witness::WitnessStatus;
-use crate::config::environment::{Clock, Entropy};
 use crate::config::metrics::Metrics;
 use crate::config::stop::Stop;
 use crate::driver::DriverRequest;
@@ -309,8 +308,8 @@ impl<S: StateMachine> Node<S> {
         self.handle.time_until(expiry)
     }
 
-    /// Returns a random number from the member's [`Entropy`] source. In a simulation, the seed
-    /// determines the number.
+    /// Returns a random number from the member's [`Entropy`](crate::Entropy) source. In a
+    /// simulation, the seed determines the number.
     #[must_use]
     pub fn random(&self) -> u64 {
         self.handle.random()
@@ -401,7 +400,6 @@ pub(crate) fn check_size(subject: &'static str, bytes: usize, limit: usize) -> R
 mod tests {
     mod warnings;
 
-    use super::NodeInternals;
     use crate::Node;
     use crate::cluster::error::Error;
     use crate::cluster::members::{Change, LeaderResponse, MembershipError, Refusal};

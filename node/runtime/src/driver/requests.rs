@@ -487,7 +487,6 @@ mod tests {
     use super::*;
     use crate::handle::read::SharedRead;
     use crate::state::reply::AnyApplied;
-    use holm_store::store::Store;
     use tokio::sync::oneshot;
 
     type ReplyReceiver = oneshot::Receiver<Result<AnyApplied, RequestError>>;

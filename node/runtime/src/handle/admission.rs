@@ -12,7 +12,7 @@
 use crate::cluster::error::{Error, Size};
 use crate::driver::interval_factor;
 use crate::handle::machine::TrialState;
-use crate::handle::read::ReadOptions;
+use crate::handle::read::Consistency;
 use crate::handle::store_limits::Announcer;
 use crate::handle::{Deadline, Handle, WeakHandle};
 use crate::state::capacity::{Capacity, Charge};
@@ -107,8 +107,8 @@ impl Handle {
     /// releases the space that is still reserved for writes whose outcome this member did not see.
     async fn current_state(&self, timeout: Duration) -> Result<TrialState, Error> {
         let unsettled = self.system.capacity.take_unsettled();
-        let options = ReadOptions::default().with_timeout(timeout);
-        let copy = self.read_any(options, self.machine.copy_for_trial).await?;
+        let copy =
+            self.read_any(Consistency::Linearizable, timeout, self.machine.copy_for_trial).await?;
         unsettled.settle();
         Ok(copy.value)
     }

@@ -4,7 +4,7 @@ use crate::StateMachine;
 use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
 use crate::handle::client_session::ClientSession;
-use crate::handle::{Deadline, Handle, Node, NodeInternals};
+use crate::handle::{Deadline, Handle, Node};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::{AnyApplied, Applied};
 use bytes::Bytes;

@@ -12,7 +12,7 @@
 
 use super::deadline::Settings;
 use super::internals::check_key;
-use super::{Deadline, Handle, Node, NodeInternals};
+use super::{Deadline, Handle, Node};
 use crate::StateMachine;
 use crate::cluster::capabilities::{Capability, Presence};
 use crate::cluster::error::Error;

@@ -2,7 +2,6 @@
 
 use super::{Deadline, Effect, Handle};
 use crate::cluster::error::Error;
-use crate::config::environment::Entropy;
 use crate::driver::memory_budget::Reservation;
 use crate::driver::{DriverRequest, Proposal};
 use crate::state::envelope::{Body, Dedup};

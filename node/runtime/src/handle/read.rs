@@ -164,17 +164,24 @@ impl<S: StateMachine> Node<S> {
         options: ReadOptions,
         read: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<ReadResult<R>, Error> {
-        self.handle.read_any(options, move |state| read(downcast(state))).await
+        let timeout = self.handle.caller_timeout(options.timeout);
+        self.handle.read_any(options.consistency, timeout, move |state| read(downcast(state))).await
     }
 }
 
 impl Handle {
-    /// Waits until this member's state has the consistency in `options`, and returns its index.
+    /// Waits until this member's state has the consistency in `options`.
     ///
     /// # Errors
     /// As for [`Node::read_with`].
-    pub async fn read_barrier(&self, options: ReadOptions) -> Result<Index, Error> {
-        Ok(self.read_any(options, |_| ()).await?.index)
+    pub async fn read_barrier(&self, options: ReadOptions) -> Result<(), Error> {
+        let timeout = self.caller_timeout(options.timeout);
+        self.read_any(options.consistency, timeout, |_| ()).await.map(drop)
+    }
+
+    /// Like [`catch_up`](Self::catch_up), as a part of a request with a `deadline`.
+    pub(super) async fn catch_up_by(&self, deadline: &Deadline) -> Result<(), Error> {
+        self.read_any(Consistency::Linearizable, deadline.remaining(), |_| ()).await.map(drop)
     }
 
     /// Runs `read` on the system state (Holm's own replicated data, such as leases and session
@@ -206,24 +213,28 @@ impl Handle {
     /// Runs `read` on the state. Only this function is compiled again for each closure.
     pub(super) async fn read_any<R: Send + 'static, F: FnOnce(&dyn Any) -> R + Send + 'static>(
         &self,
-        options: ReadOptions,
+        consistency: Consistency,
+        timeout: Duration,
         read: F,
     ) -> Result<ReadResult<R>, Error> {
         let (shared, response) = SharedRead::new(read);
-        let index = self.read_with_retries(options, Arc::clone(&shared) as _, response).await?;
+        let index = self
+            .read_with_retries(consistency, timeout, Arc::clone(&shared) as _, response)
+            .await?;
         Ok(ReadResult { value: shared.take_value(), index })
     }
 
     /// Makes attempts until one has run the closure, and returns the index of the state it saw.
     async fn read_with_retries(
         &self,
-        options: ReadOptions,
+        consistency: Consistency,
+        timeout: Duration,
         read: Arc<dyn AnyRead>,
         mut response: oneshot::Receiver<Index>,
     ) -> Result<Index, Error> {
-        let deadline = Deadline::new(self.caller_timeout(options.timeout));
+        let deadline = Deadline::new(timeout);
 
-        let mode = match options.consistency {
+        let mode = match consistency {
             Consistency::Linearizable => ReadMode::ReadIndex,
             Consistency::Lease => ReadMode::Lease,
             Consistency::Local => {

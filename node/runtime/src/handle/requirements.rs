@@ -8,7 +8,6 @@ use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Pres
 use crate::cluster::error::Error;
 use crate::cluster::status::Status;
 use crate::driver::DriverRequest;
-use crate::handle::read::ReadOptions;
 use crate::handle::{Deadline, Handle, WeakHandle};
 use crate::state::envelope::{Body, Dedup};
 use holm_raft_core::bug;
@@ -42,7 +41,7 @@ impl Handle {
 
         let first_use = Box::pin(async {
             // The local state may lack an earlier use, or the current members.
-            self.read_barrier(ReadOptions::default().with_timeout(deadline.remaining())).await?;
+            self.catch_up_by(deadline).await?;
             self.negotiate(needed, deadline).await
         });
         let result = first_use.await.map_err(|error| deadline.not_proposed(error))?;

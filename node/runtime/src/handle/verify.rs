@@ -7,7 +7,7 @@
 use super::maintenance::{Request, explain};
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::handle::{Handle, Node, NodeInternals};
+use crate::handle::{Handle, Node};
 use crate::state::views::Views;
 use bytes::Bytes;
 use holm_raft_core::bug;

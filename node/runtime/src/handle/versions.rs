@@ -107,7 +107,7 @@ impl<S: StateMachine> Node<S> {
 impl Handle {
     /// Implements [`Node::version`].
     pub async fn version(&self) -> Result<u32, Error> {
-        self.read_barrier(ReadOptions::default()).await.map(|_| self.system.version())
+        self.read_barrier(ReadOptions::default()).await.map(|()| self.system.version())
     }
 
     /// Implements [`Node::versions`].

@@ -65,7 +65,7 @@ impl Handle {
             match self.read_barrier(ReadOptions::default()).await {
                 Err(Error::StateUnavailable { .. }) if !self.system.slow_step_limit().is_zero() => {
                 }
-                result => return result.map(drop),
+                result => return result,
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

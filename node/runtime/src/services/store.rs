@@ -11,7 +11,7 @@ use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::error::Error;
 use crate::compat::courier_requests::fingerprint_epochs;
 use crate::handle::deadline::Deadline;
-use crate::handle::{Node, NodeBuilder, NodeInternals, ProposeOptions, check_size};
+use crate::handle::{Node, NodeBuilder, ProposeOptions, check_size};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::Applied;
 use crate::state::system::claims::{Fence, is_valid_key};

@@ -6,7 +6,7 @@ use super::seal::{SessionShared, TokenOrigin};
 use super::token::{SubjectStamp, Token};
 use crate::StateMachine;
 use crate::config::metrics::CredentialKind;
-use crate::handle::{Node, NodeInternals};
+use crate::handle::Node;
 use crate::state::system::epochs::Subject;
 use holm_raft_core::bug;
 use serde::de::DeserializeOwned;

@@ -4,7 +4,7 @@ use super::key_cache::Lookup;
 use super::*;
 use crate::cluster::error::Error;
 use crate::handle::read::ReadOptions;
-use crate::handle::{Node, NodeInternals, ProposeOptions};
+use crate::handle::{Node, ProposeOptions};
 use crate::state::retries::IDEMPOTENCY_KEYS_MAX;
 use crate::testing::{Cluster, Medium, key_ring};
 use holm_raft_core::Index;

@@ -15,7 +15,7 @@ use holm_runtime::config::metrics::{Distribution, Metrics};
 use holm_runtime::courier::Summary;
 use holm_runtime::handle::Handle;
 use holm_runtime::store::StoreUsage;
-use holm_runtime::{Loss, StateMachine, StateProblem, WitnessState, WitnessStatus};
+use holm_runtime::{Loss, StateProblem, WitnessState, WitnessStatus};
 use prometheus::{Decimal, PrometheusWriter};
 use serde::{Serialize, Serializer};
 use serde_json::json;

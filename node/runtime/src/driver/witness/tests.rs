@@ -10,7 +10,6 @@ use crate::cluster::topology::Member;
 use crate::config::Config;
 use crate::config::security::Security;
 use crate::driver::CallError;
-use crate::handle::NodeInternals;
 use crate::handle::RpcError;
 use crate::handle::join::join;
 use crate::testing::{

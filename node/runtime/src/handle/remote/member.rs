@@ -89,9 +89,7 @@ async fn check_history(
 ) -> Result<HistoryId, Error> {
     // A new member may not know its history yet, and learns it by catching up.
     if expected != Some(own_history(node)) {
-        let caught_up =
-            Box::pin(node.read_barrier(ReadOptions::default().with_timeout(deadline.remaining())))
-                .await;
+        let caught_up = Box::pin(node.catch_up_by(deadline)).await;
         caught_up.map_err(|error| deadline.not_proposed(error))?;
     }
     require_continuation(own_history(node), expected)

@@ -5,7 +5,6 @@ use crate::Node;
 use crate::cluster::error_cause::ErrorCause;
 use crate::cluster::join_protocol::JoinResponse;
 use crate::cluster::members::{Change, Promotion};
-use crate::handle::NodeInternals;
 use crate::handle::ProposeOptions;
 use crate::handle::join::server::check_build;
 use crate::testing::{Cluster, Medium, wait_for_status, wait_until};

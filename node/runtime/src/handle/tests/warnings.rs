@@ -1,6 +1,5 @@
 //! Tests that a warning is logged once for each occurrence of its cause, in virtual time.
 
-use crate::handle::NodeInternals;
 use crate::testing::{Cluster, Counter};
 use holm_state::usage::LimitCause;
 use holm_store::store::{Command, Store};

@@ -296,7 +296,7 @@ async fn check_read(node: &Handle, timeout: Option<Duration>) -> Result<(), Prob
     let wait = READY_TIMEOUT.max(round_trips(&timeouts, READY_ROUND_TRIPS)).max(attempt);
 
     let options = ReadOptions::default().with_timeout(wait.min(timeout.unwrap_or(wait)));
-    node.read_barrier(options).await.map(drop).map_err(|_| {
+    node.read_barrier(options).await.map_err(|_| {
         let causes = "it is catching up or overloaded, or its leader has no quorum";
         let detail = format!("member {} can't serve a read: {causes}", node.id());
         Problem::unavailable(detail, "try another member; `holm status` shows each member's lag")

@@ -3,7 +3,6 @@
 use super::*;
 use crate::limits::Limits;
 use crate::web::access::Tokens;
-use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::page::KeyFilter;
 
 async fn put(router: &Dispatcher, key: &str, value: &'static str) {
