@@ -9,7 +9,7 @@ use std::process::{Command, ExitCode};
 fn main() -> std::io::Result<ExitCode> {
     // With arguments, this program is `holm`, because the demo starts its members from it.
     if env::args_os().len() > 1 {
-        return Ok(holm::server::cli::main());
+        return Ok(holm_cli::commands::main());
     }
 
     let status = Command::new(env::current_exe()?).arg("demo").status()?;
