@@ -73,6 +73,9 @@ enum Command {
         /// Number of searches per mutation, each from a different first seed.
         #[arg(long, default_value_t = 10)]
         starts: u64,
+        /// The seeds that must pass without a mutation; by default as many as `--seeds`.
+        #[arg(long)]
+        control_seeds: Option<u64>,
         /// Only mutations whose name contains this text.
         #[arg(long, default_value = "")]
         only: String,
@@ -125,6 +128,7 @@ impl Cli {
             Command::Mutants {
                 seeds,
                 starts,
+                control_seeds,
                 only,
                 world,
                 everywhere,
@@ -146,7 +150,8 @@ impl Cli {
 
                 let columns = mutants::Columns { shrink, messages };
                 let budget = mutants::Budget { seeds, starts };
-                mutants::print_table(world, scope, strategy, budget, &only, columns)
+                let control = mutants::Budget { seeds: control_seeds.unwrap_or(seeds), starts: 1 };
+                mutants::print_table(world, scope, strategy, budget, control, &only, columns)
             }
         }
     }

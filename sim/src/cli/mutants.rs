@@ -128,6 +128,7 @@ pub(super) fn print_table(
     selection: Scope,
     strategy: Strategy,
     Budget { seeds, starts }: Budget,
+    control: Budget,
     only: &str,
     columns: Columns,
 ) -> CommandResult {
@@ -137,6 +138,9 @@ pub(super) fn print_table(
     let bugs: Vec<Mutant> =
         all.filter(|bug| bug.name().0.to_lowercase().contains(&only.to_lowercase())).collect();
     print_header(starts, columns);
+
+    // `is_none` marks the control case without a mutation.
+    let budget_of = |bug: Mutant| if bug.is_none() { control } else { Budget { seeds, starts } };
 
     let next_index = AtomicUsize::new(0);
     let (sender, results) = mpsc::channel();
@@ -149,11 +153,7 @@ pub(super) fn print_table(
             let bugs = &bugs;
             scope.spawn(move || {
                 while let Some(bug) = bugs.get(next_index.fetch_add(1, Ordering::Relaxed)) {
-                    // `is_none` marks the control case without a mutation, which needs only one
-                    // search.
-                    let starts = if bug.is_none() { 1 } else { starts };
-                    let budget = Budget { seeds, starts };
-                    let result = search_mutation(*bug, strategy, budget, columns.shrink);
+                    let result = search_mutation(*bug, strategy, budget_of(*bug), columns.shrink);
                     if sender.send((*bug, result)).is_err() {
                         return;
                     }
@@ -164,7 +164,7 @@ pub(super) fn print_table(
         // The results end only when all senders are gone.
         drop(sender);
         for (bug, result) in results {
-            print_row(bug, &result, Budget { seeds, starts }, columns);
+            print_row(bug, &result, budget_of(bug), columns);
 
             // The control case must never fail, and a mutation must be caught by every search.
             if !bug.is_none() && (result.seeds.len() as u64) < starts {
