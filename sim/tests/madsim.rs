@@ -8,6 +8,11 @@ mod browser;
 #[path = "simulators/scratch.rs"]
 mod scratch;
 
+#[path = "madsim/services.rs"]
+mod services;
+
+use holm_sim::{AnySchedule, Tracing};
+use holm_sim_core::common::schedule::file::ScheduleFile;
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Output};
@@ -148,4 +153,16 @@ fn node_view_opens_at_violation() {
     let (shown, _) = document.split_once("id=\"trace\"").expect("the trace's place");
     assert!(shown.contains("data-ready=") && !shown.contains("data-error"), "it was shown");
     assert!(shown.contains("BROKEN: liveness: "), "it opens at the violation");
+}
+
+#[test]
+fn timed_fault_of_the_leader_hits_the_leader() {
+    let files = [include_str!("schedules/core.schedule"), include_str!("schedules/node.schedule")];
+    for file in files {
+        let steps = "at 1s transfer member=2\nat 2s stall member=leader for=100ms";
+        let schedule = AnySchedule::parse(&format!("{file}{steps}")).expect("it is valid");
+        let outcome = schedule.run(Tracing::Kept).expect("it is built");
+        assert_eq!(outcome.violation, None);
+        assert!(outcome.trace.text().contains("stall member=2 for=100ms (2)"), "{file}");
+    }
 }

@@ -3,25 +3,11 @@
 use super::AnySchedule;
 use crate::common::schedule::file::ScheduleFile;
 use crate::node_sim::courier_plan;
-use crate::{Mode, Tracing, core_sim, node_sim};
+use crate::{Mode, core_sim, node_sim};
 
 /// Valid files, of which the first two have seven lines.
-const CORE: &str = "holm-schedule 4
-member id=1 island=1
-member id=2 island=1
-member id=3 island=2
-link from=1 to=2 latency=100us jitter=3ms
-link from=1 to=3 latency=100us jitter=3ms
-link from=2 to=3 latency=100us jitter=3ms
-";
-const NODE: &str = "holm-node-schedule 2
-set faults_end 3s
-member id=1 island=1
-member id=2 island=1 clock_rate=101%
-member id=3 island=2 listens=off
-closed from=1 to=2
-link from=1 to=2 loss=0.05% bandwidth=1MB/s window=128KiB
-";
+const CORE: &str = include_str!("../../tests/schedules/core.schedule");
+const NODE: &str = include_str!("../../tests/schedules/node.schedule");
 const COURIERS: &str = "holm-courier-schedule 2\n";
 
 fn parse(text: &str) -> AnySchedule {
@@ -171,16 +157,5 @@ fn errors_name_line_cause_and_fix() {
         let error = AnySchedule::parse(&format!("{file}{line}\nset seed 1")).expect_err(line);
         assert_eq!(error.line, file.lines().count() + 1, "{error}");
         assert!(error.what.contains(expected), "{error}");
-    }
-}
-
-#[test]
-fn timed_fault_of_the_leader_hits_the_leader() {
-    let files = if cfg!(madsim) { &[CORE, NODE][..] } else { &[CORE] };
-    for file in files {
-        let steps = "at 1s transfer member=2\nat 2s stall member=leader for=100ms";
-        let outcome = parse(&format!("{file}{steps}")).run(Tracing::Kept).expect("it is built");
-        assert_eq!(outcome.violation, None);
-        assert!(outcome.trace.text().contains("stall member=2 for=100ms (2)"), "{file}");
     }
 }

@@ -11,5 +11,6 @@ mod node;
 mod protocols;
 mod restarts;
 mod scratch;
+mod shrinking;
 mod topology;
 mod view;

@@ -1,0 +1,42 @@
+//! Tests the simplifications that the shrinker makes to a schedule of the core simulator.
+
+use holm_sim_core::common::schedule::shrink::shrink;
+use holm_sim_core::core_sim::run_plan;
+use holm_sim_core::core_sim::schedule::Plan;
+use holm_sim_core::{Outcome, Tracing, Violation};
+
+#[test]
+fn only_what_the_failure_needs_remains() {
+    let text = "holm-schedule 4
+        set members 4
+        set voters 4
+        set keys 9
+        set padding 7B
+        member id=1 island=1
+        member id=2 island=2
+        member id=3 island=3
+        member id=4 island=4
+        link from=1 to=2 latency=7ms jitter=1ms
+        link from=2 to=3 latency=7ms jitter=1ms
+        link from=2 to=4 latency=7ms jitter=1ms
+        link from=3 to=4 latency=7ms jitter=1ms
+        at 0s snapshot member=4";
+    let plan = Plan::parse(text).unwrap();
+    let passed = run_plan(plan.clone(), Tracing::Off);
+    let run = |plan: Plan| {
+        let fails = plan.settings.members >= 3 && plan.settings.keys == 9 && plan.steps.len() == 1;
+        let violation = fails.then(|| Violation { checker: "test", says: String::new() });
+        Outcome { violation, ..passed.clone() }
+    };
+
+    let expected = "holm-schedule 4
+        set keys 9
+        set faults_end 1us
+        member id=1 island=1
+        member id=2 island=1
+        member id=3 island=1
+        link from=1 to=3 latency=1ms jitter=0us
+        link from=2 to=3 latency=1ms jitter=0us
+        at 0s snapshot member=3";
+    assert_eq!(shrink(&run, &plan, 500).unwrap().plan, Plan::parse(expected).unwrap());
+}
