@@ -104,6 +104,7 @@ fn two_members_are_safe() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn two_members_with_pre_votes_are_safe() {
     let with_pre_votes = Bounds { pre_votes: PreVotes::Exchanged, ..minimal_bounds(2) };
     explore("two members, pre-votes and reports", Start::Formed(2), with_pre_votes.clone());
@@ -114,6 +115,7 @@ fn two_members_with_pre_votes_are_safe() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn three_members_are_safe() {
     let ordinary = mocked_reports(3);
     let large = Bounds { stale: Stale::Delivered, proposals: 1, ..ordinary.clone() };
@@ -121,6 +123,7 @@ fn three_members_are_safe() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn three_members_with_crash_are_safe() {
     let ordinary = Bounds { crashes: 1, candidates: vec![0, 1], ..mocked_reports(3) };
     let large = Bounds { candidates: vec![0, 1, 2], ..ordinary.clone() };
@@ -146,6 +149,7 @@ fn witness_changing_modes_is_safe() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn witness_with_crash_is_safe() {
     let ordinary = Bounds { crashes: 1, ..one_election() };
     let large = Bounds { waits: 1, ..ordinary.clone() };
@@ -155,6 +159,7 @@ fn witness_with_crash_is_safe() {
 /// Starts from figure 8 (b): member 1 led term 2 and member 3 led term 3, and neither replicated
 /// its entry. Two elections later, the older entry may be on a majority and still be overwritten.
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn three_members_in_figure_8_are_safe() {
     let hard_state = HardState { term: Term(3), vote: None };
     let logs = [vec![2], vec![], vec![3]];
@@ -166,6 +171,7 @@ fn three_members_in_figure_8_are_safe() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn snapshot_transfer_survives_leader_change() {
     let ordinary = Bounds { candidates: vec![0, 1], cut: Some((0, 1)), ..minimal_bounds(3) };
     let large = Bounds { crashes: 1, writes: 0, ..ordinary.clone() };
@@ -198,6 +204,7 @@ fn reverted_follower_without_evidence_loses_commit() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn crash_causes_no_false_alarm() {
     let three =
         Bounds { term: 2, crashes: 1, reverted: None, ..reverted_follower(Reports::Delayed) };
@@ -207,6 +214,7 @@ fn crash_causes_no_false_alarm() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn reverted_voter_elects_no_second_leader() {
     let bounds = Bounds {
         term: 2,

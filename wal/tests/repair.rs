@@ -209,6 +209,7 @@ fn discard_until_crash(disk: &SimDisk, start: LogStart, operations: u64) -> bool
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn discard_is_atomic_under_power_cuts() {
     let (mut cases, mut done_before) = (0, 0);
     for sequence in 1..SEGMENTS {

@@ -1,6 +1,6 @@
-//! `cargo xtask ignored`: runs the tests whose prerequisites a machine may lack. The test harness
-//! can't skip a test at run time, so such a test panics with a message that begins with
-//! `NOT RUN: `. This command distinguishes those panics from failures.
+//! `cargo xtask ignored`: runs the long tests, and those whose prerequisites a machine may lack.
+//! The test harness can't skip a test at run time, so such a test panics with a message that begins
+//! with `NOT RUN: `. This command distinguishes those panics from failures.
 
 use super::cargo;
 use super::wal::not_run;

@@ -113,6 +113,7 @@ fn coarse_clock_is_detected_by_rerun() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn incomplete_snapshot_is_detected() {
     #[derive(Clone, Default, Serialize, Deserialize)]
     struct Forgets {

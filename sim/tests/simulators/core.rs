@@ -11,6 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn sweep_keeps_invariants_under_all_faults() {
     let mut coverage = Coverage::default();
     let (mut commits, mut elections, mut answered, mut installed) = (0, 0, 0, 0);
@@ -55,6 +56,7 @@ fn witness_sweep_keeps_invariants() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn excess_drift_breaks_only_lease_reads() {
     let mut stale = 0;
     for seed in 0..120 {
@@ -66,6 +68,7 @@ fn excess_drift_breaks_only_lease_reads() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn lossy_satellite_link_keeps_its_leader() {
     let mut text = "holm-schedule 3\nset frozen_apart 4\nset loss 10000\n".to_owned();
     text += "set faults_end 3600000000\n";
@@ -84,6 +87,7 @@ fn trace(seed: u64) -> String {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn traces_are_equal_across_processes() {
     for seed in 0..12 {
         let in_another_process = Command::new(env!("CARGO_BIN_EXE_holm-sim"))

@@ -143,6 +143,7 @@ fn witness_is_sent_no_commands() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn partial_partitions_end_within_bounds() {
     let report = run(PARTITIONS, 10);
     // The longest time to the next commit in ms, and the most elections. The leader of the star
@@ -165,6 +166,7 @@ fn partial_partitions_end_within_bounds() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn partial_partitions_without_pre_vote_or_routes() {
     let varied = |line| run(&PARTITIONS.replace("settings.relay = [false, true]", line), 5);
     let report = varied("settings = { relay = [false], pre_vote = [false] }");

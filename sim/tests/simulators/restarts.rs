@@ -31,6 +31,7 @@ fn correct_database_passes() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn database_mistakes_are_detected() {
     for (mistake, checkers) in [
         (Mistake::ReturnsNoReceipts, &["exactly once", "no member stops"][..]),

@@ -80,6 +80,7 @@ fn trace_text_is_escaped() {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn traces_validate_and_cover_all_events() {
     let mut kinds = BTreeSet::new();
     for trace in (0..12).map(trace).chain([failing_trace()]) {

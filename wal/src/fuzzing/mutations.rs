@@ -68,6 +68,7 @@ fn detect(mutation: Option<Mutation>, histories: u64) -> Detection {
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn every_mutation_is_detected() {
     // Suppress the panic messages of detected mutations, but only on this thread.
     let hook = take_hook();

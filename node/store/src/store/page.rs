@@ -581,6 +581,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "needs a long run; run `cargo xtask ignored`"]
         fn complete_copy_equals_store(
             steps in prop::collection::vec(step(), 0..80),
         ) {

@@ -126,6 +126,7 @@ fn schedule_failure(
 }
 
 #[test]
+#[ignore = "needs a long run; run `cargo xtask ignored`"]
 fn every_mutation_is_detected() {
     let read = |path: std::path::PathBuf| {
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
