@@ -41,10 +41,9 @@ impl Binary {
     /// Builds the stripped binary, and returns its path in cargo's directory.
     pub(super) fn build(self) -> Result<PathBuf, String> {
         let mut build = cross::cargo_for(Action::Build, self.triple())?;
-        build.args(["--release", "--package", "holm", "--bin", "holm"]);
-        build.env("CARGO_PROFILE_RELEASE_STRIP", "symbols");
+        build.args(["--profile", "dist", "--package", "holm", "--bin", "holm"]);
         run(build)?;
-        Ok(cross::directory().join(self.triple()).join("release/holm"))
+        Ok(cross::directory().join(self.triple()).join("dist/holm"))
     }
 }
 

@@ -28,8 +28,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run the tests that `cargo test` ignores because they need a browser, root or external data
-    /// (exit code 3 if the machine lacks what some of them need).
+    /// Run the tests that `cargo test` ignores because they are long, or need a browser, root or
+    /// external data (exit code 3 if the machine lacks what some of them need).
     Ignored {
         /// Only tests whose names contain one of these.
         filters: Vec<String>,
@@ -206,8 +206,10 @@ fn exhaustive() -> Result<(), String> {
         [["holm-raft-core", "raft", "exhaustive::"], ["holm-spec", "models", "_safe"]]
     {
         let tests = ["test", "--release", "-p", package, "--test", test, filter];
-        let mut command =
-            cargo(&[&tests[..], &["--", "--nocapture", "--test-threads", "1"]].concat());
+        let mut command = cargo(
+            &[&tests[..], &["--", "--include-ignored", "--nocapture", "--test-threads", "1"]]
+                .concat(),
+        );
         command.env("HOLM_EXHAUSTIVE", "large");
         run(command)?;
     }
@@ -268,11 +270,22 @@ fn campaign(core: u64, node: u64, first_seed: Option<u64>) -> Result<(), String>
 
 /// Builds Holm's release binary and runs the cluster benchmark with it.
 fn cluster(arguments: &[OsString]) -> Result<(), String> {
-    run(cargo(&["build", "--release", "--locked", "--bin", "holm"]))?;
+    // These packages select the features of `cargo build --release`, whose libraries are reused.
+    let mut build = cargo(&["build", "--release", "--locked", "-p", "holm", "-p", "holm-sim"]);
+    build.args(["-p", "holm-bench-member", "--features", "holm-bench-member/holm"]);
+    build.args(["--bin", "holm", "--bin", "holm-bench-member"]);
+    run(build)?;
+
     let target = target();
-    let package = "holm-cluster-bench";
-    let mut command =
-        cargo(&["run", "--release", "--manifest-path", PEERS, "-p", package, "--", "run"]);
+    let mut command = cargo(&["run", "--release", "--manifest-path", PEERS]);
+    command.args(["-p", "holm-cluster-bench", "--target-dir"]).arg(&target);
+    let names_durable = |argument: &OsString| {
+        argument.to_string_lossy().split(['=', ',']).any(|word| word == "durable")
+    };
+    if arguments.iter().any(names_durable) {
+        command.args(["--features", "sqlite"]);
+    }
+    command.args(["--", "run"]);
 
     // The benchmark reports the subject as missing if Go or Debian's packages are not installed.
     let member = target.join("hashicorp-member");

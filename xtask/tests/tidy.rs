@@ -4,6 +4,8 @@
 
 #[path = "tidy/core_layout.rs"]
 mod core_layout;
+#[path = "tidy/features.rs"]
+mod features;
 #[path = "tidy/guarantees.rs"]
 mod guarantees;
 #[path = "tidy/manual.rs"]

@@ -5,17 +5,13 @@ use crate::cluster::Cluster;
 use crate::load::{Load, Workload, count};
 use crate::subject::{Executables, Subject};
 use holm_benches::{Result, csv};
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, Term};
-use holm_wal::{Batch, Identity, Options, RealDisk, Wal};
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const UNITS: [&str; 2] = ["instructions", "system calls"];
 const DURATION: Duration = Duration::from_secs(2);
 const WARM_UP: Duration = Duration::from_millis(500);
-const ENTRIES_PER_APPEND: usize = 64;
 const APPENDS: u64 = 1_000;
 const CASES: [(&str, Workload, usize); 5] = [
     ("put", Workload::Put, 1),
@@ -72,7 +68,7 @@ pub(crate) fn run(subjects: &[Subject], executables: &Executables, directory: &P
 fn report_log_append(executables: &Executables, directory: &Path) -> Result<()> {
     let count_appends = |appends: u64| {
         let directory = tempfile::tempdir_in(directory)?;
-        let mut own = Command::new(&executables.own);
+        let mut own = Command::new(&executables.embedded);
         own.args(["append", &appends.to_string()]).arg(directory.path().join("log"));
         run_to_completion(&mut instrument(&own, directory.path()))?;
         read_totals(&directory.path().join("callgrind"))
@@ -83,23 +79,6 @@ fn report_log_append(executables: &Executables, directory: &Path) -> Result<()> 
     let totals = count_appends(APPENDS)?;
     let per_append = |unit: usize| (totals[unit] - start[unit]) / count(APPENDS);
     report("log append", Subject::HolmHttp.name(), [0, 1].map(per_append));
-    Ok(())
-}
-
-/// Appends and syncs batches of 64 entries of 128 bytes.
-pub(crate) fn append(appends: u64, directory: &Path) -> Result<()> {
-    let disk = Arc::new(RealDisk::open(directory)?);
-    let mut wal = Wal::create(disk, Options::default(), Identity::default())?;
-
-    for first in (0..appends).map(|append| 1 + ENTRIES_PER_APPEND as u64 * append) {
-        let entries: [Entry; ENTRIES_PER_APPEND] = std::array::from_fn(|position| {
-            let id = EntryId::new(Term(1), Index(first + position as u64));
-            let data = Workload::Put.value().into();
-            Entry { id, time: LogTime(0), kind: EntryKind::Command, data }
-        });
-        wal.append(&Batch { entries: &entries, ..Batch::default() })?;
-        wal.sync()?;
-    }
     Ok(())
 }
 

@@ -8,11 +8,10 @@ mod cluster;
 mod counts;
 mod couriers;
 mod data;
+#[cfg(feature = "sqlite")]
 mod durable;
 mod failover;
 mod idle;
-mod load;
-mod member;
 mod openraft;
 mod outside;
 mod restart;
@@ -22,6 +21,8 @@ mod speed;
 mod subject;
 
 use clap::{Parser, Subcommand};
+use holm_bench_member::member::Kind;
+use holm_bench_member::{load, member};
 use std::process::ExitCode;
 
 #[derive(Parser)]
@@ -39,19 +40,20 @@ enum Command {
     Member(member::MemberArgs),
     /// Run one member process of an SQLite cluster (started by `run`)
     #[command(hide = true)]
+    #[cfg(feature = "sqlite")]
     SqliteMember(durable::member::SqliteArgs),
-    /// Append to a log, for counting (started by `run`)
-    #[command(hide = true)]
-    Append { count: u64, directory: std::path::PathBuf },
 }
 
 fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Run(args) => run::run(&args),
-        Command::Append { count, directory } => {
-            counts::append(count, &directory).map_err(|error| error.to_string())
-        }
-        Command::Member(args) => member::run(args),
+        Command::Member(args) => match args.kind {
+            // The baseline uses blocking I/O, and needs no runtime.
+            Kind::Floor => baseline::run(&args),
+            Kind::Openraft => member::run(&args, openraft::run(&args)),
+            Kind::Holm => Err("Holm's member is the program holm-bench-member".to_owned()),
+        },
+        #[cfg(feature = "sqlite")]
         Command::SqliteMember(args) => {
             durable::member::run(&args).map_err(|error| error.to_string())
         }

@@ -4,7 +4,7 @@
 use crate::cluster::Cluster;
 use crate::load::{Load, WARM_UP_DIVISOR, Workload};
 use crate::subject::{Executables, Subject};
-use crate::{counts, couriers, data, durable, failover, idle, restart, scale, speed};
+use crate::{counts, couriers, data, failover, idle, restart, scale, speed};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(crate) struct RunArgs {
     /// The holm binary of an earlier release, for the subject `holm-release`
     #[arg(long, env = "HOLM_RELEASE")]
     release: Option<PathBuf>,
-    /// Another build of this program, such as that of a release, for the subject `holm-other`
+    /// Another build of holm-bench-member, or of this program up to 0.1.4, for the subject `holm-other`
     #[arg(long)]
     other: Option<PathBuf>,
     /// The program in `hashicorp/`
@@ -111,8 +111,15 @@ enum Part {
 /// Locates the executables of the subjects (the systems under benchmark), and runs the selected
 /// benchmarks on each subject that is installed.
 pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
+    if args.parts.contains(&Part::Durable) && !cfg!(feature = "sqlite") {
+        return Err(
+            "the part `durable` needs the feature `sqlite`; use `cargo xtask cluster`".into()
+        );
+    }
+
     let own = std::env::current_exe().map_err(|error| error.to_string())?;
     let executables = Executables {
+        embedded: own.with_file_name("holm-bench-member"),
         own,
         holm: args.holm.clone().filter(|path| path.exists()),
         other: args.other.clone(),
@@ -179,9 +186,10 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), String> {
         couriers::run(&executables, &args.directory).map_err(|error| error.to_string())?;
     }
 
+    #[cfg(feature = "sqlite")]
     if args.parts.contains(&Part::Durable) {
         let measured = Duration::from_millis(args.millis);
-        let result = durable::run(&args.directory, args.database_mb, args.rounds, measured);
+        let result = crate::durable::run(&args.directory, args.database_mb, args.rounds, measured);
         result.map_err(|error| error.to_string())?;
     }
     Ok(())

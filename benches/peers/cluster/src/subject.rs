@@ -53,6 +53,8 @@ pub(crate) enum Clients {
 #[derive(Clone, Debug)]
 pub(crate) struct Executables {
     pub(crate) own: PathBuf,
+    /// The program that embeds Holm, which `cargo xtask cluster` builds beside this one.
+    pub(crate) embedded: PathBuf,
     pub(crate) holm: Option<PathBuf>,
     pub(crate) release: Option<PathBuf>,
     pub(crate) other: Option<PathBuf>,
@@ -145,6 +147,11 @@ impl Subject {
     /// Returns an installation hint if the subject's executable is missing.
     pub(crate) fn missing(self, executables: &Executables) -> Option<&'static str> {
         match self {
+            Self::Holm | Self::HolmFollower | Self::HolmMemory | Self::HolmSealed
+                if !executables.embedded.exists() =>
+            {
+                Some("use `cargo xtask cluster`, which builds holm-bench-member")
+            }
             Self::HolmHttp if executables.holm.is_none() => {
                 Some("pass the holm binary with --holm")
             }
@@ -187,7 +194,8 @@ impl Subject {
         let program = match self {
             Self::HolmOther => executables.other.as_ref(),
             Self::Hashicorp => executables.hashicorp.as_ref(),
-            _ => None,
+            Self::Floor | Self::Openraft | Self::OpenraftTcp => None,
+            _ => Some(&executables.embedded),
         };
 
         let mut command = Command::new(program.unwrap_or(&executables.own));

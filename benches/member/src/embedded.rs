@@ -1,13 +1,13 @@
 //! A benchmark member that embeds the Holm library. The clients are tasks in the same process, and
 //! send their requests to this member whether or not it is the leader.
 
-use super::{MemberArgs, report_leader_changes, run_loads};
-use crate::load::{Client, Load, Workload, key};
 use bytes::Bytes;
 use holm::config::{KeyPair, KeyRing, Listen, Secret, Security, Start, Storage};
 use holm::store::{Command, Store};
 use holm::topology::{Island, Member, Topology};
 use holm::{Config, Node};
+use holm_bench_member::load::{Client, Load, Workload, key};
+use holm_bench_member::member::{MemberArgs, report_leader_changes, run_loads};
 
 /// Opens a Holm node as `args` specifies, reports its leader changes, and runs loads against it
 /// until standard input closes.

@@ -1,74 +1,69 @@
 //! One member process of a benchmark cluster. It reads load commands from standard input, prints
 //! their results and each new leader to standard output, and exits when its input closes.
 
-mod holm;
-
 use crate::load::{Client, Load, LoadResult, drive};
-use ::holm::status::Status;
 use clap::{Args, ValueEnum};
 use rustix::time::{ClockId, clock_gettime};
 use std::io::BufRead;
 use std::path::PathBuf;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 /// The identity of a member process, and the settings of its cluster.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct MemberArgs {
-    pub(crate) kind: Kind,
+pub struct MemberArgs {
+    pub kind: Kind,
     /// The member's id: 1, 2 or 3
     #[arg(long)]
-    pub(crate) id: u64,
+    pub id: u64,
     /// The loopback ports of all members
     #[arg(long, value_delimiter = ',')]
-    pub(crate) ports: Vec<u16>,
+    pub ports: Vec<u16>,
     /// The port for clients
     #[arg(long, default_value_t = 0)]
-    pub(crate) clients: u16,
+    pub clients: u16,
     /// The member's directory, which must exist
     #[arg(long)]
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// Keep the log in memory
     #[arg(long)]
-    pub(crate) memory: bool,
+    pub memory: bool,
     /// Encrypt the links between members
     #[arg(long)]
-    pub(crate) sealed: bool,
+    pub sealed: bool,
     /// Take no snapshots
     #[arg(long)]
-    pub(crate) no_snapshots: bool,
+    pub no_snapshots: bool,
     /// The member has run before
     #[arg(long)]
-    pub(crate) restarted: bool,
+    pub restarted: bool,
     /// The number of runtime worker threads; 0 for a single-threaded runtime
     #[arg(long, default_value_t = 0)]
-    pub(crate) workers: usize,
+    pub workers: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Kind {
+pub enum Kind {
     Holm,
     Openraft,
     Floor,
 }
 
 impl MemberArgs {
-    pub(crate) fn address(&self, id: u64) -> String {
+    pub fn address(&self, id: u64) -> String {
         let position = usize::try_from(id).unwrap_or(0).saturating_sub(1);
         format!("127.0.0.1:{}", self.ports[position])
     }
 
-    pub(crate) fn ids(&self) -> impl Iterator<Item = u64> + use<> {
+    pub fn ids(&self) -> impl Iterator<Item = u64> + use<> {
         (1..).take(self.ports.len())
     }
 }
 
-/// Runs a member process of the selected implementation until its standard input closes.
-pub(crate) fn run(args: MemberArgs) -> Result<(), String> {
-    // `Floor` is the baseline without consensus, which uses blocking I/O and needs no runtime.
-    if args.kind == Kind::Floor {
-        return crate::baseline::run(&args);
-    }
-
+/// Runs `member` on the runtime that `args` selects.
+pub fn run(
+    args: &MemberArgs,
+    member: impl Future<Output = Result<(), String>>,
+) -> Result<(), String> {
     let runtime = match args.workers {
         0 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         workers => {
@@ -77,23 +72,16 @@ pub(crate) fn run(args: MemberArgs) -> Result<(), String> {
         }
     };
     let runtime = runtime.map_err(|error| format!("no runtime: {error}"))?;
-
-    runtime.block_on(async {
-        match args.kind {
-            Kind::Holm => holm::run(&args).await,
-            Kind::Openraft => crate::openraft::run(&args).await,
-            Kind::Floor => Ok(()),
-        }
-    })
+    runtime.block_on(member)
 }
 
 /// The lines of the standard input.
-pub(crate) fn input_lines() -> impl Iterator<Item = String> {
+pub fn input_lines() -> impl Iterator<Item = String> {
     std::io::stdin().lock().lines().map_while(Result::ok)
 }
 
 /// Runs each load that arrives on standard input with fresh clients, and prints its result.
-pub(crate) async fn run_loads<C: Client>(clients: impl Fn(Load) -> Vec<C>) -> Result<(), String> {
+pub async fn run_loads<C: Client>(clients: impl Fn(Load) -> Vec<C>) -> Result<(), String> {
     let (sender, mut lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
         for line in input_lines() {
@@ -112,12 +100,13 @@ pub(crate) async fn run_loads<C: Client>(clients: impl Fn(Load) -> Vec<C>) -> Re
 }
 
 /// Prints the id of a new leader (0 for none) and the current time, for the parent process.
-pub(crate) fn report_leader(leader: u64) {
+pub fn report_leader(leader: u64) {
     println!("leader {leader} {}", clock());
 }
 
 /// Spawns a task that reports each new leader of a Holm member.
-pub(crate) fn report_leader_changes(mut status: watch::Receiver<Status>) {
+#[cfg(feature = "holm")]
+pub fn report_leader_changes(mut status: tokio::sync::watch::Receiver<holm::status::Status>) {
     tokio::spawn(async move {
         let mut last_leader = None;
         loop {
@@ -135,7 +124,7 @@ pub(crate) fn report_leader_changes(mut status: watch::Receiver<Status>) {
 }
 
 /// Reads the monotonic clock that all processes share, in nanoseconds.
-pub(crate) fn clock() -> u64 {
+pub fn clock() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     let part = |part: i64| u64::try_from(part).unwrap_or(0);
     part(now.tv_sec) * 1_000_000_000 + part(now.tv_nsec)

@@ -8,18 +8,18 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 /// The size of a written value, in bytes.
-pub(crate) const VALUE_BYTES: usize = 128;
+pub const VALUE_BYTES: usize = 128;
 /// The number of distinct keys that are written in rotation.
-pub(crate) const KEYS: u64 = 10_000;
+pub const KEYS: u64 = 10_000;
 /// A warm-up takes the measured time divided by this number.
-pub(crate) const WARM_UP_DIVISOR: u32 = 4;
+pub const WARM_UP_DIVISOR: u32 = 4;
 /// The distance between the first keys of two clients, which is prime.
 const CLIENT_KEY_STRIDE: u64 = 7919;
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The kind of request that a load sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Workload {
+pub enum Workload {
     /// Increments of one counter.
     Add,
     /// Puts of 128 bytes.
@@ -38,7 +38,7 @@ pub(crate) enum Workload {
 
 impl Workload {
     /// The number of operations in one request.
-    pub(crate) const fn batch_size(self) -> u64 {
+    pub const fn batch_size(self) -> u64 {
         match self {
             Self::Batch16 | Self::Batch128 => 64,
             Self::Change128 => 128,
@@ -47,57 +47,57 @@ impl Workload {
     }
 
     /// The value that a put writes.
-    pub(crate) const fn value(self) -> &'static [u8] {
+    pub const fn value(self) -> &'static [u8] {
         if matches!(self, Self::Put16 | Self::Batch16) { &[7; 16] } else { &[7; VALUE_BYTES] }
     }
 
     /// Returns the keys that request `number` of `client` writes.
-    pub(crate) fn keys(self, client: usize, number: u64) -> impl Iterator<Item = String> {
+    pub fn keys(self, client: usize, number: u64) -> impl Iterator<Item = String> {
         let first = number * self.batch_size();
         (first..first + self.batch_size()).map(move |number| key(client, number))
     }
 }
 
 /// A benchmark client that has one request in flight at a time.
-pub(crate) trait Client: Send + 'static {
+pub trait Client: Send + 'static {
     /// Sends the request with sequence number `number`, and returns whether it succeeded.
     fn send_request(&mut self, number: u64) -> impl Future<Output = bool> + Send;
 }
 
 /// A workload with its number of clients and its duration.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Load {
-    pub(crate) work: Workload,
-    pub(crate) clients: usize,
-    pub(crate) warm_up: Duration,
-    pub(crate) measured: Duration,
+pub struct Load {
+    pub work: Workload,
+    pub clients: usize,
+    pub warm_up: Duration,
+    pub measured: Duration,
 }
 
 /// The result of a load. Latencies are in nanoseconds, and cover the requests that ended within
 /// the measurement period. Requiring their start there too would undercount slow requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LoadResult {
+pub struct LoadResult {
     /// The number of requests that succeeded within the measurement period.
-    pub(crate) done: u64,
+    pub done: u64,
     /// The number of requests that succeeded, including the warm-up.
-    pub(crate) total: u64,
-    pub(crate) failed: u64,
+    pub total: u64,
+    pub failed: u64,
     /// The length of the measurement period, in nanoseconds.
-    pub(crate) nanos: u64,
-    pub(crate) p50: u64,
-    pub(crate) p99: u64,
-    pub(crate) p999: u64,
+    pub nanos: u64,
+    pub p50: u64,
+    pub p99: u64,
+    pub p999: u64,
 }
 
 /// Returns the key for request `number` of `client`. Each client cycles through all keys, and the
 /// multiplication by a prime gives each client a different starting key.
-pub(crate) fn key(client: usize, number: u64) -> String {
+pub fn key(client: usize, number: u64) -> String {
     let client = u64::try_from(client).unwrap_or(0);
     format!("k{:06}", (client.wrapping_mul(CLIENT_KEY_STRIDE).wrapping_add(number)) % KEYS)
 }
 
 /// Runs all clients for the duration of the load, and aggregates their counts and latencies.
-pub(crate) async fn drive<C: Client>(clients: Vec<C>, load: Load) -> LoadResult {
+pub async fn drive<C: Client>(clients: Vec<C>, load: Load) -> LoadResult {
     let measure_from = Instant::now() + load.warm_up;
     let deadline = measure_from + load.measured;
     let tasks: Vec<_> = clients
@@ -160,20 +160,20 @@ async fn run_client<C: Client>(
     (counts, latencies)
 }
 
-pub(crate) fn nanos(duration: Duration) -> u64 {
+pub fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl LoadResult {
     /// The throughput, in requests per second.
-    pub(crate) fn rate(&self) -> f64 {
+    pub fn rate(&self) -> f64 {
         count(self.done) / (count(self.nanos.max(1)) / 1e9)
     }
 }
 
 /// Converts a count to a float, which is exact below 2^53.
 #[allow(clippy::cast_precision_loss)]
-pub(crate) fn count(count: u64) -> f64 {
+pub fn count(count: u64) -> f64 {
     count as f64
 }
 
