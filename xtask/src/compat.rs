@@ -19,8 +19,20 @@ struct Release {
     programs: &'static [&'static str],
 }
 
+impl Release {
+    /// Returns the directory for the release's source and its build.
+    fn directory(&self) -> PathBuf {
+        target().join(format!("released-{}", self.commit))
+    }
+
+    /// Returns the environment variable in which the tests expect the release's binary.
+    fn binary_variable(&self) -> String {
+        format!("HOLM_RELEASED_{}", self.version.replace('.', "_"))
+    }
+}
+
 /// Oldest first, as in `node/tests/processes/released.rs`.
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     Release { version: "0.1.0", commit: "e27af1ab7619", programs: &["embed"] },
     Release { version: "0.1.1", commit: "e0dda0f833f6", programs: &["embed", "guests"] },
     Release {
@@ -33,6 +45,11 @@ const RELEASES: [Release; 4] = [
         commit: "2469cc5a788f",
         programs: &["embed", "guests", "sqlite", "tutorial"],
     },
+    Release {
+        version: "0.1.4",
+        commit: "52e591bc8893",
+        programs: &["embed", "jobs", "sqlite", "tutorial"],
+    },
 ];
 
 #[derive(clap::Args)]
@@ -44,6 +61,9 @@ pub(super) struct CompatArgs {
     /// Check only the public API, and that its documentation has no warnings.
     #[arg(long)]
     api: bool,
+    /// Check only the rolling upgrade from the previous release.
+    #[arg(long, conflicts_with_all = ["api", "binary"])]
+    upgrade: bool,
 }
 
 fn parse_binary(text: &str) -> Result<(&'static str, PathBuf), String> {
@@ -61,6 +81,9 @@ pub(super) fn compat(args: &CompatArgs) -> Result<(), String> {
     if args.api {
         return check_api();
     }
+    if args.upgrade {
+        return check_upgrade();
+    }
 
     let mut tests = cargo(&["test", "--locked", "--test", "processes", "released"]);
     tests.args(["--", "--include-ignored"]);
@@ -71,13 +94,12 @@ pub(super) fn compat(args: &CompatArgs) -> Result<(), String> {
                 binary.clone()
             }
             None => {
-                let directory = target().join(format!("released-{}", release.commit));
-                let source = source(release, directory)?;
+                let source = source(release, release.directory())?;
                 check_programs(release, &source)?;
                 build(&source)?
             }
         };
-        tests.env(format!("HOLM_RELEASED_{}", release.version.replace('.', "_")), binary);
+        tests.env(release.binary_variable(), binary);
     }
 
     check_api()?;
@@ -85,6 +107,16 @@ pub(super) fn compat(args: &CompatArgs) -> Result<(), String> {
     let versions = RELEASES.map(|release| release.version).join(", ");
     println!("the API, scripts and stored data of {versions} work with this build");
     Ok(())
+}
+
+/// Builds the previous release, and upgrades a cluster of it under load.
+fn check_upgrade() -> Result<(), String> {
+    let [.., previous] = &RELEASES;
+    let binary = build(&source(previous, previous.directory())?)?;
+
+    let mut test = cargo(&["test", "--locked", "--test", "processes", "rolling_upgrade"]);
+    test.args(["--", "--ignored"]).env(previous.binary_variable(), binary);
+    run(test)
 }
 
 /// `cargo xtask upgrades`: checks out the first release's source, and runs the simulation in
