@@ -1,4 +1,4 @@
-# Builds the binaries for a tag such as v0.1.4, and attaches them to a draft release.
+# Checks a tag such as v0.1.4, builds its binaries, and attaches them to a draft release.
 name: release
 on:
   push:
@@ -7,6 +7,16 @@ permissions:
   contents: read
 
 jobs:
+  checks:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: .ci/run
+      - run: .ci/full
+
   build:
     strategy:
       matrix:
@@ -28,7 +38,7 @@ jobs:
           path: target/dist
 
   publish:
-    needs: build
+    needs: [checks, build]
     runs-on: ubuntu-latest
     permissions:
       contents: write

@@ -8,15 +8,24 @@ permissions:
   contents: read
 
 jobs:
-  # The workspaces that no other check compiles.
-  workspaces:
+  full:
+    runs-on: ubuntu-latest
+    steps:
+      # The upgrade needs the previous release's source.
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      # Ubuntu denies user namespaces by default, and some tests need them.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: .ci/full
+
+  simulated-upgrades:
     runs-on: ubuntu-latest
     steps:
       # The simulation of upgrades needs the first release's source.
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
-      - run: cargo check --locked --workspace --all-targets --manifest-path benches/peers/Cargo.toml
       - run: cargo xtask upgrades --seeds 0..20
 
   platforms:
