@@ -3,7 +3,7 @@
 //! members, one of which may be a witness. It checks the properties of the paper's figure 3, and
 //! liveness, in each state.
 //!
-//! The bounds here fit an ordinary `cargo test`. Larger ones take minutes, and gigabytes:
+//! The bounds here take seconds for each model. Larger ones take minutes, and gigabytes:
 //! `cargo xtask exhaustive`.
 
 mod cluster;

@@ -32,7 +32,7 @@ const TEMP_NAME: &str = "unshare.tmp";
 ///
 /// The path is resolved once: the disk stays with its directory after a rename or a `chdir`. A file
 /// that is a symbolic link or has another hard link when it is opened is copied before its first
-/// write. I/O errors name the failed system call, and have the system's error as their source.
+/// write. A failed system call returns the system's own error, with its code.
 pub struct RealDisk {
     directory: Arc<Directory>,
     write_mode: WriteMode,

@@ -86,7 +86,7 @@ impl Handle {
                 // This attempt had no effect, for example because there was no leader.
                 RequestError::Refused => {}
                 RequestError::Unknown if can_retry(&dedup) => *effect = Effect::Possible,
-                // The cache of replies is full. Try once to make room by evicting large replies.
+                // The cache of replies is full. Try once to free space by evicting large replies.
                 RequestError::KeysFull { limit: Limit::IdempotencyBytes }
                 | RequestError::SessionsFull { limit: Limit::SessionBytes } => {
                     if !std::mem::take(&mut may_evict) || !self.evict_replies(deadline).await {
