@@ -19,6 +19,17 @@ jobs:
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/full
 
+  long-tests:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04-arm, macos-latest]
+    runs-on: ${{ matrix.os }}
+    steps:
+      - uses: actions/checkout@v4
+      # Exit code 3 means that the machine lacks what some tests need.
+      - run: cargo xtask ignored || [ $? = 3 ]
+
   simulated-upgrades:
     runs-on: ubuntu-latest
     steps:

@@ -14,6 +14,8 @@ use std::process::{Command, ExitCode};
 
 /// Wine needs no Microsoft libraries for this target.
 const WINDOWS_GNU: &str = "x86_64-pc-windows-gnu";
+/// Selects the tests of the core and the log that are ignored only for their duration.
+const LONG_TESTS: [&str; 4] = ["--ignored", "exhaustive::", "every_mutation", "discard_is_atomic"];
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Platform {
@@ -110,12 +112,18 @@ fn run_on(
     }
     let runner = emulator.prepare()?;
 
-    run_tests(triple, emulator, &runner)?;
+    run_tests(triple, emulator, &runner, &[])?;
+    run_tests(triple, emulator, &runner, &LONG_TESTS)?;
     run_demo(&build()?, &runner)?;
     Ok(Outcome::Passed)
 }
 
-fn run_tests(triple: &str, emulator: Emulator, runner: &[String]) -> Result<(), String> {
+fn run_tests(
+    triple: &str,
+    emulator: Emulator,
+    runner: &[String],
+    selection: &[&str],
+) -> Result<(), String> {
     let mut tests = cross::cargo_for(Action::Test, triple)?;
     tests.args(["--package", "holm-raft-core", "--package", "holm-wal"]);
     tests.args(["--tests", "--no-fail-fast"]);
@@ -123,10 +131,11 @@ fn run_tests(triple: &str, emulator: Emulator, runner: &[String]) -> Result<(), 
     // A JSON array of strings is valid TOML.
     let runner = serde_json::to_string(runner).map_err(|error| error.to_string())?;
     tests.arg("--config").arg(format!("target.{triple}.runner = {runner}"));
+    tests.arg("--").args(selection);
 
     // Model checking makes no system calls, and takes many minutes in an emulator.
     if !matches!(emulator, Emulator::None) {
-        tests.args(["--", "--skip", "exhaustive::"]);
+        tests.args(["--skip", "exhaustive::"]);
     }
     run(tests)
 }
