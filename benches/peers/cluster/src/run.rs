@@ -21,7 +21,7 @@ pub(crate) struct RunArgs {
     /// The holm binary of an earlier release, for the subject `holm-release`
     #[arg(long, env = "HOLM_RELEASE")]
     release: Option<PathBuf>,
-    /// Another build of holm-bench-member, or of this program up to 0.1.4, for the subject `holm-other`
+    /// Another build of holm-bench-member, or of this program up to 0.1.4, for `holm-other`
     #[arg(long)]
     other: Option<PathBuf>,
     /// The program in `hashicorp/`

@@ -25,7 +25,7 @@ impl Handle {
     /// use. Returns at once if the applied state already uses `needed`.
     ///
     /// # Errors
-    /// [`Error::OldMember`], [`Error::NotUpgraded`] for a version, or as for [`read`](super::Node::read).
+    /// [`Error::OldMember`], [`Error::NotUpgraded`] for a version, or as for a read.
     pub(crate) async fn require(
         &self,
         needed: Capability,
