@@ -8,7 +8,7 @@ mod browser;
 #[path = "simulators/scratch.rs"]
 mod scratch;
 
-#[path = "madsim/services.rs"]
+#[path = "simulators/services.rs"]
 mod services;
 
 use holm_sim::{AnySchedule, Tracing};
