@@ -41,6 +41,26 @@ impl Random {
         self.between(*range.start(), *range.end())
     }
 
+    /// Returns a number in `range`, such that each power of two is equally likely: 4 to 7 as
+    /// likely as 512 to 1,023. Zero counts as a power of its own.
+    #[doc(hidden)]
+    pub const fn logarithmic(&mut self, range: RangeInclusive<u64>) -> u64 {
+        let start = *range.start();
+        let end = *range.end();
+
+        let bits = self.between(bit_length(start), bit_length(end));
+        if bits == 0 {
+            return 0;
+        }
+
+        // The range may cover only a part of its first and its last power.
+        let smallest = 1 << (bits - 1);
+        let largest = smallest + (smallest - 1);
+        let low = if start > smallest { start } else { smallest };
+        let high = if end < largest { end } else { largest };
+        self.between(low, high)
+    }
+
     /// Returns true with the given probability, in millionths.
     pub const fn happens(&mut self, millionths: u64) -> bool {
         millionths > 0 && self.below(1_000_000) < millionths
@@ -74,6 +94,41 @@ impl Random {
     pub fn fill_words(&mut self, bytes: &mut [u8]) {
         for part in bytes.chunks_mut(8) {
             part.copy_from_slice(&self.next().to_le_bytes()[..part.len()]);
+        }
+    }
+}
+
+/// Returns the number of bits of `number` without its leading zeros.
+const fn bit_length(number: u64) -> u64 {
+    (u64::BITS - number.leading_zeros()) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn logarithmic_wide_range_draws_each_power_equally_often() {
+        let mut random = Random::new(1, 0);
+        let mut counts = BTreeMap::<u64, u64>::new();
+        for _ in 0..65_000 {
+            *counts.entry(bit_length(random.logarithmic(0..=u64::MAX))).or_default() += 1;
+        }
+
+        assert_eq!(counts.len(), 65);
+        assert!(counts.values().all(|count| (850..1150).contains(count)), "{counts:?}");
+    }
+
+    #[test]
+    fn logarithmic_narrow_range_draws_exactly_its_numbers() {
+        let mut random = Random::new(1, 0);
+        for range in [0..=0, 0..=2, 7..=7, 5..=19, u64::MAX - 1..=u64::MAX] {
+            let mut drawn: Vec<_> = (0..1000).map(|_| random.logarithmic(range.clone())).collect();
+            drawn.sort_unstable();
+            drawn.dedup();
+
+            assert_eq!(drawn, Vec::from_iter(range));
         }
     }
 }
