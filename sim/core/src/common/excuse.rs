@@ -27,7 +27,8 @@ excuses! {
         "A reverted member notices a loss only in the first 64 terms that it leaves \
          after its start";
     LostLeadershipRecord: "docs/reference/limits.md",
-        "A member can't tell two leaderships of one term apart if a crash right after the election";
+        "A member may miss the second history if it lacks the record of a leadership in that \
+         history's term or a later one.";
 
     // Limits on the results of operations.
     ClockDrift: "docs/reference/limits.md", "no monotonic clock runs more than 10 % fast or slow";

@@ -37,7 +37,7 @@ pub(super) struct Fork {
     images: Vec<Image>,
     /// What the simulator knows of the history that is not running.
     other: History,
-    /// Whether a crash in the first history has lost the record of a leadership.
+    /// Whether a member of the first history has lost or discarded the record of a leadership.
     has_lost_record: bool,
     /// The members that belong to the first history while both histories run.
     first_members: BTreeSet<usize>,
@@ -210,14 +210,9 @@ impl Simulation {
             return self.end_second_history(fork);
         }
 
-        // Entries of the same term differ only by the record of their leadership.
-        let term = fork.other.protocol.committed_term_at(index);
-        let is_same_term = self.protocol.borrow().committed_term_at(index) == term;
-        let survivor = self.members[fork.survivor].running.as_ref();
-        let has_record =
-            survivor.is_some_and(|running| View(&running.raft).knows_leadership(Term(term)));
-        let is_record_lost = fork.has_lost_record && !has_record;
-        if Excuse::LostLeadershipRecord.applies_if(is_same_term && is_record_lost) {
+        let second_term = Term(self.protocol.borrow().committed_term_at(index));
+        let is_record_lost = fork.has_lost_record && self.lacks_record_since(fork, second_term);
+        if Excuse::LostLeadershipRecord.applies_if(is_record_lost) {
             return self.end_second_history(fork);
         }
 
@@ -234,6 +229,23 @@ impl Simulation {
         self.resume(fork.survivor);
         fork.deadline = self.now + self.plan.settings.recovery_timeout;
         Stage::Meeting(last_term)
+    }
+
+    /// Whether the survivor lacks a record that it needs to compare its committed entries with an
+    /// entry of `second_term`. It follows the records backwards, so a gap hides all earlier ones.
+    fn lacks_record_since(&self, fork: &Fork, second_term: Term) -> bool {
+        let Some(running) = &self.members[fork.survivor].running else { return false };
+        let status = running.raft.status_summary();
+
+        (1..=status.committed.0).map(Index).any(|index| {
+            let term = Term(fork.other.protocol.committed_term_at(index));
+
+            // Two leaderships of one term differ only by their records. For a later term, it is
+            // enough that the log still shows where the term begins.
+            let is_needed =
+                term == second_term || (second_term..=status.start.term).contains(&term);
+            is_needed && !View(&running.raft).knows_leadership(term)
+        })
     }
 
     /// Requires the survivor to store its alarm in time, and then restarts it in the first history,

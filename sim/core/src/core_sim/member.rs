@@ -422,7 +422,7 @@ impl Member {
         metadata.has_diverged || metadata.rollback.is_some()
     }
 
-    /// Returns whether a crash has ever cost the member the record of a leadership.
+    /// Returns whether the member has ever lost or discarded the record of a leadership.
     pub(super) fn has_lost_history(&self) -> bool {
         self.metadata.borrow().has_lost_history
     }

@@ -9,7 +9,7 @@ const ROLLBACKS_ONE_IN: u64 = 4;
 const ROLLBACKS_MAX: u64 = 3;
 /// The share of the plans that end with a second history.
 const SECOND_HISTORY_ONE_IN: u64 = 8;
-/// The share of the other plans in which members find a stale history.
+/// The share of the plans in which members find a stale history.
 const STALE_HISTORY_ONE_IN: u64 = 5;
 
 /// Adds the steps, which the caller must sort.
@@ -26,7 +26,8 @@ pub(super) fn add(plan: &mut Plan) {
     }
     if random.one_in(SECOND_HISTORY_ONE_IN) {
         add_second_history(plan, random);
-    } else if random.one_in(STALE_HISTORY_ONE_IN) {
+    }
+    if random.one_in(STALE_HISTORY_ONE_IN) {
         add_stale_histories(plan, random);
     }
 }

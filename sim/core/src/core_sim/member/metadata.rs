@@ -10,7 +10,7 @@ pub(super) struct MetadataFile {
     in_flight: Option<Metadata>,
     /// The record that waits for that job.
     next: Option<Metadata>,
-    /// Whether a crash has ever lost the record of a leadership.
+    /// Whether the record of a leadership was ever lost or discarded.
     pub(super) has_lost_history: bool,
     /// Whether the next start finds the history of another log.
     pub(super) has_stale_history: bool,
