@@ -4,6 +4,7 @@
 use super::Simulation;
 use super::network::{WINDOW_BYTES, index_of_member};
 use crate::checkers::replication::is_quorum;
+use crate::common::units::SECOND;
 use holm_raft_core::MemberId;
 
 /// The disk jobs that an entry may wait for: a new segment, the sync in progress, and its own sync.
@@ -79,8 +80,21 @@ impl Simulation {
 
     /// Returns the effective election timeout of a member, or 0 if it is down.
     pub(super) fn election_timeout_of(&self, member_idx: usize) -> u64 {
-        let Some(running) = &self.members[member_idx].running else { return 0 };
-        u64::from(running.raft.effective_election_ticks()) * self.plan.settings.tick
+        const ADAPTED_TIMEOUT_MAX: u64 = 10 * SECOND;
+
+        let member = &self.members[member_idx];
+        let Some(running) = &member.running else { return 0 };
+        let tick = self.plan.settings.tick;
+        let configured = member.own_settings.settings.election_ticks * tick;
+
+        // Only the members that adapt to their links have a priority.
+        if member.own_settings.priority.is_none() {
+            return configured;
+        }
+
+        // A member can't extend its own deadline beyond the manual's range.
+        let adapted = u64::from(running.raft.effective_election_ticks()) * tick;
+        adapted.min(ADAPTED_TIMEOUT_MAX).max(configured)
     }
 
     fn longest_disk_job(&self, member_idx: usize) -> u64 {

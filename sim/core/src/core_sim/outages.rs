@@ -33,8 +33,8 @@ pub(super) struct Outages {
     began_at: u64,
     /// The leader at that time.
     first_leader: Option<u64>,
-    /// The election timeouts that handovers before the outage add to a failover.
-    backoff_timeouts: u64,
+    /// For each member, the stall limits that its handovers before the outage allow it as a leader.
+    backoff_stall_limits: Vec<u64>,
     /// The time until which transient faults last, or at which a member last started.
     disturbed_until: u64,
     /// The time at which the last message of a disturbance arrives. Later ones queue behind it.
@@ -51,6 +51,8 @@ struct Round {
     first_term: Option<u64>,
     /// The longest election timeout so far.
     timeout: u64,
+    /// The highest of `backoff_stall_limits` among the members that have led in this round.
+    stall_limits: u64,
     /// Whether a leader has served its probe, or first needs retransmissions or a long catch-up.
     has_more_time: bool,
     catch_ups: BTreeMap<u64, CatchUp>,
@@ -175,7 +177,7 @@ impl Simulation {
         self.outages.round = Round { began_at: self.now, ..Round::default() };
 
         let factors = self.members.iter().map(|member| member.handovers.backoff_factor());
-        self.outages.backoff_timeouts = (factors.max().unwrap_or(1) - 1) * STALLED_WRITE_TIMEOUTS;
+        self.outages.backoff_stall_limits = factors.map(|factor| factor - 1).collect();
     }
 
     /// Sends test requests to the members during an outage, and returns whether the outage may end:
@@ -207,9 +209,11 @@ impl Simulation {
         let client_timeout = self.client_timeout();
         let are_catching_up = self.are_catching_up(&waiting);
         let duplicate_time = self.time_for_late_duplicates();
-        let timeouts = FAILOVER_TIMEOUTS + self.outages.backoff_timeouts;
+        let stall_limits =
+            self.leader().map_or(0, |leader| self.outages.backoff_stall_limits[leader]);
         let Outages { round, began_at, disturbed_until, delayed_until, .. } = &mut self.outages;
         round.timeout = round.timeout.max(timeout);
+        round.stall_limits = round.stall_limits.max(stall_limits);
         round.has_more_time |= is_slow || leader.is_some_and(|leader| !waiting.contains(&leader));
 
         // All requests have completed. Further rounds follow until the outage is long enough.
@@ -228,6 +232,7 @@ impl Simulation {
         } else {
             2 * client_timeout
         };
+        let timeouts = FAILOVER_TIMEOUTS + round.stall_limits * STALLED_WRITE_TIMEOUTS;
         let bound = timeouts * round.timeout + extra + duplicate_time;
         let is_late = self.now > round.began_at.max(*disturbed_until).max(*delayed_until) + bound;
 
@@ -402,10 +407,10 @@ impl Simulation {
     fn election_timeout(&self) -> u64 {
         let settings = &self.plan.settings;
         let voters = self.members.iter().filter(|member| self.configuration.is_voter(member.me));
-        let processes = voters.flat_map(|voter| &voter.running);
-        let ticks = processes.map(|running| running.raft.effective_election_ticks());
+        let timeouts =
+            voters.map(|voter| self.election_timeout_of(index_of_member(voter.me.node.0)));
 
-        u64::from(ticks.max().unwrap_or(0)) * settings.tick
+        timeouts.max().unwrap_or(0)
             + ELECTION_DISK_JOBS * (settings.disk_high + settings.batch_window)
             + ELECTION_SLOW_JOBS * self.highest_disk_latency()
     }

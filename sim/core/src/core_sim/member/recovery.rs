@@ -29,8 +29,8 @@ use std::sync::Arc;
 
 /// The snapshot chunks that may be in flight to one follower.
 const INFLIGHT_CHUNKS_MAX: u64 = 3;
-/// The election timeouts after which a write counts as stalled.
-pub(in crate::core_sim) const STALLED_WRITE_TIMEOUTS: u64 = 6;
+/// The manual's stall limit: the election timeouts after which a write counts as stalled.
+pub(in crate::core_sim) const STALLED_WRITE_TIMEOUTS: u64 = 4;
 /// The highest drift bound that the settings allow.
 const DRIFT_PERMILLE_MAX: u64 = 900;
 
