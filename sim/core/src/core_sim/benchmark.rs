@@ -86,6 +86,7 @@ impl Simulation {
     /// Advances the benchmark, once per tick.
     pub(super) fn poll_benchmark(&mut self) {
         match self.advance_benchmark() {
+            Ok(()) if self.has_converged => self.end_first_history(),
             Ok(()) => self.schedule_after(self.plan.settings.tick, SimEvent::PollBenchmark),
             Err(violation) => self.record_violation(violation),
         }
@@ -201,7 +202,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// After the last round, checks the throughput and ends the run.
+    /// After the last round, checks the throughput and ends the benchmark.
     fn after_measured_round(&mut self, leader: usize) -> Check {
         let benchmark = &mut self.benchmark;
         benchmark.measured_time += self.clients.last_completed_at - benchmark.round_began_at;

@@ -267,9 +267,7 @@ impl Simulation {
             again: retries,
         });
 
-        // Back off, because retries alone can overload a leader with small replication windows.
-        let doublings = (request.timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
-        let timeout = (self.client_timeout() << doublings).max(self.benchmark.round_bound);
+        let timeout = self.attempt_timeout(client, &request);
         self.schedule_after(timeout, SimEvent::ClientTimeout(client, attempt));
 
         self.deliver_request(client, &request, guest_command);
@@ -314,7 +312,20 @@ impl Simulation {
         self.handle(member_idx, event);
     }
 
-    /// Returns the timeout of one attempt, in microseconds.
+    /// Returns the timeout of the attempt that `client` is sending, in microseconds.
+    fn attempt_timeout(&self, client: u64, request: &InFlightRequest) -> u64 {
+        // The bounds on progress assume the usual timeout for probes, and after the faults.
+        let patience = self.plan.settings.client_patience;
+        if patience > 0 && request.retries == 0 && client < PROBE_CLIENT && !self.faults_ended {
+            return patience;
+        }
+
+        // Back off, because retries alone can overload a leader with small replication windows.
+        let doublings = (request.timeouts / TIMEOUTS_PER_DOUBLING).min(DOUBLINGS_MAX);
+        (self.client_timeout() << doublings).max(self.benchmark.round_bound)
+    }
+
+    /// Returns the usual timeout of one attempt, in microseconds.
     pub(super) fn client_timeout(&self) -> u64 {
         TIMEOUT_MICROS * self.wide_area_factor() + TIMEOUT_DISK_JOBS * self.highest_disk_latency()
     }

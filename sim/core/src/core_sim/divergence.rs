@@ -141,8 +141,13 @@ impl Simulation {
         }
     }
 
-    /// Enters the next stage if the current one is complete. First called when the run has
-    /// converged.
+    /// Begins the second history if one is planned, and otherwise ends the run.
+    pub(super) fn end_first_history(&mut self) {
+        self.has_converged = self.fork.is_none();
+        self.advance_fork();
+    }
+
+    /// Enters the next stage if the current one is complete.
     pub(super) fn advance_fork(&mut self) {
         let Some(mut fork) = self.fork.take() else { return };
         fork.stage = match fork.stage {

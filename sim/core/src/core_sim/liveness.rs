@@ -154,9 +154,8 @@ impl Simulation {
         let last_progress_at = self.plan.settings.faults_end.max(self.clients.last_completed_at);
 
         match self.convergence_blocker() {
-            None if self.fork.is_some() => self.advance_fork(),
             None if self.has_benchmark() => self.begin_benchmark(),
-            None => self.has_converged = true,
+            None => self.end_first_history(),
             Some(_) if self.now < last_progress_at + self.plan.settings.recovery_timeout => {
                 self.schedule_after(CHECK_INTERVAL_MICROS, SimEvent::CheckConvergence);
             }

@@ -5,13 +5,14 @@
 //! message type, how the terms and logs compare, and the member's pending work. The coverage is a
 //! bitmap with one bit for each pair of consecutive situations of a member.
 
+use super::generate::wide_area::SLOWDOWN_FACTOR;
 use super::member::Member;
-use super::schedule::{Class, Plan, SEED_MAX, Step};
+use super::schedule::{Action, Class, Interface, Plan, SEED_MAX, Settings, Step, Variation};
 use super::{Mode, Outcome, Simulation, Tracing};
 use crate::common::random::Random;
 use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::settings::AnySettings;
-use crate::common::units::{MILLISECOND, SECOND};
+use crate::common::units::{MILLISECOND, PERMILLE, SECOND};
 use holm_raft_core::{Body, Message, StatusSummary};
 use std::cmp::Ordering;
 
@@ -63,7 +64,7 @@ impl Search {
 
         if self.corpus.len() < CORPUS_MIN || self.random.one_in(NEW_PLAN_ONE_IN) {
             self.seed += 1;
-            Plan::generate(self.seed - 1, Mode::Within)
+            Plan::generate(self.seed - 1, Mode::Within).degraded()
         } else {
             self.mutated_plan()
         }
@@ -118,44 +119,46 @@ impl Search {
     /// Copies one random setting from `other` to `plan`.
     fn copy_setting(&mut self, plan: &mut Plan, other: &Plan) {
         let key = self.random.pick(&CROSSOVER_SETTINGS);
-        plan.settings.set(key, other.settings.get(key));
+        if !is_constrained(key, &plan.settings) {
+            plan.settings.set(key, other.settings.get(key));
+        }
     }
 
     /// Removes each fault and operator action from `plan` with a probability of 1/4.
     fn remove_actions(&mut self, plan: &mut Plan) {
         let random = &mut self.random;
-        plan.steps.retain(|(_, Step { action, .. })| {
-            action.class() == Class::Client || !random.one_in(4)
-        });
+        plan.steps.retain(|(_, Step { action, .. })| !is_mutable(action) || !random.one_in(4));
     }
 
     /// Replaces the faults and operator actions in a random time span of `plan` with those of
     /// `other`.
     fn splice(&mut self, plan: &mut Plan, other: &Plan) {
+        // The deprecated calls lack the announcements that some outages need.
+        if plan.settings.interface == Interface::Released
+            && other.settings.interface == Interface::Current
+        {
+            return;
+        }
+
         let end = plan.settings.faults_end;
         let from = self.random.below(end);
         let length = self.random.between(100 * MILLISECOND, 2 * SECOND);
         let is_in_span = |time: u64| (from..from + length).contains(&time);
 
-        plan.steps.retain(|(time, Step { action, .. })| {
-            action.class() == Class::Client || !is_in_span(*time)
-        });
+        plan.steps.retain(|(time, Step { action, .. })| !is_mutable(action) || !is_in_span(*time));
 
         let copied = other.steps.iter().filter(|(time, Step { action, .. })| {
-            action.class() != Class::Client && is_in_span(*time) && *time < end
+            is_mutable(action) && is_in_span(*time) && *time < end
         });
-        let members = plan.settings.members;
-        for (time, mut step) in copied.cloned() {
-            step.action.renumber(|member| 1 + (member - 1) % members);
-            plan.steps.push((time, step));
+        for (time, step) in copied.cloned() {
+            insert_step(plan, time, step);
         }
     }
 
     /// Duplicates a random fault or operator action, and schedules the copy shortly before or after
     /// another one.
     fn duplicate_action(&mut self, plan: &mut Plan) {
-        let others =
-            plan.steps.iter().filter(|(_, Step { action, .. })| action.class() != Class::Client);
+        let others = plan.steps.iter().filter(|(_, Step { action, .. })| is_mutable(action));
         let others: Vec<&(u64, Step)> = others.collect();
         if others.is_empty() {
             return;
@@ -172,8 +175,51 @@ impl Search {
         if copy.action.field("member").is_some() && self.random.one_in(2) {
             copy.action = copy.action.with("member", self.random.between(1, plan.settings.members));
         }
-        plan.steps.push((time.min(plan.settings.faults_end.saturating_sub(1)), copy));
+        let time = time.min(plan.settings.faults_end.saturating_sub(1));
+        insert_step(plan, time, copy);
     }
+}
+
+/// Whether a mutation may remove or copy `action`. The settings of a plan are fitted to its slow
+/// disks, and the pauses of its clients to its long faults.
+fn is_mutable(action: &Action) -> bool {
+    action.class() != Class::Client
+        && !matches!(action, Action::SlowDisk { .. } | Action::PauseRetries { .. })
+}
+
+/// Whether the generator has fitted the setting `key` to a benchmark, slow disks or long links.
+fn is_constrained(key: &str, settings: &Settings) -> bool {
+    let has_benchmark = settings.benchmark_clients > 0;
+    match key {
+        "pre_vote" => has_benchmark || settings.variation >= Variation::Adaptive,
+        "reorders" => settings.is_wide_area(),
+        "snapshot_entries" | "snapshot_chunk_bytes" | "segment_bytes" | "padding" => has_benchmark,
+        _ => false,
+    }
+}
+
+/// Adds a step from another plan or time, within the members and the fault model of `plan`.
+fn insert_step(plan: &mut Plan, time: u64, mut step: Step) {
+    const OVERRUN_MAX: u64 = 2 * SECOND;
+
+    let Settings { members, drift, faults_end, .. } = plan.settings;
+    step.action.renumber(|member| 1 + (member - 1) % members);
+
+    match &mut step.action {
+        Action::ClockRate { permille, .. } => {
+            *permille = (*permille).clamp(PERMILLE - drift, PERMILLE + drift);
+        }
+        Action::Slow { factor, .. } if plan.settings.is_wide_area() => {
+            *factor = SLOWDOWN_FACTOR.min(*factor);
+        }
+        _ => {}
+    }
+
+    // Outages wait for all other faults, so a long one would prolong the run by hours.
+    if let Some(lasting) = step.action.duration() {
+        step.action = step.action.with("lasting", lasting.min(faults_end - time + OVERRUN_MAX));
+    }
+    plan.steps.push((time, step));
 }
 
 /// The size of the bitmap. Different pairs of situations may hash to the same bit.
@@ -269,6 +315,18 @@ const fn mix(word: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mutation_of_degraded_plans_is_valid() {
+        let mut search = Search::new(1);
+        search.corpus =
+            (0..200).map(|seed| Plan::generate(seed, Mode::Within).degraded()).collect();
+
+        for _ in 0..500 {
+            let plan = search.mutated_plan();
+            assert!(plan.validate().is_ok(), "{}", plan.text());
+        }
+    }
 
     #[test]
     fn duplicate_without_fault_phase_is_at_zero() {

@@ -1,12 +1,12 @@
 //! Turns some plans into runs in which a cluster could become slow or stuck: slow disks, a leader
-//! that can't commit, or faults of minutes and hours. Others only end with a benchmark.
+//! that can't commit, or faults of up to hours. Others only end with a benchmark.
 
 use super::{DEGRADATION_STREAM, long_faults, slow_disks, stuck_leaders};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::core_sim::schedule::{Action, Interface, Plan};
+use crate::core_sim::schedule::{Interface, Plan};
 
-// Each share is of the plans that the previous ones have left.
+// The draws are independent, so a plan may get several degradations.
 const SLOW_DISKS_ONE_IN: u64 = 32;
 const LONG_FAULTS_ONE_IN: u64 = 64;
 const PARTIAL_PARTITION_ONE_IN: u64 = 16;
@@ -19,7 +19,7 @@ const BENCHMARK_CLIENTS: u64 = 24;
 const BENCHMARK_SNAPSHOT_ENTRIES_MIN: u64 = 2 * BENCHMARK_CLIENTS;
 
 impl Plan {
-    /// Adds the degradation that the plan's seed selects, if any. A released plan can't express it.
+    /// Adds the degradations that the plan's seed selects. A released plan can't express them.
     pub fn degraded(mut self) -> Self {
         if self.settings.mode != Mode::Within || self.settings.interface == Interface::Released {
             return self;
@@ -34,14 +34,22 @@ impl Plan {
         if random.one_in(SLOW_DISKS_ONE_IN) {
             self.add_benchmark();
             slow_disks::add(&mut self, random);
-        } else if random.one_in(LONG_FAULTS_ONE_IN) {
+        }
+
+        // Slow disks may have left a single member, which can't survive an outage.
+        let has_peers = self.settings.members > 1;
+        if has_peers && random.one_in(partial_partition_one_in) {
+            stuck_leaders::add_partial_partition(&mut self, random);
+        }
+        if has_peers && random.one_in(DROPPED_ENTRIES_ONE_IN) {
+            stuck_leaders::add_dropped_entries(&mut self, random);
+        }
+        if has_peers && random.one_in(LONG_FAULTS_ONE_IN) {
             self.add_benchmark();
             long_faults::add(&mut self, random);
-        } else if random.one_in(partial_partition_one_in) {
-            stuck_leaders::add_partial_partition(&mut self, random);
-        } else if random.one_in(DROPPED_ENTRIES_ONE_IN) {
-            stuck_leaders::add_dropped_entries(&mut self, random);
-        } else if random.one_in(BENCHMARK_ONE_IN) {
+        }
+
+        if random.one_in(BENCHMARK_ONE_IN) {
             self.add_benchmark();
         }
 
@@ -49,10 +57,8 @@ impl Plan {
         self
     }
 
-    /// Ends the run with a benchmark, in place of a second history.
+    /// Adds a benchmark after the liveness phase.
     fn add_benchmark(&mut self) {
-        self.steps.retain(|(_, step)| !matches!(step.action, Action::RevertOthers { .. }));
-
         let settings = &mut self.settings;
         settings.benchmark_clients = BENCHMARK_CLIENTS;
         settings.snapshot_entries = settings.snapshot_entries.max(BENCHMARK_SNAPSHOT_ENTRIES_MIN);

@@ -1,16 +1,23 @@
-//! Ends a plan with faults of minutes or hours. An outage follows at once, so the cluster must
+//! Ends a plan with faults of seconds to hours. An outage follows at once, so the cluster must
 //! recover within the same bounds as after a short fault.
 
 use crate::common::random::Random;
 use crate::common::units::{MILLISECOND, SECOND};
 use crate::core_sim::schedule::{Action, Plan};
+use std::ops::RangeInclusive;
 
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
-const MINUTES_MAX: u64 = 4;
-const HOURS_MAX: u64 = 2;
-const HOURS_ONE_IN: u64 = 32;
+const USUAL_DURATION: RangeInclusive<u64> = 5 * SECOND..=4 * MINUTE;
+/// These durations are rare, because a run's cost grows with its length.
+const RARE_DURATION: RangeInclusive<u64> = 5 * MINUTE..=2 * HOUR;
+const RARE_DURATION_ONE_IN: u64 = 16;
 const TOTAL_FAILURE_ONE_IN: u64 = 3;
+
+/// The most rounds of requests during the faults.
+const ROUNDS_MAX: u64 = 32;
+/// The time for which clients retry in each round.
+const RETRY_TIME: u64 = SECOND;
 
 // Few ticks and heartbeats make the time cheap.
 const TICK: u64 = 80 * MILLISECOND;
@@ -19,30 +26,55 @@ const HEARTBEAT_TICKS: u64 = 2;
 
 /// Adds the steps, which the caller must sort.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
-    plan.steps.retain(|(_, step)| !step.is_persistent);
     plan.settings.tick = TICK;
     plan.settings.election_ticks = ELECTION_TICKS;
     plan.settings.heartbeat_ticks = HEARTBEAT_TICKS;
 
     let begins_at = plan.settings.faults_end;
-    let lasting = if random.one_in(HOURS_ONE_IN) {
-        random.between(HOUR, HOURS_MAX * HOUR)
-    } else {
-        random.between(MINUTE, MINUTES_MAX * MINUTE)
-    };
-    add_faults(plan, begins_at, lasting, random);
+    let is_rare = random.one_in(RARE_DURATION_ONE_IN);
+    let lasting = random.logarithmic(if is_rare { RARE_DURATION } else { USUAL_DURATION });
 
-    // One write per member waits for the faults to end, but costs no retries.
-    plan.add(begins_at, Action::PauseRetries { lasting });
-    for at in 1..=plan.settings.members {
-        plan.add(begins_at + TICK, Action::AddTo { client: at, key: 0, value: 1, at });
+    // An outage requires no progress while other faults last, so it must follow them.
+    for (time, step) in &mut plan.steps {
+        if step.is_persistent {
+            *time += lasting;
+        }
     }
+
+    add_faults(plan, begins_at, lasting, random);
+    add_requests(plan, begins_at, lasting, random);
 
     let outage_at = begins_at + lasting + 1;
     for fault in plan.sample_outage(random) {
         plan.steps.push((outage_at, fault));
     }
     plan.settings.faults_end = outage_at + 1;
+}
+
+/// Spreads rounds of requests over the faults, each with a write and a read at every member.
+fn add_requests(plan: &mut Plan, begins_at: u64, lasting: u64, random: &mut Random) {
+    let rounds = random.logarithmic(2..=ROUNDS_MAX);
+    let interval = lasting / rounds;
+
+    for round in 0..rounds {
+        let time = begins_at + round * interval;
+        for at in 1..=plan.settings.members {
+            let client = at;
+            let key = random.below(plan.settings.keys);
+            plan.add(time + TICK, Action::AddTo { client, key, value: 1, at });
+
+            if random.one_in(2) {
+                plan.add(time + TICK, Action::Read { client, key, at });
+            } else {
+                plan.add(time + TICK, Action::LeaseRead { client, key, at });
+            }
+        }
+
+        // Hours of retries without a quorum would be expensive.
+        if interval > RETRY_TIME {
+            plan.add(time + RETRY_TIME, Action::PauseRetries { lasting: interval - RETRY_TIME });
+        }
+    }
 }
 
 /// Adds the faults of a minority or, in some plans, of all members.

@@ -5,8 +5,9 @@ use crate::common::schedule::shrink::Schedule;
 use crate::common::schedule::step::{LEADER, Naming};
 use crate::common::units::{MILLISECOND, SECOND};
 use crate::core_sim::schedule::{Action, Class, Plan, Settings, Step};
+use std::ops::RangeInclusive;
 
-const LATENCIES_MILLIS: [u64; 5] = [50, 150, 300, 600, 1_000];
+const LATENCY: RangeInclusive<u64> = 40 * MILLISECOND..=SECOND;
 /// The syncs that are allowed for a recovery, in addition to the usual time.
 const RECOVERY_SYNCS: u64 = 40;
 /// The syncs after which a cluster has usually formed.
@@ -33,7 +34,7 @@ enum Selection {
 
 /// Adds the steps, which the caller must sort.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
-    let latency = random.pick(&LATENCIES_MILLIS) * MILLISECOND;
+    let latency = random.logarithmic(LATENCY);
     widen_windows(&mut plan.settings);
     plan.settings.recovery_timeout += RECOVERY_SYNCS * latency;
 

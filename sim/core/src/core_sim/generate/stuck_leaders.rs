@@ -32,7 +32,7 @@ pub(super) fn add_partial_partition(plan: &mut Plan, random: &mut Random) {
         }
     }
 
-    replace_outages(plan, faults, random);
+    append_outage(plan, faults, random);
 }
 
 /// Makes most links of the leader lose its entries.
@@ -51,7 +51,7 @@ pub(super) fn add_dropped_entries(plan: &mut Plan, random: &mut Random) {
         }
     }
 
-    replace_outages(plan, faults, random);
+    append_outage(plan, faults, random);
     if plan.settings.is_wide_area() {
         separate_followers(plan);
     }
@@ -68,8 +68,8 @@ fn separate_followers(plan: &mut Plan) {
     }
 }
 
-/// Makes `faults` the plan's only outage, on a full mesh, where the followers need no relay.
-fn replace_outages(plan: &mut Plan, faults: Vec<Action>, random: &mut Random) {
+/// Makes `faults` the plan's last outage, on a full mesh, where the followers need no relay.
+fn append_outage(plan: &mut Plan, faults: Vec<Action>, random: &mut Random) {
     for to in 1..=plan.settings.members {
         for from in 1..to {
             let connects = |link: &Link| [(from, to), (to, from)].contains(&(link.from, link.to));
@@ -80,10 +80,13 @@ fn replace_outages(plan: &mut Plan, faults: Vec<Action>, random: &mut Random) {
         }
     }
 
-    plan.steps.retain(|(_, step)| !step.is_persistent);
+    // Faults with the same time would form one outage.
+    let time = plan.settings.faults_end;
+    plan.settings.faults_end += 1;
+
     for fault in faults {
         let mut step = Step::persistent(fault, Naming::ByRole);
         step.normalize();
-        plan.steps.push((plan.settings.faults_end - 1, step));
+        plan.steps.push((time, step));
     }
 }

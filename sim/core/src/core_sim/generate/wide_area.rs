@@ -10,7 +10,7 @@ use crate::core_sim::schedule::{Action, Class, Latency, Link, Plan, Step, Variat
 /// send fewer requests, so the run costs about as much as any other.
 const STRETCH: u64 = 8;
 /// The factor by which a `slow` fault lengthens the latency of a wide-area link.
-const SLOWDOWN_FACTOR: u64 = 3;
+pub(in crate::core_sim) const SLOWDOWN_FACTOR: u64 = 3;
 /// The rates of thin links, in bytes per millisecond.
 const THIN_LINK_RATES: [u64; 2] = [16, 32];
 

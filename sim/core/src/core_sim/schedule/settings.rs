@@ -60,6 +60,9 @@ settings! {
     padding: u64 = 61, Bytes in 1..=65_536;
     /// The number of keys that clients use.
     keys: u64 = 4, Plain in 1..=1_000;
+    /// The timeout of a scheduled request's first attempt in the safety phase, in microseconds.
+    /// With 0, it is that of any other attempt.
+    client_patience: u64 = 0, Micros in 0..=10_000_000;
     /// The distribution of latencies.
     latency: Latency = Latency::Uniform;
     /// The fraction of messages that are lost, in millionths.
