@@ -67,8 +67,7 @@ use schedule::Plan;
 use search::Situations;
 use slab::Slab;
 use std::cell::RefCell;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 pub use topology::FixedTopology;
@@ -149,8 +148,8 @@ struct Simulation {
     /// The random number streams of the members.
     streams: RandomStreams,
     /// The event queue, ordered by time and then by the order of scheduling.
-    event_queue: BinaryHeap<Reverse<(u64, u64, SimEvent)>>,
-    scheduled_count: u64,
+    /// Most new events are due soon, so a sorted queue moves fewer of them than a heap.
+    event_queue: VecDeque<(u64, SimEvent)>,
     events: u64,
     members: Vec<Member>,
     guests: Option<Arc<dyn GuestFactory>>,
@@ -168,7 +167,8 @@ struct Simulation {
     jobs: Slab<DiskJob>,
     new_jobs: Vec<Job>,
     relay_path: Vec<usize>,
-    effects: Effects,
+    /// The buffers that iterations reuse, unless an iteration is in progress.
+    effects: Option<Box<Effects>>,
     clients: Clients,
     checkers: Checkers,
     protocol: Rc<RefCell<Protocol>>,
@@ -221,8 +221,7 @@ impl Simulation {
         Self {
             now: 0,
             streams,
-            event_queue: BinaryHeap::new(),
-            scheduled_count: 0,
+            event_queue: VecDeque::new(),
             events: 0,
             summaries: vec![None; count],
             traced_terms: vec![Vec::new(); count],
@@ -234,7 +233,7 @@ impl Simulation {
             jobs: Slab::default(),
             new_jobs: Vec::new(),
             relay_path: Vec::new(),
-            effects: Effects::default(),
+            effects: None,
             clients: Clients::new(guests.as_ref().map(|guests| guests.clients())),
             checkers: Checkers::default(),
             protocol: Rc::new(Protocol::new(plan.settings.assumptions()).into()),
@@ -338,7 +337,7 @@ impl Simulation {
     fn run_events(&mut self) {
         while self.violation.is_none()
             && !self.has_converged
-            && let Some(Reverse((time, _, event))) = self.event_queue.pop()
+            && let Some((time, event)) = self.event_queue.pop_front()
         {
             self.now = time;
             self.events += 1;
@@ -357,8 +356,8 @@ impl Simulation {
     }
 
     fn schedule_at(&mut self, time: u64, event: SimEvent) {
-        self.scheduled_count += 1;
-        self.event_queue.push(Reverse((time, self.scheduled_count, event)));
+        let position = self.event_queue.partition_point(|(due, _)| *due <= time);
+        self.event_queue.insert(position, (time, event));
     }
 
     /// Processes one event from the queue.

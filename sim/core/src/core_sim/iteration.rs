@@ -177,7 +177,7 @@ impl Simulation {
         }
 
         let _scope = active_member::enter(member_idx);
-        let mut effects = std::mem::take(&mut self.effects);
+        let mut effects = self.effects.take().unwrap_or_default();
         let result = self.in_history_of(member_idx, |sim| {
             sim.members[member_idx].run_iteration(&mut effects, &mut sim.checkers)?;
             Ok(sim.check_member(member_idx)?)
@@ -197,7 +197,7 @@ impl Simulation {
         }
         self.schedule_jobs(member_idx);
         self.process_effects(member_idx, &mut effects);
-        self.effects = effects;
+        self.effects = Some(effects);
 
         if let Err(stop) = result {
             self.stop(member_idx, stop);

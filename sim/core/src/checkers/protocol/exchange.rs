@@ -151,8 +151,12 @@ impl Validator {
         let is_delay_over = millis(view.waited_ticks()) >= DELAY_TIMEOUTS_MAX * timeout;
 
         for &(peer, connection) in current {
-            let awaited = self.spec.members[me].connections[&peer].awaited.keys();
-            for from in awaited.copied().collect::<Vec<_>>() {
+            let awaited = &self.spec.members[me].connections[&peer].awaited;
+            if awaited.is_empty() {
+                continue;
+            }
+
+            for from in awaited.keys().copied().collect::<Vec<_>>() {
                 let sender = current.iter().find(|(id, _)| *id == from).map(|(_, sender)| sender);
                 if sender.is_some_and(|sender| sender.response_round >= connection.first_round) {
                     self.take(me, Action::ReceiveReport(from, peer))?;
