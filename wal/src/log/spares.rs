@@ -134,6 +134,9 @@ impl Spares {
         let mut pool = self.shared.pool();
         let mut surplus = Vec::new();
 
+        // If another file displaced the only one of a suitable size, each release would remove that
+        // one and create it again.
+        pool.files.sort_by_key(|spare| !quota.sizes.contains(&spare.file.len()));
         for spare in std::mem::take(&mut pool.files) {
             if pool.files.len() < count_min || pool.accepts(&*spare.file, quota) {
                 pool.files.push(spare);
@@ -494,6 +497,18 @@ mod tests {
             let bytes = disk.open(&name).and_then(|file| file.copy(0, 1024)).expect("read");
             assert!(bytes.iter().all(|byte| *byte == 0), "{name}");
         }
+    }
+
+    #[test]
+    fn oversized_spare_does_not_displace_suitable_one() {
+        let disk = SimDisk::new(1, SimDisk::inline_runner()).attach();
+        let spares = Spares::new(&[]);
+        for bytes in [8192, 1024] {
+            spares.shared.create_urgently(&*disk, bytes..=bytes).expect("made");
+        }
+
+        spares.take_surplus(&Quota { sizes: 512..=2048, total_bytes: 1024 }, 1);
+        assert_eq!(spares.sizes(), [1024]);
     }
 
     #[test]
