@@ -36,6 +36,7 @@ use holm_raft_core::NodeId;
 use std::future::{Future, pending};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -256,6 +257,9 @@ impl Link {
 
     /// Closes the current connection as a duplicate, but keeps reading its frames in flight.
     fn drain_current(&mut self) {
+        /// The time for the rest of a partly sent message, which is lost after that.
+        const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
         let Some(old) = self.current.take() else { return };
 
         // Sending fails only if the old connection has just ended.
@@ -263,7 +267,14 @@ impl Link {
 
         // Sending has consumed the sender, so a dummy fills its field.
         let (supersede, _) = oneshot::channel();
-        self.draining = Some(ActiveConnection { supersede, ..old });
+
+        // The keepalive now follows the new connection, and would never end a blocked write.
+        let limit = WRITE_TIMEOUT + self.shared.drain_timeout(&self.peer);
+        let drain = tokio::time::timeout(limit, old.future);
+        let timed_out = |_| CloseReason::Failed("a replaced connection did not drain".into());
+        let future = Box::pin(async move { drain.await.unwrap_or_else(timed_out) });
+
+        self.draining = Some(ActiveConnection { origin: old.origin, future, supersede });
         self.peer.record_duplicate();
     }
 
