@@ -14,7 +14,7 @@ use crate::config::time::millis;
 use holm_raft_core::probe::{self, Periodic, Probe};
 use holm_raft_core::{Announcement, Input, NodeId, PeerLink, Switch, bug};
 use holm_transport::{Adaptation, PathEstimate};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
 /// The number of ticks between two updates of the published timeouts.
@@ -40,6 +40,8 @@ pub(super) struct LinkMonitor {
     options: DriverOptions,
     links: BTreeMap<NodeId, PeerLink>,
     sent: BTreeMap<NodeId, SentAnnouncement>,
+    /// The peers that this member has ever told of a problem.
+    alarmed: BTreeSet<NodeId>,
     /// The latest tick at which data was in transit to or from a responsive peer.
     transmitted_at: Option<u64>,
     /// The target of the transfer by priority that was last logged.
@@ -194,8 +196,11 @@ impl LinkMonitor {
         let is_slow = announcement.sync_millis > Some(millis(cx.config.tick));
         let delays_election = leader.is_none() && is_slow && configuration.is_voter(cx.me);
         let candidates = self.links.keys().copied().filter(|_| delays_election);
-        let recipients =
-            voters.chain(leader).map(|member| member.node).chain(learners).chain(candidates);
+
+        // Whoever has heard of a problem must hear of its end, even if roles have changed since.
+        let alarmed = self.alarmed.clone();
+        let members = voters.chain(leader).map(|member| member.node);
+        let recipients = members.chain(learners).chain(candidates).chain(alarmed);
 
         // A peer that has forgotten the announcement assumes health, so a problem is repeated
         // often.
@@ -222,6 +227,10 @@ impl LinkMonitor {
             if cx.transport.send_urgent_control(node, message).is_err() {
                 cx.schedule.wake_next_tick();
                 continue;
+            }
+
+            if !announcement.can_follow {
+                self.alarmed.insert(node);
             }
 
             probe::emit(|| Probe::Periodic(Periodic::Announcement(node)));
