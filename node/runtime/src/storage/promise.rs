@@ -65,6 +65,11 @@ impl PromiseRecord {
         disk.sync_directory().map_err(storage_error)?;
         if self.files.contains(&promise) {
             raft.step(Input::MetadataSaved);
+
+            // A shorter promise has no effect any more, so a failed removal does no harm.
+            for shorter in self.files.extract_if(.., |millis| *millis < promise) {
+                let _ = disk.remove(&file_name(shorter));
+            }
         }
         Ok(())
     }
