@@ -505,6 +505,11 @@ impl Driver {
                 self.cx.schedule.on_change();
             }
 
+            // A restore replaces this core, and its successor would take the responses for its own.
+            if self.restoration.is_staged() {
+                output.control.clear();
+            }
+
             // A new leader's report goes ahead of its first entry, which saves a round trip.
             for (to, report) in output.control.drain(..) {
                 rollbacks::send_report(&self.cx, to.node, report);
