@@ -117,6 +117,7 @@ impl Progress {
             // full.
             ProgressState::Replicate { suspects_loss: true, .. } => true,
             ProgressState::Replicate { inflight, .. } => {
+                limit::record_usage(Limit::InflightAppends, || inflight.len());
                 !limit::is_hit(Limit::InflightAppends, inflight.len() >= window.appends_max)
             }
             ProgressState::Snapshot(_) => false,

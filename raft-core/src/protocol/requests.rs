@@ -151,6 +151,9 @@ impl Core {
         if self.is_witness() {
             return false;
         }
+
+        let total = || self.forwarded.proposals.len() + self.forwarded.reads.len();
+        limit::record_usage(Limit::ForwardedRequests, total);
         !limit::is_hit(Limit::ForwardedRequests, outstanding >= self.config.forwarded_requests_max)
     }
 

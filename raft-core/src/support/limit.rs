@@ -35,25 +35,35 @@ pub fn is_hit(limit: impl Into<&'static str>, is_hit: bool) -> bool {
     is_hit
 }
 
+/// Records how much of a bounded resource is in use, so that the simulator can detect a leak.
+#[inline]
+pub fn record_usage<T: TryInto<u64>>(limit: impl Into<&'static str>, amount: impl FnOnce() -> T) {
+    if let Some(hooks) = hooks() {
+        (hooks.on_usage)(limit.into(), amount().try_into().unwrap_or(u64::MAX));
+    }
+}
+
 /// Returns whether `amount` is at or above a limit.
 #[inline]
-pub fn is_reached<T: TryFrom<u64> + Ord>(
+pub fn is_reached<T: TryFrom<u64> + TryInto<u64> + Copy + Ord>(
     limit: impl Into<&'static str>,
     amount: T,
     real: T,
 ) -> bool {
     let name = limit.into();
+    record_usage(name, || amount);
     is_hit(name, amount >= value(name, real))
 }
 
 /// Returns whether `amount` is above a limit.
 #[inline]
-pub fn is_exceeded<T: TryFrom<u64> + Ord>(
+pub fn is_exceeded<T: TryFrom<u64> + TryInto<u64> + Copy + Ord>(
     limit: impl Into<&'static str>,
     amount: T,
     real: T,
 ) -> bool {
     let name = limit.into();
+    record_usage(name, || amount);
     is_hit(name, amount > value(name, real))
 }
 
@@ -64,6 +74,8 @@ pub struct Hooks {
     pub lowered: fn(&'static str) -> Option<u64>,
     /// Counts a hit.
     pub on_hit: fn(&'static str),
+    /// Records the amount that is compared with a limit.
+    pub on_usage: fn(&'static str, u64),
 }
 
 #[cfg(madsim)]

@@ -11,6 +11,7 @@ use crate::wire::frame::{FrameKind, Header, OVERHEAD_BYTES_MAX};
 use crate::wire::message;
 use crate::wire::message::Priority;
 use bytes::Bytes;
+use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{MemberId, Message, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -197,6 +198,7 @@ impl Queue {
     /// byte limit.
     fn push(&self, state: &mut QueueState, lane: Lane, item: Item) -> Result<(), DropReason> {
         let items = state.lane(lane);
+        limit::record_usage(Limit::QueueFrames, || items.count);
         let fits = items.bytes.saturating_add(item.bytes) <= self.limits.queue_bytes_max;
         if items.count >= self.limits.queue_frames_max || !fits {
             return Err(DropReason::QueueFull);

@@ -6,6 +6,7 @@ use crate::config::{Limits, Relaying};
 use crate::relay::table::RoutingTable;
 use crate::status::DropReason;
 use crate::wire::frame::Header;
+use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{NodeId, bug};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -56,6 +57,9 @@ impl RelayQuotas {
         let next = next_hop(table, from, header).ok_or(DropReason::NoWay)?;
 
         // Each source and destination have their own quota, so that no pair can starve the others.
+        let total = || self.pairs.values().map(|quota| quota.queued_bytes).sum::<usize>();
+        limit::record_usage(Limit::RelayQueueBytes, total);
+
         // The burst is one second's worth of bytes.
         let rate = self.limits.relay_bytes_per_second;
         let quota = self.pairs.entry((source, destination)).or_insert_with(|| Quota {

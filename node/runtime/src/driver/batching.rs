@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn proposals_wait_until_tick_or_full_batch() {
-        let budget = MemoryBudget::new(BATCH_PROPOSALS_MAX);
+        let budget = MemoryBudget::new(Limit::WaitingBytes, BATCH_PROPOSALS_MAX);
         let mut batching = Batcher::default();
         batching.proposals.push(proposal(&budget));
         assert!(batching.can_wait());
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn yielding_ends_when_quiet_or_at_limit() {
-        let budget = MemoryBudget::new(BATCH_PROPOSALS_MAX);
+        let budget = MemoryBudget::new(Limit::WaitingBytes, BATCH_PROPOSALS_MAX);
         let mut batching = Batcher::default();
         for (arrivals, expected) in [(0, QUIET_YIELDS), (5, 5 + QUIET_YIELDS), (99, YIELDS_MAX)] {
             batching.proposals = vec![proposal(&budget)];

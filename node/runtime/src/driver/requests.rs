@@ -470,7 +470,7 @@ impl PendingRequests {
             self.purged_at = cx.ticks();
             self.expire_requests(cx, cx.env.clock.now());
         }
-        limit::is_hit(Limit::WaitingRequests, self.count() + queued >= count_max)
+        limit::is_reached(Limit::WaitingRequests, self.count() + queued, count_max)
     }
 
     /// Fails the requests whose caller has timed out or disconnected, and removes them from the

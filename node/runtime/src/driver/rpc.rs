@@ -167,6 +167,9 @@ impl Rpc {
             return Err(CallError::TooLong);
         }
 
+        limit::record_usage(Limit::OutgoingCalls, || self.calls.len());
+        limit::record_usage(Limit::IncomingCalls, || self.serving.len());
+
         let calls = &mut self.calls;
         let calls_max = limit::value(Limit::OutgoingCalls, OUTGOING_CALLS_MAX);
         if is_bounded && calls.len() >= calls_max {

@@ -96,7 +96,11 @@ impl StateMonitor {
         }
 
         let elapsed_ms = |since: u64| (cx.ticks() - since) * millis(cx.config.tick);
-        cx.system.applier_busy_ms.store(elapsed_ms(self.idle_at), Ordering::Relaxed);
+
+        // The work may have begun just before the tick that first saw it.
+        let busy_ms = elapsed_ms(self.idle_at).saturating_sub(millis(cx.config.tick));
+        cx.system.applier_busy_ms.store(busy_ms, Ordering::Relaxed);
+
         if elapsed_ms(self.progressed_at) >= STALL_MS {
             self.stalled_at = cx.ticks();
         }

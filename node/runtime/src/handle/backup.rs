@@ -15,7 +15,7 @@ use crate::state::replica::frozen::Encoded;
 use crate::state::views::CancelOnDrop;
 use crate::storage::backup::{Backup, BackupWriter, NAMED_VERSION};
 use bytes::Bytes;
-use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::limit::Limit;
 use holm_raft_core::{Index, MemberId, bug};
 use holm_state::machine::STORE_NAME;
 use std::io::{self, ErrorKind, Write};
@@ -191,7 +191,6 @@ impl Handle {
     /// Returns a frozen copy of the state, and a reservation that excludes other backups.
     async fn copy_state(&self, options: ReadOptions) -> Result<(StateCopy, Reservation), Error> {
         let reservation = self.backups.budget.reserve(1);
-        limit::is_hit(Limit::Backups, reservation.is_none());
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::Backups.name() })?;
 
         let timeout = self.caller_timeout(options.timeout);

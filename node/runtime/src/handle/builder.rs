@@ -335,7 +335,7 @@ impl StartOptions {
         let settings = Settings { automatic_version, ..Settings::from_config(&config) };
         let clock = Arc::clone(&env.clock);
         let entropy = Arc::clone(&env.entropy);
-        let command_budget = MemoryBudget::new(config.waiting_bytes_max);
+        let command_budget = MemoryBudget::new(Limit::WaitingBytes, config.waiting_bytes_max);
         let cluster = config.cluster.clone();
         let join_server = JoinServer::new(&config);
 
@@ -356,7 +356,8 @@ impl StartOptions {
         } = start(config, env, policy, startup_status, self.driver_options, make_replica).await?;
 
         // A budget of 1 allows one backup at a time.
-        let backups = Arc::new(BackupState { cluster, member: me, budget: MemoryBudget::new(1) });
+        let budget = MemoryBudget::new(Limit::Backups, 1);
+        let backups = Arc::new(BackupState { cluster, member: me, budget });
         let watches_max = limit::value(Limit::Watches, self.watches_max);
         let shared = Shared {
             machine: self.machine,
@@ -373,7 +374,7 @@ impl StartOptions {
             system,
             command_budget,
             backups,
-            watch_budget: MemoryBudget::new(watches_max),
+            watch_budget: MemoryBudget::new(Limit::Watches, watches_max),
             no_old_member_until_ms: Arc::default(),
             metrics,
         };

@@ -10,7 +10,7 @@ use crate::state::reply::{AnyApplied, Applied, Proposer, RequestError};
 use crate::state::system::{Command, Reply};
 use bytes::Bytes;
 use holm_raft_core::bug;
-use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::limit::Limit;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -26,7 +26,6 @@ impl Handle {
     ) -> Result<AnyApplied, Error> {
         let pending = self.metrics.start_proposal(deadline.started_at);
         let reservation = self.command_budget.reserve(body.bytes().len());
-        limit::is_hit(Limit::WaitingBytes, reservation.is_none());
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::WaitingBytes.name() })?;
 
         // Count the command's growth against the store's size limit while it is in flight.

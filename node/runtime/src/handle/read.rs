@@ -15,7 +15,7 @@ use crate::handle::{Deadline, Handle, Node};
 use crate::state::reply::{AnyRead, ReadAttempt, RequestError, Watcher};
 use crate::state::system::{LogPosition, State};
 use holm_raft_core::Index;
-use holm_raft_core::limit::{self, Limit};
+use holm_raft_core::limit::Limit;
 use std::any::Any;
 use std::fmt;
 use std::future::poll_fn;
@@ -313,9 +313,12 @@ impl Handle {
 
     /// Like `request_error`, but also names a state machine that was busy for most of the wait.
     fn read_error(&self, deadline: &Deadline, failure: RequestError) -> Error {
+        /// Ordinary work can keep a state machine busy for a shorter time.
+        const BUSY_MIN: Duration = Duration::from_millis(100);
+
         let busy = Duration::from_millis(self.system.applier_busy_ms.load(Ordering::Relaxed));
         match self.request_error(deadline, failure) {
-            Error::Unavailable { waited } if busy > waited / 2 => {
+            Error::Unavailable { waited } if busy > BUSY_MIN.max(waited / 2) => {
                 Error::StateUnavailable { problem: StateProblem::Stalled }
             }
             error => error,
@@ -501,7 +504,6 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<Watch<S, R>, Error> {
         self.handle.require_data()?;
         let reservation = budget.reserve(1);
-        limit::is_hit(Limit::Watches, reservation.is_none());
         let reservation = reservation.ok_or(Error::Busy { limit: Limit::Watches.name() })?;
 
         let closure = Some(Closure { select: Box::new(select), last_index: None });

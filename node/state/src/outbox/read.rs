@@ -3,6 +3,7 @@
 
 use super::Outbox;
 use holm_raft_core::bug;
+use holm_raft_core::limit::{self, Limit};
 use serde::{Deserialize, Serialize};
 
 pub(super) const BATCH_EVENTS_MAX: usize = 1_000;
@@ -93,7 +94,9 @@ pub fn next_after<E: Clone>(outbox: &Outbox<E>, after: u64) -> Option<Result<Eve
 /// Returns the oldest unacknowledged events after the position `delivered`, if there are any.
 pub fn next_batch<E: Clone>(outbox: &Outbox<E>, delivered: u64) -> Option<Batch<E>> {
     let after = outbox.acknowledged.max(delivered);
-    let events: Vec<_> = events_after(outbox, after).take(BATCH_EVENTS_MAX).collect();
+    let events_max = limit::value(Limit::DeliveryBatchEvents, BATCH_EVENTS_MAX);
+    let events: Vec<_> = events_after(outbox, after).take(events_max).collect();
+    limit::is_hit(Limit::DeliveryBatchEvents, events.len() == events_max);
     if events.is_empty() {
         return None;
     }

@@ -38,6 +38,7 @@ limits! {
     FrameBytes = "frame_bytes_max",
     InboundFrames = "inbound_frames_max",
     QueueFrames = "queue_frames_max",
+    RelayQueueBytes = "relay_queue_bytes_max",
     WriteBatchBytes = "write_batch_bytes_max",
 
     // The log and the snapshots.
@@ -71,6 +72,7 @@ limits! {
     // The replicated tables.
     BranchChildren = "branch_children_max",
     Claims = "claims_max",
+    DeliveryBatchEvents = "delivery_batch_events_max",
     IdempotencyBytes = "idempotency_bytes_max",
     IdempotencyKeys = "idempotency_keys_max",
     IdempotencyRetention = "idempotency_retention",

@@ -6,6 +6,7 @@ use crate::config::stop::Stop;
 use crate::driver::memory_budget::MemoryBudget;
 use crate::handle::{Leadership, Node};
 use holm_raft_core::bug;
+use holm_raft_core::limit::Limit;
 use holm_state::outbox::read::{Batch, Gap, acknowledged, next_batch};
 use holm_state::{Outbox, StateMachine, StateResult};
 use std::future::poll_fn;
@@ -46,7 +47,7 @@ impl<S: StateMachine> Node<S> {
     {
         let delivery: Delivery<S, E> = Delivery {
             node: self.clone(),
-            watch_budget: MemoryBudget::new(1),
+            watch_budget: MemoryBudget::new(Limit::Watches, 1),
             select: self.outbox_selector(select),
             acknowledgement: Box::new(acknowledge),
             handler: Box::new(move |batch| -> HandlerFuture { Box::pin(handler(batch)) }),
