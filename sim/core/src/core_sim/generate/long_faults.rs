@@ -13,6 +13,8 @@ const USUAL_DURATION: RangeInclusive<u64> = 5 * SECOND..=4 * MINUTE;
 const RARE_DURATION: RangeInclusive<u64> = 5 * MINUTE..=2 * HOUR;
 const RARE_DURATION_ONE_IN: u64 = 16;
 const TOTAL_FAILURE_ONE_IN: u64 = 3;
+/// A backoff takes minutes to outgrow the bound of a failover. Time without a leader is cheap.
+const TOTAL_FAILURE_DURATION: RangeInclusive<u64> = 4 * MINUTE..=30 * MINUTE;
 
 /// The most rounds of requests during the faults.
 const ROUNDS_MAX: u64 = 32;
@@ -31,8 +33,10 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     plan.settings.heartbeat_ticks = HEARTBEAT_TICKS;
 
     let begins_at = plan.settings.faults_end;
+    let is_total = random.one_in(TOTAL_FAILURE_ONE_IN);
     let is_rare = random.one_in(RARE_DURATION_ONE_IN);
-    let lasting = random.logarithmic(if is_rare { RARE_DURATION } else { USUAL_DURATION });
+    let usual = if is_total { TOTAL_FAILURE_DURATION } else { USUAL_DURATION };
+    let lasting = random.logarithmic(if is_rare { RARE_DURATION } else { usual });
 
     // An outage requires no progress while other faults last, so it must follow them.
     for (time, step) in &mut plan.steps {
@@ -41,7 +45,11 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
         }
     }
 
-    add_faults(plan, begins_at, lasting, random);
+    if is_total {
+        fail_all(plan, begins_at, lasting, random);
+    } else {
+        fail_minority(plan, begins_at, lasting, random);
+    }
     add_requests(plan, begins_at, lasting, random);
 
     let outage_at = begins_at + lasting + 1;
@@ -77,21 +85,21 @@ fn add_requests(plan: &mut Plan, begins_at: u64, lasting: u64, random: &mut Rand
     }
 }
 
-/// Adds the faults of a minority or, in some plans, of all members.
-fn add_faults(plan: &mut Plan, begins_at: u64, lasting: u64, random: &mut Random) {
-    if random.one_in(TOTAL_FAILURE_ONE_IN) {
-        let kind = random.pick::<fn(u64, u64) -> Action>(&[
-            |member, lasting| Action::Isolate { member, lasting },
-            |member, lasting| Action::Stall { member, lasting },
-            |member, lasting| Action::SlowStart { member, lasting },
-            |member, lasting| Action::Pause { member, lasting },
-        ]);
-        for member in 1..=plan.settings.members {
-            plan.add(begins_at, kind(member, lasting));
-        }
-        return;
+/// Gives all members the same fault.
+fn fail_all(plan: &mut Plan, begins_at: u64, lasting: u64, random: &mut Random) {
+    let kind = random.pick::<fn(u64, u64) -> Action>(&[
+        |member, lasting| Action::Isolate { member, lasting },
+        |member, lasting| Action::Stall { member, lasting },
+        |member, lasting| Action::SlowStart { member, lasting },
+        |member, lasting| Action::Pause { member, lasting },
+    ]);
+    for member in 1..=plan.settings.members {
+        plan.add(begins_at, kind(member, lasting));
     }
+}
 
+/// Adds faults that a majority survives.
+fn fail_minority(plan: &mut Plan, begins_at: u64, lasting: u64, random: &mut Random) {
     for mut fault in plan.sample_outage(random) {
         fault.is_persistent = false;
         fault.action = fault.action.with("lasting", lasting);

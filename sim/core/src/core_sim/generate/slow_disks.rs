@@ -85,7 +85,7 @@ fn replace_faults(plan: &mut Plan, random: &mut Random) {
 fn slow_down(plan: &mut Plan, latency: u64, random: &mut Random) {
     use Selection::{All, Leader, Mixed, NeededVoter, Single};
 
-    match random.pick(&[All, All, Mixed, Mixed, Leader, Leader, Single, NeededVoter]) {
+    match random.pick(&[All, All, Mixed, Mixed, Leader, Leader, Single, NeededVoter, NeededVoter]) {
         All => {
             for member in 1..=plan.settings.members {
                 plan.add(0, Action::SlowDisk { member, micros: latency });
@@ -101,9 +101,12 @@ fn slow_down(plan: &mut Plan, latency: u64, random: &mut Random) {
         }
         NeededVoter => {
             let voters = plan.settings.voters;
-            let quorum = voters / 2 + 1;
-            plan.add(0, Action::SlowDisk { member: quorum, micros: latency });
-            for member in quorum + 1..=voters {
+
+            // A witness is the hardest case, because it can't end the wait by winning the election.
+            let member = plan.witness().unwrap_or(voters);
+            plan.add(0, Action::SlowDisk { member, micros: latency });
+
+            for member in 1..=(voters - 1) / 2 {
                 let pause = Action::Pause { member, lasting: 0 };
                 plan.steps.push((
                     PAUSE_TICKS * plan.settings.tick,
