@@ -1,5 +1,6 @@
 //! The command line of `holm-sim`.
 
+mod campaign;
 #[cfg(madsim)]
 mod couriers;
 mod experiment;
@@ -25,6 +26,9 @@ pub(crate) struct Cli {
 enum Command {
     #[command(flatten)]
     Shared(cli::Command<AnySimulator>),
+    /// Run new seeds of all simulators, and a search, for a given time; save a shrunk schedule for
+    /// each failure, and exit with 1 if there is one.
+    Campaign(campaign::Campaign),
     /// Run a coverage-guided search for a failing schedule (core simulator only); exit with 1 if
     /// one is found.
     Search {
@@ -118,6 +122,7 @@ impl Cli {
     pub(crate) fn run(self) -> CommandResult {
         match self.command {
             Command::Shared(command) => command.run(),
+            Command::Campaign(campaign) => campaign.run(),
             Command::Search { seed, runs, jobs, out } => search::search(seed, runs, jobs, &out),
             #[cfg(madsim)]
             Command::Couriers { seeds } => couriers::sweep(seeds),

@@ -166,3 +166,17 @@ fn timed_fault_of_the_leader_hits_the_leader() {
         assert!(outcome.trace.text().contains("stall member=2 for=100ms (2)"), "{file}");
     }
 }
+
+#[test]
+fn removed_scenarios_run_together_as_steps() {
+    let settings =
+        "set events on\nset rolling_upgrade on\nset separate_clusters on\nset staged_restore on";
+    let text = format!("{}{settings}", include_str!("schedules/node.schedule"));
+    let schedule = AnySchedule::parse(&text).expect("it is valid");
+    let outcome = schedule.run(Tracing::Off).expect("it is built");
+
+    assert_eq!(outcome.violation, None);
+    for keyword in ["publish", "upgrade", "split", "restore"] {
+        assert!(outcome.coverage.happened.contains_key(keyword), "{keyword}");
+    }
+}

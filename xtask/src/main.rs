@@ -55,7 +55,7 @@ enum Task {
         #[arg(long, default_value_t = 60)]
         seconds: u64,
     },
-    /// Run many seeds in the core simulator and the node simulator.
+    /// Run a number of seeds in both simulators. `cargo sim campaign` runs for a given time.
     Campaign {
         /// Seeds for the core simulator; 0 skips it.
         #[arg(long, default_value_t = 10_000)]

@@ -8,7 +8,7 @@ mod sweep;
 
 use clap::{Args, Subcommand, ValueEnum};
 pub use simulator::{RunOptions, Simulator};
-pub use single::{print, silence_panics};
+pub use single::{print, save_schedule, silence_panics};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -106,6 +106,22 @@ fn special_values_of_old_files_become_words() {
 }
 
 #[test]
+fn removed_scenarios_become_steps() {
+    for (setting, keyword) in [
+        ("events", " publish "),
+        ("rolling_upgrade", " upgrade "),
+        ("separate_clusters", " split "),
+        ("STAGED_RESTORE", " restore "),
+    ] {
+        let converted = parse(&format!("{NODE}set {setting} on"));
+        assert!(converted.text().contains(keyword), "{setting}");
+        assert_eq!(parse(&converted.text()), converted);
+        assert_eq!(parse(&format!("{NODE}set {setting} off")), parse(NODE));
+    }
+    assert_eq!(parse(&format!("{NODE}set scenario long-faults")), parse(NODE));
+}
+
+#[test]
 fn released_interface_is_for_old_files_and_few_seeds() {
     let is_released = |text: String| text.contains("set interface released");
     let seeds = (0..320).filter(|seed| is_released(AnySchedule::core(*seed, Mode::Within).text()));
@@ -150,6 +166,7 @@ fn errors_name_line_cause_and_fix() {
         (CORE, "at 1s cut from=leader to=2 for=1s", "write two ids, or two roles"),
         (NODE, "link from=1 to=4", "members are 1 to 3"),
         (NODE, "link from=2 to=1 bandwidth=8Mb/s", "with its unit (B/s, kB/s, MB/s)"),
+        (NODE, "at 1s restore file=backup mistake=none", "write it once, at 0s"),
         (NODE, "at 1s watch client=1 count=1001 via=1", "write at most 1000"),
         (COURIERS, "at 1s restore cluster=1", "write `harbour` or `plant`"),
         (COURIERS, "at 1s kill cluster=plant member=leader for=1s", "write ids and `for`"),

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The distance between the first seeds of two parallel searches.
-const SEED_SPACING: u64 = 1_000_000_000;
+pub(super) const SEED_SPACING: u64 = 1_000_000_000;
 
 /// Runs up to `runs` schedules in `jobs` parallel searches, and writes the first failing schedule
 /// to `out`.

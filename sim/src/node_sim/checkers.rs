@@ -2,6 +2,8 @@
 
 pub(crate) mod blocking;
 pub(crate) mod committed_log;
+pub(crate) mod confirmations;
+pub(crate) mod events;
 pub(crate) mod features;
 pub(crate) mod hold_time;
 pub(crate) mod initial_version;

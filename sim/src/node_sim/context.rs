@@ -11,7 +11,9 @@ pub(crate) mod configurations;
 pub(crate) mod disturbances;
 pub(crate) mod findings;
 pub(crate) mod limits;
+pub(crate) mod running;
 pub(crate) mod state_faults;
+pub(crate) mod usage;
 
 use crate::common::excuse;
 use crate::common::outcome::Tracing;

@@ -6,11 +6,12 @@ mod crash_points;
 mod data_loss;
 mod joining;
 mod links;
-mod long_faults;
 mod machines;
 mod operators;
 pub(crate) mod outages;
+mod split;
 mod state_machines;
+mod upgrades;
 
 use crate::common::random::Random;
 use crate::node_sim::context::cluster;
@@ -18,7 +19,7 @@ use crate::node_sim::context::findings::{
     count_action, has_violation, now, trace_event, with_trace,
 };
 use crate::node_sim::schedule::{Action, Class, Plan, StateFault, Step, streams};
-use crate::node_sim::world::member::Member;
+use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::network::Net;
 use crate::trace::TraceEvent;
 use madsim::task::spawn_local;
@@ -44,6 +45,9 @@ pub(crate) struct Nemesis {
     is_operating: Rc<Cell<bool>>,
     /// The number of actions in progress that belong to no outage.
     transient_faults: Rc<Cell<u64>>,
+    is_in_outage: Rc<Cell<bool>>,
+    /// The latest time until which a fault is scheduled to last, in microseconds.
+    scheduled_until: Rc<Cell<u64>>,
     /// The latest time at which links or processes may have changed, in microseconds, or 0.
     pub(crate) disturbed_at: Rc<Cell<u64>>,
 }
@@ -65,6 +69,8 @@ impl Nemesis {
             random,
             is_operating: Rc::default(),
             transient_faults: Rc::default(),
+            is_in_outage: Rc::default(),
+            scheduled_until: Rc::default(),
             disturbed_at: Rc::default(),
         }
     }
@@ -101,8 +107,26 @@ impl Nemesis {
         sleep_until(self.started + Duration::from_micros(planned.time)).await;
         planned.step.resolve_roles(cluster::leader());
 
+        self.prolong_faults(planned.step.action.duration().unwrap_or(0));
+        self.as_transient_fault(self.clone().inject(planned)).await;
+    }
+
+    /// Records that a fault will last for this many more microseconds.
+    fn prolong_faults(&self, micros: u64) {
+        self.scheduled_until.update(|until| until.max(now().saturating_add(micros)));
+    }
+
+    /// Returns whether the caller's transient fault, which affects `member`, is the only fault.
+    fn is_only_fault(&self, member: &Member) -> bool {
+        self.transient_faults.get() == 1
+            && !self.is_in_outage.get()
+            && configured(&self.members).all(|other| other.node == member.node || other.is_formed())
+    }
+
+    /// Awaits a fault. Meanwhile no outage begins, and the time for a failover does not count.
+    async fn as_transient_fault(&self, fault: impl Future<Output = ()>) {
         self.transient_faults.update(|count| count + 1);
-        self.clone().inject(planned).await;
+        fault.await;
         self.transient_faults.update(|count| count - 1);
         self.disturbed_at.set(now());
     }
@@ -115,23 +139,29 @@ impl Nemesis {
 
         let planned = &planned;
         let action = &planned.step.action;
-        let loses_data = matches!(
-            action,
-            Action::Wipe { .. }
-                | Action::IgnoreSyncs { .. }
-                | Action::CorruptLog { .. }
-                | Action::FlipBit { .. }
-                | Action::MisdirectWrite { .. }
-        );
-
-        match action.class() {
-            _ if matches!(action, Action::CrashPoint { .. }) => {
-                self.crash_between_steps(planned).await
+        match *action {
+            Action::CrashPoint { .. } => self.crash_between_steps(planned).await,
+            Action::CrashAfter { operations, .. } => self.crash_after(planned, operations).await,
+            Action::Split { cause, .. } => self.split(planned, cause).await,
+            Action::Upgrade { release, state_version, .. } => {
+                self.upgrade(planned, release, state_version).await
             }
+            // The founders have staged the file before the first step.
+            Action::Restore { .. } => planned.record_begin(),
+            Action::Wipe { .. }
+            | Action::IgnoreSyncs { .. }
+            | Action::CorruptLog { .. }
+            | Action::FlipBit { .. }
+            | Action::MisdirectWrite { .. } => self.inject_data_loss(planned).await,
             _ if let Some((fault, member)) = StateFault::of(action) => {
                 self.inject_state_fault(fault, member).await
             }
-            _ if loses_data => self.inject_data_loss(planned).await,
+            _ => self.inject_by_class(planned).await,
+        }
+    }
+
+    async fn inject_by_class(&self, planned: &Planned) {
+        match planned.step.action.class() {
             Class::Link => self.inject_link_fault(planned).await,
             Class::Process => self.inject_process_fault(planned).await,
             Class::Disk => self.inject_disk_fault(planned).await,

@@ -19,8 +19,8 @@ use crate::node_sim::context::findings::{
 use crate::node_sim::context::{RunState, conditions, configurations, findings, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::scenarios::{
-    address_change, divergence, events, first_use, idle_expiry, old_cluster, rolling_upgrade,
-    site_failures, slow_disks, split, stability, staged_restore, steady_state,
+    address_change, as_new, divergence, idle_expiry, site_failures, slow_disks, stability,
+    steady_state,
 };
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
 use crate::node_sim::workloads::clients::{NodeClient, Observations};
@@ -29,8 +29,8 @@ use crate::node_sim::world::health;
 use crate::node_sim::world::host::switch_off;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::{LinkSecurity, Net, RelayFaults};
-use crate::node_sim::world::older_builds;
 use crate::node_sim::world::register::Register;
+use crate::node_sim::world::{older_builds, origin};
 use crate::node_sim::{context, workloads};
 use crate::trace::{Place, TraceEvent, VERSION};
 use holm_raft_core::probe;
@@ -44,7 +44,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The simulated time that a run may take beyond the times in its plan.
-const EXTRA_TIME: Duration = Duration::from_secs(600);
+const EXTRA_TIME: Duration = Duration::from_secs(1_200);
+/// The most recovery timeouts that a run may take in total.
+const RECOVERY_STEPS_MAX: u64 = 20;
 /// The timeout for forming the cluster.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// The durations of a name lookup in wide-area runs.
@@ -131,10 +133,12 @@ fn run_on_current_thread(plan: &Plan) {
         let mut runtime = Runtime::with_seed_and_config(settings.seed, config);
 
         // A backstop for runs that hang. `recovery_timeout` applies to each step of the recovery.
-        let planned = Duration::from_micros(settings.faults_end + 3 * settings.recovery_timeout);
+        let planned = Duration::from_micros(
+            settings.faults_end + RECOVERY_STEPS_MAX * settings.recovery_timeout,
+        );
         let durations = plan.steps.iter().filter_map(|(_, step)| step.action.duration());
         let fault_time: Duration = durations.map(Duration::from_micros).sum();
-        runtime.set_time_limit(planned + fault_time + EXTRA_TIME);
+        runtime.set_time_limit(planned + 2 * fault_time + EXTRA_TIME);
         runtime.block_on(simulate(plan));
     });
 }
@@ -164,8 +168,6 @@ async fn simulate(plan: &Plan) {
     }
     check_disks(plan, &members);
 
-    // Even an excused violation has ended the run early, and has left its clients running.
-    let is_complete = !has_violation();
     site_failures::excuse_documented_limit(plan, &members);
 
     Findings::with(|findings| findings.coverage.count_pairs());
@@ -173,18 +175,6 @@ async fn simulate(plan: &Plan) {
     context::limits::count_groups(plan);
 
     switch_off(members.iter().map(|member| &member.host)).await;
-    if plan.settings.rolling_upgrade && is_complete {
-        rolling_upgrade::check(plan.settings.seed).await;
-    }
-    if plan.settings.staged_restore && is_complete && !has_violation() {
-        staged_restore::check(plan.settings.seed).await;
-    }
-    if plan.settings.events && is_complete && !has_violation() {
-        events::check(plan.settings.seed).await;
-    }
-    if plan.settings.separate_clusters && is_complete && !has_violation() {
-        split::check(plan.settings.seed).await;
-    }
     Findings::with(|findings| findings.micros = findings::now());
 }
 
@@ -208,8 +198,10 @@ async fn run_phases(
     observations: &Rc<Observations>,
 ) {
     let settings = &plan.settings;
-    old_cluster::prepare(&plan, members).await;
-    wait_until_formed(&plan, members).await;
+    origin::prepare(&plan, members).await;
+    if !settings.faults_during_formation {
+        wait_until_formed(&plan, members).await;
+    }
 
     trace_event(|| TraceEvent::Phase { phase: "safety" });
     let started = Instant::now();
@@ -227,6 +219,7 @@ async fn run_phases(
     let nemesis = Nemesis::new(plan, net, Rc::clone(members), started);
     spawn_local(nemesis.clone().readmit_members());
     spawn_local(nemesis.clone().monitor_state_machines());
+    spawn_local(nemesis.clone().upgrade_outdated_members());
     let copies = spawn_local(nemesis.clone().monitor_copies());
     nemesis.run().await;
     older_builds::upgrade_all(members);
@@ -239,6 +232,11 @@ async fn run_phases(
     workloads::check_at_end(&nemesis.plan, &nemesis.net, members).await;
     check_final_state(members, observations).await;
     copies.abort();
+    claims::clear();
+
+    if nemesis.plan.settings.mode == Mode::Within {
+        as_new::check(&nemesis).await;
+    }
     run_closing_scenarios(&nemesis).await;
 }
 
@@ -259,7 +257,6 @@ async fn run_scenario(nemesis: &Nemesis) {
         Scenario::SlowDisks => nemesis.check_slow_disks().await,
         Scenario::DiskSlowsDown => nemesis.check_disk_slowdown().await,
         Scenario::Throughput => nemesis.check_throughput().await,
-        Scenario::LongFaults => nemesis.check_long_faults().await,
     }
 }
 
@@ -308,8 +305,12 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
         |period, phase| plan.settings.mode == Mode::Within && plan.settings.seed % period == phase;
     check_disks(plan, members);
 
+    // The scenarios' bounds assume ticks of the usual length.
+    if plan.has_long_ticks() {
+        return;
+    }
+
     if plan.is_wide_area() {
-        claims::clear();
         let monitor = spawn_local(nemesis.clone().monitor_working_disks());
         stability::check(plan, members).await;
         monitor.abort();
@@ -332,22 +333,18 @@ async fn run_closing_scenarios(nemesis: &Nemesis) {
     if is_selected(11, 4) && plan.settings.disk_high <= Settings::default().disk_high {
         steady_state::check(nemesis).await;
     }
-    if is_selected(4, 2) {
+    if is_selected(16, 2) {
         address_change::check(plan, members).await;
     }
-    if is_selected(8, 3) {
-        first_use::check(nemesis).await;
-    }
     // The scenario needs clock entries that are frequent compared with its TTL.
-    if is_selected(1, 0) && plan.settings.tick <= IDLE_EXPIRY_TICK_MICROS_MAX {
+    if is_selected(2, 0) && plan.settings.tick <= IDLE_EXPIRY_TICK_MICROS_MAX {
         idle_expiry::check(members).await;
     }
 
-    claims::clear();
-    if is_selected(5, 1) {
+    if is_selected(7, 1) {
         nemesis.check_disk_health().await;
     }
-    if is_selected(3, 0) {
+    if is_selected(5, 0) {
         nemesis.fail_while_tolerated().await;
     }
     if plan.witness().is_some() {
@@ -383,7 +380,11 @@ fn trace_header(plan: &Plan) {
 /// timeout.
 async fn wait_until_formed(plan: &Plan, members: &[Member]) {
     let members = &members[..usize::try_from(plan.founders()).expect("small value")];
-    let timeout = if plan.is_wide_area() { 3 * FORMATION_TIMEOUT } else { FORMATION_TIMEOUT };
+    let timeout = if plan.is_wide_area() || plan.has_long_ticks() {
+        3 * FORMATION_TIMEOUT
+    } else {
+        FORMATION_TIMEOUT
+    };
 
     // A founder whose database is rightly refused starts again, and so does the formation.
     loop {
@@ -418,7 +419,7 @@ async fn check_final_state(members: &[Member], observations: &Observations) {
             return report!("liveness", "member {} serves no read", member.node);
         };
 
-        old_cluster::check_import(member.node, &state);
+        origin::check_import(member.node, &state);
         check_exactly_once(member, &state, observations);
 
         // `lost` counts the frames that the member discarded, by reason.

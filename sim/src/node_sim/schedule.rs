@@ -4,6 +4,7 @@
 
 pub(crate) mod call;
 mod generate;
+mod removed;
 mod scenario;
 mod settings;
 mod sites;
@@ -18,7 +19,9 @@ pub(crate) use crate::common::schedule::Class;
 use crate::common::schedule::settings::AnySettings;
 use crate::common::schedule::shrink::Schedule;
 use crate::common::schedule::{Mode, Site, step, summarize};
-pub(crate) use action::{Action, BatchApi, StateFault};
+pub(crate) use action::{
+    Action, BatchApi, Release, SplitCause, StagedFile, StagingMistake, StateFault,
+};
 use holm_runtime::PublicKey;
 use holm_runtime::topology::{Island, Link, Member, Topology};
 use holm_sim_core::node_schedule::action;
@@ -29,6 +32,11 @@ pub(crate) use settings::{Settings, Voters};
 use std::collections::BTreeSet;
 
 pub(crate) type Step = step::Step<Action>;
+
+/// The newest version of the simulated state machine.
+pub(crate) const STATE_VERSION: u32 = 3;
+/// The shortest tick of the runs with faults of minutes or hours, in microseconds.
+const LONG_TICK: u64 = 200_000;
 
 /// Everything that determines a run of the node simulator.
 ///
@@ -191,7 +199,6 @@ impl Plan {
     }
 
     /// Returns whether a member keeps its log in memory, which the last `in_memory` founders do.
-    #[cfg(madsim)]
     pub(crate) const fn is_in_memory(&self, member: u64) -> bool {
         let founders = self.founders();
         member <= founders && member > founders.saturating_sub(self.settings.in_memory)
@@ -217,6 +224,32 @@ impl Plan {
         self.settings.wide_area
     }
 
+    /// Returns whether the members' ticks are so long that minutes are cheap to simulate.
+    pub(crate) const fn has_long_ticks(&self) -> bool {
+        self.settings.tick >= LONG_TICK
+    }
+
+    /// Returns whether any step has the action with this keyword.
+    pub(crate) fn has_action(&self, keyword: &str) -> bool {
+        self.steps.iter().any(|(_, step)| step.action.keyword() == keyword)
+    }
+
+    /// Returns the fields of each `restore` step. A valid plan has at most one.
+    pub(crate) fn restores(&self) -> impl Iterator<Item = (StagedFile, StagingMistake)> {
+        self.steps.iter().filter_map(|(_, step)| match step.action {
+            Action::Restore { file, mistake } => Some((file, mistake)),
+            _ => None,
+        })
+    }
+
+    /// Returns the interval at which a monitor samples the members.
+    #[cfg(madsim)]
+    pub(crate) fn sample_interval(&self) -> std::time::Duration {
+        const MICROS_MIN: u64 = 100_000;
+
+        std::time::Duration::from_micros(MICROS_MIN.max(2 * self.settings.tick))
+    }
+
     /// Returns whether every two members have a direct link, so that none needs a relay.
     pub(crate) fn is_full_mesh(&self) -> bool {
         let members = self.settings.members;
@@ -227,7 +260,7 @@ impl Plan {
     pub(crate) fn uses_databases(&self) -> bool {
         // A simulated database crashes at random, which would spoil a measurement.
         self.settings.mode == Mode::Within
-            && matches!(self.settings.scenario, Scenario::Mixed | Scenario::LongFaults)
+            && self.is_mixed()
             && Random::new(self.settings.seed, streams::USES_DATABASES).one_in(3)
     }
 
@@ -248,10 +281,8 @@ impl Schedule for Plan {
         "related_limits",
         "adversarial_databases",
         "older_builds",
-        "staged_restore",
-        "events",
-        "rolling_upgrade",
-        "separate_clusters",
+        "faults_during_formation",
+        "varied_timeouts",
         "relays_lose",
         "relays_duplicate",
         "relays_reorder",

@@ -5,6 +5,7 @@ pub(crate) mod backups;
 mod batches;
 pub(crate) mod claims;
 pub(crate) mod clients;
+pub(crate) mod events;
 mod leaders;
 mod lifetimes;
 pub(crate) mod load;
@@ -25,11 +26,12 @@ use crate::checkers::reads::ReadMethod;
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::findings::count_action;
 use crate::node_sim::schedule::call::{Call, CallKind};
-use crate::node_sim::schedule::{Action, Plan};
+use crate::node_sim::schedule::{Action, Plan, STATE_VERSION};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::Net;
 use crate::node_sim::world::register::Change;
 use clients::{ClientSession, NodeClient};
+use std::time::Duration;
 
 impl NodeClient {
     /// Performs a request. Some actions drive several workloads at once. Here and in all workloads,
@@ -56,10 +58,19 @@ impl NodeClient {
             Action::UpdateSession { at, .. } => self.update_session(at).await,
             Action::LogOut { at, .. } => self.log_out(at).await,
             Action::RotateKeys { at, .. } => {
-                tokio::join!(self.rotate_keys(at), self.use_new_version(number, at));
+                // Successive requests cycle through the versions, starting at 1.
+                let version = number % u64::from(STATE_VERSION) + 1;
+                tokio::join!(self.rotate_keys(at), self.use_version(number, version, at));
             }
             Action::BackUp { at, .. } => {
                 tokio::join!(self.back_up(at), self.request_snapshot(at), self.verify(at));
+            }
+            Action::RaiseVersion { state_version, at, .. } => {
+                self.use_version(number, state_version, at).await
+            }
+            Action::Publish { count, at, .. } => self.publish(number, count, at).await,
+            Action::Subscribe { count, timeout, at, .. } => {
+                self.subscribe(count, Duration::from_millis(timeout), at).await
             }
             _ => unreachable!("only requests have a client"),
         }
@@ -98,6 +109,9 @@ pub(crate) async fn check_at_end(plan: &Plan, net: &Net, members: &[Member]) {
             return store::check_at_end(members).await;
         }
 
+        if plan.has_action("publish") {
+            events::check_at_end(members).await;
+        }
         upgrades::check_at_end(members).await;
         Box::pin(remote::check_at_end(plan.settings.seed, members)).await;
         proposals::check_at_end(members).await;

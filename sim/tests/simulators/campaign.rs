@@ -115,3 +115,14 @@ fn slurm_script_reports_missing_binary() {
     assert!(!output.status.success() && output_text(&output).contains("the holm-sim binary"));
     assert!(manifest("slurm.sh").starts_with("#!/bin/sh\n#SBATCH "));
 }
+
+#[test]
+fn timed_campaign_runs_every_part_and_names_its_seeds() {
+    let output = sim(&["campaign", "--time", "0s", "--seed", "5"].map(String::from));
+    let text = output_text(&output);
+
+    assert!(output.status.success(), "{text}");
+    for expected in ["core: 1 runs", "seeds 5..6\n", "search: 1 runs", "\n0 failing\n"] {
+        assert!(text.contains(expected), "{text}");
+    }
+}

@@ -3,6 +3,7 @@
 use super::schedule;
 use super::{CommandResult, Form, ScheduleSource, Simulator, ViewSource, compare_traces};
 use crate::common::schedule::file::ScheduleFile;
+use crate::common::schedule::shrink::Shrunk;
 use crate::trace::Trace;
 use crate::view::page;
 use crate::{Outcome, Tracing};
@@ -95,8 +96,12 @@ pub(super) fn regress(
 
     let name = format!("{}-{}.schedule", shrunk.checker.replace(' ', "-"), original.seed());
     let subdirectory = if original.is_core() { "" } else { "node" };
-    let path = directory.join(subdirectory).join(name);
+    save_schedule(&shrunk, &directory.join(subdirectory).join(name))?;
+    Ok(ExitCode::SUCCESS)
+}
 
+/// Writes a shrunk schedule with its violation as a comment, and prints its path and its summary.
+pub fn save_schedule(shrunk: &Shrunk<impl ScheduleFile>, path: &Path) -> Result<(), String> {
     // The header must stay first, because it identifies the simulator.
     let text = shrunk.plan.text();
     let (header, rest) = text.split_once('\n').unwrap_or((&text, ""));
@@ -104,11 +109,11 @@ pub(super) fn regress(
     let contents = format!("{header}\n# {}: {message}\n{rest}", shrunk.checker);
 
     let created = path.parent().map_or(Ok(()), std::fs::create_dir_all);
-    created.and_then(|()| std::fs::write(&path, contents)).map_err(|error| {
+    created.and_then(|()| std::fs::write(path, contents)).map_err(|error| {
         format!("writing {} failed: {error}; choose a writable directory", path.display())
     })?;
     println!("{}: {}", path.display(), shrunk.plan.summary());
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn exit_code(outcome: &Outcome) -> ExitCode {

@@ -116,6 +116,12 @@ excuses! {
     UnknownWitness: "docs/guide/members.md",
         "The witness is new or has a new key, and the returning member reaches no data member \
          without it";
+    OutdatedReturn: "docs/reference/compatibility.md",
+        "A voter that returns just as the feature's first entry is being applied may instead stop";
+    UnseenFounder: "docs/reference/library.md", "That founder stops if its build is too old.";
+    LateCall: "node/runtime/src/driver/listening.rs", "reports a cluster that calls too late";
+    UnnamedBackup: "docs/reference/library.md",
+        "The first program that loads such data claims the storage.";
     ChangePending: "node/runtime/src/cluster/members.rs", "Another change is in progress";
     NoPreVote: "raft-core/src/vocabulary/config.rs",
         "so that a member that rejoins after a partition does not disrupt the cluster";

@@ -14,8 +14,8 @@ use super::schedule::actions::AnyAction;
 use super::schedule::step::{LEADER, Naming, Step};
 use super::schedule::value::FieldType;
 
-/// The election timeouts that a failover may take: seven until a leader with a stalled disk steps
-/// down, two to activate the witness, and two for each of eight elections, because votes can split.
+/// The election timeouts that a failover may take: five until a leader with a stalled disk steps
+/// down, two to activate the witness, and two for each of nine elections, because votes can split.
 pub const FAILOVER_TIMEOUTS: u64 = 25;
 /// The election timeouts for which progress must continue, because a faulty member disrupts the
 /// others only once its own timer has expired.

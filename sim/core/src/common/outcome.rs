@@ -144,7 +144,8 @@ fn install_panic_hook() {
             }
 
             // madsim reports its time limit and deadlocks between two tasks, on no machine.
-            let location = info.location().filter(|location| !location.file().contains("madsim"));
+            let is_in_madsim = |file: &str| file.contains("madsim-") && file.contains("/src/sim/");
+            let location = info.location().filter(|location| !is_in_madsim(location.file()));
             let member = location.and_then(|_| active_member::name());
             PANIC_SITE.set(Some(PanicSite { location: location.map(ToString::to_string), member }));
         }));

@@ -40,6 +40,8 @@ actions! {
     Link "stay-cut" StayCut { a, b } [NeverPersists]
     /// Makes all relays drop every frame, while they still advertise their links.
     Link "drop-relayed" DropRelayed { lasting } [Scripted, NeverPersists]
+    /// Makes the receiver of events refuse every batch.
+    Link "fail-receiver" FailReceiver { lasting } [Scripted, NeverPersists]
 
     /// Kills a process and restarts it. Its machine closes the connections.
     Process "kill" Kill { member, lasting }
@@ -49,6 +51,9 @@ actions! {
     /// Crashes the machine between two steps of an operation on its files, and perhaps again during
     /// the recovery. The member may first be isolated, so that it needs a snapshot.
     Process "crash-point" CrashPoint { member } [Scripted]
+    /// Crashes the machine after this many operations of its disk, if it performs them within the
+    /// duration. A start of the process restarts the count.
+    Process "crash-after" CrashAfter { member, operations, lasting } [Scripted, NeverPersists]
     /// Stalls a member's disk for the duration, and then cuts the power.
     Process "power-cut-in-stall" PowerCutInStall { member, lasting }
     /// Triggers a leadership transfer, and cuts a machine's power while its member is persisting
@@ -71,6 +76,13 @@ actions! {
 
     /// Wipes a member's disk. The member returns as a new incarnation with the same node id.
     Process "wipe" Wipe { member, lasting } [NeverPersists]
+    /// Wipes a member's disk, and runs the machine apart from its cluster for the duration, twice.
+    /// The machine is then off until no member reports it, and returns with an empty disk.
+    Process "split" Split { member, cause: SplitCause, lasting } [Scripted, NeverPersists]
+    /// Kills a process, and restarts it with another build, or else the oldest that reads its data.
+    Process "upgrade" Upgrade {
+        member, release: Release, state_version, lasting
+    } [Scripted, NeverPersists]
 
     /// Makes the disk's next sync fail, if one occurs within the duration.
     Disk "fail-sync" FailSync { member, lasting }
@@ -80,6 +92,8 @@ actions! {
     Disk "fill-disk" FillDisk { member, lasting }
     /// Stalls all operations of the disk.
     Disk "stall" Stall { member, lasting }
+    /// Makes each sync of the disk take `micros`.
+    Disk "slow-disk" SlowDisk { member, micros as "sync" in Micros, lasting } [Scripted]
 
     /// Makes the disk's next read fail.
     Disk "fail-read" FailRead { member, lasting }
@@ -116,6 +130,8 @@ actions! {
     Operator "remove-leader" RemoveLeader {}
     /// Transfers leadership.
     Operator "transfer" Transfer { member }
+    /// Creates the cluster from a file that is staged on each founder. Its time must be 0.
+    Operator "restore" Restore { file: StagedFile, mistake: StagingMistake } [Scripted]
 
     /// Sets a register, using an idempotency key.
     Client "put" Put { client, key, value, at }
@@ -204,7 +220,77 @@ actions! {
     Client "rotate-keys" RotateKeys { client, at }
     /// Backs up a member, and restores the backup as another cluster.
     Client "back-up" BackUp { client, at }
+    /// Raises the version of the state.
+    Client "raise-version" RaiseVersion { client, state_version, at } [Scripted]
+    /// Adds `count` events to the outbox, with one command.
+    Client "publish" Publish { client, count, at } [Scripted]
+    /// Resumes the client's subscription for `count` calls, each of which ends after `timeout` ms.
+    Client "subscribe" Subscribe { client, count, timeout as "timeout" in Millis, at } [Scripted]
 }
+
+/// A release of Holm.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Release {
+    #[default]
+    V0_1_0,
+    V0_1_1,
+    V0_1_2,
+    V0_1_3,
+    Current,
+}
+
+impl Release {
+    pub const ALL: [Self; 5] =
+        [Self::V0_1_0, Self::V0_1_1, Self::V0_1_2, Self::V0_1_3, Self::Current];
+}
+
+words!(Release {
+    "v0.1.0" => Release::V0_1_0,
+    "v0.1.1" => Release::V0_1_1,
+    "v0.1.2" => Release::V0_1_2,
+    "v0.1.3" => Release::V0_1_3,
+    "current" => Release::Current,
+});
+
+/// The reason why a machine runs apart from its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SplitCause {
+    /// It forms a cluster if its storage is empty, and its topology file lists no other member.
+    StaleTopology,
+    /// A backup is restored on this machine alone.
+    Restore,
+}
+
+words!(SplitCause {
+    "stale-topology" => SplitCause::StaleTopology,
+    "restore" => SplitCause::Restore,
+});
+
+/// The kind of file from which a cluster is created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StagedFile {
+    Backup,
+    Import,
+}
+
+words!(StagedFile {
+    "backup" => StagedFile::Backup,
+    "import" => StagedFile::Import,
+});
+
+/// What one founder has at first, instead of the right file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StagingMistake {
+    None,
+    NoFile,
+    OtherFile,
+}
+
+words!(StagingMistake {
+    "none" => StagingMistake::None,
+    "no-file" => StagingMistake::NoFile,
+    "other-file" => StagingMistake::OtherFile,
+});
 
 /// A fault of a member's state machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,44 +1,62 @@
 //! Compares what members receive and apply with their declared builds. The checker decodes entries
 //! and messages itself, and takes each feature's release from the manual.
 //!
-//! Invariants:
-//! - No feature enters the committed log while a member that must confirm it lacks it.
-//! - No member receives or applies an entry, a snapshot or a message that its build can't decode.
+//! Invariant: no member receives or applies an entry, a snapshot or a message that its build can't
+//! decode, unless it has returned with an older build while the feature was first being used.
 
-use crate::node_sim::context::RunState;
-use crate::node_sim::context::builds::{self, Build, Declared, Release};
-use crate::node_sim::context::conditions::is_witness;
+use super::confirmations;
+use crate::common::excuse::Excuse;
+use crate::node_sim::context::builds::{self, Build, Release};
+use crate::node_sim::context::conditions::{is_witness, uses_store};
 use crate::node_sim::context::findings::ensure;
+use crate::node_sim::context::{RunState, cluster};
 use holm_raft_core::probe::Probe;
 use holm_raft_core::{Body, Entry, EntryKind, Index, Message};
 use holm_runtime::Status;
+use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
-pub(crate) const REFUSED: &str = "a feature waits for all members";
 const DECODABLE: &str = "a member gets only what its build has";
 
 /// The format of the snapshots of an upgraded store.
 const UPGRADED_SNAPSHOT: u8 = 4;
 
-/// The features in the committed log.
+/// The features in the logs.
 #[derive(Default)]
 struct Features {
-    is_store: bool,
+    /// The oldest build that can apply every entry of every log, committed or not.
+    proposed: Build,
+    /// For each member, the index that each peer had applied when the member started. A peer that
+    /// has restarted since is missing.
+    applied_at_start: BTreeMap<u64, BTreeMap<u64, u64>>,
     /// Each entry from which on the log needs a newer build, and that build.
     first_uses: Vec<(Index, Build)>,
 }
 
 impl RunState for Features {}
 
-/// Begins to check a new cluster that replicates registers.
-pub(crate) fn begin() {
-    Features::take();
-    Declared::take();
+/// Records that a member starts with its declared build.
+pub(crate) fn record_start(member: u64) {
+    confirmations::record(member, builds::of(member));
+
+    Features::with(|features| {
+        for peers in features.applied_at_start.values_mut() {
+            peers.remove(&member);
+        }
+        features.applied_at_start.insert(member, cluster::applied_indexes());
+    });
 }
 
-/// Makes the checker decode commands as those of the built-in store.
-pub(crate) fn expect_store() {
-    Features::with(|features| features.is_store = true);
+/// Returns the oldest build that can apply every entry of every log.
+pub(crate) fn proposed() -> Build {
+    Features::with(|features| features.proposed)
+}
+
+fn record_proposed(needed: Build) {
+    if !proposed().includes(needed) {
+        Features::with(|features| features.proposed = features.proposed.union(needed));
+        confirmations::check_first_use(needed);
+    }
 }
 
 /// Returns the oldest build that can apply the committed log.
@@ -56,6 +74,9 @@ fn required_at(index: Index) -> Build {
 pub(crate) fn observe(probe: Probe<'_>) {
     match probe {
         Probe::Committed { node, entry } => check_committed(node.0, entry),
+        Probe::Output(_, output) if let Some(persist) = &output.persist => {
+            persist.entries.iter().filter_map(needed_by_entry).for_each(record_proposed);
+        }
         Probe::Received(message) => check_received(message),
         Probe::ControlReceived { from, to, bytes } => check_control(from.0, to.0, bytes),
         _ => {}
@@ -65,7 +86,7 @@ pub(crate) fn observe(probe: Probe<'_>) {
 fn check_committed(member: u64, entry: &Entry) {
     let Some(needed) = needed_by_entry(entry) else { return };
     let index = entry.id.index;
-    check_build(member, needed, format_args!("applies entry {index}"));
+    check_data(member, member, needed, format_args!("applies entry {index}"));
 
     let before = required();
     if before.includes(needed) {
@@ -73,29 +94,25 @@ fn check_committed(member: u64, entry: &Entry) {
     }
 
     Features::with(|features| features.first_uses.push((index, before.union(needed))));
-    for (other, build) in Declared::with(|Declared(builds)| builds.clone()) {
-        ensure(build.includes(needed), REFUSED, || {
-            format!("the committed entry {index} needs {needed}, but member {other} has {build}")
-        });
-    }
 }
 
 fn check_received(message: &Message) {
+    let from = message.from.node.0;
     let member = message.to.node.0;
     match &message.body {
         Body::Append { entries, .. } => {
             for entry in entries {
                 let Some(needed) = needed_by_entry(entry) else { continue };
-                check_build(member, needed, format_args!("receives entry {}", entry.id.index));
+                check_data(from, member, needed, format_args!("receives entry {}", entry.id.index));
             }
         }
         Body::Snapshot(chunk) => {
             let index = chunk.meta.last.index;
             let mut needed = required_at(index);
             if chunk.offset == 0 && chunk.data.starts_with(&[UPGRADED_SNAPSHOT]) {
-                needed = needed.union(Release::V0_1_2.build());
+                needed = needed.union(Build::with_release(Release::V0_1_2));
             }
-            check_build(member, needed, format_args!("receives the snapshot at {index}"));
+            check_data(from, member, needed, format_args!("receives the snapshot at {index}"));
         }
         _ => {}
     }
@@ -119,7 +136,11 @@ fn check_control(from: u64, to: u64, bytes: &[u8]) {
         }
         _ => return,
     };
-    check_build(to, release.build(), format_args!("receives from member {from} {name}"));
+    check_build(
+        to,
+        Build::with_release(release),
+        format_args!("receives from member {from} {name}"),
+    );
 }
 
 fn is_status_with_causes(from: u64, response: &[u8]) -> bool {
@@ -131,6 +152,21 @@ fn is_status_with_causes(from: u64, response: &[u8]) -> bool {
     postcard::take_from_bytes::<Status>(body).is_ok_and(|(status, trailer)| {
         status.node == from && !status.cluster.is_empty() && trailer.contains(&URL_END)
     })
+}
+
+/// Checks data that a member has from a peer, or from its own log.
+fn check_data(from: u64, member: u64, needed: Build, action: Arguments<'_>) {
+    if is_witness(member) || builds::of(member).includes(needed) {
+        return;
+    }
+
+    // A sender knows that a feature is in use only once it has applied the first such entry.
+    let applied =
+        Features::with(|features| features.applied_at_start.get(&member)?.get(&from).copied());
+    let is_informed = required_at(Index(applied.unwrap_or(0))).includes(needed);
+    if !Excuse::OutdatedReturn.applies_if(!is_informed && confirmations::may_have(member, needed)) {
+        check_build(member, needed, action);
+    }
 }
 
 fn check_build(member: u64, needed: Build, action: Arguments<'_>) {
@@ -156,20 +192,20 @@ pub(super) fn needed_by_entry(entry: &Entry) -> Option<Build> {
     }
 
     match open_envelope(&entry.data)? {
-        (BATCH, _) => Some(Release::V0_1_2.build()),
+        (BATCH, _) => Some(Build::with_release(Release::V0_1_2)),
         (SYSTEM, &[_, RAISE_VERSION, version]) => Some(Build::with_state_version(version.into())),
-        (SYSTEM, [_, EVICT_REPLIES]) => Some(Release::V0_1_3.build()),
+        (SYSTEM, [_, EVICT_REPLIES]) => Some(Build::with_release(Release::V0_1_3)),
         (SYSTEM, &[_, SET_INITIAL_VERSION, version]) => {
             Some(Build { release: Release::Current, state_version: version.into() })
         }
         (SYSTEM, _) => None,
-        _ if !Features::with(|features| features.is_store) => None,
+        _ if !uses_store() => None,
         (FENCED, body) => {
             let (key_bytes, rest) = body.split_first_chunk()?;
             let fence_bytes = usize::from(u16::from_le_bytes(*key_bytes)) + size_of::<u64>();
-            Some(release_of_store_command(rest.get(fence_bytes..)?).build())
+            Some(Build::with_release(release_of_store_command(rest.get(fence_bytes..)?)))
         }
-        (_, command) => Some(release_of_store_command(command).build()),
+        (_, command) => Some(Build::with_release(release_of_store_command(command))),
     }
 }
 

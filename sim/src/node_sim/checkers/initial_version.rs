@@ -8,7 +8,7 @@ use super::features::needed_by_entry;
 use crate::node_sim::context::RunState;
 use crate::node_sim::context::builds;
 use crate::node_sim::context::conditions::{is_witness, upgrades_automatically, uses_store};
-use crate::node_sim::context::findings::ensure;
+use crate::node_sim::context::findings::{ensure, event_count};
 use holm_raft_core::{Entry, EntryKind};
 
 const NAME: &str = "a new cluster begins with its version";
@@ -39,10 +39,19 @@ pub(crate) fn record_data(version: u32) {
     Beginning::with(|run| run.data_version = version);
 }
 
-/// Whether the cluster has yet to choose its version, which it does without a founder that it has
-/// never seen.
+pub(crate) fn data_version() -> u32 {
+    Beginning::with(|run| run.data_version)
+}
+
+/// Whether the cluster has yet to choose its version.
 pub(crate) fn is_undecided() -> bool {
     upgrades_automatically() && !uses_store() && !Beginning::with(|run| run.has_command)
+}
+
+/// Whether the cluster has yet to choose its version, and may not have seen all founders' builds.
+pub(super) fn may_omit_founder() -> bool {
+    is_undecided()
+        && event_count("clusters with an old log") + event_count("starts of another program") > 0
 }
 
 pub(crate) fn check_committed(member: u64, entry: &Entry) {
@@ -53,8 +62,7 @@ pub(crate) fn check_committed(member: u64, entry: &Entry) {
     let is_first = !Beginning::with(|run| std::mem::replace(&mut run.has_command, true));
     if is_first {
         let version = needed_by_entry(entry).map_or(0, |build| build.state_version);
-        let data_version = Beginning::with(|run| run.data_version);
-        check("the first command leaves the state at", version.max(data_version));
+        check("the first command leaves the state at", version.max(data_version()));
     }
 }
 

@@ -138,6 +138,13 @@ pub(crate) fn check_change(change: &Change, index: Index) {
 }
 
 impl SystemModel {
+    /// Returns whether a claim or a ticket has yet to expire.
+    pub(crate) fn has_pending_expiry(&self) -> bool {
+        let index = log_time::last_index();
+        self.grants.values().any(|grant| grant.remaining_at(index).is_some())
+            || self.tickets.values().any(|ticket| ticket.kept_until > log_time::time_at(index))
+    }
+
     /// Applies the encoded system command of the entry `index`, whose log time is `now`.
     fn apply(&mut self, index: u64, now: u64, command: &[u8]) -> postcard::Result<()> {
         use postcard::from_bytes;

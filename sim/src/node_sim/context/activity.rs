@@ -92,6 +92,15 @@ pub(crate) fn longest_pause(member: u64, activity: Activity) -> Option<Duration>
     })
 }
 
+/// Returns whether a member's latest process has done something.
+pub(crate) fn has_occurred_since_start(member: u64, activity: Activity) -> bool {
+    Activities::with(|activities| {
+        let latest =
+            |activity| activities.counts.get(&(member, activity)).map(|count| count.latest_at);
+        latest(activity) > latest(Activity::Start)
+    })
+}
+
 pub(crate) fn reset_counts() {
     Activities::with(|activities| activities.counts.clear());
 }

@@ -2,9 +2,10 @@
 //! capabilities of an earlier release to its peers.
 
 use super::RunState;
-use super::findings::{count_event, trace_note};
-use crate::common::excuse::Excuse;
+use super::findings::trace_note;
 use crate::common::random::Random;
+pub(crate) use crate::node_sim::schedule::Release;
+use crate::node_sim::schedule::STATE_VERSION;
 use holm_runtime::{NodeBuilder, StateMachine};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,27 +17,14 @@ pub(crate) struct Build {
     pub(crate) state_version: u32,
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Release {
-    #[default]
-    V0_1_0,
-    V0_1_1,
-    V0_1_2,
-    V0_1_3,
-    Current,
-}
-
-impl Release {
-    const ALL: [Self; 5] = [Self::V0_1_0, Self::V0_1_1, Self::V0_1_2, Self::V0_1_3, Self::Current];
+impl Build {
+    pub(crate) const CURRENT: Self =
+        Self { release: Release::Current, state_version: STATE_VERSION };
 
     /// Returns the oldest build with this release.
-    pub(crate) const fn build(self) -> Build {
-        Build { release: self, state_version: 0 }
+    pub(crate) const fn with_release(release: Release) -> Self {
+        Self { release, state_version: 0 }
     }
-}
-
-impl Build {
-    pub(crate) const CURRENT: Self = Self { release: Release::Current, state_version: 3 };
 
     /// Returns the oldest build with this version of the state. Earlier releases have no versions.
     pub(crate) const fn with_state_version(state_version: u32) -> Self {
@@ -58,7 +46,7 @@ impl Build {
     pub(crate) fn or_newer(self, random: &mut Random) -> Self {
         let release = random.pick(&Release::ALL[self.release as usize..]);
         if release < Release::V0_1_2 {
-            return release.build();
+            return Self::with_release(release);
         }
 
         let versions: Vec<u32> = (self.state_version..=Self::CURRENT.state_version).collect();
@@ -76,37 +64,35 @@ impl fmt::Display for Build {
     }
 }
 
-/// The build of each member's latest process. A member without an entry has the current one.
+/// The builds that each member has declared, oldest first.
 #[derive(Default)]
-pub(crate) struct Declared(pub(crate) BTreeMap<u64, Build>);
+struct Declared(BTreeMap<u64, Vec<Build>>);
 
 impl RunState for Declared {}
 
-/// The release with which each member has first started.
-#[derive(Default)]
-struct FirstReleases(BTreeMap<u64, Release>);
-
-impl RunState for FirstReleases {}
-
 /// Sets the build of a member's next process.
 pub(crate) fn declare(member: u64, build: Build) {
-    trace_note(|| format!("member {member} declares {build}"));
-    Declared::with(|Declared(builds)| builds.insert(member, build));
-    FirstReleases::with(|FirstReleases(releases)| {
-        releases.entry(member).or_insert(build.release);
-    });
+    if build != of(member) {
+        trace_note(|| format!("member {member} declares {build}"));
+    }
+    Declared::with(|Declared(builds)| builds.entry(member).or_default().push(build));
 }
 
-/// Returns whether a member began the run with a release before this one. Its peers learn of an
-/// upgrade only when they reconnect.
-pub(crate) fn began_before(member: u64, release: Release) -> bool {
-    FirstReleases::with(|FirstReleases(releases)| {
-        releases.get(&member).is_some_and(|first| *first < release)
+/// Returns whether a member has ever had a release before this one. Its peers learn of an upgrade
+/// only when they reconnect.
+pub(crate) fn was_older_than(member: u64, release: Release) -> bool {
+    Declared::with(|Declared(builds)| {
+        builds.get(&member).into_iter().flatten().any(|build| build.release < release)
     })
 }
 
+/// Returns a member's latest build, if it has ever started.
+pub(crate) fn latest(member: u64) -> Option<Build> {
+    Declared::with(|Declared(builds)| builds.get(&member)?.last().copied())
+}
+
 pub(crate) fn of(member: u64) -> Build {
-    Declared::with(|Declared(builds)| builds.get(&member).copied()).unwrap_or(Build::CURRENT)
+    latest(member).unwrap_or(Build::CURRENT)
 }
 
 /// Makes a node state the build of `member`.
@@ -121,12 +107,5 @@ pub(crate) fn configure<S: StateMachine>(builder: NodeBuilder<S>, member: u64) -
         Release::V0_1_2 => builder.declare_release(1, 3),
         Release::V0_1_3 => builder.declare_release(2, 4),
         Release::Current => builder,
-    }
-}
-
-/// Counts a refusal that names `member`, of a feature that needs the build `needed`.
-pub(crate) fn count_refusal(member: u64, needed: Build) {
-    if !Excuse::Unconfirmed.applies_if(of(member).includes(needed)) {
-        count_event("features refused amid faults");
     }
 }

@@ -7,6 +7,7 @@ use crate::trace::{State, TraceEvent};
 use holm_raft_core::{Index, MemberId, Message, Raft, StatusSummary};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::time::Duration;
 use tokio::sync::Notify;
 
 /// The time after which the trace shows an undelivered message as lost.
@@ -26,6 +27,8 @@ struct ClusterState {
     term_waiters: TermWaiters,
     /// For each member whose process has ever ended, its number of syncs at the latest end.
     ended: BTreeMap<u64, u64>,
+    /// The time at which each member that is down went down, in microseconds.
+    down_since: BTreeMap<u64, u64>,
     /// Whether each member's core has no witness, or reports redundancy.
     redundant: BTreeMap<u64, bool>,
     /// The members that each member's core considers unable to store entries.
@@ -155,6 +158,7 @@ fn record_change(member: MemberId, status: &StatusSummary, state: State) {
     let node = state.node;
     let (before, terms) = ClusterState::with(|cluster| {
         let before = cluster.states.insert(node, state.clone());
+        cluster.down_since.remove(&node);
 
         // An advance of the durable index counts as a sync. A new term wakes the fault, if any,
         // that waits for one.
@@ -221,9 +225,23 @@ fn update_terms(terms: &mut Vec<(u64, u64)>, before: Option<&State>, current: &S
 pub(crate) fn record_down(node: u64, reason: &str) {
     ClusterState::with(|cluster| {
         cluster.states.remove(&node);
+        cluster.down_since.insert(node, findings::now());
         cluster.ended.insert(node, cluster.syncs.get(&node).copied().unwrap_or(0));
     });
     trace_event(|| TraceEvent::Down { node, why: reason.to_owned() });
+}
+
+/// Returns the time for which a member has been down, which is zero while it runs.
+pub(crate) fn downtime(node: u64) -> Duration {
+    let since = ClusterState::with(|cluster| cluster.down_since.get(&node).copied());
+    Duration::from_micros(since.map_or(0, |since| findings::now() - since))
+}
+
+/// Returns the applied index of each running member.
+pub(crate) fn applied_indexes() -> BTreeMap<u64, u64> {
+    ClusterState::with(|cluster| {
+        cluster.states.values().map(|state| (state.node, state.applied)).collect()
+    })
 }
 
 /// Waits until a member enters a new term. At that moment the term is still being written to its

@@ -2,7 +2,7 @@
 
 use super::{RunState, limits};
 use crate::common::random::Random;
-use crate::node_sim::schedule::{Plan, streams};
+use crate::node_sim::schedule::{Plan, Settings, streams};
 
 // The limits on the store's size.
 const STORE_BASE_BYTES: [u64; 2] = [1_500, 4_000];
@@ -15,7 +15,7 @@ struct Conditions {
     uses_store: bool,
     uses_databases: bool,
     upgrades_automatically: bool,
-    has_adversarial_databases: bool,
+    settings: Settings,
 }
 
 impl RunState for Conditions {}
@@ -28,13 +28,18 @@ pub(crate) fn choose(plan: &Plan) {
         uses_databases: plan.uses_databases(),
         upgrades_automatically: Random::new(plan.settings.seed, streams::AUTOMATIC_UPGRADES)
             .one_in(3),
-        has_adversarial_databases: plan.settings.adversarial_databases,
+        settings: plan.settings.clone(),
     };
     Conditions::with(|run| *run = conditions);
 
     if plan.is_mixed() {
         limits::choose(plan);
     }
+}
+
+/// Reads from the settings of the run's plan.
+pub(crate) fn setting<T>(read: impl FnOnce(&Settings) -> T) -> T {
+    Conditions::with(|run| read(&run.settings))
 }
 
 pub(crate) fn is_witness(node: u64) -> bool {
@@ -56,7 +61,7 @@ pub(crate) fn upgrades_automatically() -> bool {
 }
 
 pub(crate) fn has_adversarial_databases() -> bool {
-    Conditions::with(|run| run.has_adversarial_databases)
+    setting(|settings| settings.adversarial_databases)
 }
 
 /// Returns a member's limit on the store's size. A third of the runs have limits.

@@ -47,13 +47,15 @@ pub(crate) fn record_latest(node: u64, Index(index): Index, latest: &raft::Confi
         incarnation: id.incarnation.0,
         role: *role,
     };
-    let members: Vec<_> = latest.members().map(convert).collect();
 
-    let is_equal = |known: &Configuration| known.index == index && known.members == members;
+    let is_equal = |known: &Configuration| {
+        known.index == index && known.members.iter().cloned().eq(latest.members().map(convert))
+    };
     if Memberships::with(|memberships| memberships.by_member.get(&node).is_some_and(is_equal)) {
         return;
     }
 
+    let members: Vec<_> = latest.members().map(convert).collect();
     check_configuration(&members);
     Memberships::with(|memberships| {
         for member in &members {
@@ -86,11 +88,6 @@ pub(crate) fn record_commit(node: u64, commit: u64) {
             learners: newer.nodes_with_role(&[Learner, Joining]),
         });
     }
-}
-
-/// Forgets the cluster, so that the violations of a later one do not list its voters.
-pub(crate) fn clear() {
-    Memberships::take();
 }
 
 /// Forgets the latest configuration in the log of a member that has lost its disk.

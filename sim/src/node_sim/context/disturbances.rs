@@ -184,6 +184,16 @@ impl Disturbances {
         self.lock().recovered_at.is_some_and(|recovered_at| recovered_at + period <= run_time())
     }
 
+    /// Returns the time for which the cluster has been healthy and without a fault.
+    pub(crate) fn healthy_for(&self) -> Duration {
+        self.lock().healthy_since.map_or(Duration::ZERO, |since| run_time() - since)
+    }
+
+    /// Returns whether the last `period` had a fault.
+    pub(crate) fn had_fault_within(&self, period: Duration) -> bool {
+        self.lock().fault_at + period >= run_time()
+    }
+
     /// Returns whether a machine belonged to the cluster in the latest sample.
     pub(crate) fn is_member(&self, machine: u64) -> bool {
         self.lock().members.contains(&machine)

@@ -65,8 +65,8 @@ impl Findings {
 
 /// Returns the simulated microseconds since the start of the run, or 0 outside a madsim runtime.
 pub(crate) fn now() -> u64 {
-    let elapsed = madsim::runtime::Handle::try_current()
-        .map_or(Duration::ZERO, |_| madsim::time::TimeHandle::current().elapsed());
+    let elapsed =
+        madsim::time::TimeHandle::try_current().map_or(Duration::ZERO, |time| time.elapsed());
     u64::try_from(elapsed.as_micros()).expect("the run time fits in u64")
 }
 

@@ -1,7 +1,7 @@
 //! The lowered limits of the current run, and their hits.
 
 use super::findings::{count_event, event_count, now, trace_note};
-use super::{RunState, state_faults};
+use super::{RunState, state_faults, usage};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::node_sim::schedule::limits::{GROUPS, Group, LIMITS, When};
@@ -52,7 +52,7 @@ pub(crate) fn choose(plan: &Plan) {
     // Some runs lower few limits and some many, as with the kinds of faults.
     let percent = Random::new(seed, streams::LOWERED_LIMITS).pick(&LOWERED_PERCENTS);
     let draw = |&(limit, when, values): &(Limit, When, &[u64])| {
-        if when != When::Always && plan.is_wide_area() {
+        if when != When::Always && (plan.is_wide_area() || plan.has_long_ticks()) {
             return None;
         }
 
@@ -86,7 +86,7 @@ pub(crate) fn choose(plan: &Plan) {
         Lowered::with(|Lowered(lowered)| lowered.get(name).copied())
             .or_else(|| (name.starts_with("hang-") && state_faults::is_active(name)).then_some(1))
     };
-    HOOKS.set(Some(Hooks { lowered, on_hit: record_hit }));
+    HOOKS.set(Some(Hooks { lowered, on_hit: record_hit, on_usage: usage::record }));
     Hits::with(|hits| hits.request_timeout_micros = plan.settings.request_timeout);
 }
 
@@ -148,12 +148,6 @@ pub(crate) fn count_groups(plan: &Plan) {
     }
 }
 
-/// Lowers only these limits from now on. No member may be running.
-pub(crate) fn replace(limits: &[(Limit, u64)]) {
-    let values = limits.iter().map(|(limit, value)| (limit.name(), *value));
-    Lowered::with(|Lowered(lowered)| *lowered = values.collect());
-}
-
 /// Makes all members lose the responses to their queries for capabilities, for this long.
 pub(crate) async fn lose_confirmations(duration: Duration) {
     const FAULT: &str = "lose-confirmations";
@@ -192,4 +186,10 @@ pub(crate) fn lower_config(config: Config) -> Config {
         waiting_requests_max: limit::value(Limit::WaitingRequests, config.waiting_requests_max),
         ..config
     }
+}
+
+/// Returns whether a full idempotency cache keeps the replies that consist of one number.
+pub(crate) fn retains_small_replies() -> bool {
+    let bytes = size_of::<u64>();
+    limit::value(Limit::RetainedReplyBytes, bytes) >= bytes
 }

@@ -12,6 +12,7 @@ use crate::node_sim::context::findings::{count_event, trace_note};
 use crate::node_sim::context::wait_until;
 use crate::node_sim::schedule::streams;
 use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::network::ConnectionFailure;
 use holm_runtime::handle::NodeInternals;
@@ -138,6 +139,46 @@ impl Nemesis {
         member.end_disk_errors();
         member.disk_busy.set(false);
         member.host.release();
+        planned.record_end();
+    }
+
+    /// Crashes a member after a number of disk operations, whichever procedure performs them. The
+    /// process stays free for other faults and for the operator meanwhile.
+    pub(super) async fn crash_after(&self, planned: &Planned, operations: u64) {
+        let Some(member) = self.target(planned).filter(|member| !member.is_in_memory()) else {
+            return;
+        };
+        let duration = Duration::from_micros(planned.step.action.duration().unwrap_or(0));
+        if !wait_until(duration, POLL_INTERVAL, || !member.disk_busy.get()).await {
+            return;
+        }
+
+        planned.record_begin();
+        member.disk_busy.set(true);
+        member.expect_disk_errors();
+        member.crash_after(Some(operations));
+
+        if wait_until(duration, POLL_INTERVAL, || member.disk().stopped_at().is_some()).await {
+            while member.host.fault() == Some(ProcessFault::Pause) {
+                sleep(POLL_INTERVAL).await;
+            }
+
+            // If another fault has stopped the machine meanwhile, that fault restarts it.
+            if member.host.fault().is_none() {
+                count_event("crashes after a disk operation");
+                self.record_before_stop(member);
+                member.inject(if self.one_in(3) {
+                    ProcessFault::Kill
+                } else {
+                    ProcessFault::PowerCut
+                });
+                member.host.restart();
+            }
+        }
+
+        member.crash_after(None);
+        member.end_disk_errors();
+        member.disk_busy.set(false);
         planned.record_end();
     }
 

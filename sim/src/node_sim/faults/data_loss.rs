@@ -8,13 +8,14 @@ use crate::common::corruption::{corrupt_newest_segment, older_files};
 use crate::common::excuse::Excuse;
 use crate::common::schedule::Mode;
 use crate::node_sim::context::cluster::{is_redundant, sync_count};
-use crate::node_sim::context::findings::{count_event, report};
+use crate::node_sim::context::findings::{count_event, now, report};
 use crate::node_sim::context::{configurations, wait_until};
 use crate::node_sim::schedule::Action;
 use crate::node_sim::world::member::Member;
 use holm_runtime::Role;
 use holm_wal::Lie;
 use std::time::Duration;
+use tokio::time::sleep;
 
 /// The number of syncs that must follow an injected corruption before a restart can detect it.
 /// Corruption at the end of the log looks like a torn write; only later batches prove that the
@@ -161,10 +162,18 @@ impl Nemesis {
     /// Reports a violation unless a member has an intact log in time, or has left the cluster.
     async fn wait_for_repair(&self, member: &Member) {
         let timeout = REPAIR_TIMEOUT.max(self.recovery_timeout());
-        let is_repaired = || member.status().is_some_and(|status| status.role() != Role::Repairing);
-        if !wait_until(timeout, POLL_INTERVAL, is_repaired).await
-            && configurations::latest_committed().member(member.node).is_some()
-        {
+        let is_repaired = || member.has_status(|status| status.role() != Role::Repairing);
+
+        // A long fault may keep the member from its leader.
+        let began_at = now();
+        let waited = || {
+            Duration::from_micros(now().saturating_sub(self.scheduled_until.get().max(began_at)))
+        };
+        while !is_repaired() && waited() < timeout {
+            sleep(POLL_INTERVAL).await;
+        }
+
+        if !is_repaired() && configurations::latest_committed().member(member.node).is_some() {
             report!("liveness", "member {} does not repair its corrupt log", member.node);
         }
     }

@@ -31,10 +31,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Nemesis {
     /// Reserves a machine for joining, if it is in no configuration and no fault affects it.
-    fn reserve_non_member(&self, node: u64) -> Option<&Member> {
+    pub(super) fn reserve_non_member(&self, node: u64) -> Option<&Member> {
         let contains_node = |configuration: &Configuration| configuration.member(node).is_some();
         let member = self.member(node)?;
-        let is_outside = !configurations::in_force().iter().any(contains_node);
+        let in_force = configurations::in_force();
+        let is_outside = !in_force.is_empty() && !in_force.iter().any(contains_node);
         (is_outside && member.host.try_reserve()).then_some(member)
     }
 

@@ -8,6 +8,7 @@ use crate::node_sim::context::configurations;
 use crate::node_sim::context::findings::{count_action, count_event};
 use crate::node_sim::schedule::{Action, Quality};
 use crate::node_sim::world::network::ConnectionFailure;
+use crate::node_sim::world::receiver;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -69,6 +70,11 @@ impl Nemesis {
                 self.net.relays().begin_dropping();
                 planned.sleep_for_duration().await;
                 self.net.relays().end_dropping();
+                planned.record_end();
+            }
+            Action::FailReceiver { .. } => {
+                planned.record_begin();
+                receiver::fail(planned.sleep_for_duration()).await;
                 planned.record_end();
             }
             // Only record the link here. The recovery phase cuts it after the other faults.
@@ -182,6 +188,13 @@ impl Nemesis {
                 self.net.heal(from, to);
                 self.net.set_quality(from, to, self.plan.quality(from, to));
             }
+        }
+    }
+
+    /// Ends the usual losses and delay spikes of all links, until [`heal_links`](Self::heal_links).
+    pub(crate) fn perfect_links(&self) {
+        for link in &self.plan.qualities {
+            self.net.set_quality(link.from, link.to, Quality { slow: 0, lost: 0, ..link.quality });
         }
     }
 

@@ -6,6 +6,7 @@ use crate::node_sim::context::findings::count_event;
 use crate::node_sim::schedule::Action;
 use crate::node_sim::world::host::ProcessFault;
 use crate::node_sim::world::member::Member;
+use crate::node_sim::world::slow_disk::set_sync_time;
 use holm_runtime::Role;
 use holm_runtime::cluster::route::Route;
 use holm_wal::{Faults, SimDisk};
@@ -135,6 +136,11 @@ impl Nemesis {
                 member.disk().stall();
                 planned.sleep_for_duration().await;
                 member.disk().resume();
+            }
+            Action::SlowDisk { micros, .. } => {
+                set_sync_time(member.node, Duration::from_micros(micros));
+                planned.sleep_for_duration().await;
+                set_sync_time(member.node, Duration::ZERO);
             }
             Action::FillDisk { .. } => {
                 member.disk().set_capacity(0);

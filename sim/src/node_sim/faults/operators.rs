@@ -193,6 +193,7 @@ impl Nemesis {
         let is_eligible = is_member || member.is_in_memory();
 
         let keeps_quorum = !self.is_operating.get()
+            && configurations::latest_committed().index > 0
             && configurations.iter().all(|config| config.has_quorum(remains_healthy));
         is_eligible
             && !self.is_source(member.node)
@@ -203,15 +204,14 @@ impl Nemesis {
     /// readmitted by the leader instead.
     pub(crate) async fn readmit_members(self) {
         while !has_violation() {
-            sleep(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL.max(self.plan.sample_interval())).await;
             let configuration = configurations::latest_committed();
             for member in self.members.iter() {
                 // A member that has lost its disk waits as a new incarnation, while the
                 // configuration still lists the old one.
                 let is_other_incarnation =
                     |configured: &ConfiguredMember| configured.incarnation != member.incarnation();
-                let is_waiting =
-                    member.status().is_some_and(|status| status.role() == Role::Waiting);
+                let is_waiting = member.has_status(|status| status.role() == Role::Waiting);
                 if !is_waiting
                     || member.is_in_memory()
                     || !configuration.member(member.node).is_some_and(is_other_incarnation)

@@ -36,7 +36,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The time for which an outage waits for a cluster with a witness to become redundant.
 const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of bursts of entries that use up the free space in a log.
-pub(super) const FILL_BURSTS: u64 = 10;
+const FILL_BURSTS: u64 = 10;
 
 /// The reason why a cluster has made no progress.
 pub(crate) enum NoProgress {
@@ -53,6 +53,8 @@ impl Nemesis {
         let is_redundant = self.plan.witness().is_some()
             && wait_until(REDUNDANCY_TIMEOUT, POLL_INTERVAL / 10, || self.is_redundant()).await
             && self.transient_faults.get() == 0;
+
+        self.is_in_outage.set(true);
 
         // The plan can't know which member leads at this time.
         for fault in &mut faults {
@@ -98,6 +100,7 @@ impl Nemesis {
         for task in tasks {
             task.await.expect("no fault panics");
         }
+        self.is_in_outage.set(false);
         if affects_links {
             self.disturbed_at.set(now());
         }
@@ -283,10 +286,12 @@ impl Nemesis {
         let survivors: Vec<_> = self.members.iter().filter_map(survivor).collect();
 
         let is_quorum = |group: &[Survivor]| {
-            configurations::in_force().iter().all(|configuration| {
-                configuration
-                    .has_quorum(|member| group.iter().any(|survivor| survivor.node == member.node))
-            })
+            committed.index > 0
+                && configurations::in_force().iter().all(|configuration| {
+                    configuration.has_quorum(|member| {
+                        group.iter().any(|survivor| survivor.node == member.node)
+                    })
+                })
         };
         if let Some(excuse) = find_excuse(&survivors, are_connected, is_quorum) {
             return Err(excuse);

@@ -182,7 +182,7 @@ impl Nemesis {
     /// reports, and notices when a lost database has been repaired.
     pub(crate) async fn monitor_state_machines(self) {
         loop {
-            sleep(2 * POLL_INTERVAL).await;
+            sleep(self.plan.sample_interval()).await;
             for member in self.members.iter() {
                 if let Some(problem) = member.state_problem() {
                     check_problem(member.node, &problem);

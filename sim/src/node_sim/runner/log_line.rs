@@ -1,8 +1,8 @@
 //! Copies the members' log lines into the trace, and counts warnings. No checker reads a text.
 
-use crate::node_sim::context::RunState;
 use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::findings::trace_event;
+use crate::node_sim::context::running::{self, current_member};
 use crate::trace::TraceEvent;
 use std::fmt::Debug;
 use tracing::field::Field;
@@ -13,17 +13,6 @@ use tracing::{Event, Id, Level, Metadata, Subscriber, span};
 ///
 /// madsim enters a span for each task that it polls. The id of a span is its member's id plus 1.
 pub(super) struct Capture;
-
-/// The members of the spans that have been entered, innermost last.
-#[derive(Default)]
-struct Entered(Vec<u64>);
-
-impl RunState for Entered {}
-
-/// Returns the member whose task is running, or 0 outside the members' machines.
-pub(super) fn current_member() -> u64 {
-    Entered::with(|Entered(members)| members.last().copied().unwrap_or(0))
-}
 
 impl Subscriber for Capture {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
@@ -69,11 +58,11 @@ impl Subscriber for Capture {
     }
 
     fn enter(&self, span: &Id) {
-        Entered::with(|Entered(members)| members.push(span.into_u64() - 1));
+        running::enter(span.into_u64() - 1);
     }
 
     fn exit(&self, _: &Id) {
-        Entered::with(|Entered(members)| members.pop());
+        running::exit();
     }
 
     fn record(&self, _: &Id, _: &span::Record<'_>) {}

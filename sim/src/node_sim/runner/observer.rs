@@ -1,6 +1,5 @@
 //! Routes the members' [`Probe`]s to the checkers, the coverage counters and the trace.
 
-use super::log_line::current_member;
 use crate::node_sim::checkers::{
     blocking, committed_log, features, hold_time, initial_version, log_time, protocol,
     relay_sessions, system_model, witness,
@@ -9,9 +8,10 @@ use crate::node_sim::context::activity::{self, Activity};
 use crate::node_sim::context::conditions::uses_store;
 use crate::node_sim::context::disturbances::Disturbances;
 use crate::node_sim::context::findings::count_event;
+use crate::node_sim::context::running::current_member;
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::workloads::store;
-use crate::node_sim::world::slow_disk;
+use crate::node_sim::world::{separate, slow_disk};
 use holm_raft_core::probe::{Periodic, Probe};
 use holm_raft_core::{Body, Entry, Input};
 
@@ -19,8 +19,8 @@ const RELAY_SESSIONS: &str = "sessions through others";
 
 /// Passes an event from a member's code to the checkers and counters that need it.
 pub(super) fn observe(probe: Probe<'_>) {
-    // The separate clusters of restores and recoveries run outside the members' machines.
-    if current_member() == 0 {
+    // Restored copies run outside the members' machines, and have histories of their own.
+    if current_member() == 0 || separate::is_separate(current_member()) {
         return;
     }
 
@@ -105,11 +105,9 @@ fn count_renewed_session() {
     count_event("sessions renewed");
 }
 
-/// Records a transfer of the leadership as a disturbance, because proposals wait meanwhile.
+/// Records a requested leadership transfer as a disturbance, because proposals wait meanwhile.
 fn record_transfer(probe: Probe<'_>) {
-    if let Probe::Handling(raft, input) = probe
-        && (matches!(input, Input::Transfer { .. }) || raft.priority_transfer().is_some())
-    {
+    if let Probe::Handling(_, Input::Transfer { .. }) = probe {
         Disturbances::of_run().record_fault();
     }
 }

@@ -12,20 +12,22 @@ use crate::common::disk_image::{copy_files, restore_files};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::checkers::protocol;
+use crate::node_sim::checkers::reachability::Route;
 use crate::node_sim::context::conditions::is_witness;
 use crate::node_sim::context::findings::{
     Findings, count_event, event_count, now, report_violation,
 };
 use crate::node_sim::context::{RunState, configurations, wait_until};
 use crate::node_sim::faults::Nemesis;
-use crate::node_sim::faults::outages::NoProgress;
+use crate::node_sim::faults::outages::NoProgress::{self, Excused, Violation};
 use crate::node_sim::schedule::streams;
+use crate::node_sim::workloads::clients::tolerate;
 use crate::node_sim::world::database::Contents;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::process::ROLLBACK_STOPS;
 use crate::node_sim::world::register::{Change, Command, Register};
 use bytes::Bytes;
-use holm_runtime::{MemberStatus, Role};
+use holm_runtime::{MemberStatus, Node, Role};
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -34,7 +36,7 @@ const ROLLBACK: &str = "a remembered rollback loses no write";
 const DIVERGENCE: &str = "a diverged member serves no read";
 
 /// A client number that no other client uses.
-const CLIENT: u64 = 51;
+const CLIENT: u64 = 49;
 /// The numbers of the commands that the older copies lack.
 const LOST: Range<u64> = 0..5;
 
@@ -46,9 +48,8 @@ const REFUSED: u64 = 99;
 const AFTER_DETECTION: Range<u64> = 100..110;
 const STARTUP_TIME: Duration = Duration::from_millis(100);
 
-/// The result of a scenario: the event to count, or a violation. `None` if the members that the
-/// scenario leaves running are not connected or no quorum.
-type Verdict = Option<Result<&'static str, String>>;
+/// The result of a scenario: the event to count, or the reason why it has ended early.
+type Verdict = Result<&'static str, NoProgress>;
 
 /// The files and the database of a member.
 struct Image {
@@ -56,8 +57,7 @@ struct Image {
     database: Contents,
 }
 
-/// Reverts the disk of one voter, or those of all members but one, and checks the outcome. Suspends
-/// the other checkers meanwhile, because a reverted disk violates their invariants.
+/// Reverts the disk of one voter, or those of all members but one, and checks the outcome.
 pub(crate) async fn check(nemesis: &Nemesis) {
     const TIE_BREAKERS: u64 = 1_000;
 
@@ -76,7 +76,6 @@ pub(crate) async fn check(nemesis: &Nemesis) {
     let degree = |node| links.iter().filter(|(a, b)| [*a, *b].contains(&node)).count();
     members.sort_by_cached_key(|member| (degree(member.node), random.below(TIE_BREAKERS)));
 
-    Findings::with(|findings| findings.is_suspended = true);
     let (name, verdict) = if random.one_in(2) {
         // The member that keeps its disk must have data.
         members.sort_by_key(|member| is_witness(member.node));
@@ -87,9 +86,9 @@ pub(crate) async fn check(nemesis: &Nemesis) {
     Findings::with(|findings| findings.is_suspended = false);
 
     match verdict {
-        Some(Ok(event)) => count_event(event),
-        Some(Err(message)) => report_violation(name, message),
-        None => Excuse::EvidenceOutOfReach.count(),
+        Ok(event) => count_event(event),
+        Err(Violation(message)) => report_violation(name, message),
+        Err(Excused(excuse)) => excuse.count(),
     }
 }
 
@@ -107,20 +106,27 @@ async fn roll_back(
         members.iter().partition(|member| voters.contains(&member.node));
     others.extend(quorum.drain(voters.len() / 2 + 1..));
     let detector =
-        members.iter().rfind(|member| others.iter().any(|other| other.node == member.node))?;
+        members.iter().rfind(|member| others.iter().any(|other| other.node == member.node));
+    let detector = detector.ok_or(Excused(Excuse::EvidenceOutOfReach))?;
     quorum.rotate_right(1);
     // The only voter elects itself before any member can connect.
-    let (reverted, lagging) = quorum.split_first().filter(|_| voters.len() > 1)?;
+    let (reverted, lagging) = quorum
+        .split_first()
+        .filter(|_| voters.len() > 1)
+        .ok_or(Excused(Excuse::EvidenceOutOfReach))?;
 
     // Commit writes that the image and the lagging voters lack.
-    wait_for(nemesis, || members.iter().all(|member| member.is_up())).await?;
+    expect(nemesis, "all members run", || members.iter().all(|member| member.is_up())).await?;
     let image = copy(reverted);
     // Of an even number of voters, one more is needed for the writes.
     for member in lagging.iter().take((voters.len() - 1) / 2) {
         member.kill();
     }
     let last = write(nemesis, members, LOST).await?;
-    wait_for(nemesis, || sees(detector, reverted, |status| status.matched >= Some(last))).await?;
+    let remembers = || sees(detector, reverted, |status| status.matched >= Some(last));
+    if !wait_for(nemesis, remembers).await {
+        return Err(Excused(Excuse::EvidenceOutOfReach));
+    };
 
     // Only the detector keeps running while the disk is reverted.
     let is_stopped = |member: &&&Member| member.node != detector.node && member.is_up();
@@ -133,17 +139,28 @@ async fn roll_back(
         corrupt_newest_segment(&reverted.disk(), random);
     }
     let is_connected = |peer: &&Member| reaches(detector, peer);
-    wait_for(nemesis, || !quorum.iter().any(is_connected)).await?;
+    expect(nemesis, "stopped members are disconnected", || !quorum.iter().any(is_connected))
+        .await?;
 
     // Either the reverted voter or the lagging ones meet the detector before the rest returns.
     let (mut first, mut second) = quorum.split_at(1);
     if random.one_in(3) {
         std::mem::swap(&mut first, &mut second);
     }
+    require_contact(nemesis, detector, first)?;
     restart_all(first);
+
     // On a long link, one end completes the handshake well before the other.
     let is_mutual = |member: &&Member| is_connected(member) && reaches(member, detector);
-    wait_for(nemesis, || first.iter().all(is_mutual) || event_count(ROLLBACK_STOPS) > 0).await?;
+    let have_met = || first.iter().all(is_mutual) || event_count(ROLLBACK_STOPS) > 0;
+    let meeting = expect(nemesis, "linked members connect", have_met).await;
+
+    // A member with a corrupt log may not start before a peer can supply the entries.
+    if meeting.is_err() && is_corrupt && !reverted.is_up() {
+        return Err(Excused(Excuse::LostEntries));
+    }
+    meeting?;
+
     if random.one_in(2) {
         // The detector's knowledge must outlast the detector.
         sleep(timeout(nemesis) / 4).await;
@@ -157,7 +174,7 @@ async fn roll_back(
             let node = node.id();
             let reverted = reverted.node;
             let detector = detector.node;
-            return Some(Err(format!(
+            return Err(Violation(format!(
                 "member {node} lacks writes that member {reverted} acknowledged before its \
                  rollback, although member {detector} remembered them"
             )));
@@ -165,13 +182,10 @@ async fn roll_back(
     }
 
     // A member that repairs a corrupt log may recover the lost entries instead.
-    if !is_corrupt
-        && first[0].node == reverted.node
-        && let Err(message) = check_stays_stopped(nemesis, members, reverted).await
-    {
-        return Some(Err(message));
+    if !is_corrupt && first[0].node == reverted.node {
+        check_stays_stopped(nemesis, members, reverted).await.map_err(Violation)?;
     }
-    Some(Ok("rollbacks that lost no write"))
+    Ok("rollbacks that lost no write")
 }
 
 /// Checks that a reverted member stops, and stops again after a restart without any peer.
@@ -180,14 +194,14 @@ async fn check_stays_stopped(
     members: &[&Member],
     reverted: &Member,
 ) -> Result<(), String> {
-    if wait_for(nemesis, || event_count(ROLLBACK_STOPS) > 0).await.is_none() {
+    if !wait_for(nemesis, || event_count(ROLLBACK_STOPS) > 0).await {
         return Err(format!("member {} does not stop", reverted.node));
     }
 
     kill_all(members);
     reverted.host.restart();
-    if wait_for(nemesis, || reverted.is_up()).await.is_some()
-        && wait_for(nemesis, || !reverted.is_up()).await.is_none()
+    if wait_for(nemesis, || reverted.is_up()).await
+        && !wait_for(nemesis, || !reverted.is_up()).await
     {
         return Err(format!("member {} forgets its rollback", reverted.node));
     }
@@ -221,8 +235,8 @@ fn reaches(member: &Member, peer: &Member) -> bool {
 async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) -> Verdict {
     const SETTLING_TIME: Duration = Duration::from_secs(1);
 
-    let (survivor, reverted) = members.split_first()?;
-    wait_for(nemesis, || members.iter().all(|member| member.is_up())).await?;
+    let (survivor, reverted) = members.split_first().expect("there are three members");
+    expect(nemesis, "all members run", || members.iter().all(|member| member.is_up())).await?;
     let copies: Vec<_> = reverted.iter().map(|member| copy(member)).collect();
 
     if !random.one_in(3) {
@@ -234,7 +248,7 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
     write(nemesis, &[survivor], LOST).await?;
     // Give the survivor time to save its commit index.
     sleep(SETTLING_TIME).await;
-    let term = survivor.status()?.term;
+    let term = node_of(survivor)?.status_now().term;
 
     survivor.kill();
     protocol::allow_second_history();
@@ -248,10 +262,10 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
     if random.one_in(3) {
         compact(reverted).await;
     }
-    let has_equal_terms = reverted[0].status()?.term == term;
+    let has_equal_terms = reverted[0].has_status(|status| status.term == term);
 
     survivor.host.restart();
-    let failure = |what| Some(Err(format!("member {} {what}", survivor.node)));
+    let failure = |what| Err(Violation(format!("member {} {what}", survivor.node)));
     let has_diverged = || survivor.status().is_some_and(|status| status.role() == Role::Diverged);
     let deadline = Instant::now() + timeout(nemesis);
     while !has_diverged() {
@@ -266,7 +280,7 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
     }
 
     let command = Command::new(CLIENT, REFUSED, 0, Change::Put(0));
-    if survivor.running()?.propose(command).await.is_ok() {
+    if node_of(survivor)?.propose(command).await.is_ok() {
         return failure("has diverged, but accepts a write");
     }
 
@@ -276,41 +290,58 @@ async fn diverge(nemesis: &Nemesis, members: &[&Member], random: &mut Random) ->
     sleep(SETTLING_TIME).await;
     kill_all(members);
     survivor.host.restart();
-    if wait_for(nemesis, has_diverged).await.is_none() {
+    if !wait_for(nemesis, has_diverged).await {
         return failure("no longer reports that it has diverged");
     }
-    if !survivor.running()?.read_local(has_lost_commands).await.is_ok_and(|read| read.value) {
+    if !node_of(survivor)?.read_local(has_lost_commands).await.is_ok_and(|read| read.value) {
         return failure("has diverged, and has lost its data");
     }
 
-    Some(Ok(if has_equal_terms { "divergences within a term" } else { "members that diverged" }))
+    Ok(if has_equal_terms { "divergences within a term" } else { "members that diverged" })
 }
 
-/// Commits the commands with these numbers through one of `members`. Returns the last index, or
-/// `None` if the cluster makes no progress.
-async fn write(nemesis: &Nemesis, members: &[&Member], numbers: Range<u64>) -> Option<u64> {
-    let running = || members.iter().find_map(|member| member.running());
-    wait_for(nemesis, || running().is_some()).await?;
-    let node = running()?.with_request_timeout(timeout(nemesis));
-    let mut last = None;
-
+/// Commits the commands with these numbers through one of `members`, and returns the last index.
+async fn write(
+    nemesis: &Nemesis,
+    members: &[&Member],
+    numbers: Range<u64>,
+) -> Result<u64, NoProgress> {
     // Let the members that have just restarted open their logs.
     sleep(STARTUP_TIME).await;
     nemesis.disturbed_at.set(now());
-    if let Err(reason) = nemesis.wait_for_progress().await {
-        if let NoProgress::Violation(message) = reason {
-            // The scenario has suspended the checkers, which would drop this violation.
-            Findings::with(|findings| findings.is_suspended = false);
-            report_violation("liveness", message);
-        }
-        return None;
-    }
+    nemesis.wait_for_progress().await?;
 
+    let serving = nemesis.survey().map_err(Excused)?;
+    let member = members.iter().find(|member| serving.contains(&member.node));
+    let node =
+        node_of(member.ok_or(Excused(Excuse::NoMajority))?)?.with_request_timeout(timeout(nemesis));
+
+    let mut last = 0;
     for number in numbers {
-        let command = Command::new(CLIENT, number, 0, Change::Put(0));
-        last = Some(node.propose(command).await.ok()?.index.0);
+        let result = node.propose(Command::new(CLIENT, number, 0, Change::Put(0))).await;
+        last = tolerate(node.id(), result).ok_or(Excused(Excuse::UnknownOutcome))?.index.0;
     }
-    last
+    Ok(last)
+}
+
+/// Returns a member's node, unless its simulated database has just crashed.
+fn node_of(member: &Member) -> Result<Node<Register>, NoProgress> {
+    member.running().ok_or(Excused(Excuse::MemberStopped))
+}
+
+/// Fails unless the topology connects `peers` to the `detector` without any other member.
+fn require_contact(
+    nemesis: &Nemesis,
+    detector: &Member,
+    peers: &[&Member],
+) -> Result<(), NoProgress> {
+    let runs = |node| node == detector.node || peers.iter().any(|peer| peer.node == node);
+    let graph = nemesis.reachability_with(|_, _| true, runs);
+
+    if peers.iter().any(|peer| graph.route(detector.node, peer.node) == Route::None) {
+        return Err(Excused(Excuse::EvidenceOutOfReach));
+    }
+    Ok(())
 }
 
 async fn compact(members: &[&Member]) {
@@ -341,9 +372,21 @@ fn has_lost_commands(state: &Register) -> bool {
     state.has_applied(CLIENT, LOST.end - 1)
 }
 
-/// Returns `None` unless the condition holds within the timeout.
-async fn wait_for(nemesis: &Nemesis, condition: impl Fn() -> bool) -> Option<()> {
-    wait_until(timeout(nemesis), poll_interval(nemesis), condition).await.then_some(())
+/// Returns whether the condition holds within the timeout.
+async fn wait_for(nemesis: &Nemesis, condition: impl Fn() -> bool) -> bool {
+    wait_until(timeout(nemesis), poll_interval(nemesis), condition).await
+}
+
+/// Like [`wait_for`], for a condition that must come to hold.
+async fn expect(
+    nemesis: &Nemesis,
+    what: &str,
+    condition: impl Fn() -> bool,
+) -> Result<(), NoProgress> {
+    if wait_for(nemesis, condition).await {
+        return Ok(());
+    }
+    Err(Violation(format!("it takes over {:?} until {what}", timeout(nemesis))))
 }
 
 fn copy(member: &Member) -> Image {
@@ -353,6 +396,10 @@ fn copy(member: &Member) -> Image {
 
 /// Switches a member off, and replaces its disk with a copy.
 fn revert(member: &Member, Image { files, database }: &Image) {
+    // Of all checkers, only those of the protocol allow for a reverted disk.
+    Excuse::IgnoredSync.count();
+    Findings::with(|findings| findings.is_suspended = true);
+
     count_event("disks reverted");
     member.wipe();
     protocol::expect_rollback(member.node);

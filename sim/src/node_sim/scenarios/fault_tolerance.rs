@@ -104,7 +104,7 @@ impl Nemesis {
     /// that loss has them on its disk. Runs until the task is aborted.
     pub(crate) async fn monitor_copies(self) {
         loop {
-            sleep(POLL_INTERVAL).await;
+            sleep(self.plan.sample_interval()).await;
             let Some(leader) = self.leader() else { continue };
             let Some(status) = leader.status().filter(|status| status.role() == Role::Leader)
             else {

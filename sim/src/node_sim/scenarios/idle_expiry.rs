@@ -72,7 +72,7 @@ pub(crate) async fn check(members: &[Member]) {
 
 /// Waits about ten seconds for a leader that can serve a read. Returns `None` after a violation,
 /// which includes a timeout.
-pub(super) async fn wait_for_leader(members: &[Member]) -> Option<(&Member, Node<Register>)> {
+async fn wait_for_leader(members: &[Member]) -> Option<(&Member, Node<Register>)> {
     for _ in 0..LEADER_POLLS_MAX {
         let running = members.iter().filter_map(|member| Some((member, member.running()?)));
         for (member, node) in running {

@@ -34,6 +34,11 @@ impl Nemesis {
         self.wait_for_members().await;
         self.wait_for_redundancy().await;
 
+        // Unlike all later work, the formation needs every founder.
+        if self.plan.settings.faults_during_formation {
+            self.check_liveness().await;
+        }
+
         let cut_links = self.cut_remaining_links();
         if !cut_links.is_empty() {
             if !Excuse::NoRecentDatabase.applies_if(self.survey() == Err(Excuse::NoRecentDatabase))

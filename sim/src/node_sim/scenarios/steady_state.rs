@@ -15,7 +15,6 @@ use crate::node_sim::context::disturbances::{Disturbances, SAMPLE_INTERVAL};
 use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::{limits, wait_until};
 use crate::node_sim::faults::Nemesis;
-use crate::node_sim::schedule::Quality;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command};
 use holm_raft_core::limit::Limit;
@@ -40,11 +39,7 @@ const EXTRA_SNAPSHOTS_MAX: u64 = 3;
 
 /// Runs the scenario, and leaves the cluster healthy.
 pub(crate) async fn check(nemesis: &Nemesis) {
-    // A lost or held packet is a fault too.
-    for link in &nemesis.plan.qualities {
-        nemesis.net.set_quality(link.from, link.to, Quality { slow: 0, lost: 0, ..link.quality });
-    }
-
+    nemesis.perfect_links();
     wait_for_recovery(nemesis).await;
     check_light_load(&nemesis.members).await;
 

@@ -3,6 +3,7 @@
 
 mod calls;
 mod faults;
+pub(super) mod features;
 mod overlaps;
 mod requests;
 
@@ -28,7 +29,7 @@ const RATE_MAX: u64 = 1_100_000;
 const RELAY_FAULT_MILLIONTHS: [u64; 4] = [0, 0, 5_000, 30_000];
 /// The origin of a clock is arbitrary. With the third one, a run crosses 2³².
 const CLOCK_ORIGINS_MS: [u64; 4] = [0, 500_000, (1 << 32) - 4_000, 900_000_000_000];
-const BASE_LATENCY_MICROS: [u64; 3] = [100, 500, 3_000];
+const BASE_LATENCY_MICROS: RangeInclusive<u64> = 100..=3_000;
 
 impl Plan {
     /// Generates the plan of a seed: settings, topology, link qualities, faults and client
@@ -112,7 +113,7 @@ impl Plan {
         Self { settings, places, closed, qualities: Vec::new(), steps: Vec::new() }
     }
 
-    /// Enables the conditions that a released plan can't express.
+    /// Adds the conditions and the steps that a released plan can't express.
     pub(crate) fn with_random_conditions(mut self) -> Self {
         if self.settings.mode != Mode::Within {
             return self;
@@ -122,17 +123,20 @@ impl Plan {
         self.settings.related_limits = random.one_in(2);
         self.settings.adversarial_databases = self.uses_databases();
         self.settings.older_builds = random.one_in(3);
-        self.settings.rolling_upgrade = random.one_in(3) && !self.is_wide_area();
-        self.settings.staged_restore = random.one_in(5) && !self.is_wide_area();
-        self.settings.separate_clusters = random.one_in(5) && !self.is_wide_area();
-        self.settings.events = random.one_in(5) && !self.is_wide_area();
+        self.settings.faults_during_formation = random.one_in(8);
+        self.settings.varied_timeouts = random.one_in(2);
+
+        self.add_random_features(random);
+        self.settings.faults_during_formation |= self.has_action("restore");
+        self.add_overlapping_faults(random);
+        self.steps.sort();
         self
     }
 
     /// Gives most plans longer ticks, because most events of a run with the default timers are idle
     /// ticks and heartbeats.
     fn vary_timers(&mut self, random: &mut Random) {
-        if random.one_in(6) {
+        if random.one_in(10) {
             return;
         }
 
@@ -173,7 +177,7 @@ fn has_spare_machine(seed: u64, mode: Mode) -> bool {
 /// Generates the settings of a run: cluster size, encryption, relay fault rates, snapshot interval
 /// and length of the fault phase.
 fn random_settings(seed: u64, random: &mut Random) -> Settings {
-    const FAULT_PHASE_MICROS: RangeInclusive<u64> = 3_000_000..=6_000_000;
+    const FAULT_PHASE_MICROS: RangeInclusive<u64> = 2_000_000..=6_000_000;
 
     let mut rate = || random.pick(&RELAY_FAULT_MILLIONTHS);
     let relays_lose = rate();
@@ -189,8 +193,10 @@ fn random_settings(seed: u64, random: &mut Random) -> Settings {
         relays_duplicate,
         relays_reorder,
         relays_alter,
-        snapshot_entries: random.pick(&[8, 8, 20]),
-        faults_end: random.in_range(FAULT_PHASE_MICROS),
+        snapshot_entries: random.logarithmic(6..=60),
+        snapshot_chunk_bytes: random.logarithmic(100..=4_000),
+        padding: random.logarithmic(30..=400),
+        faults_end: random.logarithmic(FAULT_PHASE_MICROS),
         ..Settings::default()
     }
 }
@@ -217,15 +223,15 @@ fn random_clock(mode: Mode, member: u64, random: &mut Random) -> (u64, u64) {
 /// Generates a random quality for both directions of each link, around a base latency chosen per
 /// run.
 fn random_qualities(links: &[(u64, u64)], random: &mut Random) -> Vec<Directed> {
-    let base_latency = random.pick(&BASE_LATENCY_MICROS);
+    let base_latency = random.logarithmic(BASE_LATENCY_MICROS);
 
     let mut quality = || Quality {
         latency: random.between(base_latency / 2, base_latency * 2),
         jitter: random.pick(&[base_latency / 10, base_latency, base_latency * 4]),
         slow: random.pick(&[0, 0, 2_000]),
         lost: random.pick(&[0, 0, 500]),
-        bandwidth: random.pick(&[1_000_000, 10_000_000, 100_000_000]),
-        window: random.pick(&[1 << 10, 16 << 10, 128 << 10]),
+        bandwidth: random.logarithmic(1_000_000..=100_000_000),
+        window: random.logarithmic(1 << 10..=128 << 10),
         garbled: 0,
     };
 

@@ -4,10 +4,9 @@
 //! no lowered limits and no scheduled requests.
 
 use super::topologies::Shape;
-use super::{Action, Directed, Plan, Quality, Settings, Step, Voters, streams};
+use super::{Directed, Plan, Quality, Settings, Voters, streams};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::common::schedule::step::{LEADER, Naming};
 use crate::common::schedule::value::words;
 use crate::common::units::{MILLISECOND, SECOND};
 
@@ -22,8 +21,6 @@ pub(crate) enum Scenario {
     DiskSlowsDown,
     /// Clients saturate a cluster whose members have different links and disks.
     Throughput,
-    /// The scheduled faults take turns, and the cluster must recover after each.
-    LongFaults,
 }
 
 words!(Scenario {
@@ -31,26 +28,16 @@ words!(Scenario {
     "slow-disks" => Scenario::SlowDisks,
     "disk-slows-down" => Scenario::DiskSlowsDown,
     "throughput" => Scenario::Throughput,
-    "long-faults" => Scenario::LongFaults,
 });
 
 /// The last of each this many seeds runs a scenario. The number is coprime to the periods of the
 /// scenarios that close a mixed run.
-const SEED_PERIOD: u64 = 7;
+const SEED_PERIOD: u64 = 13;
 /// The scenarios take turns, so that a short sweep has all of them. Repetitions are weights.
-const ROTATION: [Scenario; 8] = [
-    Scenario::LongFaults,
-    Scenario::SlowDisks,
-    Scenario::DiskSlowsDown,
-    Scenario::LongFaults,
-    Scenario::SlowDisks,
-    Scenario::Throughput,
-    Scenario::LongFaults,
-    Scenario::SlowDisks,
-];
+const ROTATION: [Scenario; 4] =
+    [Scenario::SlowDisks, Scenario::DiskSlowsDown, Scenario::SlowDisks, Scenario::Throughput];
 
 const MINUTE: u64 = 60 * SECOND;
-const HOUR: u64 = 60 * MINUTE;
 const SLOW_SYNC_MILLIS: [u64; 5] = [100, 300, 800, 1_000, 1_000];
 /// The node's default, which is the only timeout that adapts.
 const DEFAULT_REQUEST_TIMEOUT: u64 = 5 * SECOND;
@@ -82,7 +69,6 @@ impl Plan {
                 plan.choose_slow_storage(random);
             }
             Scenario::Throughput => plan.prepare_throughput(random),
-            Scenario::LongFaults => plan.prepare_long_faults(random),
         }
         plan
     }
@@ -152,75 +138,6 @@ impl Plan {
                 let quality = Quality { latency, bandwidth, ..*near };
                 self.qualities.push(Directed { from, to, quality });
             }
-        }
-    }
-
-    /// Schedules a few faults of minutes or, rarely, one of hours. Long ticks keep the run cheap.
-    fn prepare_long_faults(&mut self, random: &mut Random) {
-        const SHAPES: [Shape; 4] = [Shape::OneIsland, Shape::Hub, Shape::Chain, Shape::Bridge];
-        /// A member retries a failed write of a file after 100 ticks.
-        const RECOVERY_TICKS: u64 = 150;
-
-        let lasts_hours = random.one_in(12);
-        let members = if !lasts_hours && random.one_in(6) { 5 } else { 3 };
-        self.place_members(members, random.pick(&SHAPES), random);
-        if random.one_in(4) {
-            self.add_witness();
-        }
-
-        self.settings.tick = if lasts_hours { SECOND } else { 200 * MILLISECOND };
-        self.settings.election_ticks = 5;
-        self.settings.heartbeat_ticks = 2;
-        self.settings.recovery_timeout = RECOVERY_TICKS * self.settings.tick;
-
-        if lasts_hours {
-            return self.add_long_fault(0, random.between(HOUR, 3 * HOUR), random);
-        }
-
-        let mut time = 0;
-        for turn in 0..3 {
-            let lasting = random.between(2 * MINUTE, 5 * MINUTE);
-            if turn == 0 && !self.is_full_mesh() {
-                self.add_relay_fault(time, lasting, random);
-            } else {
-                self.add_long_fault(time, lasting, random);
-            }
-            time += lasting;
-        }
-    }
-
-    /// Makes the relays drop all frames. A relayed session outlasts that, so in most plans the
-    /// members restart, and keep retrying their handshakes.
-    fn add_relay_fault(&mut self, time: u64, lasting: u64, random: &mut Random) {
-        self.add(time, Action::DropRelayed { lasting });
-        if random.one_in(4) {
-            return;
-        }
-
-        for member in 2..=self.settings.members {
-            self.add(time, Action::Kill { member, lasting: SECOND });
-        }
-    }
-
-    /// Schedules a fault of one member, or faults of so many that no quorum remains.
-    fn add_long_fault(&mut self, time: u64, lasting: u64, random: &mut Random) {
-        let members = self.settings.members;
-        let count = random.pick(&[1, members / 2 + 1]);
-        let first = random.pick(&[LEADER, LEADER + 1]);
-
-        for member in first..first + count {
-            let other = member % members + 1;
-            let action = match random.below(8) {
-                0 => Action::Isolate { member, lasting },
-                1 => Action::Partition { a: member, b: other, lasting },
-                2 => Action::Cut { from: member, to: other, lasting },
-                3 => Action::Kill { member, lasting },
-                4 => Action::PowerCut { member, lasting },
-                5 => Action::Pause { member, lasting },
-                6 => Action::Stall { member, lasting },
-                _ => Action::FillDisk { member, lasting },
-            };
-            self.steps.push((time, Step { action, naming: Naming::ByRole, is_persistent: false }));
         }
     }
 }

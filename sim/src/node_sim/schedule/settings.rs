@@ -29,14 +29,14 @@ settings! {
     adversarial_databases: bool = false;
     /// Whether founders declare older builds, and are upgraded at restarts.
     older_builds: bool = false;
-    /// Whether the run ends with a restore machine by machine, on other machines.
-    staged_restore: bool = false;
-    /// Whether the run ends with the subscribers and the delivery of an outbox, on other machines.
-    events: bool = false;
-    /// Whether the run ends with the rolling upgrade of a separate cluster.
-    rolling_upgrade: bool = false;
-    /// Whether the run ends with wiped founders and separate restores, on other machines.
-    separate_clusters: bool = false;
+    /// Whether time 0 is the founders' start, instead of the end of the formation.
+    faults_during_formation: bool = false;
+    /// Whether clients choose a timeout for each read and write.
+    varied_timeouts: bool = false;
+    /// The number of events that the outbox holds.
+    outbox_capacity: u64 = 8, Plain in 1..=100_000;
+    /// Whether a full outbox rejects new events, instead of dropping the oldest.
+    outbox_rejects: bool = false;
     /// The fraction of frames that relays lose, in millionths.
     relays_lose: u64 = 0, Millionths in 0..=1_000_000;
     /// The fraction of frames that relays duplicate, in millionths.
@@ -77,7 +77,7 @@ settings! {
     slow_sync: u64 = 0, Micros in 0..=10_000_000;
     /// The end of the fault injection phase, in microseconds. Faults that are in progress run to
     /// their end.
-    faults_end: u64 = 10_000_000, Micros in 0..=3_600_000_000;
+    faults_end: u64 = 10_000_000, Micros in 0..=86_400_000_000;
     /// The time that members have to recover after the faults, in microseconds.
     recovery_timeout: u64 = 20_000_000, Micros in 0..=3_600_000_000;
 }

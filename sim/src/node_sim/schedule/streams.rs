@@ -41,7 +41,6 @@ mod during_run {
     pub(crate) const LOOKUP_TIME: u64 = 42;
     pub(crate) const LOWERED_LIMITS: u64 = 50;
     pub(crate) const RELATED_LIMITS: u64 = 771;
-    pub(crate) const ROLLING_UPGRADE: u64 = 772;
     pub(crate) const STAGED_RESTORE: u64 = 782;
     pub(crate) const EVENTS: u64 = 796;
     pub(crate) const CRASH_POINTS: u64 = 51;
@@ -58,7 +57,6 @@ mod during_run {
     pub(crate) const COURIER_OPERATOR: u64 = 200;
     pub(crate) const COURIER_CLUSTERS: u64 = 202;
     pub(crate) const BOOTSTRAP_IF_EMPTY: u64 = 961;
-    pub(crate) const SEPARATE_CLUSTERS: u64 = 978;
     pub(crate) const PRIORITY_BASE: u64 = 4_300;
     pub(crate) const CLIENT_BASE: u64 = 1_000_000;
     pub(crate) const MIRROR_BASE: u64 = 2_000_000;

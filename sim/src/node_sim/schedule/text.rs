@@ -9,6 +9,7 @@
 //! at 1.2s power-cut member=leader until=progress
 //! ```
 
+use super::removed::RemovedSettings;
 use super::{Directed, Place, Plan, Quality};
 use crate::common::schedule::cluster::{self, FROM, ID, ISLAND, JITTER, LATENCY, TO};
 use crate::common::schedule::settings::AnySettings;
@@ -65,8 +66,13 @@ impl Plan {
         }
 
         let mut plan = Self::default();
-        file.parse_lines(|words| plan.parse_line(words))?;
+        let mut removed = RemovedSettings::default();
+        file.parse_lines(|words| {
+            removed.parse_line(words).unwrap_or_else(|| plan.parse_line(words))
+        })?;
         plan.validate().map_err(|problem| file.locate(problem))?;
+
+        removed.convert(&mut plan);
         Ok(plan)
     }
 

@@ -1,13 +1,14 @@
 //! Checks the constraints that span several lines of a schedule.
 
 use super::call::{Call, CallKind, REPETITIONS_MAX};
-use super::{Action, Class, Plan, Scenario, Settings, Step};
+use super::{Action, Class, Plan, STATE_VERSION, Settings, Step};
 use crate::common::schedule::actions::AnyAction;
 use crate::common::schedule::cluster;
 use crate::common::schedule::text::{Item, Problem};
 
 /// The unit of a segment's size.
 const SECTOR_BYTES: u64 = 512;
+const SYNC_MICROS_MAX: u64 = 10_000_000;
 
 impl Plan {
     /// Checks that the settings are consistent, and that the topology and the steps are valid.
@@ -16,8 +17,8 @@ impl Plan {
         self.validate_topology()?;
 
         let uses_store = self.uses_store();
-        for (index, (_, step)) in self.steps.iter().enumerate() {
-            self.validate_step(step).map_err(|what| Item::Step(index).problem(what))?;
+        for (index, (time, step)) in self.steps.iter().enumerate() {
+            self.validate_step(*time, step).map_err(|what| Item::Step(index).problem(what))?;
             if uses_store && needs_registers(&step.action) {
                 let what = format!("`{}` can't run on the store; remove it", step.action.keyword());
                 return Err(Item::Step(index).problem(what));
@@ -80,15 +81,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Returns whether the plan's scenario would execute a step.
-    fn executes(&self, step: &Step) -> bool {
-        self.is_mixed()
-            || self.settings.scenario == Scenario::LongFaults
-                && step.action.class().is_fault()
-                && !step.is_persistent
-    }
-
-    fn validate_step(&self, step: &Step) -> Result<(), String> {
+    fn validate_step(&self, time: u64, step: &Step) -> Result<(), String> {
         let action = &step.action;
         let keys = if needs_registers(action) { self.settings.keys } else { Call::KEY_MAX + 1 };
         step.check_members(self.settings.members)?;
@@ -96,7 +89,7 @@ impl Plan {
 
         let members: Vec<_> = action.members().map(|(_, member)| member).collect();
         let problem = match action {
-            _ if !self.executes(step) => "can't run in this scenario; remove it, or `set scenario`",
+            _ if !self.is_mixed() => "can't run in this scenario; remove it, or `set scenario`",
             _ if matches!(members[..], [one, other] if one == other) => {
                 "names the same member twice; use two different members"
             }
@@ -105,6 +98,15 @@ impl Plan {
             }
             _ if action.field("offset").or(action.field("timeout")) > Some(Call::KEY_MAX) => {
                 &format!("has too high an offset or time; write at most {}", Call::KEY_MAX)
+            }
+            _ if action.field("state_version") > Some(STATE_VERSION.into()) => {
+                &format!("has an unknown state version; write at most {STATE_VERSION}")
+            }
+            Action::Restore { .. } if time > 0 || self.restores().count() > 1 => {
+                "creates the cluster; write it once, at 0s"
+            }
+            Action::SlowDisk { micros, .. } if *micros > SYNC_MICROS_MAX => {
+                "is too slow; write a `sync` of at most 10s"
             }
             Action::ClockRate { permille: 0, .. } => "would stop the clock; write a rate above 0",
             Action::RevokeKey { .. } if self.uses_session_tokens() => {

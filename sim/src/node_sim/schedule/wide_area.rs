@@ -2,7 +2,7 @@
 //! name lookups, and stretches its schedule to match. The members keep a short election
 //! timeout, so they must adapt to the links by themselves.
 
-use super::{Plan, Quality, Scenario, Step, streams};
+use super::{Plan, Quality, Step, streams};
 use crate::common::random::Random;
 use crate::node_sim::schedule::Class;
 
@@ -83,8 +83,7 @@ impl Plan {
     }
 
     fn has_priorities(&self) -> bool {
-        let is_long = self.is_wide_area() && self.is_mixed()
-            || self.settings.scenario == Scenario::LongFaults;
+        let is_long = self.is_mixed() && (self.is_wide_area() || self.has_long_ticks());
         is_long && Random::new(self.settings.seed, streams::HAS_PRIORITIES).one_in(2)
     }
 

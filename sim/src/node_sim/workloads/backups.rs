@@ -18,27 +18,23 @@ use crate::common::random::Random;
 use crate::node_sim::checkers::system_model::SystemModel;
 use crate::node_sim::checkers::{log_time, outcomes};
 use crate::node_sim::context::cluster::highest_term;
-use crate::node_sim::context::conditions::{uses_databases, uses_store};
-use crate::node_sim::context::findings::{count_event, ensure, now, report};
+use crate::node_sim::context::conditions::{setting, uses_databases, uses_store};
+use crate::node_sim::context::findings::{count_event, ensure, report};
 use crate::node_sim::context::{RunState, limits};
 use crate::node_sim::schedule::streams;
 use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::host::CLUSTER_NAME;
 use crate::node_sim::world::register::{Command, Register};
+use crate::node_sim::world::single_member::{WallClock, restore_env, single_member_config};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::store::Store;
-use holm_runtime::topology::{Island, Member, Topology};
 use holm_runtime::{
-    Accept, Applied, Backup, BoxFuture, Clock, Config, Consistency, Entropy, Environment, Error,
-    KeyRing, Listener, Network, Node, ProposeOptions, ReadOptions, Secret, Security, StateMachine,
-    Stream,
+    Applied, Backup, Config, Consistency, Environment, Error, Node, ProposeOptions, ReadOptions,
+    StateMachine,
 };
-use holm_wal::{MemoryDisk, SimDisk};
+use holm_wal::SimDisk;
 use madsim::task::spawn_local;
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 const BACKUP_STATE: &str = "backup matches its index";
@@ -47,16 +43,8 @@ const BACKUP_IDEMPOTENCY: &str = "backup keeps idempotency keys";
 pub(crate) const UNIQUE_INDEXES: &str = "indexes and revisions never repeat";
 pub(crate) const RISING_TERMS: &str = "terms rise across a restore or recovery";
 
-/// The possible wall clock readings at the start of a run, in years since 1970: unset, plausible,
-/// and far ahead.
-const WALL_YEARS: [u64; 3] = [0, 57, 8_000];
-
-/// The node id of the restored member.
-const RESTORED_NODE_ID: u64 = 1_000;
-
 /// A double, as in JavaScript, holds the integers below this one exactly.
 const EXACT_DOUBLE_LIMIT: u64 = 1 << 53;
-const SECONDS_PER_YEAR: u64 = 365 * 86_400;
 
 /// A command that got a response, with its idempotency key if it had one.
 #[derive(Clone)]
@@ -182,6 +170,7 @@ async fn restore_twice(
 ) -> Result<(), Failure> {
     let clock = WallClock::from_random(random.next());
     let mut highest = 0;
+    let mut previous_epoch = None;
     for _ in 0..2 {
         let disk = SimDisk::new(random.next(), SimDisk::inline_runner());
         let mut env = || Environment { disk: disk.attach(), ..restore_env(random.next(), clock) };
@@ -196,6 +185,12 @@ async fn restore_twice(
         {
             check_retry(node, command).await;
         }
+
+        let epoch = with_node!(node, node => node.handle().system().history());
+        ensure(epoch != previous_epoch, "each restore is a new cluster", || {
+            "two restores of one backup have the same epoch".to_owned()
+        });
+        previous_epoch = epoch;
 
         with_node!(node, node => node.shutdown().await);
         highest = node.status().borrow().last;
@@ -215,13 +210,19 @@ async fn check_retry(node: &Node<Register>, first: &CompletedCommand) {
     let options = ProposeOptions { key: key.clone().map(Into::into), timeout: None };
     let retry = node.propose_with(command.clone(), options).await;
     count_event("commands asked for again of a backup");
-    ensure(retry.as_ref() == Ok(applied), BACKUP_IDEMPOTENCY, || {
-        let retry = retry.as_ref().map_or_else(|error| format!("`{error}`"), outcomes::describe);
-        format!(
-            "after a restore, a retry returns {retry} instead of {}",
-            outcomes::describe(applied)
-        )
-    });
+    let is_evicted = retry == Err(Error::ReplyLost) && !limits::retains_small_replies();
+    ensure(
+        retry.as_ref() == Ok(applied) || Excuse::ReplyEvicted.applies_if(is_evicted),
+        BACKUP_IDEMPOTENCY,
+        || {
+            let retry =
+                retry.as_ref().map_or_else(|error| format!("`{error}`"), outcomes::describe);
+            format!(
+                "after a restore, a retry returns {retry} instead of {}",
+                outcomes::describe(applied)
+            )
+        },
+    );
 }
 
 /// Opens a restored or recovered member, and compares it with the models at the entry `index`. Its
@@ -234,6 +235,11 @@ pub(super) async fn open_epoch(
     highest: u64,
 ) -> Result<AnyNode, Failure> {
     let highest = highest.max(log_time::last_index()).max(highest_term());
+
+    // The survivor may have promised its old leader to wait for longer than a request does.
+    let request_timeout = Duration::from_micros(setting(|settings| settings.recovery_timeout))
+        .max(config.request_timeout);
+    let config = Config { request_timeout, ..config };
 
     let (node, revision) = if uses_store() {
         let node = Node::open_with(config, env, Store::default()).await?;
@@ -298,88 +304,4 @@ async fn check_credentials(node: &Node<Register>, index: u64, highest: u64) -> R
         });
     }
     Ok(())
-}
-
-/// Returns the configuration of the single-member, in-memory cluster that backups are restored
-/// into.
-pub(crate) fn single_member_config() -> Config {
-    let name = "island".to_owned();
-    let topology = Topology {
-        islands: vec![Island { name: name.clone() }],
-        members: vec![Member::new(RESTORED_NODE_ID, name, None)],
-        links: Vec::new(),
-    };
-
-    let config = Config::new("restored", RESTORED_NODE_ID, topology, Security::Insecure);
-    let secret = Secret::generate(&mut |bytes| bytes.fill(1));
-    Config {
-        allow_memory_majority: true,
-        session_secrets: Some(KeyRing::from_secret(secret)),
-        segment_bytes: 128 << 10,
-        command_bytes_max: 64 << 10,
-        ..config
-    }
-}
-
-/// Creates an environment with an empty in-memory disk, the given wall clock and no network.
-pub(crate) fn restore_env(random_value: u64, clock: WallClock) -> Environment {
-    Environment {
-        disk: Arc::new(MemoryDisk::new()),
-        clock: Arc::new(clock),
-        entropy: Arc::new(Counter(AtomicU64::new(random_value))),
-        network: Arc::new(NoNetwork),
-    }
-}
-
-/// A wall clock that follows simulated time from the reading in the field. Its monotonic clock
-/// stands still, so that nothing expires before it has been compared with the models.
-#[derive(Clone, Copy)]
-pub(crate) struct WallClock(Duration);
-
-impl WallClock {
-    pub(crate) fn from_random(random_value: u64) -> Self {
-        let years = WALL_YEARS
-            [usize::try_from(random_value % WALL_YEARS.len() as u64).expect("small value")];
-        Self(Duration::from_secs(years * SECONDS_PER_YEAR))
-    }
-}
-
-impl Clock for WallClock {
-    fn now(&self) -> u64 {
-        1
-    }
-
-    fn wall_time(&self) -> Duration {
-        self.0 + Duration::from_micros(now())
-    }
-}
-
-/// An entropy source that yields a sequence without repetitions.
-struct Counter(AtomicU64);
-
-impl Entropy for Counter {
-    fn draw(&self) -> u64 {
-        // An odd increment visits every `u64` before it repeats.
-        self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed)
-    }
-}
-
-/// A network on which every dial fails, and no connection arrives.
-#[derive(Debug)]
-struct NoNetwork;
-
-impl Network for NoNetwork {
-    fn dial(&self, _: &str) -> BoxFuture<'_, Stream> {
-        Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
-    }
-
-    fn listen(&self, _: &str) -> BoxFuture<'_, Listener> {
-        Box::pin(async { Ok(Box::new(Self) as Listener) })
-    }
-}
-
-impl Accept for NoNetwork {
-    fn accept(&mut self) -> BoxFuture<'_, Stream> {
-        Box::pin(std::future::pending())
-    }
 }

@@ -7,9 +7,10 @@
 
 use super::clients::{NodeClient, tolerate};
 use crate::common::excuse::Excuse;
+use crate::node_sim::checkers::confirmations::check_refusal;
 use crate::node_sim::checkers::log_time::time_at;
 use crate::node_sim::checkers::outcomes::{REPLY_MATCHES, track_batch};
-use crate::node_sim::context::builds::{Release, count_refusal};
+use crate::node_sim::context::builds::{Build, Release};
 use crate::node_sim::context::findings::{count_event, ensure};
 use crate::node_sim::context::limits;
 use crate::node_sim::schedule::BatchApi;
@@ -51,7 +52,9 @@ impl NodeClient {
                     self.retry_batch(call.at, commands, options, &applied).await;
                 }
             }
-            Err(Error::OldMember { node }) => count_refusal(node, Release::V0_1_2.build()),
+            Err(Error::OldMember { node }) => {
+                check_refusal(node, Build::with_release(Release::V0_1_2))
+            }
             Err(Error::NotLeader { .. })
                 if matches!(api, BatchApi::Leadership | BatchApi::LeadershipIdempotent) => {}
             Err(error) => self.check_error(node.id(), &error),

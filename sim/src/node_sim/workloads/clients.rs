@@ -14,7 +14,7 @@ use crate::node_sim::checkers::initial_version;
 use crate::node_sim::checkers::log_time;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::witness::PADDING_BYTE;
-use crate::node_sim::context::conditions::is_witness;
+use crate::node_sim::context::conditions::{is_witness, setting};
 use crate::node_sim::context::disturbances::{Disturbances, EXPECTED_ERRORS};
 use crate::node_sim::context::findings::{
     action_count, count_event, ensure, event_count, has_violation, now, report, trace_event,
@@ -179,13 +179,11 @@ impl NodeClient {
         !self.observations.stop.get() && !has_violation()
     }
 
-    /// Backs off for 1 to 100 ms, and returns the id of a random data member of the committed
-    /// configuration for the next attempt.
+    /// Backs off, and returns the id of a random data member of the committed configuration for the
+    /// next attempt.
     pub(crate) async fn back_off_and_pick_member(&self) -> u64 {
-        const BACKOFF_MICROS: RangeInclusive<u64> = 1_000..=100_000;
-
-        let pause = self.random.borrow_mut().in_range(BACKOFF_MICROS);
-        sleep(Duration::from_micros(pause)).await;
+        let pause = random_pause(&mut self.random.borrow_mut());
+        sleep(pause).await;
 
         let members = configurations::latest_committed().members.into_iter();
         let serving: Vec<u64> =
@@ -229,6 +227,19 @@ impl NodeClient {
         trace_event(|| Line::Answered { op, client: self.id, value });
     }
 
+    /// Returns a member's node, if it runs, with the timeout for the client's next request.
+    fn connect(&self, member: &Member) -> Option<Node<Register>> {
+        let node = member.running()?;
+        let settings = &self.plan.settings;
+        if !settings.varied_timeouts || self.random.borrow_mut().one_in(2) {
+            return Some(node);
+        }
+
+        let millis =
+            self.random.borrow_mut().logarithmic(1..=1 + settings.recovery_timeout / 2_000);
+        Some(node.with_request_timeout(Duration::from_millis(millis)))
+    }
+
     /// Builds this client's command with the sequence number `number`. A random amount of padding
     /// (arbitrary bytes) makes the log grow faster.
     fn command(&self, number: u64, register: u64, change: Change) -> Command {
@@ -249,7 +260,7 @@ impl NodeClient {
         let mut attempt = 0;
         while !has_violation() {
             let member = self.member(member_id);
-            if let Some(node) = member.running() {
+            if let Some(node) = self.connect(member) {
                 let options = ProposeOptions { key: Some(key.clone().into()), timeout: None };
                 let proposal = node.propose_with(command.clone(), options);
                 match timed(&node, proposal).await {
@@ -271,7 +282,7 @@ impl NodeClient {
 
     /// Sets a register with a plain proposal, which has no idempotency key and is never retried.
     pub(super) async fn propose_once(&self, number: u64, Call { kind, key, value, at, .. }: Call) {
-        let Some(node) = self.member(at).running() else { return };
+        let Some(node) = self.connect(self.member(at)) else { return };
         let command = self.command(number, key, Change::Put(value));
         let request = Request { keyword: kind.keyword(), key, value, member_id: at };
         let operation = self.begin_operation(&request, command.change.operation(), None);
@@ -341,7 +352,7 @@ impl NodeClient {
     /// as the latest commit, and is the state at the reported index.
     pub(super) async fn read_from_last_index(&self, member_id: u64) {
         let member = self.member(member_id);
-        let Some(node) = member.running() else { return };
+        let Some(node) = self.connect(member) else { return };
 
         let min_index = log_time::last_index();
         match timed(&node, node.read_from(Index(min_index), Register::applied)).await {
@@ -371,7 +382,7 @@ impl NodeClient {
     /// Performs one linearizable read or lease read, and records the result in the histories.
     pub(super) async fn read(&self, request: Request, method: ReadMethod) {
         let member = self.member(request.member_id);
-        let Some(node) = member.running() else { return };
+        let Some(node) = self.connect(member) else { return };
         let is_lease_read = method == ReadMethod::Lease;
         let operation = self.begin_operation(&request, OperationKind::Read, Some(method));
 
@@ -463,6 +474,17 @@ impl NodeClient {
     pub(crate) fn check_error(&self, member: u64, error: &Error) {
         check_error(self.id, member, error);
     }
+}
+
+/// Returns a pause between two attempts. Pauses grow during a run, which keeps long faults cheap.
+pub(super) fn random_pause(random: &mut Random) -> Duration {
+    const USUAL_MICROS: RangeInclusive<u64> = 1_000..=100_000;
+    const GROWTH_START_MICROS: u64 = 10_000_000;
+    const GROWTH_DIVISOR: u64 = 4;
+
+    let remaining = setting(|settings| settings.faults_end).saturating_sub(now());
+    let longest = remaining.min(now().saturating_sub(GROWTH_START_MICROS) / GROWTH_DIVISOR);
+    Duration::from_micros(random.in_range(USUAL_MICROS).max(random.below(longest)))
 }
 
 /// Checks the reply to a write, and that a local read on its member includes the write.

@@ -3,11 +3,12 @@
 //!
 //! Invariant: each item is valid one millisecond before its documented expiry, and not afterwards.
 
-use super::backups::{Failure, WallClock, restore_env, single_member_config};
+use super::backups::Failure;
 use crate::common::random::Random;
 use crate::node_sim::context::findings::{ensure, report};
 use crate::node_sim::context::limits;
 use crate::node_sim::schedule::streams;
+use crate::node_sim::world::single_member::{WallClock, restore_env, single_member_config};
 use holm_raft_core::limit::Limit;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::session::{KeyState, SessionOptions};
@@ -90,6 +91,7 @@ pub(super) async fn check(seed: u64) {
     }
 
     if [Limit::IdempotencyBytes, Limit::RetainedReplyBytes].into_iter().all(limits::is_lowered)
+        && limits::retains_small_replies()
         && let Err(error) = check_eviction(seed).await
     {
         report!(EVICTION, "in a full cache, {error}");

@@ -6,7 +6,7 @@
 //! - The survivor is the only voter. The other listed members need new storage.
 //! - A recovery is durable when it returns, and can be repeated if a power cut interrupts it.
 
-use super::backups::{Failure, WallClock, open_epoch, restore_env};
+use super::backups::{Failure, open_epoch};
 use crate::common::corruption::{corrupt_newest_segment, hide_records};
 use crate::common::disk_image::{copy_files, restore_files};
 use crate::common::excuse::Excuse;
@@ -18,6 +18,7 @@ use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::database::Files;
 use crate::node_sim::world::member::Member;
+use crate::node_sim::world::single_member::{WallClock, restore_env};
 use bytes::Bytes;
 use holm_raft_core::EntryId;
 use holm_runtime::{Config, Environment, RecoverError, Recovery, RecoverySummary, StateProblem};

@@ -11,12 +11,10 @@ use super::clients::{NodeClient, tolerate};
 use crate::common::random::Random;
 use crate::node_sim::checkers::outcomes::{count_up_to, track};
 use crate::node_sim::context::findings::{count_event, ensure, event_count};
-use crate::node_sim::context::limits;
 use crate::node_sim::schedule::call::{Call, REPETITIONS_MAX};
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
 use bytes::Bytes;
-use holm_raft_core::limit::Limit;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::handle::failover::Attempt;
 use holm_runtime::handle::remote::{
@@ -39,9 +37,6 @@ const TIMEOUT: Duration = Duration::from_millis(600);
 const DELAY_MS_MAX: u64 = 800;
 /// The timeout of the final command, in multiples of a member's request timeout.
 const FINAL_TIMEOUT_FACTOR: u32 = 5;
-/// The limits that, when lowered, can deny a client its session without any fault.
-const SESSION_LIMITS: [Limit; 3] =
-    [Limit::Sessions, Limit::SessionBytes, Limit::IdempotencyRetention];
 
 /// A fault of one attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,7 +121,7 @@ impl NodeClient {
 /// Checks that a client recovers from the faults of its transport, in runs with remote clients.
 pub(super) async fn check_at_end(seed: u64, members: &[Member]) {
     let has_remote_clients = event_count("remote commands") > 0;
-    if !has_remote_clients || SESSION_LIMITS.into_iter().any(limits::is_lowered) {
+    if !has_remote_clients {
         return;
     }
     let Some(node) = configured(members).find_map(Member::running) else { return };

@@ -6,9 +6,14 @@
 //! - A verification never reports a difference, whatever faults occur meanwhile.
 
 use super::clients::{NodeClient, check_error, tolerate};
+use crate::node_sim::checkers::confirmations::check_refusal;
 use crate::node_sim::checkers::outcomes::track;
-use crate::node_sim::context::builds::{Build, Release, began_before, count_refusal};
+use crate::node_sim::checkers::{features, initial_version};
+use crate::node_sim::context::builds::{Build, Release, was_older_than};
+use crate::node_sim::context::conditions::{setting, upgrades_automatically};
+use crate::node_sim::context::disturbances::SAMPLE_INTERVAL;
 use crate::node_sim::context::findings::{count_event, ensure, report, report_violation};
+use crate::node_sim::context::wait_until;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
@@ -24,13 +29,16 @@ const CLIENT_OFFSET: u64 = 200_000;
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl NodeClient {
-    /// Proposes a command that needs some version, and raises the version if the command is
+    /// Proposes a command that needs `version`, and raises the version if the command is
     /// refused.
-    pub(crate) async fn use_new_version(&self, number: u64, member_id: u64) {
+    pub(crate) async fn use_version(&self, number: u64, version: u64, member_id: u64) {
         let member = self.member(member_id);
         let Some(node) = member.running() else { return };
+        let version = u32::try_from(version).expect("the plan is valid");
+
         // Joining the task fails if the machine was stopped in the meantime.
-        let _ = member.host.spawn(use_version(node, self.id() + CLIENT_OFFSET, number)).await;
+        let _ =
+            member.host.spawn(use_version(node, self.id() + CLIENT_OFFSET, number, version)).await;
     }
 
     /// Calls `Node::verify` on a member, and checks that it reports no difference between the
@@ -67,16 +75,14 @@ fn is_alarm(member: &MemberVerdict) -> bool {
     match member.verdict {
         Verdict::Differs => true,
         // Earlier releases can't hash their state.
-        Verdict::NotComparable => !began_before(member.node, Release::V0_1_2),
+        Verdict::NotComparable => !was_older_than(member.node, Release::V0_1_2),
         _ => false,
     }
 }
 
 /// Proposes a command that needs a version of the state. If that version has not been reached,
 /// raises it and checks the result.
-async fn use_version(node: Node<Register>, client: u64, number: u64) {
-    // Successive requests cycle through the versions, starting at 1.
-    let version = u32::try_from(number).unwrap_or(0) % Register::STATE_VERSION + 1;
+async fn use_version(node: Node<Register>, client: u64, number: u64, version: u32) {
     let command = Command::new(client, number, REGISTER, Change::Versioned(version));
     let result = match track(node.id(), command.id(), node.propose(command)).await {
         Ok(_) => return count_event("commands of later versions"),
@@ -102,7 +108,7 @@ async fn use_version(node: Node<Register>, client: u64, number: u64) {
             );
         }
         Err(Error::NotUpgraded { node, .. }) => {
-            count_refusal(node, Build::with_state_version(version))
+            check_refusal(node, Build::with_state_version(version))
         }
         Err(error) => check_error(client, node.id(), &error),
     }
@@ -112,6 +118,20 @@ async fn use_version(node: Node<Register>, client: u64, number: u64) {
 /// missing confirmation is permanent.
 pub(super) async fn check_at_end(members: &[Member]) {
     let Some(node) = configured(members).find_map(Member::running) else { return };
+
+    if upgrades_automatically() {
+        let limit = Duration::from_micros(setting(|settings| settings.recovery_timeout));
+        let is_upgraded = || {
+            features::required().state_version.max(initial_version::data_version())
+                == Register::STATE_VERSION
+        };
+        ensure(
+            wait_until(limit, SAMPLE_INTERVAL, is_upgraded).await,
+            "versions rise once and in order",
+            || "the state is not upgraded, although all members support it".to_owned(),
+        );
+    }
+
     match node.raise_version(Register::STATE_VERSION).await {
         Err(error @ Error::NotUpgraded { .. }) => {
             report!("versions rise once and in order", "after all faults have ended, {error}");

@@ -2,7 +2,7 @@
 //! member's changes must make the mirror equal to that member's table, regardless of which members
 //! served earlier updates and of any kills, partitions or installed snapshots in between.
 
-use super::clients::{NodeClient, Observations, tolerate};
+use super::clients::{NodeClient, Observations, random_pause, tolerate};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::node_sim::checkers::initial_version;
@@ -18,7 +18,6 @@ use holm_raft_core::bug;
 use holm_raft_core::limit::Limit;
 use holm_runtime::{Node, ReadOptions, ReadResult};
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -78,8 +77,6 @@ pub(crate) async fn follow(
     observations: Rc<Observations>,
     mut random: Random,
 ) {
-    const PAUSE_MICROS: RangeInclusive<u64> = 1_000..=100_000;
-
     let mut mirror = Mirror::default();
     while !observations.stop.get() && !has_violation() && !uses_store() {
         let index = random.between(0, members.len() as u64 - 1);
@@ -89,7 +86,7 @@ pub(crate) async fn follow(
             let acknowledged = observations.completed_count();
             mirror.poll(&node, member.node, acknowledged).await;
         }
-        sleep(Duration::from_micros(random.in_range(PAUSE_MICROS))).await;
+        sleep(random_pause(&mut random)).await;
     }
 }
 

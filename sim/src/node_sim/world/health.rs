@@ -5,9 +5,12 @@ use super::any_node::{AnyNode, with_node};
 use super::host::Host;
 use super::member::{Member, configured};
 use super::network::Net;
+use super::older_builds::is_outdated;
+use super::separate;
 use crate::common::schedule::Mode;
+use crate::node_sim::checkers::confirmations;
 use crate::node_sim::checkers::split_alarm::Histories;
-use crate::node_sim::context::disturbances::{Disturbances, Health, SAMPLE_INTERVAL};
+use crate::node_sim::context::disturbances::{Disturbances, Health};
 use crate::node_sim::context::state_faults::StateFaults;
 use crate::node_sim::context::{RunState, configurations};
 use crate::node_sim::schedule::Plan;
@@ -73,8 +76,6 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
     disturbances.set_recovery_timeout(Duration::from_micros(plan.settings.recovery_timeout));
     Disturbances::with(|of_run| *of_run = disturbances.clone());
 
-    // Runs with faults of hours have long ticks, to stay cheap.
-    let interval = SAMPLE_INTERVAL.max(Duration::from_micros(plan.settings.tick));
     let mut previous_configurations = Vec::new();
     let mut histories = Histories::default();
     loop {
@@ -82,27 +83,30 @@ pub(crate) async fn monitor(plan: Arc<Plan>, net: Net, members: Rc<Vec<Member>>)
         let in_force = configurations::in_force();
         if in_force != previous_configurations {
             disturbances.record_fault();
+            confirmations::record_loss();
             previous_configurations = in_force;
         }
 
         // No recovery is promised once the disks of a majority have failed.
         if plan.settings.mode == Mode::BeyondDisks
             || StateFaults::with(|faults| !faults.active.is_empty())
-            || configured(&members).any(has_lost_data)
+            || configured(&members).any(|member| has_lost_data(member) || is_outdated(member.node))
         {
             disturbances.record_fault();
         }
 
         let hosts: Vec<_> = configured(&members).map(|member| &member.host).collect();
         sample(&net, &hosts, AnyNode::status);
+        confirmations::sample();
         check_split_alarms(&mut histories, &members);
-        sleep(interval).await;
+        sleep(plan.sample_interval()).await;
     }
 }
 
 fn check_split_alarms(histories: &mut Histories, members: &[Member]) {
     let nodes: Vec<_> = members.iter().filter_map(|member| member.host.state.handle()).collect();
-    for node in &nodes {
+    let apart = members.iter().filter_map(|member| separate::node(member.node));
+    for node in apart.chain(nodes.clone()) {
         with_node!(node, node => histories.record(node));
     }
     for node in &nodes {

@@ -28,7 +28,8 @@ pub(crate) struct Host<H> {
     machine: NodeHandle,
     /// Whether a fault currently affects the process.
     is_reserved: Cell<bool>,
-    is_paused: Cell<bool>,
+    /// The fault that has stopped the process, if any.
+    fault: Cell<Option<ProcessFault>>,
 }
 
 /// The parts of a machine that outlive its processes, and that each process can access.
@@ -77,7 +78,7 @@ impl<H: Clone> Host<H> {
         let main = move || supervise(process.clone());
         let machine = Handle::current().create_node().name(&name).init(main).build();
         crate::common::active_member::name_machine(machine.id(), name);
-        Self { state, machine, is_reserved: Cell::default(), is_paused: Cell::default() }
+        Self { state, machine, is_reserved: Cell::default(), fault: Cell::default() }
     }
 
     /// Reserves the process for a fault. Returns false if another fault has already reserved it.
@@ -93,9 +94,13 @@ impl<H: Clone> Host<H> {
         self.is_reserved.set(false);
     }
 
+    pub(crate) fn fault(&self) -> Option<ProcessFault> {
+        self.fault.get()
+    }
+
     /// Returns whether the process is down or paused, or the disk has a lasting fault.
     pub(crate) fn is_faulty(&self) -> bool {
-        self.is_paused.get() || self.state.handle().is_none() || self.state.disk().is_faulty()
+        self.fault().is_some() || self.state.handle().is_none() || self.state.disk().is_faulty()
     }
 
     /// Moves the machine's clock ahead, which makes its deadlines expire early.
@@ -106,7 +111,7 @@ impl<H: Clone> Host<H> {
 
     pub(crate) fn inject(&self, fault: ProcessFault) {
         self.state.net.disturbances().record_fault();
-        self.is_paused.set(fault == ProcessFault::Pause);
+        self.fault.set(Some(fault));
 
         let (power, crash_disk): (_, fn(&SimDisk)) = match fault {
             ProcessFault::Pause => return Handle::current().pause(self.machine.id()),
@@ -122,7 +127,7 @@ impl<H: Clone> Host<H> {
 
     /// Resumes or restarts the process after a fault.
     pub(crate) fn recover(&self, fault: ProcessFault) {
-        self.is_paused.set(false);
+        self.fault.set(None);
         match fault {
             ProcessFault::Pause => Handle::current().resume(self.machine.id()),
             ProcessFault::PowerCut | ProcessFault::Kill => self.restart(),
@@ -131,6 +136,7 @@ impl<H: Clone> Host<H> {
 
     /// Powers the machine on and starts a new process.
     pub(crate) fn restart(&self) {
+        self.fault.set(None);
         self.state.net.power_on(self.state.id);
         Handle::current().restart(self.machine.id());
     }

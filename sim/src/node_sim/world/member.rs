@@ -10,8 +10,8 @@ use super::register::Register;
 use super::slow_disk::SlowDisk;
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
-use crate::node_sim::checkers::initial_version;
 use crate::node_sim::checkers::log_time;
+use crate::node_sim::checkers::{confirmations, initial_version};
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{
     is_witness, store_bytes_max, upgrades_automatically, uses_store,
@@ -29,6 +29,7 @@ use holm_runtime::{
 use holm_wal::{MemoryDisk, SimDisk};
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -86,6 +87,12 @@ pub(crate) struct MemberState {
     /// The highest index that a leader knew to be both committed and durable on this member. The
     /// member must never lose it.
     pub(crate) durable_index: AtomicU64,
+    /// The number of disk operations after which each process crashes, during a `crash-after`.
+    crash_after: Mutex<Option<u64>>,
+    /// The seed of the latest process's own settings.
+    settings_seed: AtomicU64,
+    /// Whether the operator leaves the settings as they are at a start, and makes no mistake.
+    pub(super) is_left_alone: AtomicBool,
 }
 
 impl Member {
@@ -141,6 +148,9 @@ impl Member {
             is_suspect: AtomicBool::new(false),
             has_disk_errors: AtomicBool::new(false),
             durable_index: AtomicU64::new(0),
+            crash_after: Mutex::default(),
+            settings_seed: AtomicU64::new(0),
+            is_left_alone: AtomicBool::new(false),
         });
 
         let task_state = Arc::clone(&state);
@@ -174,6 +184,11 @@ impl Member {
         Some(self.state.host.handle()?.status().borrow().clone())
     }
 
+    /// Returns whether the node is running, and its status passes a test.
+    pub(crate) fn has_status(&self, test: impl FnOnce(&Status) -> bool) -> bool {
+        self.state.host.handle().is_some_and(|node| test(&node.status().borrow()))
+    }
+
     pub(crate) fn state_problem(&self) -> Option<StateProblem> {
         with_node!(self.any_node()?, node => node.state_problem())
     }
@@ -181,7 +196,7 @@ impl Member {
     /// Returns whether the member is running, and its state includes a part of the log.
     pub(crate) fn has_state(&self) -> bool {
         !is_witness(self.node)
-            && self.status().is_some_and(|status| status.applied > 0 && status.stopped.is_none())
+            && self.has_status(|status| status.applied > 0 && status.stopped.is_none())
     }
 
     pub(crate) fn is_leaving(&self) -> bool {
@@ -235,7 +250,7 @@ impl Member {
 
     /// Returns whether the member is running and has a configuration.
     pub(crate) fn is_formed(&self) -> bool {
-        self.status().is_some_and(|status| status.formed)
+        self.has_status(|status| status.formed)
     }
 
     /// Returns whether the member's log is in memory.
@@ -252,6 +267,7 @@ impl Member {
         self.state.incarnation.store(0, Ordering::Relaxed);
         self.state.durable_index.store(0, Ordering::Relaxed);
         configurations::forget(self.node);
+        confirmations::record_loss();
     }
 
     /// Returns whether `node` belongs to the member's current process and has not stopped.
@@ -337,7 +353,7 @@ impl Member {
 
     /// Returns the configuration with which the member founds the cluster.
     pub(crate) fn founding_config(&self) -> Config {
-        self.state.shared.config(self.node, Start::Bootstrap)
+        self.state.config(Start::Bootstrap)
     }
 
     /// Returns the member's current or latest incarnation; 0 if its disk is empty.
@@ -376,6 +392,20 @@ impl Member {
 
     pub(crate) fn is_suspect(&self) -> bool {
         self.state.is_suspect.load(Ordering::Relaxed)
+    }
+
+    /// Makes the disk stop after this many operations of the current process, or of any later one.
+    /// `None` cancels that.
+    pub(crate) fn crash_after(&self, operations: Option<u64>) {
+        const NEVER: u64 = u32::MAX as u64;
+
+        *self.state.crash_after.lock().expect("lock is not poisoned") = operations;
+        self.disk().stop_after_name_changes(0, operations.unwrap_or(NEVER).min(NEVER));
+    }
+
+    /// Makes all later processes start like the current one.
+    pub(crate) fn leave_alone(&self) {
+        self.state.is_left_alone.store(true, Ordering::Relaxed);
     }
 
     /// Tolerates stops and failed starts, until a call of `end_disk_errors`.
@@ -438,14 +468,24 @@ impl MemberState {
         &self.shared.plan
     }
 
+    /// Returns the member's configuration according to the plan.
+    pub(super) fn config(&self, start: Start) -> Config {
+        self.shared.config(self.node, start)
+    }
+
     /// Creates the environment for a new process. An in-memory member gets a fresh, empty disk.
     pub(crate) fn env(&self) -> Environment {
         if Random::new(self.shared.plan.settings.seed, streams::ADVERSARIAL_DISKS).one_in(2) {
             self.host.disk().make_adversarial();
         }
 
+        if let Some(operations) = *self.crash_after.lock().expect("lock is not poisoned") {
+            self.host.disk().stop_after_name_changes(0, operations);
+        }
+
+        let may_be_slow = self.plan().settings.slow_sync > 0 || self.plan().has_action("slow-disk");
         let env = match self.storage {
-            StorageKind::Disk if self.shared.plan.settings.slow_sync > 0 => {
+            StorageKind::Disk if may_be_slow => {
                 let disk = SlowDisk { member: self.node, inner: self.host.disk().attach() };
                 self.host.env_with_disk(Arc::new(disk))
             }
@@ -503,7 +543,12 @@ impl MemberState {
             if let Some(topology) = &*self.joined_topology.lock().expect("lock is not poisoned") {
                 config.topology.clone_from(topology);
             }
-            vary_settings(&mut config, &shared.plan.settings, || env.entropy.draw());
+            vary_settings(&mut config, &shared.plan.settings, || {
+                if !self.is_left_alone.load(Ordering::Relaxed) {
+                    self.settings_seed.store(env.entropy.draw(), Ordering::Relaxed);
+                }
+                self.settings_seed.load(Ordering::Relaxed)
+            });
 
             activity::record_start(&config);
             log_time::record_start(*node, Arc::clone(&env.clock), config.tick);
@@ -555,8 +600,8 @@ impl MemberState {
 /// The election timeout only grows, because the plan's value is the shortest that suits the
 /// network.
 pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl FnOnce() -> u64) {
-    const EXTRA_SEGMENT_BYTES: [u64; 3] = [512, 1_024, 4_096];
-    const FRAME_BYTES: [usize; 4] = [1_024, 1_024, 5_000, 1 << 20];
+    const SECTOR_BYTES: u64 = 512;
+    const FRAME_BYTES: RangeInclusive<u64> = 1 << 10..=64 << 10;
     const SMALL_RELAY_QUEUE_BYTES: usize = 64 << 10;
 
     if settings.mode != Mode::Within
@@ -579,11 +624,13 @@ pub(crate) fn vary_settings(config: &mut Config, settings: &Settings, seed: impl
     config.command_bytes_max *= random.pick(&[1, 2]);
     // The largest command must still fit among the waiting requests.
     config.waiting_bytes_max = config.waiting_bytes_max.max(config.command_bytes_max);
-    config.segment_bytes += random.pick(&EXTRA_SEGMENT_BYTES);
-    config.snapshot_entries *= random.pick(&[1, 3]);
-    config.snapshot_chunk_bytes *= random.pick(&[1, 3]);
+    config.segment_bytes += SECTOR_BYTES * random.logarithmic(1..=64);
+    config.snapshot_entries *= random.logarithmic(1..=15);
+    config.snapshot_chunk_bytes = random
+        .logarithmic(config.snapshot_chunk_bytes..=16 * config.snapshot_chunk_bytes)
+        .min(1 << 20);
 
-    config.frame_bytes_max = random.pick(&FRAME_BYTES);
+    config.frame_bytes_max = usize::try_from(random.logarithmic(FRAME_BYTES)).expect("small value");
     if random.one_in(2) {
         config.relay_queue_bytes_max = config.frame_bytes_max.max(SMALL_RELAY_QUEUE_BYTES);
     }

@@ -4,18 +4,17 @@
 //! A machine with an invitation first joins the cluster with its one-time ticket, retrying until it
 //! is admitted or the ticket is withdrawn.
 
-use super::any_node::with_node;
+use super::any_node::{AnyNode, with_node};
 use super::database;
 use super::host::{CLUSTER_NAME, Exit};
 use super::member::MemberState;
-use super::older_builds;
+use super::{older_builds, receiver, separate, staging};
 use crate::common::excuse::Excuse;
 use crate::common::random::Random;
 use crate::common::restart_states::Found;
 use crate::common::schedule::Mode;
 use crate::compat::targets::PROCESS;
-use crate::node_sim::checkers::{committed_log, initial_version};
-use crate::node_sim::context::builds::{self, Build};
+use crate::node_sim::checkers::committed_log;
 use crate::node_sim::context::cluster::record_down;
 use crate::node_sim::context::conditions::{is_witness, uses_databases, uses_store};
 use crate::node_sim::context::findings::{
@@ -42,11 +41,21 @@ const OTHER_PROGRAM_STARTS_MAX: u64 = 4;
 /// The time for which the wrong state machine tries to write.
 const OTHER_PROGRAM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How a member reports that a copy of the state does not fit on its disk.
+const LOADS_WITHOUT_SPACE: [&str; 2] = [
+    "the storage failed (no storage space)",
+    "restoring the staged backup failed: no storage space",
+];
+
 /// Joins the cluster if necessary, and runs the member's node until it stops.
 pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
     // A machine that is no founder stays off until an operator adds it.
     if !state.is_founder.load(Ordering::Relaxed) && now() == 0 {
         return Exit::StayOff;
+    }
+
+    if separate::is_separate(state.node) {
+        return separate::serve(&state).await;
     }
 
     if state.incarnation.load(Ordering::Relaxed) != 0
@@ -59,6 +68,9 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
     older_builds::choose(&state);
     let env = state.env();
     if !try_join(&state, &env).await {
+        return state.restart_later();
+    }
+    if !staging::repeat(&state, &env).await {
         return state.restart_later();
     }
     if let Some(exit) = state.start_by_mistake(&env).await {
@@ -79,6 +91,12 @@ pub(crate) async fn serve(state: Arc<MemberState>) -> Exit {
     let status = node.status().borrow().clone();
     state.check_start(&status);
     state.incarnation.store(status.incarnation.0, Ordering::Relaxed);
+
+    if let AnyNode::Registers(node) = &node
+        && state.plan().has_action("publish")
+    {
+        receiver::spawn_delivery(node);
+    }
 
     let stop = with_node!(node, inner => state.host.publish(node.clone(), inner.stopped()).await);
     record_down(state.node, &format!("stopped: {stop}"));
@@ -104,7 +122,7 @@ const NAME: &str = "no member stops by itself";
 pub(crate) const DURABLE: &str = "durability of acknowledgements";
 
 impl MemberState {
-    fn restart_later(&self) -> Exit {
+    pub(super) fn restart_later(&self) -> Exit {
         const DELAY_MS: RangeInclusive<u64> = 50..=500;
 
         Exit::RestartAfter(Duration::from_millis(self.host.random().in_range(DELAY_MS)))
@@ -119,15 +137,15 @@ impl MemberState {
         let is_possible = settings.mode == Mode::Within
             && self.plan().is_mixed()
             && self.storage == StorageKind::Disk
+            && !self.is_left_alone.load(Ordering::Relaxed)
             && !uses_store();
         if !is_chosen || !is_possible || self.host.random().one_in(2) {
             return None;
         }
 
-        // A new cluster chooses its version without such a founder, and may lock out its build.
-        let may_be_locked_out =
-            initial_version::is_undecided() && builds::of(self.node) != Build::CURRENT;
-        if random.one_in(4) && !may_be_locked_out {
+        if random.one_in(4)
+            && !Excuse::UnnamedBackup.applies_if(database::has_file(&self.host.disk(), "staged"))
+        {
             return self.run_another_program(env).await;
         }
         self.populate_new_database();
@@ -167,6 +185,13 @@ impl MemberState {
         record_down(self.node, &format!("stopped: {}", node.shutdown().await));
         self.host.disk().kill();
         Some(self.restart_later())
+    }
+
+    /// Returns whether a mistake of the operator explains why the node has refused to run.
+    fn is_rightly_refused(&self, reason: &str) -> bool {
+        self.discard_refused_database(reason)
+            || older_builds::upgrade_if_refused(self.node, reason)
+            || staging::is_expected_refusal(self.node, reason)
     }
 
     /// Empties the database if the node has rightly refused it, with `reason`, for data that no log
@@ -240,8 +265,9 @@ impl MemberState {
                 report!(DURABLE, "member {}: {reason}", self.node);
             }
             Stop::Disk(reason) if reason.contains(database::CRASH) => {}
+            _ if self.is_rightly_refused(&stop.to_string()) => {}
             Stop::Disk(reason)
-                if reason.starts_with("the storage failed (no storage space)")
+                if LOADS_WITHOUT_SPACE.iter().any(|failure| reason.starts_with(failure))
                     && Excuse::LoadNeedsSpace.applies_if(action_count("fill-disk") > 0) => {}
 
             // `is_suspect`: a fault has corrupted the disk, and that fault's task handles the
@@ -257,7 +283,6 @@ impl MemberState {
                 count_event("members that left");
                 return Exit::StayOff;
             }
-            Stop::Refused(reason) if self.discard_refused_database(reason) => {}
             Stop::Shutdown if event_count(SHUTDOWNS) > 0 => {}
             other => report!(NAME, "member {} stopped: {other}", self.node),
         }
@@ -272,7 +297,7 @@ impl MemberState {
         let is_load_refused = matches!(error, OpenError::State(_))
             && error.to_string().contains("no storage space")
             && self.database.contents().receipts.is_empty();
-        let is_expected = self.discard_refused_database(&error.to_string())
+        let is_expected = self.is_rightly_refused(&error.to_string())
             || is_set(&self.has_disk_errors)
             || is_set(&self.is_suspect)
             || Excuse::LoadNeedsSpace.applies_if(is_load_refused);

@@ -6,12 +6,14 @@
 use super::database::{Connection, Phase};
 use crate::checkers::linearizable::OperationKind;
 use crate::common::excuse::Excuse;
+use crate::node_sim::checkers::events::History;
 use crate::node_sim::checkers::outcomes;
 use crate::node_sim::checkers::outcomes::CommandId;
 use crate::node_sim::context::builds::Build;
+use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::report;
 use crate::node_sim::context::{RunState, limits};
-use holm_runtime::{Applied, Index, Position, StateMachine, Table};
+use holm_runtime::{Applied, Index, Outbox, Position, StateMachine, Table};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,6 +34,7 @@ pub(crate) struct Register {
     /// The latest command of each client, which expires after [`LATEST_TTL`]. The watch workload
     /// mirrors this table.
     latest: Table<u64, Latest>,
+    outbox: Outbox<u64>,
     now: Duration,
     /// The log index of the command that is being applied.
     #[serde(skip)]
@@ -79,6 +82,10 @@ pub(crate) enum Change {
     /// A write that also puts this key and its successors into the table `latest`. The keys lie
     /// around the point where `u64` wraps, and thus at both ends of the table.
     Mark(u64),
+    /// Adds this many events to the outbox, and writes no register.
+    Publish(u64),
+    /// Acknowledges the events up to this position, and writes no register.
+    Delivered(u64),
 }
 
 impl Change {
@@ -88,6 +95,7 @@ impl Change {
             Self::Put(value) | Self::Fenced(value) | Self::Mark(value) => OperationKind::Put(value),
             Self::Add(value) => OperationKind::Add(value),
             Self::Versioned(version) => OperationKind::Put(version as u64),
+            Self::Publish(_) | Self::Delivered(_) => OperationKind::Read,
         }
     }
 }
@@ -152,6 +160,25 @@ impl Register {
         self.version
     }
 
+    pub(crate) const fn outbox(&self) -> &Outbox<u64> {
+        &self.outbox
+    }
+
+    /// Adds `count` events with `value`, as far as the outbox accepts them. Returns its position.
+    fn publish(&mut self, count: u64, value: u64) -> u64 {
+        let capacity = setting(|settings| settings.outbox_capacity);
+        self.outbox.set_capacity(usize::try_from(capacity).expect("bounded by the settings"));
+
+        for _ in 0..count {
+            if self.outbox.is_full() && setting(|settings| settings.outbox_rejects) {
+                break;
+            }
+            let position = self.outbox.push(value);
+            History::with(|history| history.record_push(position, value));
+        }
+        self.outbox.last_position()
+    }
+
     /// Changes the command's register. Returns the reply, and the operand that enters the hash.
     fn write(&mut self, command: &Command) -> (u64, u64) {
         let value = self.values.entry(command.register).or_default();
@@ -174,6 +201,7 @@ impl Register {
                 }
                 (std::mem::replace(value, needed.into()), needed.into())
             }
+            Change::Publish(_) | Change::Delivered(_) => unreachable!("it writes no register"),
             Change::Add(increment) => {
                 *value = value.wrapping_add(increment);
                 (*value, increment)
@@ -230,6 +258,16 @@ impl StateMachine for Register {
     /// value, or the new sum for an addition. Reports a violation if the command was already
     /// applied or if its fencing token is outdated.
     fn apply(&mut self, command: Command) -> u64 {
+        // Events have a checker of their own, and an acknowledgement may be repeated.
+        match command.change {
+            Change::Publish(count) => return self.publish(count, command.number),
+            Change::Delivered(position) => {
+                self.outbox.acknowledge(position);
+                return position;
+            }
+            _ => {}
+        }
+
         if let Some((applied_at, reply)) = self.commands.get(&(command.client, command.number)) {
             // Holm recognizes a retry only for as long as it retains the idempotency key.
             if Excuse::RetentionOver.applies_if(self.now >= *applied_at + limits::retention()) {
@@ -253,6 +291,7 @@ impl StateMachine for Register {
             self.mix(part);
         }
         self.mix(self.version.into());
+        self.mix(self.outbox.pending() as u64);
         self.applied += 1;
         self.check_hash();
 
@@ -320,6 +359,7 @@ impl StateMachine for Register {
     /// Raises the table's revision after a recovery or a restore, so that no revision is reused.
     fn on_new_epoch(&mut self, min_revision: u64) {
         self.latest.raise_revision(min_revision);
+        self.outbox.on_new_epoch(min_revision);
     }
 
     fn due(&self) -> Option<Duration> {

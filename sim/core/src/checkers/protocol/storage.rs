@@ -18,11 +18,15 @@ impl Validator {
 
         // The disk may have been replaced while the member was down.
         let previous = std::mem::take(&mut self.processes[me]);
+        let had_no_log = previous.variables.is_none()
+            || self.spec.members[me].written().log.index == 0
+                && status.start == status.last
+                && !self.snapshots.contains(&(me, record.log));
         if self.reverted.remove(&self.members[me].node) {
             self.before_rollback(me);
             self.take(me, Action::Revert(record))?;
-        } else if previous.variables.is_none() && record.log.index > 0 {
-            // A restore has written the first entry.
+        } else if had_no_log && record.log.index > 0 {
+            // A restore has written the first entry, perhaps since an earlier start.
             self.bootstrap(me, view)?;
             self.take(me, Action::Write(record))?;
         }

@@ -1,6 +1,7 @@
 //! What each member must report about given disks. That includes learners and the witness.
 
 use crate::checkers::describe;
+use crate::common::excuse::Excuse;
 use crate::node_sim::context::{cluster, configurations};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::world::any_node::{AnyNode, with_node};
@@ -128,7 +129,9 @@ fn check_commits(node: &AnyNode, disks: &Disks) -> Result<(), String> {
 
     match write_health(node).commit_stalled {
         true if !is_stalled => Err("stalled commits".into()),
-        false if is_stalled && !is_idle => Err("that its commits make progress".into()),
+        false if is_stalled && !Excuse::DiskFull.applies_if(is_idle) => {
+            Err("that its commits make progress".into())
+        }
         _ => Ok(()),
     }
 }

@@ -9,6 +9,8 @@ use crate::common::{corruption, outage};
 use crate::node_sim::schedule::{Action, Class, Plan, Settings, StateFault, Step, streams};
 use std::ops::RangeInclusive;
 
+/// The durations of most faults. Longer ones are rare, because a run costs its simulated time.
+pub(super) const SHORT_FAULT_MICROS: RangeInclusive<u64> = 16_000..=4_000_000;
 /// The keywords of the actions that add a member.
 const ADD_KEYWORDS: [&str; 3] = ["add", "join", "add-learner"];
 /// The time that a leadership transfer gets before a fault hits the new leader.
@@ -246,12 +248,14 @@ fn majority_disk_faults(plan: &Plan, random: &mut Random) -> Vec<(u64, Action)> 
 /// Builds the action with the given keyword, with random but plausible values for its fields.
 /// `Action::build` asks for each field's value by name. Durations are in microseconds, except for
 /// `millis`.
-fn random_action(keyword: &str, plan: &Plan, links: &[(u64, u64)], random: &mut Random) -> Action {
-    const DURATION_LIMITS_MICROS: [u64; 4] = [50_000, 300_000, 1_000_000, 3_000_000];
-
+pub(super) fn random_action(
+    keyword: &str,
+    plan: &Plan,
+    links: &[(u64, u64)],
+    random: &mut Random,
+) -> Action {
     let (one, other) = random.pick(links);
     let (from, to) = if random.one_in(2) { (one, other) } else { (other, one) };
-    let max_duration = random.pick(&DURATION_LIMITS_MICROS);
     let islands: Vec<_> = plan.places.iter().map(|place| place.island).collect();
     let founders = plan.founders();
     let members = plan.settings.members;
@@ -260,15 +264,15 @@ fn random_action(keyword: &str, plan: &Plan, links: &[(u64, u64)], random: &mut 
         Value::Number(match key {
             "from" | "a" => from,
             "to" | "b" => to,
-            "lasting" => random.between(max_duration / 2, max_duration),
+            "lasting" => random.logarithmic(SHORT_FAULT_MICROS),
             "times" => random.between(2, 6),
-            "period" => random.between(20_000, 400_000),
+            "period" => random.logarithmic(5_000..=500_000),
             "island" => return random.pick(&islands).value(),
-            "micros" => random.pick(&[20_000, 80_000]),
-            "bytes" => random.pick(&[20_000, 100_000]),
-            "millionths" => random.pick(&[20_000, 100_000, 300_000]),
+            "micros" => random.logarithmic(10_000..=600_000),
+            "bytes" => random.logarithmic(8_000..=200_000),
+            "millionths" => random.logarithmic(10_000..=400_000),
             "permille" => random.between(900, 1_100),
-            "millis" => random.pick(&[25, 300, 3_000]),
+            "millis" => random.logarithmic(10..=20_000),
             // Actions that add a member usually pick a machine outside the initial cluster.
             "member"
                 if ADD_KEYWORDS.contains(&keyword) && founders < members && !random.one_in(4) =>

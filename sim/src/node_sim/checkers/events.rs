@@ -1,4 +1,4 @@
-//! The record of all events of the scenario, against which the consumers are checked.
+//! The record of all events of a run, against which the consumers are checked.
 //!
 //! Invariants:
 //! - A position identifies one event, on all members and across a restore.
@@ -7,21 +7,22 @@
 //! - Each event is delivered before any later one, unless the handler is told of its loss.
 
 use crate::node_sim::context::RunState;
+use crate::node_sim::context::conditions::setting;
 use crate::node_sim::context::findings::{count_event, report};
 use holm_state::outbox::read::{Batch, Event, Gap, GapCause};
 use std::collections::{BTreeMap, BTreeSet};
 
 const UNIQUE: &str = "a position identifies one event";
-pub(super) const IN_ORDER: &str = "events arrive in order";
+pub(crate) const IN_ORDER: &str = "events arrive in order";
 const REAL_GAPS: &str = "every gap has a cause";
-pub(super) const AT_LEAST_ONCE: &str = "events are delivered at least once";
+pub(crate) const AT_LEAST_ONCE: &str = "events are delivered at least once";
 
 #[derive(Default)]
-pub(super) struct History {
+pub(crate) struct History {
     /// The values of the events that are in effect, by position.
     events: BTreeMap<u64, u64>,
-    /// The events that the restore has undone, once it has happened.
-    undone: Option<BTreeMap<u64, u64>>,
+    /// The events that a restore has undone.
+    undone: BTreeMap<u64, u64>,
     /// The positions that a handler has accepted, as an event or within a gap.
     delivered: BTreeSet<u64>,
 }
@@ -29,27 +30,30 @@ pub(super) struct History {
 impl RunState for History {}
 
 impl History {
-    pub(super) fn last_position(&self) -> u64 {
+    pub(crate) fn last_position(&self) -> u64 {
         self.events.keys().next_back().copied().unwrap_or(0)
     }
 
-    pub(super) fn record_push(&mut self, position: u64, value: u64) {
+    /// Returns the position of a consumer that saw all events before the restore, if there was one.
+    pub(crate) fn last_undone(&self) -> u64 {
+        self.undone.keys().next_back().copied().unwrap_or(0)
+    }
+
+    pub(crate) fn record_push(&mut self, position: u64, value: u64) {
         if self.is_undone(position) || *self.events.entry(position).or_insert(value) != value {
             report!(UNIQUE, "two events have the position {position}");
         }
     }
 
-    /// Records that only the events up to `last` are restored. The first member's call counts.
-    pub(super) fn record_restore(&mut self, last: u64) {
-        if self.undone.is_none() {
-            self.undone = Some(self.events.split_off(&(last + 1)));
-        }
+    /// Records that only the events up to `last` are restored.
+    pub(crate) fn record_restore(&mut self, last: u64) {
+        self.undone = self.events.split_off(&(last + 1));
     }
 
     /// Checks and records a batch that a handler has accepted.
-    pub(super) fn record_delivery(&mut self, batch: &Batch<u64>, capacity: usize) {
+    pub(crate) fn record_delivery(&mut self, batch: &Batch<u64>) {
         if let Some(gap) = batch.gap {
-            self.check_gap(gap.after, gap, capacity);
+            self.check_gap(gap.after, gap);
             let skipped = gap.after + 1..=gap.resumes_after;
             self.delivered.extend(self.events.keys().filter(|at| skipped.contains(*at)));
         }
@@ -65,7 +69,7 @@ impl History {
     }
 
     /// Checks that handlers have accepted all events up to the position `last`.
-    pub(super) fn check_delivered(&self, last: u64) {
+    pub(crate) fn check_delivered(&self, last: u64) {
         let missing = self.events.range(..=last).find(|(at, _)| !self.delivered.contains(*at));
         if let Some((position, _)) = missing {
             report!(AT_LEAST_ONCE, "delivery has skipped event {position} without a gap");
@@ -73,7 +77,7 @@ impl History {
     }
 
     /// Checks the event that a consumer has received after the position `after`.
-    pub(super) fn check_event(&self, after: u64, event: &Event<u64>) {
+    pub(crate) fn check_event(&self, after: u64, event: &Event<u64>) {
         let expected = self.events.range(after + 1..).next();
         if self.is_undone(after) || expected != Some((&event.position, &event.value)) {
             report!(IN_ORDER, "event {} follows position {after} without a gap", event.position);
@@ -81,12 +85,13 @@ impl History {
     }
 
     /// Checks the gap that a consumer has received after the position `after`.
-    pub(super) fn check_gap(&self, after: u64, gap: Gap, capacity: usize) {
+    pub(crate) fn check_gap(&self, after: u64, gap: Gap) {
         let has_cause = match gap.cause {
             GapCause::Overflow => {
                 count_event("gaps of full outboxes");
                 let newer = self.events.range(gap.resumes_after + 1..).count();
-                after < gap.resumes_after && newer >= capacity
+                after < gap.resumes_after
+                    && newer as u64 >= setting(|settings| settings.outbox_capacity)
             }
             GapCause::NewEpoch => {
                 let surviving = self.events.range(..after).next_back().map_or(0, |(at, _)| *at);
@@ -102,6 +107,6 @@ impl History {
     }
 
     fn is_undone(&self, position: u64) -> bool {
-        self.undone.as_ref().is_some_and(|undone| undone.contains_key(&position))
+        self.undone.contains_key(&position)
     }
 }

@@ -1,0 +1,21 @@
+//! Tracks the member whose task is running. Each poll changes it, so it bypasses `RunState`.
+
+use std::cell::RefCell;
+
+std::thread_local! {
+    /// The members of the spans that have been entered, innermost last.
+    static ENTERED: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
+}
+
+pub(crate) fn enter(member: u64) {
+    ENTERED.with_borrow_mut(|members| members.push(member));
+}
+
+pub(crate) fn exit() {
+    ENTERED.with_borrow_mut(Vec::pop);
+}
+
+/// Returns the member whose task is running, or 0 outside the members' machines.
+pub(crate) fn current_member() -> u64 {
+    ENTERED.with_borrow(|members| members.last().copied().unwrap_or(0))
+}

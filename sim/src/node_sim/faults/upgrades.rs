@@ -1,0 +1,104 @@
+//! The action `upgrade`, and the operator who upgrades a member that the cluster has left behind.
+//!
+//! Invariant: the leader reports a member whose build can't apply the log.
+
+use super::{Nemesis, Planned};
+use crate::common::excuse::Excuse;
+use crate::node_sim::checkers::features;
+use crate::node_sim::context::builds::{self, Build, Release};
+use crate::node_sim::context::findings::{count_event, report};
+use crate::node_sim::context::{limits, wait_until};
+use crate::node_sim::world::any_node::with_node;
+use crate::node_sim::world::member::{Member, configured};
+use crate::node_sim::world::older_builds::{is_outdated, oldest_build};
+use holm_runtime::cluster::error_cause::ErrorCause;
+use holm_runtime::handle::NodeInternals;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The time for which the build of an outdated member stays unknown to its peers.
+const UNCONFIRMED_TIME: Duration = Duration::from_secs(1);
+
+impl Nemesis {
+    /// Stops a member, and restarts it with another build, which is chosen when it stops.
+    pub(super) async fn upgrade(&self, planned: &Planned, release: Release, state_version: u64) {
+        let Some(member) = self.target(planned).filter(|member| member.is_up()) else { return };
+        if Excuse::LogInMemory.applies_if(member.is_in_memory()) || !member.host.try_reserve() {
+            return;
+        }
+
+        // Earlier releases have no versions of the state.
+        let state_version = if release < Release::V0_1_2 { 0 } else { state_version };
+        let state_version = u32::try_from(state_version).expect("the plan is valid");
+        let build = oldest_build(&self.plan).union(Build { release, state_version });
+        if !build.includes(builds::of(member.node)) {
+            count_event("downgrades");
+        }
+
+        planned.record_begin();
+        self.record_before_stop(member);
+        member.kill();
+        planned.sleep_for_duration().await;
+
+        builds::declare(member.node, build);
+        member.host.restart();
+        member.host.release();
+        planned.record_end();
+
+        // The member must get no data while its build is unknown either.
+        if is_outdated(member.node) {
+            limits::lose_confirmations(UNCONFIRMED_TIME).await;
+        }
+    }
+
+    /// Upgrades each outdated member once it is reported, until the run ends.
+    pub(crate) async fn upgrade_outdated_members(self) {
+        loop {
+            sleep(self.plan.sample_interval()).await;
+            let outdated =
+                configured(&self.members).find(|member| is_outdated(member.node) && member.is_up());
+            if let Some(member) = outdated {
+                self.as_transient_fault(self.upgrade_when_reported(member)).await;
+            }
+        }
+    }
+
+    async fn upgrade_when_reported(&self, member: &Member) {
+        let id = member.node;
+        let is_reported = || {
+            let leader = self.leader().and_then(Member::any_node);
+            let cause = leader.and_then(
+                |node| with_node!(node, node => node.handle().status_with_causes().cause(id)),
+            );
+            cause == Some(ErrorCause::Outdated)
+        };
+
+        // The report is due after half of the wait without another fault.
+        let timeout = self.recovery_timeout() / 2;
+        let mut disturbed_at = Instant::now();
+        let has_ended = wait_until(timeout, self.plan.sample_interval(), || {
+            if !self.is_only_fault(member)
+                || !member.is_formed()
+                || self.leader().is_none_or(|leader| leader.node == id)
+            {
+                disturbed_at = Instant::now();
+            }
+            is_reported() || !is_outdated(id)
+        });
+        if !has_ended.await && disturbed_at.elapsed() > timeout / 2 {
+            report!(
+                "an outdated member is refused",
+                "the leader accepts member {id} with {}",
+                builds::of(id)
+            );
+        }
+
+        // If a fault has stopped the machine, the wait begins again after that fault.
+        if is_outdated(id) && member.host.fault().is_none() {
+            count_event("outdated members refused");
+            member.kill();
+            builds::declare(id, builds::of(id).union(features::proposed()));
+            member.host.restart();
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Converts the settings with which 0.1.4 selected separate scenarios into steps.
+
+use super::generate::features::Feature;
+use super::{Action, Plan, streams};
+use crate::common::random::Random;
+use crate::common::schedule::value::{FieldType, Notation};
+use std::collections::BTreeMap;
+
+const FEATURES: [(&str, Feature); 4] = [
+    ("events", Feature::Events),
+    ("rolling_upgrade", Feature::RollingUpgrade),
+    ("separate_clusters", Feature::Split),
+    ("staged_restore", Feature::Restore),
+];
+
+/// The removed settings that a file has.
+#[derive(Default)]
+pub(super) struct RemovedSettings {
+    features: BTreeMap<Feature, bool>,
+    has_long_faults: bool,
+}
+
+impl RemovedSettings {
+    /// Takes a line, or returns `None` if it has no removed setting.
+    pub(super) fn parse_line(&mut self, words: &[&str]) -> Option<Result<(), String>> {
+        let ["set", key, text] = words else { return None };
+
+        // The steps of this scenario are those of a mixed run, which is the default.
+        if key.eq_ignore_ascii_case("scenario") && text.eq_ignore_ascii_case("long-faults") {
+            self.has_long_faults = true;
+            return Some(Ok(()));
+        }
+
+        let (key, feature) =
+            FEATURES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(key))?;
+        let value = Notation::of::<bool>(key).parse(text);
+        Some(value.map(|value| _ = self.features.insert(feature, bool::from_value(value))))
+    }
+
+    /// Adds the steps of each selected feature to a valid plan, after its own steps.
+    pub(super) fn convert(self, plan: &mut Plan) {
+        if !plan.is_mixed() {
+            return;
+        }
+        if self.has_long_faults {
+            add_requests_to_faults(plan);
+        }
+
+        let random = &mut Random::new(plan.settings.seed, streams::CONDITIONS);
+        for (feature, _) in self.features.into_iter().filter(|(_, is_on)| *is_on) {
+            let ends = plan.steps.iter().map(|(time, _)| time.saturating_add(1));
+            plan.add_feature(feature, ends.fold(plan.settings.faults_end, u64::max), random);
+        }
+        plan.steps.sort_by_key(|(time, _)| *time);
+    }
+}
+
+/// Adds the writes and the snapshots that the scenario `long-faults` requested during each fault.
+fn add_requests_to_faults(plan: &mut Plan) {
+    const PROPOSALS: u64 = 8;
+
+    let faults =
+        plan.steps.iter().filter_map(|(time, step)| Some((*time, step.action.duration()?)));
+    for (start, duration) in faults.collect::<BTreeMap<_, _>>() {
+        let middle = start.saturating_add(duration / 2);
+        for at in 1..=plan.settings.members {
+            for time in [start.saturating_add(1), middle] {
+                plan.add(
+                    time,
+                    Action::ProposeMany { client: at, timeout: None, count: PROPOSALS, at },
+                );
+            }
+            plan.add(middle, Action::BackUp { client: at, at });
+        }
+    }
+}
