@@ -197,7 +197,7 @@ impl LinkMonitor {
         let delays_election = leader.is_none() && is_slow && configuration.is_voter(cx.me);
         let candidates = self.links.keys().copied().filter(|_| delays_election);
 
-        // Whoever has heard of a problem must hear of its end, even if roles have changed since.
+        // A peer that has heard of a problem must hear of its end, even after a change of roles.
         let alarmed = self.alarmed.clone();
         let members = voters.chain(leader).map(|member| member.node);
         let recipients = members.chain(learners).chain(candidates).chain(alarmed);

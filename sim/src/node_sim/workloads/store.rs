@@ -330,6 +330,7 @@ impl NodeClient {
                     format!("member {member} wrongly rejected {write} with \"{error}\"")
                 });
             }
+
             // Other writes in flight have reserved the remaining space.
             Error::Busy { limit: limit @ "store_bytes_max" }
                 if store_bytes_max(self.plan().settings.seed, member).is_some()

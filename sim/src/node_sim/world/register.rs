@@ -184,6 +184,7 @@ impl Register {
         let value = self.values.entry(command.register).or_default();
         match command.change {
             Change::Put(new) | Change::Mark(new) => (std::mem::replace(value, new), new),
+
             // A fenced write stores its fencing token, so the register holds the highest token so
             // far.
             Change::Fenced(token) if token < *value => {
@@ -195,6 +196,7 @@ impl Register {
                 (0, token)
             }
             Change::Fenced(token) => (std::mem::replace(value, token), token),
+
             Change::Versioned(needed) => {
                 if needed > self.version {
                     report!(VERSIONS, "version {} applies a command of {needed}", self.version);

@@ -175,7 +175,7 @@ impl Plan {
             member = 1;
         }
 
-        // Nobody dials a machine that is no member, so only its own file can bring it in contact.
+        // No member dials an unknown machine, so only its own file can bring it in contact.
         let is_restored = member > self.founders() || random.one_in(4);
         let cause = if is_restored { SplitCause::Restore } else { SplitCause::StaleTopology };
         self.add(time + delay, Action::Split { member, cause, lasting });
