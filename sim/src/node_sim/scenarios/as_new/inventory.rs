@@ -7,7 +7,7 @@ use crate::node_sim::world::member::Member;
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Node, StateMachine, WitnessState};
 use holm_wal::Snapshots;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Parts of the names of files that exist only during a procedure.
 const TEMPORARY_FILES: [&str; 3] = ["spool-", "receiving-", ".holm.new"];
@@ -113,8 +113,15 @@ fn count_segments(member: &Member) -> usize {
 fn count_files(member: &Member) -> BTreeMap<String, usize> {
     let is_word = |part: &&str| !part.contains(|character: char| character.is_ascii_digit());
 
+    // After an interrupted save, `NAME.new` is the newer copy of a record, and a restart keeps it.
+    let files = member.disk().duplicate().attach().list().expect("the duplicate has no faults");
+    let names = files.iter().map(|name| match name.split_once('.') {
+        Some((record, "new")) => record,
+        _ => name,
+    });
+
     let mut counts = BTreeMap::new();
-    for name in member.disk().duplicate().attach().list().expect("the duplicate has no faults") {
+    for name in names.collect::<BTreeSet<_>>() {
         let kind: String = name.split_inclusive(['-', '.']).filter(is_word).collect();
         *counts.entry(format!("{kind} files")).or_default() += 1;
     }
