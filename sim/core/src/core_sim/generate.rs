@@ -8,6 +8,7 @@ mod focus;
 mod long_faults;
 mod rollbacks;
 mod slow_disks;
+mod spread;
 mod stuck_leaders;
 pub(super) mod wide_area;
 mod witness;
@@ -24,7 +25,6 @@ use crate::common::schedule::{Mode, Site, has_witness};
 use crate::common::units::{MILLISECOND, PERMILLE, SECOND};
 use crate::common::{corruption, outage};
 use focus::Focus;
-use std::ops::RangeInclusive;
 
 // Each decision has its own random stream, so that it does not affect the others.
 const MAIN_STREAM: u64 = 1;
@@ -37,17 +37,12 @@ const FAULT_SELECTION_STREAM: u64 = 21;
 const INTERFACE_STREAM: u64 = 22;
 const ROLLBACK_STREAM: u64 = 23;
 const DEGRADATION_STREAM: u64 = 24;
-const PATIENCE_STREAM: u64 = 25;
+const SPREAD_STREAM: u64 = 25;
 
 /// One in this many seeds drives the Raft core through its deprecated calls.
 const RELEASED_INTERFACE_ONE_IN: u64 = 16;
 /// The shortest disk job of an adversarial run, in microseconds.
 const ADVERSARIAL_DISK_MICROS_MIN: u64 = 1;
-
-/// A log segment consists of whole sectors.
-const SECTOR_BYTES: u64 = 512;
-/// From less than a round trip to more than any short fault.
-const CLIENT_PATIENCE: RangeInclusive<u64> = 3 * MILLISECOND..=8 * SECOND;
 
 /// The typical interval between two actions of a kind that the plan's focus makes frequent.
 const FREQUENT_GAP: u64 = 300 * MILLISECOND;
@@ -69,7 +64,7 @@ impl Plan {
     }
 
     /// Gives some plans the released interface and, within the fault model, wide-area links,
-    /// reverted disks, adversarial timing and outages. Also samples the clients' patience.
+    /// reverted disks, adversarial timing and outages.
     fn varied(mut self, mode: Mode) -> Self {
         if Random::new(self.settings.seed, INTERFACE_STREAM).one_in(RELEASED_INTERFACE_ONE_IN) {
             self.settings.interface = Interface::Released;
@@ -78,9 +73,6 @@ impl Plan {
         if mode == Mode::Within {
             wide_area::vary(&mut self);
             rollbacks::add(&mut self);
-
-            let random = &mut Random::new(self.settings.seed, PATIENCE_STREAM);
-            self.settings.client_patience = random.logarithmic(CLIENT_PATIENCE);
 
             let random = &mut Random::new(self.settings.seed, OUTAGE_STREAM);
             if random.one_in(2) {
@@ -301,7 +293,7 @@ fn sample_settings(seed: u64, random: &mut Random) -> Settings {
     let members = random.pick(&[3, 3, 3, 4, 4, 5, 5, 5, 6, 7]);
     let voters = if random.one_in(3) { members } else { members - random.below(members - 2) };
 
-    let disk_high = random.logarithmic(300..=20 * MILLISECOND);
+    let disk_high = random.pick(&[300, 2_000, 4_000, 20_000]);
     let mut settings = Settings {
         members,
         voters: voters.max(3),
@@ -309,13 +301,13 @@ fn sample_settings(seed: u64, random: &mut Random) -> Settings {
         election_ticks: random.pick(&[10, 15, 15, 30]),
         heartbeat_ticks: random.pick(&[2, 3, 3, 5]),
         pre_vote: !random.one_in(3),
-        append_entries_max: random.logarithmic(1..=64),
-        inflight_appends_max: random.logarithmic(1..=16),
-        install_log_bytes_max: random.logarithmic(256..=1 << 20),
-        snapshot_entries: random.logarithmic(4..=1_000),
-        snapshot_chunk_bytes: random.logarithmic(32..=4_096),
-        batch_window: if random.one_in(2) { 0 } else { random.logarithmic(64..=4 * MILLISECOND) },
-        recent_entries: random.logarithmic(0..=64),
+        append_entries_max: random.pick(&[1, 3, 8, 64]),
+        inflight_appends_max: random.pick(&[1, 3, 16]),
+        install_log_bytes_max: random.pick(&[400, 4_096, 1 << 20]),
+        snapshot_entries: random.pick(&[5, 20, 40, 200, 1_000]),
+        snapshot_chunk_bytes: random.pick(&[40, 100, 4_096]),
+        batch_window: random.pick(&[0, 0, 100, 2_000]),
+        recent_entries: random.pick(&[0, 8, 64]),
         disk_low: 50,
         disk_high,
         ..Settings::default()
@@ -323,9 +315,9 @@ fn sample_settings(seed: u64, random: &mut Random) -> Settings {
 
     settings.seed = seed & SEED_MAX;
     settings.variation = random.pick(&[Variation::None, Variation::SnapshotBytes]);
-    settings.segment_bytes = random.logarithmic(4..=32) * SECTOR_BYTES;
+    settings.segment_bytes = random.pick(&[2_048, 4_096, 16_384]);
     settings.drift = random.pick(&[0, 50, 100, 200]);
-    settings.padding = random.logarithmic(32..=1_000);
+    settings.padding = random.pick(&[61, 61, 200, 900]);
     settings.keys = random.pick(&[1, 2, 4, 8]);
     settings.latency = random.pick(&[Latency::Uniform, Latency::LongTail, Latency::MostlyLow]);
 
@@ -334,7 +326,7 @@ fn sample_settings(seed: u64, random: &mut Random) -> Settings {
         |random: &mut Random, max| if random.one_in(2) { 0 } else { random.below(max) };
     settings.loss = zero_or_below(random, 50_000);
     settings.duplicates = zero_or_below(random, 50_000);
-    settings.duplicate_delay = random.logarithmic(70 * MILLISECOND..=3 * SECOND);
+    settings.duplicate_delay = random.pick(&[300, 300, 3_000]) * MILLISECOND;
     settings.reorders = zero_or_below(random, 100_000);
 
     settings.faults_end = random.between(2 * SECOND, 6 * SECOND);
@@ -396,21 +388,27 @@ fn sample_field(key: &str, settings: &Settings, islands: &[Site], random: &mut R
         "lasting" if settings.mode == Mode::BeyondDrift => {
             random.between(300 * MILLISECOND, 2 * SECOND)
         }
-        "lasting" => random.logarithmic(3 * MILLISECOND..=3 * SECOND),
-        "period" => random.logarithmic(20 * MILLISECOND..=500 * MILLISECOND),
+        "lasting" => {
+            let max = random.pick(&[50, 500, 500, 2_000]) * MILLISECOND;
+            random.between(10 * MILLISECOND, max)
+        }
+        "period" => random.between(20 * MILLISECOND, 300 * MILLISECOND),
 
-        "operations" => random.logarithmic(1..=400),
+        "operations" => {
+            let max = random.pick(&[12, 60, 400]);
+            random.between(1, max)
+        }
         // The disk operations between a change of the log's files and a power cut.
         "soon" => random.below(4),
         "cuts" => random.between(1, 15),
         "times" => random.between(2, 5),
-        "factor" => random.logarithmic(2..=200),
+        "factor" => random.pick(&[3, 10, 50, 200]),
         "millionths" => random.pick(&[20_000, 200_000, 600_000]),
-        "bytes" => random.logarithmic(4..=1_000),
+        "bytes" => random.pick(&[5, 50, 500]),
         "island" => return random.pick(islands).value(),
         "permille" if settings.mode == Mode::BeyondDrift => random.pick(&[250, 400, 1_000, 2_500]),
         "permille" => random.between(PERMILLE - settings.drift, PERMILLE + settings.drift),
-        "millis" => random.logarithmic(4..=8_000),
+        "millis" => random.pick(&[5, 50, 500, 5_000]),
         _ => random.between(1, settings.members),
     };
     Value::Number(number)

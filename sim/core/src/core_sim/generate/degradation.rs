@@ -1,7 +1,7 @@
 //! Turns some plans into runs in which a cluster could become slow or stuck: slow disks, a leader
 //! that can't commit, or faults of up to hours. Others only end with a benchmark.
 
-use super::{DEGRADATION_STREAM, long_faults, slow_disks, stuck_leaders};
+use super::{DEGRADATION_STREAM, long_faults, slow_disks, spread, stuck_leaders};
 use crate::common::random::Random;
 use crate::common::schedule::Mode;
 use crate::core_sim::schedule::{Interface, Plan};
@@ -24,6 +24,8 @@ impl Plan {
         if self.settings.mode != Mode::Within || self.settings.interface == Interface::Released {
             return self;
         }
+
+        spread::apply(&mut self);
 
         let partial_partition_one_in = match self.witness() {
             Some(_) => PARTIAL_PARTITION_WITH_WITNESS_ONE_IN,
