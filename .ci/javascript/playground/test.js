@@ -87,18 +87,18 @@ test("a seed gives the native trace, also if it ends in a panic", async () => {
   await assertSameTrace("--seed 7");
 
   assert.match(
-    await open({ seed: "3", mutation: "AckByIndex", checkers: "guarantees" }),
+    await open({ seed: "54", mutation: "AckByIndex", checkers: "guarantees" }),
     /own assertions/,
   );
-  await assertSameTrace("--seed 3 --mutation AckByIndex --guarantees-only");
+  await assertSameTrace("--seed 54 --mutation AckByIndex --guarantees-only");
 });
 
 test("a search finds the README's schedule, which can be edited and shared", async () => {
   await open({});
   await page.selectOption("#mutation", "QuorumOffByOne");
   await page.check("#guarantees-only");
-  await page.fill("#first-seed", "3");
-  assert.match(await press("Find a failing run"), /^Seed 3 fails.*committed entries never change/);
+  await page.fill("#first-seed", "12");
+  assert.match(await press("Find a failing run"), /^Seed 12 fails.*election safety/);
 
   const schedule = await page.inputValue("#schedule");
   assert.ok(readFileSync("README.md", "utf8").includes(schedule), schedule);
@@ -107,7 +107,7 @@ test("a search finds the README's schedule, which can be edited and shared", asy
   await page.fill("#schedule", edited);
   await press("Share as a link");
   const { hash } = new URL(await page.inputValue("#link"));
-  assert.match(await open(hash.slice(1)), /committed entries never change/);
+  assert.match(await open(hash.slice(1)), /election safety/);
   assert.equal(await page.inputValue("#schedule"), edited);
 });
 
