@@ -38,8 +38,8 @@ pub use config::metrics::{Distribution, Metrics};
 pub use config::security::{Security, WrongKey};
 pub use config::stop::Stop;
 pub use config::{Config, Listen, Start, Storage, VerifyLog};
-pub use handle::client::Client;
 pub use handle::read::{Consistency, ReadOptions, ReadResult, Watch};
+pub use handle::writes::client::Client;
 pub use handle::{
     Leadership, MemberVerdict, Node, NodeBuilder, ProposeOptions, SnapshotReport, Verdict,
     Verification, join,

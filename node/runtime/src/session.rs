@@ -12,7 +12,7 @@ mod options;
 mod seal;
 mod token;
 
-pub use crate::handle::tickets::{MistypedTicket, Ticket, TicketError, Tickets};
+pub use crate::handle::writes::tickets::{MistypedTicket, Ticket, TicketError, Tickets};
 pub use error::{Refused, SealError, SessionError};
 pub use keys::{KeyInfo, KeyState, Keys};
 pub use open::{Opened, Opener};

@@ -14,7 +14,7 @@ mod tls_hint;
 
 pub use crate::compat::client::*;
 pub use endpoint::Endpoint;
-pub use holm_runtime::handle::failover::Mode;
+pub use holm_runtime::handle::remote::failover::Mode;
 pub use remote::Remote;
 pub use retry::Retry;
 pub use tls_hint::tls_hint;
@@ -24,7 +24,7 @@ use crate::web::access::Token;
 use axum::http::header::{AUTHORIZATION, DATE, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use bytes::Bytes;
-use holm_runtime::handle::failover::{WAIT_MAX, server_timeout};
+use holm_runtime::handle::remote::failover::{WAIT_MAX, server_timeout};
 use holm_runtime::storage::backup::NAMED_VERSION;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;

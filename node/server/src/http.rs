@@ -65,7 +65,7 @@ pub const IDEMPOTENCY_HEADER: &str = "idempotency-key";
 /// it, whereas they would refuse a query parameter.
 pub(crate) const BACKUP_FORMAT_HEADER: &str = "holm-backup-format";
 /// The maximum value of the `timeout_ms` parameter.
-pub const TIMEOUT_MS_MAX: u64 = holm_runtime::handle::failover::TIMEOUT_MS_MAX;
+pub const TIMEOUT_MS_MAX: u64 = holm_runtime::handle::remote::failover::TIMEOUT_MS_MAX;
 
 /// Returns the HTTP API of `node` as an axum router, without authentication. The router does not
 /// open a socket.

@@ -8,7 +8,7 @@
 //! therefore a part of the protocol, and never change.
 
 use crate::cluster::join_protocol::{JoinRequest, JoinResponse};
-use crate::handle::tickets::Ticket;
+use crate::handle::writes::tickets::Ticket;
 use holm_state::extension::Extension;
 
 /// The extension to assume of the sender of a `Join`, which states none: that of 0.1.1.

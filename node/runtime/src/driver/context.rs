@@ -1,10 +1,13 @@
 //! The state and the services that all components of the driver share: the member's identity and
 //! settings, the Raft core, the transport, and the graceful shutdown.
 
-use super::capability_table::CapabilityTable;
-use super::export::Export;
-use super::schedule::Schedule;
-use super::trace;
+pub(crate) mod capability_table;
+pub(crate) mod file_writer;
+pub(crate) mod options;
+pub(crate) mod schedule;
+pub(crate) mod trace;
+pub(crate) mod voter_health;
+
 use crate::cluster::control::ControlMessage;
 use crate::cluster::error::Error;
 use crate::cluster::member_info::epoch_of;
@@ -16,15 +19,18 @@ use crate::config::metrics::MetricsRecorder;
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
+use crate::driver::machine::export::Export;
 use crate::state::envelope::{self, Dedup, Envelope};
 use crate::state::system::{Command, SharedState};
 use bytes::Bytes;
+use capability_table::CapabilityTable;
 use holm_raft_core::{
     Announcement, Body, Boot, Configuration, EntryId, Index, Input, MemberId, Message, NodeId,
     Raft, RequestNumber, bug, quorum,
 };
 use holm_transport::{KeyPair, KeyRing, Reachability, Transport};
 use holm_wal::{Job, JobCallback};
+use schedule::Schedule;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -59,43 +65,43 @@ pub(crate) enum DiskEvent {
 }
 
 /// The shared state that the driver lends to each of its components.
-pub(super) struct Context {
-    pub(super) config: Config,
-    pub(super) env: Environment,
-    pub(super) me: MemberId,
+pub(crate) struct Context {
+    pub(crate) config: Config,
+    pub(crate) env: Environment,
+    pub(crate) me: MemberId,
     /// Whether this member runs as a witness.
-    pub(super) is_witness: bool,
+    pub(crate) is_witness: bool,
     /// The random id of this process lifetime. Each proposal carries the boot id, so that the
     /// member recognizes its own commands when they are applied.
-    pub(super) boot_id: Boot,
-    pub(super) raft: Raft,
-    pub(super) transport: Transport,
+    pub(crate) boot_id: Boot,
+    pub(crate) raft: Raft,
+    pub(crate) transport: Transport,
     /// The part of the system state that the applier shares with the driver and the handles.
-    pub(super) system: Arc<SharedState>,
-    pub(super) metrics: Arc<MetricsRecorder>,
-    pub(super) schedule: Schedule,
-    pub(super) capabilities: CapabilityTable,
-    pub(super) problem: Option<StateProblem>,
-    pub(super) disk_events: mpsc::UnboundedSender<DiskEvent>,
+    pub(crate) system: Arc<SharedState>,
+    pub(crate) metrics: Arc<MetricsRecorder>,
+    pub(crate) schedule: Schedule,
+    pub(crate) capabilities: CapabilityTable,
+    pub(crate) problem: Option<StateProblem>,
+    pub(crate) disk_events: mpsc::UnboundedSender<DiskEvent>,
     last_request_number: u64,
     /// The graceful shutdown in progress, if any.
     shutdown: Option<Shutdown>,
 }
 
 /// The parts from which a `Context` is built at startup.
-pub(super) struct ContextParts {
-    pub(super) config: Config,
-    pub(super) env: Environment,
-    pub(super) me: MemberId,
-    pub(super) boot_id: Boot,
-    pub(super) raft: Raft,
-    pub(super) transport: Transport,
-    pub(super) system: Arc<SharedState>,
-    pub(super) metrics: Arc<MetricsRecorder>,
+pub(crate) struct ContextParts {
+    pub(crate) config: Config,
+    pub(crate) env: Environment,
+    pub(crate) me: MemberId,
+    pub(crate) boot_id: Boot,
+    pub(crate) raft: Raft,
+    pub(crate) transport: Transport,
+    pub(crate) system: Arc<SharedState>,
+    pub(crate) metrics: Arc<MetricsRecorder>,
 }
 
 /// Wakes the driver when it is dropped, so that no component has to poll a background task.
-pub(super) struct WakeOnDrop(mpsc::UnboundedSender<DiskEvent>);
+pub(crate) struct WakeOnDrop(mpsc::UnboundedSender<DiskEvent>);
 
 impl Drop for WakeOnDrop {
     fn drop(&mut self) {
@@ -113,7 +119,7 @@ struct Shutdown {
 
 /// The purpose for which a member uses its cluster secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SecretsUse {
+pub(crate) enum SecretsUse {
     /// Links are encrypted, so the secrets authenticate handshakes and protect session keys.
     Links,
     /// Links are insecure, so the secrets only protect session keys.
@@ -121,17 +127,17 @@ pub(super) enum SecretsUse {
 }
 
 impl Context {
-    pub(super) fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.raft.leader() == Some(self.me)
     }
 
     /// The number of ticks since startup.
-    pub(super) const fn ticks(&self) -> u64 {
+    pub(crate) const fn ticks(&self) -> u64 {
         self.schedule.ticks()
     }
 
     /// Creates the context, and the channel on which background disk jobs report their completion.
-    pub(super) fn new(parts: ContextParts) -> (Self, mpsc::UnboundedReceiver<DiskEvent>) {
+    pub(crate) fn new(parts: ContextParts) -> (Self, mpsc::UnboundedReceiver<DiskEvent>) {
         let ContextParts { config, env, me, boot_id, raft, transport, system, metrics } = parts;
         let (disk_events, receiver) = mpsc::unbounded_channel();
 
@@ -157,13 +163,13 @@ impl Context {
 
     /// Returns a new number for a proposal, read or membership change that is submitted to the
     /// core.
-    pub(super) const fn next_request_number(&mut self) -> RequestNumber {
+    pub(crate) const fn next_request_number(&mut self) -> RequestNumber {
         self.last_request_number += 1;
         RequestNumber(self.last_request_number)
     }
 
     /// Proposes an idempotent system command, for whose reply no caller waits.
-    pub(super) fn propose_system(&mut self, command: &Command) -> RequestNumber {
+    pub(crate) fn propose_system(&mut self, command: &Command) -> RequestNumber {
         let number = self.next_request_number();
         let body = envelope::Body::System(command.encode());
         let data = Envelope { boot: self.boot_id, number, dedup: Dedup::Idempotent, body }.encode();
@@ -172,28 +178,28 @@ impl Context {
     }
 
     /// Returns the newest configuration in the log, committed or not, with its log index.
-    pub(super) fn newest_configuration(&self) -> (Index, &Configuration) {
+    pub(crate) fn newest_configuration(&self) -> (Index, &Configuration) {
         self.raft.configuration_at(Index(u64::MAX))
     }
 
     /// Returns the newest committed configuration in the log, with its log index.
-    pub(super) fn committed_configuration(&self) -> (Index, &Configuration) {
+    pub(crate) fn committed_configuration(&self) -> (Index, &Configuration) {
         self.raft.configuration_at(self.raft.status_summary().committed)
     }
 
     /// Returns the duration of the ticks since startup, which excludes pauses of the process.
-    pub(super) fn uptime_ms(&self) -> u64 {
+    pub(crate) fn uptime_ms(&self) -> u64 {
         millis(self.config.tick).saturating_mul(self.ticks())
     }
 
     /// Returns the election timeout in effect, in milliseconds.
-    pub(super) fn election_timeout_ms(&self) -> u64 {
+    pub(crate) fn election_timeout_ms(&self) -> u64 {
         millis(self.config.tick) * u64::from(self.raft.effective_election_ticks())
     }
 
     /// Returns the time in milliseconds to allow for a request that involves a quorum: four round
     /// trips, but at most the election timeout in effect, and four syncs.
-    pub(super) fn exchange_ms(&self) -> u64 {
+    pub(crate) fn exchange_ms(&self) -> u64 {
         let round_trip_ms = self.raft.quorum_round_trip_millis();
         let links_ms =
             round_trip_ms.saturating_mul(ROUND_TRIPS_PER_EXCHANGE).min(self.election_timeout_ms());
@@ -210,7 +216,7 @@ impl Context {
     }
 
     /// Returns the time in milliseconds that a leadership transfer to any voter may spend on disks.
-    pub(super) fn transfer_syncs_ms(&self) -> u64 {
+    pub(crate) fn transfer_syncs_ms(&self) -> u64 {
         bug!(TransferWaitIgnoresDisks => return 0);
         self.time_for_syncs_ms(self.voter_sync_times_ms().pop().unwrap_or(0))
     }
@@ -242,23 +248,23 @@ impl Context {
     }
 
     /// Returns the [time for an exchange](Self::exchange_ms) in ticks, but at least `ticks_min`.
-    pub(super) fn exchange_ticks(&self, ticks_min: u64) -> u64 {
+    pub(crate) fn exchange_ticks(&self, ticks_min: u64) -> u64 {
         self.exchange_ms().div_ceil(millis(self.config.tick)).max(ticks_min)
     }
 
     /// Whether a problem keeps the state machine from applying new entries.
-    pub(super) fn is_state_blocked(&self) -> bool {
+    pub(crate) fn is_state_blocked(&self) -> bool {
         self.problem.as_ref().is_some_and(StateProblem::blocks_requests)
     }
 
     /// Whether a graceful shutdown is in progress.
-    pub(super) const fn is_stopping(&self) -> bool {
+    pub(crate) const fn is_stopping(&self) -> bool {
         self.shutdown.is_some()
     }
 
     /// Returns what this member announces to its peers: the core's timeouts and priority, and
     /// whether the member is healthy enough to lead and to follow.
-    pub(super) fn announcement(&self) -> Announcement {
+    pub(crate) fn announcement(&self) -> Announcement {
         let mut announcement = self.raft.announcement();
         announcement.can_lead &= !self.is_stopping() && self.problem.is_none();
         announcement.can_follow = self.can_follow();
@@ -266,7 +272,7 @@ impl Context {
     }
 
     /// Whether this member is healthy enough for a quorum to rely on it.
-    pub(super) fn can_follow(&self) -> bool {
+    pub(crate) fn can_follow(&self) -> bool {
         self.raft.can_store(self.me.node) && !self.is_stopping() && !self.is_state_blocked()
     }
 
@@ -275,7 +281,7 @@ impl Context {
     /// The core otherwise learns the time only on ticks, which is too coarse for the timestamps of
     /// log entries. A proposal would get a stale timestamp. A new leader would count from its last
     /// tick, and so count again an interval that the previous leader may already have counted.
-    pub(super) fn read_clock(&mut self) -> u64 {
+    pub(crate) fn read_clock(&mut self) -> u64 {
         let now = self.env.clock.now();
         self.raft.step(Input::Clock { now });
         now
@@ -283,7 +289,7 @@ impl Context {
 
     /// Sends a Raft message. If the transport refuses a forwarded proposal or read, reports that to
     /// the Raft core.
-    pub(super) fn send_message(&mut self, message: Message) {
+    pub(crate) fn send_message(&mut self, message: Message) {
         trace::sent(&message);
         let to = message.to;
         let request_number = match message.body {
@@ -302,7 +308,7 @@ impl Context {
 
     /// Sends a control message on a best-effort basis. If a message is lost, its sender repeats it
     /// or times out. A witness omits the messages that the other members would refuse.
-    pub(super) fn send_control(&self, to: NodeId, message: &ControlMessage) {
+    pub(crate) fn send_control(&self, to: NodeId, message: &ControlMessage) {
         if self.is_witness && !message.is_allowed_from_witness() {
             return;
         }
@@ -311,7 +317,7 @@ impl Context {
 
     /// Returns a callback that wraps the result of a disk job in `event` and sends it to the
     /// driver.
-    pub(super) fn disk_callback(&self, event: fn(io::Result<()>) -> DiskEvent) -> JobCallback {
+    pub(crate) fn disk_callback(&self, event: fn(io::Result<()>) -> DiskEvent) -> JobCallback {
         let events = self.disk_events.clone();
         Box::new(move |result| {
             // The send fails only if the driver has stopped.
@@ -320,12 +326,12 @@ impl Context {
     }
 
     /// Returns a value for a background task to drop once it has sent its result.
-    pub(super) fn wake_on_drop(&self) -> WakeOnDrop {
+    pub(crate) fn wake_on_drop(&self) -> WakeOnDrop {
         WakeOnDrop(self.disk_events.clone())
     }
 
     /// Starts a disk job, and returns the channel for its result. Housekeeping follows its end.
-    pub(super) fn run_disk_job(&self, job: Job) -> oneshot::Receiver<io::Result<()>> {
+    pub(crate) fn run_disk_job(&self, job: Job) -> oneshot::Receiver<io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
         let wake = self.wake_on_drop();
         let report = move |result| {
@@ -339,7 +345,7 @@ impl Context {
     }
 
     /// Drops a value on a disk thread, because unmapping a large file is slow.
-    pub(super) fn drop_in_background(&self, value: impl Send + 'static) {
+    pub(crate) fn drop_in_background(&self, value: impl Send + 'static) {
         let job = move || {
             drop(value);
             Ok(())
@@ -348,23 +354,23 @@ impl Context {
     }
 
     /// This member's key pair, or `None` if links are insecure.
-    pub(super) const fn key_pair(&self) -> Option<&KeyPair> {
+    pub(crate) const fn key_pair(&self) -> Option<&KeyPair> {
         self.config.security.key_pair()
     }
 
     /// Whether this member stores its log on disk or only in memory.
-    pub(super) fn storage_kind(&self) -> StorageKind {
+    pub(crate) fn storage_kind(&self) -> StorageKind {
         self.env.disk.lasts().into()
     }
 
     /// Whether commands and state may be sent to `member`.
-    pub(super) fn may_receive_data(&self, member: MemberId) -> bool {
+    pub(crate) fn may_receive_data(&self, member: MemberId) -> bool {
         bug!(WitnessReceivesCommands => return true);
         !self.raft.configuration().is_witness(member)
     }
 
     /// Returns the best target for a leadership transfer among the connected voters.
-    pub(super) fn best_successor(&self) -> Option<NodeId> {
+    pub(crate) fn best_successor(&self) -> Option<NodeId> {
         let connected = self.connected_nodes();
         self.raft.best_successor(|node| connected.contains(&node))
     }
@@ -372,7 +378,7 @@ impl Context {
     /// Passes the cluster's epoch, which identifies the cluster's history, to the shared system
     /// state as soon as this member has its first configuration. The driver calls this method
     /// before it applies entries, so that no reader sees applied state without an epoch.
-    pub(super) fn publish_first_epoch(&self) {
+    pub(crate) fn publish_first_epoch(&self) {
         let system = &self.system;
         // `history` is `None` until the epoch has been set.
         if system.history().is_none() {
@@ -384,7 +390,7 @@ impl Context {
     /// keys of user sessions (`system`). With encrypted links (`Security::Sealed`), a peer must
     /// from now on also know one of the new secrets to connect. Fails if this member uses no
     /// secrets.
-    pub(super) fn change_secrets(&mut self, new_ring: KeyRing) -> Result<SecretsUse, Error> {
+    pub(crate) fn change_secrets(&mut self, new_ring: KeyRing) -> Result<SecretsUse, Error> {
         if matches!(self.config.security, Security::Insecure) && self.system.secrets().is_some() {
             // Insecure links use no secrets, but session keys are still protected by them.
             self.system.set_secrets(new_ring);
@@ -404,7 +410,7 @@ impl Context {
     /// member stops once the transfer has completed and all callers have a response, or after two
     /// configured election timeouts or the time for an exchange, whichever is longer, plus the
     /// successor's syncs.
-    pub(super) fn begin_shutdown(&mut self, stop: Stop) {
+    pub(crate) fn begin_shutdown(&mut self, stop: Stop) {
         if self.shutdown.is_some() {
             return;
         }
@@ -428,7 +434,7 @@ impl Context {
 
     /// Returns the stop reason as an error once a graceful shutdown has nothing left to wait for or
     /// has reached its deadline. `is_drained` states that no local caller waits for a response.
-    pub(super) fn check_shutdown(&self, is_drained: bool) -> Result<(), Stop> {
+    pub(crate) fn check_shutdown(&self, is_drained: bool) -> Result<(), Stop> {
         let Some(shutdown) = &self.shutdown else { return Ok(()) };
         let awaits_transfer = self.is_leader() && self.best_successor().is_some();
 
@@ -439,7 +445,7 @@ impl Context {
     }
 
     /// The ids of the peers that are currently connected, directly or through relays.
-    pub(super) fn connected_nodes(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn connected_nodes(&self) -> BTreeSet<NodeId> {
         let peers = self.transport.peers().into_iter();
         peers.filter(|peer| peer.reached != Reachability::Not).map(|peer| peer.node).collect()
     }

@@ -1,9 +1,11 @@
 //! Dispatches control messages, which members exchange outside the Raft protocol, to the driver's
 //! components.
 
+use super::Driver;
 use super::context::Context;
-use super::rpc::{CallId, Service, respond_to_call, respond_urgently};
-use super::{Driver, negotiation, rollbacks};
+use super::log::rollbacks;
+use super::peers::negotiation;
+use super::requests::rpc::{CallId, Service, respond_to_call, respond_urgently};
 use crate::cluster::control::{Call, Callers, ControlMessage, RpcResponse};
 use crate::cluster::members::StorageKind;
 use crate::cluster::message_batch::MessageBatch;

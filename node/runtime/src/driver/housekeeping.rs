@@ -2,16 +2,16 @@
 //! triggers, such as retries, expiries and the status.
 //!
 //! The driver sleeps until the earliest deadline of the Raft core and of the
-//! [`Schedule`](super::schedule::Schedule). Housekeeping runs at the tick after a change, and at
+//! [`Schedule`](super::context::schedule::Schedule). Housekeeping runs at the tick after a change, and at
 //! the deadlines that the components name. An idle member therefore wakes only for heartbeats, and
 //! to refresh what changes without an event, such as the transport's counters.
 
 use super::Driver;
 use super::context::Context;
-use super::formation::Formation;
-use super::membership::readmit_restarted_members;
+use super::context::schedule::RateLimit;
+use super::lifecycle::formation::Formation;
 use super::open;
-use super::schedule::RateLimit;
+use super::requests::membership::readmit_restarted_members;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use holm_raft_core::{Input, MemberId, MemberRole, WitnessStatus};

@@ -2,22 +2,22 @@
 //! The task reports the reason for its stop even if the driver panics or the runtime drops the
 //! task.
 
-use super::applier::{ApplierHandle, Hold, StateKind};
+use super::context::options::DriverOptions;
 use super::context::{Context, ContextParts};
-use super::identity::{History, IdentityCheck, UnknownDatabase};
-use super::initial_version::InitialVersion;
-use super::link_monitor::LinkMonitor;
-use super::listening::ListeningPeriod;
-use super::log_writer::LogWriter;
-use super::negotiation::Negotiation;
-use super::options::DriverOptions;
-use super::peer_access::PeerAccess;
-use super::requests::DriverRequest;
-use super::restoration::Restoration;
-use super::rollbacks::RollbackDetector;
-use super::snapshots::SnapshotManager;
-use super::status::StatusPublisher;
-use super::witness::WitnessMonitor;
+use super::lifecycle::initial_version::InitialVersion;
+use super::lifecycle::listening::ListeningPeriod;
+use super::lifecycle::restoration::Restoration;
+use super::log::rollbacks::RollbackDetector;
+use super::log::writer::LogWriter;
+use super::machine::applier::{ApplierHandle, Hold, StateKind};
+use super::machine::identity::{History, IdentityCheck, UnknownDatabase};
+use super::machine::snapshots::SnapshotManager;
+use super::peers::access::PeerAccess;
+use super::peers::link_monitor::LinkMonitor;
+use super::peers::negotiation::Negotiation;
+use super::peers::witness::WitnessMonitor;
+use super::report::status::StatusPublisher;
+use super::requests::pending::DriverRequest;
 use super::{Driver, ExternalChannels, StateMachineParts};
 use crate::cluster::fault_tolerance::Situation;
 use crate::cluster::member_info::epoch_of;

@@ -1,9 +1,11 @@
 //! Dispatches the requests of the node's handles to the driver's components.
 
+use super::Driver;
 use super::context::SecretsUse;
-use super::requests::{DriverRequest, Proposal};
-use super::rpc::RpcCaller;
-use super::{Driver, negotiation, snapshots};
+use super::machine::snapshots;
+use super::peers::negotiation;
+use super::requests::pending::{DriverRequest, Proposal};
+use super::requests::rpc::RpcCaller;
 use crate::cluster::capabilities::Capability;
 use crate::cluster::control::{Call, CallError};
 use crate::cluster::description::ClusterDescription;

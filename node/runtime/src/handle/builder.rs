@@ -1,21 +1,23 @@
 //! [`NodeBuilder`], which starts a member, and the constructors of [`Node`].
 
-use super::admission::spawn_limit_monitor;
-use super::backup::BackupState;
-use super::deadline::Settings;
-use super::join::server::JoinServer;
-use super::machine::Machine;
-use super::maintenance::spawn_maintenance;
-use super::requirements::upgrade_in_background;
-use super::{Handle, Node, WeakHandle};
+pub(crate) mod settings;
+
 use crate::StateMachine;
 use crate::cluster::status::{Role, Status};
 use crate::config::Config;
 use crate::config::environment::Environment;
-use crate::driver::memory_budget::MemoryBudget;
 use crate::driver::open::{BootstrapPolicy, DriverHandle, ReplicaFactory, start};
+use crate::driver::requests::memory_budget::MemoryBudget;
 use crate::driver::{DriverOptions, UnknownDatabase};
+use crate::handle::admin::backup::BackupState;
+use crate::handle::admin::maintenance::spawn_maintenance;
+use crate::handle::admin::requirements::upgrade_in_background;
+use crate::handle::join::server::JoinServer;
 use crate::handle::member::Shared;
+use crate::handle::member::deadline::Settings;
+use crate::handle::member::machine::Machine;
+use crate::handle::writes::admission::spawn_limit_monitor;
+use crate::handle::{Handle, Node, WeakHandle};
 use crate::state::applier::AnyReplica;
 use crate::state::replica::Replica;
 use crate::storage::open::{OpenError, system_environment};

@@ -6,7 +6,7 @@ mod subscription;
 
 pub use subscription::Subscription;
 
-use super::Node;
+use crate::handle::Node;
 use holm_state::outbox::read::has_changed_epoch;
 use holm_state::{Outbox, StateMachine};
 use std::sync::{Arc, Once};

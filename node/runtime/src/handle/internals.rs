@@ -15,7 +15,7 @@ use crate::config::environment::Clock;
 use crate::config::metrics::Distribution;
 use crate::driver::CallError;
 use crate::driver::DriverRequest;
-use crate::handle::deadline::Deadline;
+use crate::handle::member::deadline::Deadline;
 use crate::handle::read::Consistency;
 use crate::handle::{Handle, Node, RpcError, check_size};
 use crate::state::envelope::{Body, Dedup, IdempotencyKey};

@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::time::deadline_after;
 use crate::driver::non_member_identity;
-use crate::handle::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError, Tickets};
+use crate::handle::writes::tickets::{CreateOutcome, MistypedTicket, Ticket, TicketError, Tickets};
 use crate::handle::{Deadline, Handle, Node, Untyped};
 use crate::storage::open::{OpenError, durable_state, open_or_create};
 use holm_raft_core::{MemberId, bug};

@@ -1,8 +1,9 @@
 //! [`Handle`], which reaches a running member without knowing the type of its state machine.
 
-use super::backup::BackupState;
-use super::machine::Machine;
-use super::{Deadline, Node, RETRY_PAUSE};
+pub(crate) mod calls;
+pub(crate) mod deadline;
+pub(crate) mod machine;
+
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::fault_tolerance::{FaultTolerance, Situation};
@@ -16,13 +17,16 @@ use crate::config::metrics::{Metrics, MetricsRecorder};
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::driver::DriverRequest;
-use crate::driver::memory_budget::MemoryBudget;
-use crate::handle::deadline::Settings;
+use crate::driver::requests::memory_budget::MemoryBudget;
+use crate::handle::admin::backup::BackupState;
+use crate::handle::{Deadline, Node, RETRY_PAUSE};
 use crate::state::reply::RequestError;
 use crate::state::system;
+use deadline::Settings;
 use holm_raft_core::bug;
 use holm_raft_core::limit::{self, Limit};
 use holm_transport::KeyRing;
+use machine::Machine;
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -81,7 +85,7 @@ impl Deref for Handle {
 }
 
 impl Handle {
-    /// Wraps the handle. `S` is the member's state machine, or [`Untyped`](super::Untyped).
+    /// Wraps the handle. `S` is the member's state machine, or [`Untyped`](crate::handle::Untyped).
     pub(crate) const fn into_node<S: StateMachine>(self) -> Node<S> {
         Node { handle: self, state_machine: PhantomData }
     }

@@ -5,12 +5,12 @@
 //! watch sends its closure with each call of [`Watch::next`], and gets the closure back together
 //! with the result.
 
-use super::machine::downcast;
 use crate::StateMachine;
 use crate::cluster::error::Error;
 use crate::cluster::problem::StateProblem;
-use crate::driver::memory_budget::{MemoryBudget, Reservation};
+use crate::driver::requests::memory_budget::{MemoryBudget, Reservation};
 use crate::driver::{DriverRequest, ReadMode};
+use crate::handle::member::machine::downcast;
 use crate::handle::{Deadline, Handle, Node};
 use crate::state::reply::{AnyRead, ReadAttempt, RequestError, Watcher};
 use crate::state::system::{LogPosition, State};

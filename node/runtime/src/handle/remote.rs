@@ -3,6 +3,7 @@
 //! connects the two with HTTP, and the simulator with a faulty network.
 
 mod client;
+pub mod failover;
 mod ids;
 pub mod member;
 
@@ -12,8 +13,8 @@ pub use ids::{HistoryId, SessionId};
 
 use crate::StateMachine;
 use crate::cluster::error::Error;
-use crate::handle::failover::Attempt;
 use bytes::Bytes;
+use failover::Attempt;
 use holm_raft_core::Index;
 use std::pin::Pin;
 use std::time::Duration;

@@ -10,7 +10,7 @@ mod keys;
 use crate::cluster::capabilities::{Capabilities, Capability};
 use crate::cluster::error::Error;
 use crate::compat::courier_requests::fingerprint_epochs;
-use crate::handle::deadline::Deadline;
+use crate::handle::member::deadline::Deadline;
 use crate::handle::{Node, NodeBuilder, ProposeOptions, check_size};
 use crate::state::envelope::{Body, Dedup};
 use crate::state::reply::Applied;

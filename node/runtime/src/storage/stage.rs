@@ -1,5 +1,5 @@
 //! Restores a cluster machine by machine. Staging only copies a backup into one member's storage.
-//! The members turn it into a cluster when they meet (`driver/restoration.rs`).
+//! The members turn it into a cluster when they meet (`driver/lifecycle/restoration.rs`).
 
 use super::backup::{Backup, BackupFile};
 use super::open::{OpenError, is_unused, open_or_create};

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::web::response::{SAVE_FAILED_ERROR, WITNESS_ERROR};
 use axum::http::StatusCode;
-use holm_runtime::handle::failover::{
+use holm_runtime::handle::remote::failover::{
     Attempt, Failover, Failure, Mode, Profile, Rank, Retries, transmission_time,
 };
 use std::time::Duration;

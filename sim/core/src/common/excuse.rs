@@ -42,14 +42,14 @@ excuses! {
     CourierTooOld: "docs/internals/bundle-format.md",
         "Version 0.1.1 cannot decode `Step::Checkpoint`, `Step::TakeChecked`, \
          `Step::RequestWithId` and `Step::ReplaceKey`";
-    DatabaseNotSaved: "node/runtime/src/handle/backup.rs",
+    DatabaseNotSaved: "node/runtime/src/handle/admin/backup.rs",
         "[`Error::Write`] if a database cannot be saved to temporary files";
     DiskFull: "node/runtime/src/cluster/error.rs",
         "The member's disk is full, so it accepts no proposals.";
     EntriesInTransit: "docs/guide/sites.md",
         "Entries in transit postpone the activation by up to 10 s plus twice their transmission \
          time";
-    InsecureRelay: "node/runtime/src/handle/calls.rs",
+    InsecureRelay: "node/runtime/src/handle/member/calls.rs",
         "Only encrypted links protect against a faulty relay that duplicates the call.";
     LimitReached: "docs/reference/limits.md",
         "A request that finds a queue or a table full fails with an error that names the limit.";
@@ -60,7 +60,7 @@ excuses! {
         "for as long as the cluster retains the key or the client's session";
     SameChange: "docs/guide/members.md",
         "it also succeeds if someone else has made the same change meanwhile";
-    SlowMaintenance: "node/runtime/src/handle/maintenance.rs",
+    SlowMaintenance: "node/runtime/src/handle/admin/maintenance.rs",
         "Only the wait for a quorum has a timeout.";
     Timeout: "node/runtime/src/handle.rs",
         "Operations that depend on other members fail after [`Config::request_timeout`]";
@@ -119,7 +119,7 @@ excuses! {
     OutdatedReturn: "docs/reference/compatibility.md",
         "A voter that returns just as the feature's first entry is being applied may instead stop";
     UnseenFounder: "docs/reference/library.md", "That founder stops if its build is too old.";
-    LateCall: "node/runtime/src/driver/listening.rs", "reports a cluster that calls too late";
+    LateCall: "node/runtime/src/driver/lifecycle/listening.rs", "reports a cluster that calls too late";
     UnnamedBackup: "docs/reference/library.md",
         "The first program that loads such data claims the storage.";
     ChangePending: "node/runtime/src/cluster/members.rs", "Another change is in progress";

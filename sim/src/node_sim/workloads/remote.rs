@@ -16,7 +16,7 @@ use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::register::{Change, Command, Register};
 use bytes::Bytes;
 use holm_runtime::handle::NodeInternals;
-use holm_runtime::handle::failover::Attempt;
+use holm_runtime::handle::remote::failover::Attempt;
 use holm_runtime::handle::remote::{
     Fault, RemoteClient, Request, Sending, Served, Transport, member, rejected,
 };

@@ -3,7 +3,7 @@
 use super::Selector;
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
-use crate::driver::memory_budget::MemoryBudget;
+use crate::driver::requests::memory_budget::MemoryBudget;
 use crate::handle::{Leadership, Node};
 use holm_raft_core::bug;
 use holm_raft_core::limit::Limit;

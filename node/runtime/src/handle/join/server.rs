@@ -32,7 +32,7 @@ use crate::compat::join_requests::{
 use crate::config::Config;
 use crate::driver::{DriverRequest, IncomingCall, Service};
 use crate::handle::read::{Consistency, ReadOptions};
-use crate::handle::tickets::Ticket;
+use crate::handle::writes::tickets::Ticket;
 use crate::handle::{Handle, WeakHandle};
 use crate::state::replica::ReplicaError;
 use crate::state::system::tickets::RejectReason;

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::cluster::error::{Error, Outcome};
 use crate::handle::Deadline;
-use crate::handle::client_session::ClientSession;
-use crate::handle::failover::{Attempt, Failover, Failure, Mode, Profile, Rank, Retries};
+use crate::handle::remote::failover::{Attempt, Failover, Failure, Mode, Profile, Rank, Retries};
+use crate::handle::writes::client_session::ClientSession;
 use bytes::Bytes;
 use holm_raft_core::bug;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -10,7 +10,7 @@ use crate::web::commands::{
 use crate::web::response::WITNESS_ERROR;
 use axum::http::{Method, StatusCode};
 use holm_runtime::Error;
-use holm_runtime::handle::failover::Attempt;
+use holm_runtime::handle::remote::failover::Attempt;
 use holm_runtime::handle::remote::{
     Fault, HistoryId, NO_ROUTE, Request, Sending, Served, SessionPosition, Transport,
     no_member_available, not_upgraded, rejected,

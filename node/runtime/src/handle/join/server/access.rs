@@ -10,7 +10,7 @@ use crate::config::access::ReportedRules;
 use crate::handle::Handle;
 use crate::handle::join::TicketKind;
 use crate::handle::join::access::rules_context;
-use crate::handle::tickets::Ticket;
+use crate::handle::writes::tickets::Ticket;
 use std::time::Duration;
 
 /// How long a member waits for the other members' statuses.

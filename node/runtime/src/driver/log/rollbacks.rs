@@ -1,0 +1,338 @@
+//! The driver's part in detecting rollbacks and divergences, whose rules are in the Raft core: it
+//! carries the core's reports, stores the history and the alarms, and stops a rolled-back member.
+//!
+//! Older versions ignore reports. Each request is therefore followed by a status call to which only
+//! those versions respond, and the status substitutes for the report.
+
+use crate::cluster::control::{Call, CallNumber, ControlMessage, Overview};
+use crate::cluster::member_info::epoch_of;
+use crate::cluster::members::IncarnationNumber;
+use crate::cluster::status::Role;
+use crate::config::stop::Stop;
+use crate::config::time::millis;
+use crate::driver::context::Context;
+use crate::driver::context::file_writer::FileWriter;
+use crate::storage::alarm::Alarm;
+use crate::storage::record_file;
+use bytes::Bytes;
+use holm_raft_core::{Incarnation, Index, Input, MemberId, Metadata, NodeId, Report, Term, bug};
+use holm_transport::Epoch;
+use holm_wal::{Disk, Error};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const HISTORY_FILE: &str = "history";
+/// The bit in a call number that marks a status call as the substitute for a report.
+const SUBSTITUTE: u64 = 1 << 63;
+/// The time for which a rolled-back member still responds, so that its peers can report the cause.
+const STOP_DELAY_MS: u64 = 1_000;
+
+/// Connects the core's detection of rollbacks and divergences to the network, the disk and the log
+/// output.
+#[derive(Default)]
+pub(crate) struct RollbackDetector {
+    /// The members that were rolled back, each with a description of the evidence.
+    rolled_back: BTreeMap<MemberId, String>,
+    /// The number of rollbacks detected since startup.
+    detected_total: u64,
+    /// The number of messages from each member that contradict the local log or term.
+    invalid_messages: BTreeMap<NodeId, u64>,
+    history: Bytes,
+    history_writer: FileWriter,
+    alarm: Option<Alarm>,
+    alarm_writer: FileWriter,
+    /// The tick at which this member stops if it was rolled back.
+    stop_at: u64,
+}
+
+/// The leading fields of an encoded `Status`, which are the same in all versions.
+#[derive(Deserialize)]
+struct StatusHead {
+    _cluster: String,
+    _node: u64,
+    incarnation: IncarnationNumber,
+    _formed: bool,
+    _epoch: Option<String>,
+    role: String,
+    term: u64,
+    _leader: Option<u64>,
+    _commit: u64,
+    _applied: u64,
+    last: u64,
+}
+
+impl RollbackDetector {
+    /// Loads the record of past leaderships (the history) into `metadata`, and any divergence that
+    /// a marker file (the alarm) has recorded before the restart.
+    pub(crate) fn open(
+        disk: &dyn Disk,
+        me: MemberId,
+        metadata: &mut Metadata,
+    ) -> Result<Self, Error> {
+        let failure = |source| Error::Io { doing: "reading", name: HISTORY_FILE.into(), source };
+        let mut history = record_file::load(disk, HISTORY_FILE, me).map_err(failure)?;
+        bug!(HistoryForgottenOnRestart => history = None);
+        metadata.history = history.unwrap_or_default().into();
+
+        let alarm = Alarm::load(disk).map_err(failure)?;
+        metadata.has_diverged = alarm == Some(Alarm::Diverged);
+        Ok(Self { alarm, history: metadata.history.clone(), ..Self::default() })
+    }
+
+    /// Has `advance` write the core's record of past leaderships, if it has changed.
+    pub(crate) fn save_history(&mut self, history: Bytes) {
+        if history != self.history {
+            self.history = history;
+            self.history_writer.request();
+        }
+    }
+
+    /// Writes the history, and handles detected faults. Fails if this member has to stop.
+    pub(crate) fn advance(&mut self, cx: &Context) -> Result<(), Stop> {
+        self.history_writer.advance(cx, HISTORY_FILE, || {
+            let disk = Arc::clone(&cx.env.disk);
+            let me = cx.me;
+            let history = self.history.clone();
+            Box::new(move || record_file::save(&*disk, HISTORY_FILE, me, &history))
+        })?;
+
+        self.log_rollbacks(cx);
+        self.advance_alarm(cx)
+    }
+
+    /// Logs the beginning and the end of each peer's rollback.
+    fn log_rollbacks(&mut self, cx: &Context) {
+        let node = cx.config.node;
+        self.rolled_back.retain(|member, _| {
+            let persists = cx.raft.rollbacks().any(|(other, _)| other == *member);
+            if !persists {
+                tracing::info!(node, "member {} has its acknowledged data again", member.node);
+            }
+            persists
+        });
+
+        for (member, rollback) in cx.raft.rollbacks() {
+            self.rolled_back.entry(member).or_insert_with(|| {
+                let description =
+                    Alarm::RolledBack.describe(member.node.0, Some(rollback.to_string()));
+                if member != cx.me {
+                    self.detected_total += 1;
+                    tracing::error!(node, "{description}");
+                }
+                description
+            });
+        }
+    }
+
+    /// Saves a marker file (the alarm) if this member was rolled back or has diverged. After a
+    /// rollback, stops the member with a delay, so that its peers can report the cause.
+    fn advance_alarm(&mut self, cx: &Context) -> Result<(), Stop> {
+        let rollback = self.rolled_back.get(&cx.me);
+        if self.alarm.is_none() && (rollback.is_some() || cx.raft.has_diverged()) {
+            self.alarm = Some(rollback.map_or(Alarm::Diverged, |_| Alarm::RolledBack));
+            self.alarm_writer.request();
+            self.stop_at = cx.ticks() + cx.exchange_ticks(STOP_DELAY_MS / millis(cx.config.tick));
+        }
+
+        let Some(alarm) = self.alarm else { return Ok(()) };
+        self.alarm_writer.advance(cx, alarm.file_name(), || {
+            let disk = Arc::clone(&cx.env.disk);
+            Box::new(move || alarm.save(&*disk))
+        })?;
+
+        if alarm == Alarm::RolledBack
+            && cx.schedule.has_reached(self.stop_at)
+            && self.alarm_writer.is_idle()
+        {
+            let stored = || alarm.describe(cx.config.node, None);
+            return Err(Stop::Disk(rollback.cloned().unwrap_or_else(stored)));
+        }
+        Ok(())
+    }
+
+    /// Returns the description of the member's rollback, if one was detected.
+    pub(crate) fn rollback_of(&self, member: MemberId) -> Option<&String> {
+        self.rolled_back.get(&member)
+    }
+
+    /// The number of rollbacks detected since startup.
+    pub(crate) const fn total(&self) -> u64 {
+        self.detected_total
+    }
+
+    /// Counts a message that contradicts the local log or term. Logs the first such message from
+    /// each peer, and then again whenever the count has doubled.
+    pub(crate) fn log_invalid_message(&mut self, cx: &Context, from: MemberId, kind: &str) {
+        let total = self.invalid_messages.entry(from.node).or_default();
+        *total += 1;
+        if total.is_power_of_two() {
+            tracing::warn!(
+                node = cx.config.node,
+                from = from.node.0,
+                kind,
+                total,
+                "a message that contradicts this member's log or term was dropped; if either \
+                 member runs on an older copy of its disk, move its data directory aside and \
+                 run `holm members replace` for it"
+            );
+        }
+    }
+}
+
+/// Sends one of the core's control messages, the reports in which members compare their logs.
+pub(crate) fn send_report(cx: &Context, to: NodeId, report: Bytes) {
+    bug!(ReportsNotExchanged => return);
+
+    // Older versions ignore a request for a report, but respond to a status call.
+    let request = Report::decode(&report).and_then(|report| report.request());
+    let substitute = request.map(|(boot, round)| {
+        ControlMessage::Call(CallNumber { boot, number: round | SUBSTITUTE }, Call::Status)
+    });
+
+    let report = ControlMessage::Report(epoch_of(cx.raft.configuration()), report);
+    for message in [report].into_iter().chain(substitute) {
+        // The core repeats a request that gets no response.
+        let _ = cx.transport.send_urgent_control(to, message.encode());
+    }
+}
+
+/// Passes a peer's report on its log to the core, which checks it for a disk rollback. A report
+/// from another cluster `epoch` is ignored: the connection may predate the epoch of either end, so
+/// the handshake does not rule that out.
+pub(crate) fn on_report(cx: &mut Context, from: MemberId, epoch: Epoch, report: Bytes) {
+    if epoch.is_compatible_with(epoch_of(cx.raft.configuration())) {
+        // The report may release a vote, with which this member timestamps its first entry.
+        cx.read_clock();
+        cx.raft.step(Input::Control { from, data: report });
+    }
+}
+
+/// Whether this is the number of a status call that substitutes for a report.
+pub(crate) const fn is_substitute(call: CallNumber) -> bool {
+    call.number & SUBSTITUTE != 0
+}
+
+/// Converts the encoded `status` of a peer into the report with which the core checks for a disk
+/// rollback. Older versions send no such reports. `call` identifies the core's request.
+pub(crate) fn on_substitute(cx: &mut Context, from: MemberId, call: CallNumber, status: &[u8]) {
+    let Ok((status, _)) = postcard::take_from_bytes::<StatusHead>(status) else { return };
+
+    // The status omits the entries that a repairing member has lost, which would look like a
+    // rollback. Its vote may be needed, so assume the longest possible log.
+    let last = if status.role == Role::Repairing.name() { u64::MAX } else { status.last };
+    let request = (call.boot, call.number & !SUBSTITUTE);
+    let sender = Incarnation(status.incarnation.0);
+    let report = Report::substitute(request, sender, Term(status.term), Index(last));
+
+    // Like a report, it may release the vote that makes this member the leader.
+    cx.read_clock();
+    cx.raft.step(Input::Substitute { from, report: report.into() });
+}
+
+/// Adds to this leader's `overview` what `recipient` needs to detect a rollback.
+pub(crate) fn overview_for(cx: &Context, recipient: MemberId, mut overview: Overview) -> Overview {
+    let (index, configuration) = cx.newest_configuration();
+    overview.configuration = Some(index);
+
+    // The incarnations double the size, so they are omitted if the recipient's log has them.
+    if overview.matched.get(&recipient.node).is_none_or(|matched| *matched < index.0) {
+        for (member, _) in configuration.members() {
+            overview.incarnations.insert(member.id.node, member.id.incarnation);
+        }
+    }
+
+    // A member of an older version notices that its disk was rolled back only if its match index
+    // exceeds its log, so report the index that it once had.
+    if let Some((_, rollback)) = cx.raft.rollbacks().find(|(id, _)| *id == recipient)
+        && let Some(matched) = overview.matched.get_mut(&recipient.node)
+    {
+        *matched = rollback.committed().0.max(*matched);
+    }
+    overview
+}
+
+/// Passes the match indexes that the current leader has broadcast (`overview`) to the core, so that
+/// this member can detect a peer's disk rollback even after that leader has failed.
+pub(crate) fn on_overview(cx: &mut Context, leader: MemberId, overview: &Overview) {
+    let summary = cx.raft.status_summary();
+    if summary.leader != Some(leader) || summary.term.0 != overview.term {
+        return;
+    }
+
+    for member in described_members(cx, leader, overview) {
+        let matched = overview.matched.get(&member.node).copied().unwrap_or(0);
+        cx.raft.step(Input::MatchIndex { member, matched: Index(matched) });
+    }
+}
+
+/// Returns the members to which the match indexes in the `overview` of `leader` certainly belong.
+/// The acknowledgements of a replacement would make the replaced member look rolled back.
+fn described_members(cx: &Context, leader: MemberId, overview: &Overview) -> Vec<MemberId> {
+    let (index, configuration) = cx.newest_configuration();
+    let configured = configuration.members().map(|(member, _)| member.id);
+    bug!(OverviewIgnoresIncarnations => return configured.collect());
+
+    if !overview.incarnations.is_empty() {
+        let named = overview.incarnations.iter();
+        return named.map(|(node, incarnation)| MemberId::new(*node, *incarnation)).collect();
+    }
+
+    // A delayed overview may describe even this member's predecessor.
+    if overview.last < index.0 {
+        return Vec::new();
+    }
+
+    // If the leader names no configuration, any entry that this log lacks may be one.
+    let needed = overview.configuration.unwrap_or(Index(overview.last));
+    let last = cx.raft.status_summary().last;
+    let has_configuration = last.term.0 == overview.term && last.index >= needed;
+
+    // The leader replicates to this member, so its configuration has at least these two.
+    configured.filter(|id| has_configuration || *id == leader || *id == cx.me).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::applier::AnyReplica;
+    use crate::state::replica::Replica;
+    use crate::testing::{Cluster, Counter};
+    use holm_raft_core::{Body, Message};
+
+    const THREE: MemberId = MemberId { node: NodeId(3), incarnation: Incarnation(7) };
+
+    #[tokio::test(start_paused = true)]
+    async fn invalid_messages_logged_at_powers_of_two() {
+        let log_file = tempfile::NamedTempFile::new().unwrap();
+        let writer = std::sync::Arc::new(log_file.reopen().unwrap());
+        let tracing = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
+        let _tracing = crate::capture_log(tracing);
+        let cluster = Cluster::<Counter>::new(1);
+        let (config, env) = (cluster.config(1), cluster.env(1));
+        let make_replica = |own| Box::new(Replica::new(Counter(0), own)) as Box<dyn AnyReplica>;
+        let stopped = tokio::sync::watch::channel(None).1;
+        let policy = crate::driver::open::BootstrapPolicy::IfNew;
+        let result = crate::driver::open::open(
+            config,
+            env,
+            policy,
+            <_>::default(),
+            <_>::default(),
+            Box::new(make_replica),
+            stopped,
+        )
+        .await;
+        let (mut driver, _handle) = result.unwrap();
+        for _ in 0..5 {
+            // Rounds are numbered from 1.
+            let body = Body::Heartbeat { round: 0, commit: Index(0) };
+            let message = Message { from: THREE, to: driver.cx.me, term: Term(1), body };
+            driver.pass_to_core(message);
+        }
+        let lines = std::fs::read_to_string(log_file.path()).unwrap();
+        let warnings =
+            lines.matches("a message that contradicts this member's log or term").count();
+        assert_eq!(warnings, 3, "{lines}");
+    }
+}

@@ -1,0 +1,83 @@
+//! Commands that a leader proposes on its own initiative: clock entries and new session keys.
+//!
+//! Expiry uses log time, the timestamp of the newest log entry, which advances only when entries
+//! are appended. A clock entry carries only a timestamp. Without clock entries, nothing would
+//! expire in an idle cluster.
+
+use crate::config::time::millis;
+use crate::driver::context::Context;
+use crate::driver::log::writer::LogWriter;
+use crate::state::system::Command;
+use holm_raft_core::bug;
+use std::time::Duration;
+
+/// The minimum number of ticks between two proposals of system commands.
+const PAUSE_TICKS: u64 = 20;
+
+/// Schedules the commands that a leader proposes on its own initiative.
+#[derive(Default)]
+pub(crate) struct ClockEntries {
+    /// The earliest tick for the next proposal.
+    next_tick: u64,
+    /// The clock reading at the first tick of the current leadership, in milliseconds.
+    leader_since: Option<u64>,
+    /// Whether the next command is due even if nothing expires.
+    is_requested: bool,
+}
+
+impl ClockEntries {
+    /// Requests a log entry, whatever its content.
+    pub(crate) const fn request(&mut self) {
+        self.is_requested = true;
+    }
+
+    /// Counts the ticks that an idle test cluster has skipped towards the pause between proposals.
+    pub(crate) const fn on_ticks_skipped(&mut self, ticks: u64) {
+        self.next_tick = self.next_tick.saturating_sub(ticks);
+    }
+
+    /// Returns the time until the next clock entry, if this member leads and will need one.
+    pub(crate) fn time_until_due(&self, cx: &Context) -> Option<Duration> {
+        let leader_for_ms = cx.env.clock.now().saturating_sub(self.leader_since?);
+        cx.system.ms_until_clock_entry(leader_for_ms).map(Duration::from_millis)
+    }
+
+    /// If this member is the leader, proposes the system command that is currently due, if
+    /// any. Examples are a clock entry, whose timestamp lets keys expire in an idle cluster, and a
+    /// new key for user sessions. A lost proposal is repeated later.
+    pub(crate) fn propose_if_due(&mut self, cx: &mut Context, log: &LogWriter, now: u64) {
+        if cx.raft.leader() != Some(cx.me) {
+            self.leader_since = None;
+            return;
+        }
+
+        // `now` is in milliseconds. The first call as the leader records the start of the
+        // leadership.
+        let leader_for_ms = now.saturating_sub(*self.leader_since.get_or_insert(now));
+
+        if cx.is_stopping() || log.is_disk_full() || cx.is_state_blocked() {
+            return;
+        }
+
+        if cx.schedule.has_reached(self.next_tick) {
+            self.propose_needed(cx, leader_for_ms);
+        }
+
+        if let Some(delay_ms) = cx.system.ms_until_clock_entry(leader_for_ms) {
+            let delay_ticks = delay_ms.div_ceil(millis(cx.config.tick));
+            cx.schedule.wake_at(cx.ticks().saturating_add(delay_ticks).max(self.next_tick));
+        }
+    }
+
+    /// Proposes the command that the state needs or that was requested, if any.
+    fn propose_needed(&mut self, cx: &mut Context, leader_for_ms: u64) {
+        let needed = cx.system.next_leader_command(&*cx.env.entropy, leader_for_ms);
+        let requested = std::mem::take(&mut self.is_requested).then_some(Command::AdvanceClock);
+        let Some(command) = needed.or(requested) else { return };
+        self.next_tick = cx.ticks() + PAUSE_TICKS;
+        bug!(ClockEntriesTooFrequent => self.next_tick -= PAUSE_TICKS / 2; self.request());
+        bug!(ClockEntriesTooRare => self.next_tick += PAUSE_TICKS);
+
+        cx.propose_system(&command);
+    }
+}

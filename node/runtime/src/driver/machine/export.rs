@@ -1,0 +1,323 @@
+//! Full snapshots of a database for followers. A leader's own snapshots are checkpoints without the
+//! database, so [`Exporter`] saves the database only when a follower needs it, and keeps the result
+//! only until the transfers end.
+
+use super::applier::ApplierHandle;
+use crate::cluster::control::CallError;
+use crate::config::blocking::run_blocking;
+use crate::config::time::millis;
+use crate::driver::context::{Context, DiskEvent};
+use crate::state::applier::StateCopy;
+use crate::state::replica::frozen::Encoded;
+use crate::state::views::JobControl;
+use bytes::Bytes;
+use holm_raft_core::{Chunk, Index, NodeId, SnapshotId, SnapshotMeta, bug};
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The number of ticks before a failed export is tried again.
+const RETRY_TICKS: u64 = if cfg!(madsim) { 50 } else { 1_000 };
+/// The time for which a failed export is reported, in milliseconds. A former leader does not retry.
+const FAILURE_MS: u64 = 60_000;
+/// The time without a write after which `save` counts as hung, unless it is known to take longer.
+/// Many databases copy themselves to a file before the first write. A false alarm costs a change of
+/// leader and a second copy, whereas a late one only delays a member that is already behind.
+const SILENCE_MS_MIN: u64 = if cfg!(madsim) { 20_000 } else { 300_000 };
+/// A `save` counts as hung only if its silence exceeds the longest earlier one by this factor.
+const SILENCE_FACTOR: u64 = 2;
+/// The time for which an export waits for a later index than the last one, in election timeouts.
+const NEW_INDEX_TIMEOUTS: u64 = 2;
+/// The time for which an interrupted fetch can resume, in milliseconds.
+pub(crate) const FETCH_PAUSE_MS_MAX: u64 = 30_000;
+
+/// A full snapshot in temporary files.
+pub(crate) struct Export {
+    meta: SnapshotMeta,
+    pub(crate) id: SnapshotId,
+    parts: Vec<Bytes>,
+}
+
+impl Export {
+    /// Writes a view of the database to temporary files. This function blocks.
+    fn encode(StateCopy { meta, encode }: StateCopy, control: &JobControl) -> Result<Self, String> {
+        // A database is never buffered in memory, hence the buffer size of 0.
+        let encoded = encode(0, control).map_err(|error| error.to_string())?;
+        let length = encoded.len();
+        let Encoded::Spooled(parts) = encoded else { unreachable!("a database is spooled") };
+        let id = SnapshotId { last: meta.last, length, checksum: checksum(&parts) };
+        Ok(Self { meta, id, parts })
+    }
+
+    /// Returns the chunk of at most `bytes_max` bytes at `offset`.
+    pub(crate) fn chunk(&self, offset: u64, bytes_max: u64) -> Chunk {
+        let SnapshotId { length, checksum, .. } = self.id;
+        let offset = offset.min(length);
+
+        // The chunk may span several of the files (`parts`).
+        let mut skip = usize::try_from(offset).unwrap_or(usize::MAX);
+        let mut missing = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+        let mut slices = Vec::new();
+        for part in &self.parts {
+            let start = skip.min(part.len());
+            let count = missing.min(part.len() - start);
+            if count > 0 {
+                slices.push(part.slice(start..start + count));
+            }
+            skip -= start;
+            missing -= count;
+        }
+
+        // A chunk within one file needs no copy.
+        let data = match &slices[..] {
+            [slice] => slice.clone(),
+            slices => slices.concat().into(),
+        };
+        Chunk { meta: self.meta.clone(), length, checksum, offset, data }
+    }
+
+    /// Verifies the checksum again, in case the disk has corrupted a file.
+    pub(crate) fn verify(&self) -> io::Result<()> {
+        if checksum(&self.parts) == self.id.checksum {
+            return Ok(());
+        }
+        Err(io::Error::new(ErrorKind::InvalidData, "the copy of the database is corrupt"))
+    }
+}
+
+pub(crate) fn checksum(parts: &[Bytes]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    for part in parts {
+        hasher.update(part);
+    }
+    hasher.finalize()
+}
+
+/// Produces one export at a time.
+#[derive(Default)]
+pub(crate) struct Exporter {
+    state: ExportState,
+    /// The index of the latest export.
+    last_index: Index,
+    /// The tick until which a requested export waits for a later index. An older follower ignores
+    /// a second snapshot with the index of one that it has partly received. The wait is bounded,
+    /// because the next commit may depend on the follower.
+    same_index_at: u64,
+    /// The earliest tick for the next export, or 0 unless the latest export has failed.
+    retry_at: u64,
+    /// The tick and the reason of the latest failure.
+    failure: Option<(u64, String)>,
+    control: JobControl,
+    /// The tick at which the running export started or last wrote.
+    wrote_at: u64,
+    /// The longest time without a write after which a `save` has continued, in ticks.
+    longest_silence: u64,
+    /// The tick of the latest request from a member that has lost its database.
+    fetched_at: Option<u64>,
+    /// The export for such members. They have their own logs, so it never becomes outdated.
+    fetched: Option<Arc<Export>>,
+}
+
+#[derive(Default)]
+enum ExportState {
+    #[default]
+    Idle,
+    /// A follower waits for an export.
+    Requested,
+    Running,
+    Ready(Arc<Export>),
+}
+
+impl Exporter {
+    /// Returns the saved copy of the database (the export) for the follower `to`. If there is none,
+    /// requests one and returns `None`.
+    pub(crate) fn get_or_request(&mut self, cx: &Context, to: NodeId) -> Option<Arc<Export>> {
+        match &self.state {
+            ExportState::Ready(export) => return Some(Arc::clone(export)),
+            // The core also offers snapshots to a follower that is down, which needs no export.
+            ExportState::Idle if cx.connected_nodes().contains(&to) => {
+                self.state = ExportState::Requested;
+
+                // A follower of an older version may ignore a second snapshot with the same index,
+                // so wait for a new entry, but only until this tick.
+                let election_ticks = u64::from(cx.raft.effective_election_ticks());
+                self.same_index_at = cx.ticks() + NEW_INDEX_TIMEOUTS * election_ticks;
+            }
+            _ => {}
+        }
+        None
+    }
+
+    /// Returns a saved copy of the database that reaches `index_min` for the member `to`, which has
+    /// lost its own. An older copy is discarded, so that the next call requests a new one. Until a
+    /// copy is ready, fails with `Busy`, or with `Unserved` if the state machine has a problem.
+    pub(crate) fn get_for_fetch(
+        &mut self,
+        cx: &Context,
+        to: NodeId,
+        index_min: Index,
+    ) -> Result<Arc<Export>, CallError> {
+        self.fetched_at = Some(cx.ticks());
+        self.fetched = self.fetched.take().or_else(|| self.get_or_request(cx, to));
+        if self.fetched.as_ref().is_some_and(|export| export.id.last.index < index_min) {
+            self.discard_all(cx);
+        }
+
+        let is_healthy = cx.problem.is_none();
+        self.fetched.clone().ok_or(if is_healthy { CallError::Busy } else { CallError::Unserved })
+    }
+
+    pub(crate) const fn is_being_fetched(&self) -> bool {
+        self.fetched_at.is_some()
+    }
+
+    /// Monitors the copies of the database for other members (exports). Returns a reason if the
+    /// running export hangs or the last one has failed recently.
+    pub(crate) fn advance(&mut self, cx: &Context) -> Option<&str> {
+        let elapsed_ms = |since: u64| (cx.ticks() - since) * millis(cx.config.tick);
+
+        if matches!(self.state, ExportState::Requested | ExportState::Running) {
+            cx.schedule.wake_for_sample();
+        }
+
+        // Release the export of a member that has stopped fetching it.
+        if self.fetched_at.take_if(|at| elapsed_ms(*at) > FETCH_PAUSE_MS_MAX).is_some() {
+            cx.drop_in_background(self.fetched.take());
+        }
+
+        // The application's `save` has no deadline, so only a lack of writes reveals a hang.
+        let silence = cx.ticks() - self.wrote_at;
+        if self.control.has_written.swap(false, Ordering::Relaxed) {
+            self.wrote_at = cx.ticks();
+            self.longest_silence = self.longest_silence.max(silence);
+        } else if matches!(self.state, ExportState::Running)
+            && elapsed_ms(self.wrote_at) > SILENCE_MS_MIN
+            && silence > SILENCE_FACTOR * self.longest_silence
+        {
+            bug!(HungSaveIgnored => return None);
+            return Some("`save` writes nothing");
+        }
+
+        bug!(FailedSaveIgnored => return None);
+        let (failed_at, reason) = self.failure.as_ref()?;
+        (elapsed_ms(*failed_at) < FAILURE_MS).then_some(reason.as_str())
+    }
+
+    /// Whether a requested export waits for a new log entry.
+    pub(crate) fn needs_entry(&self, applier: &ApplierHandle) -> bool {
+        matches!(self.state, ExportState::Requested) && applier.sent() <= self.last_index
+    }
+
+    /// Whether a requested copy of the database can start. The copy waits a bounded time for a
+    /// later index than the previous one, because an older follower may ignore a repeated index.
+    /// After a restart, the log's replay must also have caught up with the database (`read_floor`).
+    pub(crate) fn is_due(&self, cx: &Context, applier: &ApplierHandle) -> bool {
+        matches!(self.state, ExportState::Requested)
+            && (applier.sent() > self.last_index || cx.ticks() >= self.same_index_at)
+            && applier.sent() >= applier.read_floor()
+            && cx.ticks() >= self.retry_at
+    }
+
+    /// Asks the applier for a view of the database at the entry that `meta` names.
+    pub(crate) fn start(&mut self, cx: &Context, applier: &ApplierHandle, meta: SnapshotMeta) {
+        self.state = ExportState::Running;
+        self.last_index = meta.last.index;
+        self.wrote_at = cx.ticks();
+
+        // A retry after a failure is not logged again.
+        if self.retry_at == 0 {
+            tracing::info!(node = cx.config.node, "saving the database for a follower");
+        }
+        applier.export(meta);
+    }
+
+    /// Saves a view of the database in the background, and sends the result to the driver.
+    pub(crate) fn save(&self, cx: &Context, copy: StateCopy) {
+        let events = cx.disk_events.clone();
+        let control = self.control.clone();
+        let job = move || {
+            // Sending fails only if the driver has stopped.
+            let _ = events.send(DiskEvent::Exported(Export::encode(copy, &control)));
+        };
+
+        // Dropping the future detaches the job. The simulator can delay its start.
+        let start = move || drop(run_blocking(job));
+        #[cfg(madsim)]
+        let start = || {
+            tokio::task::spawn(async {
+                crate::config::blocking::simulate_hang("hang-save").await;
+                start();
+            })
+        };
+        start();
+    }
+
+    /// Stores a finished export, or schedules the retry of a failed one.
+    pub(crate) fn on_saved(&mut self, cx: &Context, result: Result<Export, String>) {
+        self.state = match result {
+            Ok(export) => {
+                self.retry_at = 0;
+                self.failure = None;
+                ExportState::Ready(Arc::new(export))
+            }
+            Err(error) => {
+                self.failure = Some((cx.ticks(), error));
+                self.retry_at = cx.ticks() + RETRY_TICKS;
+                ExportState::Idle
+            }
+        };
+    }
+
+    /// Whether the log must keep the entries up to `index`, because a follower needs them after it
+    /// has loaded the copy of the database, which ends at `last_index`. The log, which has
+    /// `log_bytes`, may grow to the size of that copy.
+    pub(crate) fn needs_entries_through(&self, index: Index, log_bytes: u64) -> bool {
+        index > self.last_index
+            && match &self.state {
+                ExportState::Running => true,
+                ExportState::Ready(export) => log_bytes < export.id.length,
+                ExportState::Idle | ExportState::Requested => false,
+            }
+    }
+
+    /// Whether the log, which starts after `log_start`, no longer continues the export.
+    pub(crate) fn is_outdated(&self, log_start: Index) -> bool {
+        matches!(self.state, ExportState::Ready(_)) && self.last_index < log_start
+    }
+
+    /// Like [`discard`](Self::discard), and also drops the export that is being fetched.
+    pub(crate) fn discard_all(&mut self, cx: &Context) {
+        cx.drop_in_background(self.fetched.take());
+        self.discard(cx);
+    }
+
+    /// Drops the export or the request for one. A running export continues.
+    pub(crate) fn discard(&mut self, cx: &Context) {
+        match std::mem::take(&mut self.state) {
+            ExportState::Running => self.state = ExportState::Running,
+            ExportState::Ready(export) => cx.drop_in_background(export),
+            ExportState::Idle | ExportState::Requested => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_span_parts() {
+        let parts: Vec<Bytes> = ["ab", "c", "defg"].map(Bytes::from).into();
+        let meta = SnapshotMeta::default();
+        let id = SnapshotId { last: meta.last, length: 7, checksum: crc32fast::hash(b"abcdefg") };
+        let mut export = Export { meta, id, parts };
+        for (offset, bytes_max, expected) in
+            [(0, 2, "ab"), (1, 4, "bcde"), (4, 9, "efg"), (8, 1, "")]
+        {
+            assert_eq!(export.chunk(offset, bytes_max).data, expected);
+        }
+        assert!(export.verify().is_ok());
+        export.parts[1] = "x".into();
+        assert!(export.verify().is_err());
+    }
+}

@@ -1,0 +1,339 @@
+//! Keeps other state machines out of the log, and checks a new database before its first entry.
+//!
+//! A member is *established* once it has applied the cluster's log, and then records its identity.
+//! Until then it accepts Raft messages only from peers whose identity it has compared with its own.
+//! A program that was started by mistake therefore gets no votes, and finds no leader to write to.
+
+use super::applier::{ApplierHandle, Hold};
+use crate::cluster::identity::{Comparison, Contents, Identity};
+use crate::config::Config;
+use crate::config::stop::Stop;
+use crate::driver::context::Context;
+use crate::driver::context::file_writer::FileWriter;
+use crate::driver::lifecycle::formation::Formation;
+use crate::state::applier::AnyReplica;
+use crate::state::replica::ReplicaError;
+use crate::state::replica::frozen::uncompressed_bytes;
+use crate::storage::identity::{FILE, claim, save};
+use bytes::Bytes;
+use holm_raft_core::{Index, MemberId, NodeId, Raft};
+use holm_wal::{Disk, Error, Snapshot};
+use std::sync::Arc;
+
+/// The index of the first entry that a leader appends. The entry at index 1 needs no leader.
+const FIRST_LEADER_INDEX: Index = Index(2);
+
+const UNEXPLAINED: &str = "the database has data that the cluster's log does not explain, and is \
+    unchanged; to replicate it, import it into a new cluster (`holm::backup::import`), and \
+    otherwise move it aside, or use `NodeBuilder::replace_unknown_database`";
+
+/// What happens to a new database with data that the cluster never had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UnknownDatabase {
+    Refuse,
+    Replace,
+}
+
+/// Decides whether another program may take over the storage of an unestablished member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum History {
+    Empty,
+    /// The log has only the first configuration, which any program may have accepted.
+    Formed,
+    /// The log has entries of the recorded program, or a witness, which would elect any program.
+    Bound,
+}
+
+impl History {
+    /// Determines whether the log ties the storage to one state machine (`Bound`). The entry at
+    /// index 1 is only the first configuration, and does so only in a cluster with a witness, which
+    /// would vote for any program.
+    pub(crate) fn of(raft: &Raft) -> Self {
+        match (raft.status_summary().last.index.0, raft.configuration().witness()) {
+            (0, _) => Self::Empty,
+            (1, None) => Self::Formed,
+            _ => Self::Bound,
+        }
+    }
+}
+
+pub(crate) struct IdentityCheck {
+    pub(crate) own: Identity,
+    /// The contents of a new database, until they are compared with the cluster's initial state.
+    unchecked: Option<Contents>,
+    policy: UnknownDatabase,
+    writer: FileWriter,
+    has_recorded_founder: bool,
+    /// Whether the storage had neither a record of this program nor any history at the start.
+    is_unclaimed: bool,
+}
+
+impl IdentityCheck {
+    /// Checks at startup that `replica`, which is not open yet, runs the state machine that the
+    /// storage has `recorded`. `history` tells whether the log depends on that state machine, and
+    /// `policy` what happens to a new database with data that the cluster never had.
+    ///
+    /// Also returns the reason, if any, why the replica's database must not get entries yet.
+    pub(crate) fn open(
+        replica: &mut dyn AnyReplica,
+        disk: &Arc<dyn Disk>,
+        mut recorded: Option<Identity>,
+        history: History,
+        snapshot: Option<&Snapshot>,
+        policy: UnknownDatabase,
+    ) -> Result<(Self, Option<Hold>), ReplicaError> {
+        let mut own = replica.identify(disk)?;
+
+        // Another program's record may be discarded only while the log does not depend on it.
+        if let Some(other) = recorded.take_if(|recorded| !recorded.machine.matches(&own.machine))
+            && (other.is_established || history == History::Bound)
+        {
+            return Err(ReplicaError::Mismatch(format!(
+                "this storage belongs to {}, but the program runs {}; start the cluster's own \
+                 program, or delete the file `{FILE}` if the two are compatible",
+                other.machine, own.machine
+            )));
+        }
+        let is_unclaimed = recorded.is_none() && history != History::Bound;
+
+        // A member that has applied the cluster's log (is established) keeps its recorded initial
+        // state, whatever the database contains now.
+        let new_database = own.initial;
+        let initial = recorded.as_ref().and_then(|recorded| recorded.initial);
+        let mut writer = FileWriter::default();
+        if let Some(Identity { machine, is_established: true, .. }) = recorded {
+            // An unnamed state machine can match a named one, so the record may need an update.
+            if machine != own.machine {
+                writer.request();
+            }
+            own.initial = initial;
+            own.is_established = true;
+        }
+
+        let mut check = Self {
+            own,
+            unchecked: None,
+            policy,
+            writer,
+            has_recorded_founder: false,
+            is_unclaimed,
+        };
+        let Some(contents) = new_database else { return Ok((check, None)) };
+        let hold = check.check_against_record(replica, disk, contents, initial, snapshot)?;
+        Ok((check, hold))
+    }
+
+    /// Compares the `contents` of a new database with `initial`, the cluster's initial state as the
+    /// storage has recorded it. Returns the reason, if any, why the database must not get entries.
+    fn check_against_record(
+        &mut self,
+        replica: &mut dyn AnyReplica,
+        disk: &Arc<dyn Disk>,
+        contents: Contents,
+        initial: Option<Contents>,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<Option<Hold>, ReplicaError> {
+        let comparison = contents.compare(initial);
+        let hold = self.hold_for(comparison).map_err(ReplicaError::Mismatch)?;
+
+        // If the storage is inconclusive, `check_new_database` compares with the leader later.
+        let is_decided =
+            hold.is_some() || (self.own.is_established && comparison == Comparison::Same);
+        if !is_decided && snapshot.is_none() {
+            self.own.initial = Some(contents);
+            self.own.is_established = false;
+            self.unchecked = Some(contents);
+            return Ok(Some(Hold::Unchecked));
+        }
+
+        // Save a copy of the contents, which may be replaced and may exist nowhere else.
+        if comparison != Comparison::Same {
+            replica.preserve(disk, contents)?;
+        }
+
+        // Loading a snapshot replaces the database or reveals its loss, so no hold is needed. The
+        // exception is a recovery before the first snapshot, which writes one without a state.
+        let has_state = snapshot.is_some_and(|snapshot| uncompressed_bytes(&snapshot.data) > 0);
+        if hold.is_some() || (has_state && contents.size > 0) {
+            // The log was never applied to these contents, so they are not its initial state.
+            self.own.initial = initial;
+        }
+        Ok(hold.filter(|_| !has_state))
+    }
+
+    /// Records the state machine of a new storage, before its log gets a command.
+    pub(crate) fn claim_storage(
+        &self,
+        config: &Config,
+        disk: &dyn Disk,
+        me: MemberId,
+    ) -> Result<(), Error> {
+        if !self.is_unclaimed || config.is_witness() {
+            return Ok(());
+        }
+
+        let identity = Identity { machine: self.own.machine.clone(), ..Identity::default() };
+        let failure = |source| Error::Io { doing: "writing", name: FILE.into(), source };
+        claim(disk, me, &identity).map_err(failure)
+    }
+
+    /// Decides from its comparison with the cluster's initial state whether a new database is used
+    /// (`None`), is replaced by another member's (`Hold::Lost`), or is refused. `Unexplained` means
+    /// that the database has data that the cluster never had, and `Smaller` that it lacks data.
+    fn hold_for(&self, comparison: Comparison) -> Result<Option<Hold>, String> {
+        match (comparison, self.policy) {
+            (Comparison::Same | Comparison::Unknown, _) => Ok(None),
+            (Comparison::Unexplained, UnknownDatabase::Refuse) => Err(UNEXPLAINED.into()),
+            (Comparison::Unexplained | Comparison::Smaller, _) => Ok(Some(Hold::Lost)),
+        }
+    }
+
+    /// Completes the response to a query for the capabilities. A witness has no identity.
+    pub(crate) fn append_to(&self, cx: &Context, response: &[u8]) -> Bytes {
+        let identity = Some(&self.own).filter(|_| !cx.is_witness);
+        postcard::to_extend(&identity, response.to_vec()).expect("it is serializable").into()
+    }
+
+    /// Whether the Raft core may see a message from `peer`, which retransmits what is dropped. A
+    /// peer with another state machine is refused. Until this member has applied the cluster's log
+    /// (is established), the peer must first have responded to the query that would reveal that.
+    /// A witness has no state machine to compare.
+    pub(crate) fn admits(&self, cx: &Context, peer: MemberId) -> bool {
+        let is_checked = self.own.is_established
+            || cx.capabilities.of_peer(peer.node).is_some()
+            || cx.is_witness
+            || cx.raft.configuration().is_witness(peer);
+        is_checked && cx.capabilities.other_state_machine(peer.node).is_none()
+    }
+
+    /// If this member is forming a cluster with a new database, saves a summary of that database's
+    /// contents, and returns `true` until the summary is durable. After a restart, the member may
+    /// be elected before it can compare its database with a peer's.
+    pub(crate) fn delays_formation(&mut self, cx: &Context, formation: &Formation) -> bool {
+        let is_founder = self.unchecked.is_some()
+            && formation.is_forming()
+            && cx.raft.configuration().is_empty();
+
+        if is_founder && !self.has_recorded_founder {
+            self.has_recorded_founder = true;
+            self.writer.request();
+        }
+        is_founder && !self.writer.is_idle()
+    }
+
+    /// Whether `peer` would start a new cluster with the same data as this member. A witness would
+    /// elect either of two programs, so it also rules out another state machine.
+    pub(crate) fn may_form_with(&self, cx: &Context, peer: NodeId) -> bool {
+        // With a witness, any two data members are compared. Without one, only a member with a new
+        // database (`unchecked`) has something to compare.
+        let witness = cx.config.topology.witness();
+        let needs_check = match witness {
+            Some(witness) => witness.id != peer.0 && !cx.is_witness,
+            None => self.unchecked.is_some(),
+        };
+        if !needs_check || !cx.raft.configuration().is_empty() {
+            return true;
+        }
+
+        if cx.capabilities.other_state_machine(peer).is_some() {
+            return witness.is_none();
+        }
+
+        // The peer's initial data is known only once the peer has stated its capabilities.
+        let initial = cx.capabilities.identity(peer).and_then(|identity| identity.initial);
+        let comparison = self.unchecked.map(|contents| contents.compare(initial));
+        cx.capabilities.of_peer(peer).is_some()
+            && !matches!(comparison, Some(Comparison::Smaller | Comparison::Unexplained))
+    }
+
+    /// Compares a new database with the data that the cluster started with, as soon as a leader is
+    /// known. The database is then used, replaced, or refused with an error. Returns `true` only
+    /// from the call that makes this decision.
+    pub(crate) fn check_new_database(
+        &mut self,
+        cx: &Context,
+        formation: &Formation,
+        applier: &mut ApplierHandle,
+    ) -> Result<bool, Stop> {
+        let Some(contents) = self.unchecked else { return Ok(false) };
+
+        // An established peer has applied the cluster's log, so it knows the initial state.
+        let identities = || cx.capabilities.identities().map(|(_, identity)| identity);
+        let peers = || identities().filter(|peer| peer.machine.matches(&self.own.machine));
+        let established = peers().find(|peer| peer.is_established);
+
+        // Refuse to start a cluster with data that a peer lacks. The first leader checks again,
+        // because its database may have been exchanged between the formation and its election.
+        let is_first_leader = cx.is_leader() && established.is_none();
+        let lacks_data =
+            |peer: &Identity| contents.compare(peer.initial) == Comparison::Unexplained;
+        if (formation.is_forming() || is_first_leader) && peers().any(lacks_data) {
+            return Err(Stop::Refused(UNEXPLAINED.into()));
+        }
+
+        let reference = match cx.raft.leader() {
+            // The first leader of a new cluster defines the initial state.
+            _ if cx.is_leader() => established.or(Some(&self.own)),
+            Some(leader) if cx.capabilities.of_peer(leader.node).is_some() => {
+                cx.capabilities.identity(leader.node).or(established)
+            }
+            _ => return Ok(false),
+        };
+
+        let initial = reference.and_then(|identity| identity.initial);
+        let comparison = contents.compare(initial);
+        applier.set_hold(match comparison {
+            // If the comparison is inconclusive, fetch another member's database. Without a
+            // reference, the leader runs an older build, which cannot supply one.
+            Comparison::Unknown if reference.is_some() => Some(Hold::Lost),
+            _ => self.hold_for(comparison).map_err(Stop::Refused)?,
+        });
+
+        // Save a copy of contents that may exist nowhere else.
+        if comparison != Comparison::Same {
+            applier.preserve(contents);
+        }
+
+        self.own.initial = initial;
+        self.unchecked = None;
+        Ok(true)
+    }
+
+    /// Keeps a copy of a database that the leader's snapshot replaces before it could be compared.
+    pub(crate) fn before_install(&mut self, applier: &ApplierHandle) {
+        if let Some(contents) = self.unchecked.take() {
+            applier.preserve(contents);
+        }
+    }
+
+    /// Records the identity once the member is established (has applied the cluster's log), or
+    /// stops a member of another program.
+    pub(crate) fn advance(&mut self, cx: &Context, applier: &ApplierHandle) -> Result<(), Stop> {
+        if !self.own.is_established && !cx.is_witness {
+            let own = &self.own.machine;
+            let mut peers = cx.capabilities.identities();
+            if let Some((node, peer)) =
+                peers.find(|(_, peer)| peer.is_established && !peer.machine.matches(own))
+            {
+                return Err(Stop::Refused(format!(
+                    "the cluster runs {}, according to member {node}, but this program runs {own}; \
+                     start the cluster's own program",
+                    peer.machine
+                )));
+            }
+
+            let has_applied_log = applier.applied() >= applier.read_floor().max(FIRST_LEADER_INDEX);
+            if cx.raft.leader().is_some() && has_applied_log {
+                self.own.is_established = true;
+                self.writer.request();
+            }
+        }
+
+        self.writer.advance(cx, FILE, || {
+            let disk = Arc::clone(&cx.env.disk);
+            let me = cx.me;
+            let own = self.own.clone();
+            Box::new(move || save(&*disk, me, &own))
+        })
+    }
+}

@@ -1,0 +1,120 @@
+//! Detects and publishes the problems of the state machine, and moves leadership away from a member
+//! that has one.
+
+use super::applier::{ApplierHandle, Progress};
+use crate::cluster::problem::StateProblem;
+use crate::config::time::millis;
+use crate::driver::context::Context;
+use holm_raft_core::{Input, bug};
+use std::sync::atomic::Ordering;
+
+/// The time without progress after which the state machine is stalled, in milliseconds.
+const STALL_MS: u64 = 5_000;
+/// The time between a problem and the transfer of leadership, in election timeouts. A slow command
+/// stalls all members, and their announcements must arrive first.
+const TRANSFER_DELAY_TIMEOUTS: u64 = 3;
+/// The pause after a transfer, in election timeouts. Proposals wait during each attempt.
+const TRANSFER_PAUSE_TIMEOUTS: u64 = 10;
+
+/// All times are in ticks, so that a pause of the whole process does not count.
+#[derive(Default)]
+pub(crate) struct StateMonitor {
+    progress: Progress,
+    progressed_at: u64,
+    was_idle: bool,
+    idle_at: u64,
+    stalled_at: u64,
+    transfer_at: u64,
+}
+
+impl StateMonitor {
+    /// Publishes the state machine's problem, if any, and transfers leadership if it persists.
+    /// `save_error` is the reason why the database can't be saved.
+    pub(crate) fn advance(
+        &mut self,
+        cx: &mut Context,
+        applier: &ApplierHandle,
+        save_error: Option<&str>,
+    ) {
+        let node = cx.config.node;
+        let election_ticks = u64::from(cx.raft.effective_election_ticks());
+
+        let problem = self.detect(cx, applier);
+        let problem = problem.or(save_error.map(|reason| StateProblem::CannotSave(reason.into())));
+        if problem != cx.problem {
+            match &problem {
+                None => tracing::info!(node, "the state machine has no problem any more"),
+                Some(StateProblem::Loading) => {}
+                Some(problem) => tracing::warn!(node, "{problem}"),
+            }
+
+            // A slow command stalls all members, so wait for the peers to announce their health.
+            self.transfer_at = cx.ticks() + TRANSFER_DELAY_TIMEOUTS * election_ticks;
+            cx.system.problem().clone_from(&problem);
+            cx.problem = problem;
+        }
+
+        // Neither a hang nor the end of a problem causes an event.
+        if !self.was_idle || cx.problem.is_some() {
+            cx.schedule.wake_for_sample();
+        }
+
+        if cx.problem.is_some()
+            && cx.is_leader()
+            && cx.schedule.has_reached(self.transfer_at)
+            && let Some(to) = cx.best_successor()
+            && cx.raft.is_healthy_follower(to)
+        {
+            tracing::info!(node, "transferring leadership to member {to}, which is healthy");
+            self.transfer_at = cx.ticks() + TRANSFER_PAUSE_TIMEOUTS * election_ticks;
+            cx.raft.step(Input::Transfer { to });
+        }
+    }
+
+    /// Records the applier's progress, and returns what keeps it from applying entries, if any.
+    fn detect(&mut self, cx: &Context, applier: &ApplierHandle) -> Option<StateProblem> {
+        let mut progress = applier.progress();
+        bug!(HungApplierIgnored => progress = None);
+        bug!(IdleApplierStalls => progress = progress.or(Some(self.progress)));
+
+        // An idle applier is rarely observed, but one with new work is at the next tick.
+        if std::mem::replace(&mut self.was_idle, progress.is_none()) {
+            self.idle_at = cx.ticks() - 1;
+            self.progressed_at = self.idle_at;
+        }
+
+        match progress {
+            None => {
+                self.idle_at = cx.ticks();
+                self.progressed_at = cx.ticks();
+            }
+            Some(progress) if progress == self.progress => {}
+            Some(progress) => {
+                self.progress = progress;
+                self.progressed_at = cx.ticks();
+            }
+        }
+
+        let elapsed_ms = |since: u64| (cx.ticks() - since) * millis(cx.config.tick);
+
+        // The work may have begun just before the tick that first saw it.
+        let busy_ms = elapsed_ms(self.idle_at).saturating_sub(millis(cx.config.tick));
+        cx.system.applier_busy_ms.store(busy_ms, Ordering::Relaxed);
+
+        if elapsed_ms(self.progressed_at) >= STALL_MS {
+            self.stalled_at = cx.ticks();
+        }
+
+        // A stall ends when the applier is idle, or `STALL_MS` after it was last observed. If one
+        // finished command ended it, a very slow leader would keep leading.
+        let is_stalled = self.stalled_at > self.idle_at && elapsed_ms(self.stalled_at) <= STALL_MS;
+
+        if applier.is_database_lost() {
+            Some(StateProblem::DatabaseLost)
+        } else if applier.is_loading() && (is_stalled || cx.problem.is_some()) {
+            Some(StateProblem::Loading)
+        } else {
+            is_stalled.then_some(StateProblem::Stalled)
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Fills and saves the table of capabilities, and refuses outdated members.
+//!
+//! A member that was absent at the first use of a feature may return with an older build. Once the
+//! applied state uses a feature, a peer therefore gets no entries and no snapshot until it has
+//! confirmed the feature. An outdated peer gets no Raft messages at all, so it reports that it has
+//! no leader. If the feature's first entry reaches such a peer earlier, the peer stops there.
+
+use super::access::PeerAccess;
+use crate::cluster::capabilities::{Capabilities, Capability, Survey};
+use crate::cluster::control::{Call, CallNumber, ControlMessage};
+use crate::cluster::error_cause::describe_outdated;
+use crate::compat::releases::{AgedConfirmation, decode_capabilities, decode_identity};
+use crate::config::stop::Stop;
+use crate::driver::context::Context;
+use crate::driver::context::file_writer::FileWriter;
+use crate::driver::requests::rpc::CallId;
+use crate::storage::record_file;
+use holm_raft_core::{NodeId, Outbound, bug};
+use holm_wal::Error;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The record file with the voters' confirmations: `FILE_VERSION`, and the list in postcard.
+const FILE: &str = "capabilities";
+const FILE_VERSION: u8 = 1;
+/// The bit in a call number that marks a query. The lower bits are the time at which it was sent,
+/// so a query needs no timeout, and a response counts however slow the link is.
+const QUERY: u64 = 1 << 62;
+
+/// Connects the table of capabilities to the network, the disk and the log output.
+#[derive(Default)]
+pub(crate) struct Negotiation {
+    saved: Vec<AgedConfirmation>,
+    writer: FileWriter,
+    /// The members for which the log has a warning, and no all-clear since.
+    warned: BTreeSet<NodeId>,
+}
+
+impl Negotiation {
+    /// Loads the voters' last known capabilities (the features of their builds) from disk, and
+    /// records this build's as `own`. A file of an unknown version counts as empty.
+    pub(crate) fn open(cx: &mut Context, own: Capabilities) -> Result<Self, Error> {
+        let failure = |source| Error::Io { doing: "reading", name: FILE.into(), source };
+        let body = record_file::load(&*cx.env.disk, FILE, cx.me).map_err(failure)?;
+        let saved = match postcard::from_bytes(&body.unwrap_or_default()) {
+            Ok((FILE_VERSION, saved)) => saved,
+            _ => Vec::new(),
+        };
+
+        cx.capabilities.own = own;
+        // Saved entries have no age, so the time argument has no effect.
+        cx.capabilities.merge(&saved, 0);
+
+        // Peers that connected during a repair of the log cause no further connection event.
+        for node in cx.connected_nodes() {
+            on_connect(cx, node);
+        }
+        Ok(Self { saved, ..Self::default() })
+    }
+
+    /// Repeats the queries for the peers' capabilities, accepts refused peers that were upgraded,
+    /// and saves the voters' capabilities if they have changed.
+    pub(crate) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
+        send_queries(cx);
+
+        let is_upgraded =
+            |id: &NodeId| cx.capabilities.of_peer(*id).is_some_and(|peer| is_sufficient(cx, peer));
+        for id in self.warned.extract_if(.., is_upgraded).collect::<Vec<_>>() {
+            cx.capabilities.outdated.remove(&id);
+            tracing::info!(node = cx.config.node, "member {id} was upgraded, and catches up");
+        }
+
+        cx.capabilities.forget_former_members(cx.raft.configuration());
+        let voters = if needs_founder_versions(cx) {
+            cx.capabilities.of_all()
+        } else {
+            cx.capabilities.of_voters(cx.raft.configuration(), None)
+        };
+        if voters != self.saved {
+            self.saved = voters;
+            self.writer.request();
+        }
+        self.writer.advance(cx, FILE, || {
+            let body = postcard::to_stdvec(&(FILE_VERSION, &self.saved));
+            let body = body.expect("integers are always serializable");
+            let disk = Arc::clone(&cx.env.disk);
+            let me = cx.me;
+            Box::new(move || record_file::save(&*disk, FILE, me, &body))
+        })
+    }
+
+    /// Whether the versions of the other founders have yet to become durable.
+    pub(crate) fn delays_formation(&self, cx: &Context) -> bool {
+        needs_founder_versions(cx) && !self.writer.is_idle()
+    }
+
+    /// Returns whether `outbound` may be sent. A peer whose build lacks a feature that the cluster
+    /// uses gets nothing, and is logged once. The core retransmits what is dropped.
+    pub(crate) fn allows(&mut self, cx: &mut Context, outbound: &Outbound) -> bool {
+        let (to, is_data) = match outbound {
+            Outbound::Message(message) => (message.to.node, false),
+            Outbound::Entries { to, .. } | Outbound::Snapshot { to, .. } => (to.node, true),
+        };
+
+        // The witness receives no commands.
+        if cx.raft.configuration().witness().is_some_and(|witness| witness.node == to) {
+            return true;
+        }
+
+        // Until its capabilities are known, a peer gets only data that every build can apply.
+        let Some(peer) = cx.capabilities.of_peer(to) else {
+            bug!(UnconfirmedPeerGetsData => return true);
+            return !is_data || in_use(cx) == Capabilities::default();
+        };
+        if is_sufficient(cx, peer) {
+            return true;
+        }
+
+        // `send_queries` tells a peer that it lacks the state's version. A build that is as new as
+        // `MaintenanceCalls` understands that message and stops, so it needs no warning here.
+        let stops_itself =
+            peer.version < cx.system.version() && peer.includes(Capability::MaintenanceCalls);
+        if !stops_itself && cx.capabilities.outdated.insert(to) && self.warned.insert(to) {
+            let node = cx.config.node;
+            let refusal = describe_outdated();
+            tracing::warn!(node, "member {to} is refused: {refusal}");
+        }
+        false
+    }
+}
+
+/// Whether this member may form a cluster whose initial state version depends on its peers.
+fn needs_founder_versions(cx: &Context) -> bool {
+    let is_versioned = !cx.is_witness && cx.capabilities.own.automatic_version > 0;
+    is_versioned && cx.raft.configuration().is_empty()
+}
+
+/// Whether this member knows enough about the build of `peer` to form a cluster with it.
+pub(crate) fn may_form_with(cx: &Context, peer: NodeId) -> bool {
+    let is_witness = cx.config.topology.witness().is_some_and(|witness| witness.id == peer.0);
+    !needs_founder_versions(cx) || is_witness || cx.capabilities.of_peer(peer).is_some()
+}
+
+/// Whether a peer can apply the log. The first condition is the common case, and takes no lock.
+fn is_sufficient(cx: &Context, peer: Capabilities) -> bool {
+    // The peer only has to support a version, even if it would not upgrade to it automatically.
+    let peer = Capabilities { automatic_version: peer.version, ..peer };
+    peer.includes(cx.capabilities.own) || peer.includes(in_use(cx))
+}
+
+/// Queries the capabilities of a peer that has just connected.
+pub(crate) fn on_connect(cx: &mut Context, node: NodeId) {
+    // A witness proposes nothing, and sends no entries.
+    if !cx.is_witness {
+        cx.capabilities.on_connect(node, cx.env.clock.now());
+        send_queries(cx);
+    }
+}
+
+/// Sends the queries that are due, and the state's version to each peer that lacks it.
+fn send_queries(cx: &mut Context) {
+    let version = cx.system.version();
+    let now = cx.env.clock.now();
+    let timeout_ms = cx.election_timeout_ms();
+
+    for node in cx.capabilities.take_due(version, now, timeout_ms) {
+        // The call number carries the time of sending, which the response echoes.
+        let number = CallNumber { boot: cx.boot_id, number: QUERY | now };
+        let is_same_program = cx.capabilities.other_state_machine(node).is_none();
+        let message = match cx.capabilities.of_peer(node) {
+            Some(peer) if peer.version < version && is_same_program => {
+                ControlMessage::Version(version)
+            }
+            _ => ControlMessage::Call(number, Call::Capabilities),
+        };
+        let _ = cx.transport.send_urgent_control(node, message.encode());
+    }
+
+    if let Some(due_ms) = cx.capabilities.next_query_ms(version) {
+        cx.schedule.wake_after(due_ms.saturating_sub(now));
+    }
+}
+
+/// Whether `call` is a capability query of this process: its highest set bit is `QUERY`.
+pub(crate) fn is_query(cx: &Context, call: CallNumber) -> bool {
+    (QUERY..2 * QUERY).contains(&call.number) && call.boot == cx.boot_id
+}
+
+/// Records the capabilities and the state machine that a peer states in its response to a query.
+pub(crate) fn on_response(cx: &mut Context, access: &PeerAccess, id: CallId, response: &[u8]) {
+    // A relay may lose a response, which the simulator can't arrange on a direct link.
+    #[cfg(madsim)]
+    if holm_raft_core::limit::value("lose-confirmations", 0_u64) > 0 {
+        return;
+    }
+
+    let (mut peer, voters) = decode_capabilities(response);
+    let node = id.member.node;
+    // Below the `QUERY` bit, the call number is the time at which the query was sent.
+    let sent_ms = id.number.number - QUERY;
+
+    let is_witness = access.is_witness(cx, node);
+    if is_witness {
+        // A witness runs no state machine, so it counts as supporting every version. It is not
+        // trusted to report the capabilities of other voters.
+        peer = peer.union(Capability::AutomaticVersion(u32::MAX));
+    } else {
+        cx.capabilities.merge(&voters, sent_ms);
+    }
+    cx.capabilities.confirm(id.member, peer, sent_ms);
+
+    if let Some(identity) = decode_identity(response).filter(|_| !is_witness) {
+        let is_new = cx.capabilities.identity(node).is_none();
+        cx.capabilities.set_identity(node, identity, sent_ms);
+        if is_new && let Some(mismatch) = cx.capabilities.describe_mismatch(node) {
+            tracing::warn!(node = cx.config.node, "member {node} is refused: {mismatch}");
+        }
+    }
+}
+
+/// Returns the members' capabilities as this member knows them.
+pub(crate) fn survey(cx: &mut Context) -> Survey {
+    let links = cx.transport.link_matrix();
+    let in_use = in_use(cx);
+    cx.capabilities.survey(cx.me, cx.raft.configuration(), &links, in_use)
+}
+
+/// Returns the capabilities that the applied state and the configuration require.
+fn in_use(cx: &Context) -> Capabilities {
+    let of_state = cx.system.in_use();
+    match cx.raft.configuration().witness() {
+        Some(_) => of_state.union(Capability::Witness),
+        None => of_state,
+    }
+}

@@ -1,0 +1,281 @@
+//! Detects separate clusters that have this member's cluster name and secret.
+//!
+//! Their members never have a link, and may not even dial each other. A member therefore sends the
+//! description of its cluster, as a non-member, to the addresses at which another cluster may run,
+//! and gets the receiver's in return. The result is only reported: no member can tell which cluster
+//! has the data that matters, and anyone with the secret can send a description.
+
+use super::removal_check::non_member_identity;
+use crate::cluster::description::{
+    ClusterDescription, SPLIT_HINT, describe_split, distinct_clusters,
+};
+use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
+use crate::cluster::member_info::{MemberInfo, epoch_of};
+use crate::driver::context::Context;
+use crate::storage::links::{configured_peers, peers_from_file};
+use holm_raft_core::{NodeId, bug};
+use holm_transport::{Dial, EpochMismatch, NonMemberResponse, Timing, request_as_non_member};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+
+/// The interval at which queries are started and the result is published.
+const UPDATE_INTERVAL_MS: u64 = 500;
+/// The interval between queries to one address. A member with empty storage listens for longer.
+const QUERY_INTERVAL_MS: u64 = 2_000;
+/// The number of times that a query's timeouts are doubled, for slow links and name lookups.
+const TIMEOUT_DOUBLINGS: u32 = 3;
+/// The time after which a member of another cluster that has not been heard is forgotten.
+const EXPIRY_MS: u64 = 15_000;
+/// The interval at which an unchanged split is logged again.
+const LOG_INTERVAL_MS: u64 = 60_000;
+/// The maximum number of other clusters' members that are remembered.
+const REPORTS_MAX: usize = 8;
+/// The maximum encoded size of a remembered description. The status must fit one control message.
+const DESCRIPTION_BYTES_MAX: usize = 1 << 10;
+
+/// The queries for other clusters, and their results.
+#[derive(Default)]
+pub(crate) struct SplitDetector {
+    /// What each member of another cluster has last reported.
+    reports: BTreeMap<NodeId, Report>,
+    /// The recent query to each address.
+    queries: BTreeMap<String, Query>,
+    /// The number of failed handshakes at the previous update.
+    refusals: u64,
+    /// The time until which the latest failed handshake counts as recent.
+    refusal_expiry_ms: u64,
+    next_update_ms: u64,
+    logged: Option<LoggedSplit>,
+}
+
+struct Report {
+    cluster: ClusterDescription,
+    heard_at_ms: u64,
+}
+
+struct Query {
+    sent_at_ms: u64,
+    in_flight: Option<oneshot::Receiver<NonMemberResponse>>,
+}
+
+struct LoggedSplit {
+    /// The number of clusters that had described themselves.
+    described: usize,
+    at_ms: u64,
+}
+
+impl SplitDetector {
+    /// Collects the evidence of other clusters, and sends the due queries.
+    pub(crate) fn advance(&mut self, cx: &Context, mismatches: &BTreeMap<NodeId, EpochMismatch>) {
+        if cx.raft.configuration().is_empty() {
+            return;
+        }
+
+        for (&node, &mismatch) in mismatches {
+            if mismatch == EpochMismatch::OtherCluster {
+                self.on_handshake(cx, node);
+            }
+        }
+
+        let responses: Vec<_> = self.queries.values_mut().filter_map(Query::poll).collect();
+        for response in responses {
+            if let Some(JoinResponse::Description(cluster)) = decode(&response.answer) {
+                self.record(cx, response.by.node, cluster);
+            }
+        }
+
+        let now = cx.uptime_ms();
+        if now >= self.next_update_ms {
+            self.next_update_ms = now + UPDATE_INTERVAL_MS;
+            self.expire(now);
+            self.send_queries(cx);
+            self.publish(cx);
+            self.log(cx);
+        }
+
+        // Without any sign of another cluster, the updates can wait for other housekeeping.
+        if !self.reports.is_empty() || !self.queries.is_empty() {
+            cx.schedule.wake_after(self.next_update_ms - now);
+        }
+    }
+
+    /// Handles another node's query, and returns this member's cluster if it has one.
+    pub(crate) fn on_request(
+        &mut self,
+        cx: &Context,
+        from: NodeId,
+        cluster: ClusterDescription,
+    ) -> Option<ClusterDescription> {
+        if cx.raft.configuration().is_empty() {
+            return None;
+        }
+
+        bug!(OnlyCallerLearnsOfSplit => return Some(own_cluster(cx)));
+        self.record(cx, from, Some(cluster));
+        Some(own_cluster(cx))
+    }
+
+    /// Forgets the report of a node that now has a link, and so has left the other cluster.
+    pub(crate) fn on_connect(&mut self, cx: &Context, node: NodeId) {
+        if self.reports.remove(&node).is_some() {
+            self.publish(cx);
+        }
+    }
+
+    /// Notes a handshake with a member of another cluster. An older version reveals no more.
+    fn on_handshake(&mut self, cx: &Context, node: NodeId) {
+        if let Some(report) = self.reports.get_mut(&node) {
+            report.heard_at_ms = cx.uptime_ms();
+            return;
+        }
+
+        let cluster = ClusterDescription { members: [node.0].into(), ..Default::default() };
+        self.record(cx, node, Some(cluster));
+    }
+
+    /// Records the `cluster` to which `node` now belongs, if any.
+    fn record(&mut self, cx: &Context, node: NodeId, cluster: Option<ClusterDescription>) {
+        self.reports.remove(&node);
+        if let Some(cluster) = cluster
+            && cluster.id != Some(own_id(cx))
+            && self.reports.len() < REPORTS_MAX
+            && encode(&cluster).len() <= DESCRIPTION_BYTES_MAX
+        {
+            self.reports.insert(node, Report { cluster, heard_at_ms: cx.uptime_ms() });
+        }
+        self.publish(cx);
+    }
+
+    fn expire(&mut self, now: u64) {
+        self.queries.retain(|_, query| {
+            query.in_flight.is_some() || now < query.sent_at_ms + QUERY_INTERVAL_MS
+        });
+
+        bug!(SplitAlarmNeverEnds => return);
+        self.reports.retain(|_, report| now < report.heard_at_ms + EXPIRY_MS);
+    }
+
+    /// Queries each address at which another cluster may run, unless it has a recent query.
+    fn send_queries(&mut self, cx: &Context) {
+        let configuration = cx.raft.configuration();
+        let mut peers = peers_from_file(&cx.config);
+        bug!(SplitSearchSkipsFile => peers.clear());
+
+        // The transport dials the cluster's own members, so they need a query only if handshakes
+        // fail. Nothing else contacts the remaining members of the file.
+        if self.has_recent_refusal(cx) {
+            peers.extend(configured_peers(&cx.config, configuration).unwrap_or_default());
+        } else {
+            peers.retain(|peer| configuration.member(peer.node).is_none());
+        }
+        if peers.is_empty() {
+            return;
+        }
+
+        let connected = cx.connected_nodes();
+        peers.retain(|peer| peer.dial == Dial::Dial && !connected.contains(&peer.node));
+        for address in peers.into_iter().filter_map(|peer| peer.address) {
+            self.queries.entry(address).or_insert_with_key(|address| Query::send(cx, address));
+        }
+    }
+
+    /// Returns whether a handshake has failed lately. On a slow link, a refused dial is repeated
+    /// only after several seconds.
+    fn has_recent_refusal(&mut self, cx: &Context) -> bool {
+        let refusals: u64 = cx.transport.refusal_counts().into_values().sum();
+        if refusals > self.refusals {
+            self.refusals = refusals;
+            self.refusal_expiry_ms = cx.uptime_ms() + EXPIRY_MS;
+        }
+        cx.uptime_ms() < self.refusal_expiry_ms
+    }
+
+    /// Publishes this member's cluster and the others to the node's handles, once it has one.
+    pub(crate) fn publish(&self, cx: &Context) {
+        if cx.raft.configuration().is_empty() {
+            return;
+        }
+
+        let own = own_cluster(cx);
+        let others = self.reports.values().map(|report| &report.cluster);
+        *cx.system.clusters() = distinct_clusters([&own].into_iter().chain(others));
+    }
+
+    /// Logs the published split when it begins, gains a description or ends, and while it lasts.
+    fn log(&mut self, cx: &Context) {
+        let node = cx.config.node;
+        let clusters = cx.system.clusters().clone();
+        let Some(problem) = describe_split(&clusters) else {
+            if self.logged.take().is_some() {
+                tracing::info!(node, "no other cluster with this name is in contact any more");
+            }
+            return;
+        };
+
+        let now = cx.uptime_ms();
+        let described = clusters.iter().filter(|cluster| cluster.id.is_some()).count();
+        let is_outdated =
+            |last: &LoggedSplit| described > last.described || now >= last.at_ms + LOG_INTERVAL_MS;
+        if self.logged.as_ref().is_none_or(is_outdated) {
+            self.logged = Some(LoggedSplit { described, at_ms: now });
+            tracing::error!(node, "{problem}; this member is in the first; {SPLIT_HINT}");
+        }
+    }
+}
+
+impl Query {
+    /// Sends this cluster's description to `address`, in a task that ends with the query.
+    fn send(cx: &Context, address: &str) -> Self {
+        let request = encode(&JoinRequest::Describe(own_cluster(cx)));
+        let caller = non_member_identity(&cx.config, &cx.env, cx.me);
+        let timing = Timing::default().after_failures(TIMEOUT_DOUBLINGS);
+        let network = Arc::clone(&cx.env.network);
+        let address = address.to_owned();
+
+        let (mut reply, response) = oneshot::channel();
+        tokio::task::spawn(async move {
+            let query = request_as_non_member(&*network, &address, caller, &request, timing);
+            tokio::select! { biased;
+                () = reply.closed() => {}
+                outcome = query => match outcome {
+                    // The send fails if the driver has stopped.
+                    Ok(response) => _ = reply.send(response),
+                    Err(error) => tracing::trace!("the query for another cluster failed: {error}"),
+                }
+            }
+        });
+        Self { sent_at_ms: cx.uptime_ms(), in_flight: Some(response) }
+    }
+
+    /// Returns the response if it has just arrived.
+    fn poll(&mut self) -> Option<NonMemberResponse> {
+        let result = self.in_flight.as_mut()?.try_recv();
+        if result != Err(TryRecvError::Empty) {
+            self.in_flight = None;
+        }
+        result.ok()
+    }
+}
+
+fn own_id(cx: &Context) -> String {
+    bug!(ClusterIdDiffersByMember => return cx.me.to_string());
+    format!("{:016x}", epoch_of(cx.raft.configuration()).0)
+}
+
+/// Describes the cluster of this member, which must have a configuration.
+fn own_cluster(cx: &Context) -> ClusterDescription {
+    let configuration = cx.raft.configuration();
+    let own_entry = configuration.member(cx.me.node);
+    let now = cx.system.now();
+
+    ClusterDescription {
+        id: Some(own_id(cx)),
+        members: configuration.members().map(|(member, _)| member.id.node.0).collect(),
+        address: own_entry.and_then(|entry| MemberInfo::decode(&entry.info).ok()?.address),
+        leader: cx.raft.leader().map(|leader| leader.node.0),
+        age_ms: (!cx.is_witness).then_some(now.0),
+        since_write_ms: cx.system.last_write().map(|time| now.0.saturating_sub(time.0)),
+    }
+}

@@ -1,0 +1,588 @@
+//! Builds and publishes this member's status: its Raft state, its connection to each member, and
+//! each member's replication progress.
+//!
+//! Only the leader knows the progress. It broadcasts an overview periodically, so that a client
+//! that reaches any one member can see the whole cluster.
+
+use super::fault_tolerance::SituationMonitor;
+use super::health_log::HealthLog;
+use super::write_monitor::{WriteProblemLog, write_health};
+use crate::cluster::capabilities::Capability;
+use crate::cluster::certificate::REPORTED_CERTIFICATES_MAX;
+use crate::cluster::control::{ControlMessage, Overview, WitnessFlags};
+use crate::cluster::error_cause::{ErrorCause, MemberCause, describe_outdated};
+use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
+use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
+use crate::cluster::placement::Placement;
+use crate::cluster::route::Route;
+use crate::cluster::status::{DiskStatus, LinksStatus, MemberStatus, Role, Status};
+use crate::cluster::topology;
+use crate::compat::releases::{StatusTrailer, encode_status};
+use crate::config::security::Security;
+use crate::config::stop::Stop;
+use crate::config::time::millis;
+use crate::driver::context::Context;
+use crate::driver::context::schedule::RateLimit;
+use crate::driver::log::rollbacks::RollbackDetector;
+use crate::driver::peers::overview_schedule::{OverviewSchedule, SLOT_TICKS};
+use crate::storage::alarm::Alarm;
+use bytes::Bytes;
+use holm_raft_core as raft;
+use holm_raft_core::{Index, MemberId, MemberRole, NodeId};
+use holm_transport::PeerStatus;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// The connection state and replication progress of the other members at one moment.
+struct PeerView {
+    peers: Vec<PeerStatus>,
+    overview: Option<Overview>,
+}
+
+impl PeerView {
+    fn peer(&self, node: NodeId) -> Option<&PeerStatus> {
+        self.peers.iter().find(|peer| peer.node == node)
+    }
+
+    /// Returns the members that are connected in another incarnation than the configured one.
+    /// Members that store their log in memory are left out: they are readmitted automatically.
+    fn wiped_members(&self, cx: &Context) -> Vec<u64> {
+        let configuration = cx.raft.configuration();
+        let is_wiped = |connected: &MemberId| {
+            configuration.member(connected.node).is_some_and(|member| {
+                let is_on_disk = |info: MemberInfo| info.storage == StorageKind::Disk;
+                member.id != *connected && MemberInfo::decode(&member.info).is_ok_and(is_on_disk)
+            })
+        };
+        let connected = self.peers.iter().filter_map(|peer| peer.member);
+        connected.filter(is_wiped).map(|member| member.node.0).collect()
+    }
+
+    /// Returns a member's match index and the number of entries by which it lags behind the leader,
+    /// if known.
+    fn progress(&self, node: NodeId) -> (Option<u64>, Option<u64>) {
+        let overview = self.overview.as_ref();
+        let progress =
+            overview.and_then(|overview| Some((overview.last, *overview.matched.get(&node)?)));
+        let Some((last, matched)) = progress else { return (None, None) };
+        // A new leader starts with the match index 0, until the member responds.
+        (Some(matched), (matched > 0).then(|| last.saturating_sub(matched)))
+    }
+}
+
+/// Publishes the member's status and the key placement to the node's handles.
+pub(crate) struct StatusPublisher {
+    /// The sender and the content of the last replication overview that was received from a leader.
+    overview: (NodeId, Overview),
+    overview_schedule: OverviewSchedule,
+    overview_rate: RateLimit,
+    /// The assignment of keys to members under the newest committed configuration.
+    placement: watch::Sender<Placement>,
+    status: watch::Sender<Status>,
+    /// The uptime at which the status was last published.
+    published_at_ms: u64,
+    /// Wakes the callers that wait for a leader.
+    leader_changed: Arc<Notify>,
+    health_log: HealthLog,
+    write_problem_log: WriteProblemLog,
+    pub(crate) monitor: SituationMonitor,
+    /// The last reported configuration.
+    configuration: raft::Configuration,
+    /// The decoded info of each member of `configuration`.
+    member_infos: Vec<MemberInfo>,
+}
+
+/// The values that the driver's other components contribute to the member's status.
+#[derive(Clone, Copy)]
+pub(crate) struct LocalStatus {
+    /// The role to report while the member has no configuration.
+    pub(crate) unformed_role: &'static str,
+    pub(crate) applied: Index,
+    pub(crate) snapshot_index: u64,
+    pub(crate) log_bytes: u64,
+    pub(crate) disk: DiskStatus,
+    pub(crate) proposals_total: u64,
+    /// The number of the witness's messages that were refused.
+    pub(crate) witness_refusals: u64,
+}
+
+impl StatusPublisher {
+    pub(crate) fn new(
+        status: watch::Sender<Status>,
+        placement: watch::Sender<Placement>,
+        leader_changed: Arc<Notify>,
+    ) -> Self {
+        Self {
+            overview: Default::default(),
+            overview_schedule: OverviewSchedule::default(),
+            overview_rate: RateLimit::default(),
+            placement,
+            status,
+            published_at_ms: 0,
+            leader_changed,
+            health_log: HealthLog::default(),
+            write_problem_log: WriteProblemLog::default(),
+            monitor: SituationMonitor::default(),
+            configuration: raft::Configuration::default(),
+            member_infos: Vec::new(),
+        }
+    }
+
+    /// Returns the status channel and the notification of leader changes, which can report a stop
+    /// after the driver is gone.
+    pub(crate) fn channels(&self) -> (watch::Sender<Status>, Arc<Notify>) {
+        (self.status.clone(), Arc::clone(&self.leader_changed))
+    }
+
+    pub(crate) fn publish_placement(&self, placement: Placement) {
+        self.placement.send_replace(placement);
+    }
+
+    /// Whether the leader has changed, or the cluster was formed, since the last published status.
+    pub(crate) fn is_leader_stale(&self, cx: &Context) -> bool {
+        let leader = cx.raft.leader().map(|leader| leader.node.0);
+        let formed = !cx.raft.configuration().is_empty();
+        let published = self.status.borrow();
+        published.leader != leader || published.formed != formed
+    }
+
+    /// Encodes the last published status as the response to a peer's status call.
+    pub(crate) fn encode_for_peer(&self, cx: &Context, peer: NodeId) -> Bytes {
+        // An older version could not decode the URL of this member's web page if the response also
+        // had the trailer. The witness does not know the versions of its peers, but they
+        // ignore its URL.
+        let sends_trailer =
+            cx.is_witness || cx.capabilities.supports(peer, Capability::ErrorCauses) == Some(true);
+
+        let status = self.status.borrow();
+        let causes = cx.system.error_causes();
+        let clusters = cx.system.clusters().clone();
+        let access = cx.system.access_summary();
+        let certificates = cx.system.certificates();
+        let trailer = StatusTrailer {
+            error_causes: &causes,
+            writes: write_health(cx),
+            access: access.as_ref(),
+            certificates: &certificates[..certificates.len().min(REPORTED_CERTIFICATES_MAX)],
+            clusters: &clusters,
+        };
+        encode_status(&status, cx.system.page_url(), sends_trailer.then_some(trailer))
+    }
+
+    /// Publishes the member's current `Status` to the node's handles, and logs changes of leader
+    /// and peers. `stop` is the reason for the stop if the member has stopped.
+    pub(crate) fn publish(
+        &mut self,
+        cx: &Context,
+        rollbacks: &RollbackDetector,
+        local: LocalStatus,
+        stop: Option<&Stop>,
+    ) {
+        let raft_status = cx.raft.status();
+        let formed = !cx.raft.configuration().is_empty();
+        let role = match (stop, formed) {
+            (Some(_), _) => "stopped",
+            _ if cx.raft.has_diverged() => Role::Diverged.name(),
+            _ if cx.raft.is_repairing() => Role::Repairing.name(),
+            (None, false) => local.unformed_role,
+            (None, true) => raft_status.role,
+        };
+        if role != self.status.borrow().role && formed {
+            log_role(cx, self.status.borrow().role(), role, &raft_status);
+        }
+
+        let last = raft_status.last.index.0;
+        let leader = raft_status.leader.map(|leader| leader.node.0);
+        if leader.is_some() && self.status.borrow().leader != leader {
+            cx.metrics.record_leader_change();
+        }
+
+        let view = self.peer_view(cx, &raft_status);
+        self.decode_members(cx);
+        let overview = view.overview.as_ref().filter(|_| stop.is_none());
+        self.monitor.publish(cx, &view.peers, overview);
+        cx.metrics.record_dropped(raft_status.dropped);
+
+        let mut members = self.member_statuses(cx, &view);
+        let causes = explain_refusals(cx, rollbacks, &mut members);
+        let status = Status {
+            cluster: cx.config.cluster.clone(),
+            node: cx.config.node,
+            incarnation: IncarnationNumber(cx.me.incarnation.0),
+            formed,
+            role: role.into(),
+            term: raft_status.term.0,
+            leader,
+            commit: raft_status.committed.0,
+            applied: local.applied.0,
+            last,
+            members,
+            links: link_statuses(cx),
+            refused: refused_connections(cx, rollbacks, local.witness_refusals),
+            secrets: secret_ids(cx),
+            snapshot: local.snapshot_index,
+            log_bytes: local.log_bytes,
+            disk: local.disk,
+            proposals: local.proposals_total,
+            elections: raft_status.elections,
+            messages_dropped: raft_status.dropped.total(),
+            // The epoch identifies the cluster's history. Users see 0 until a restore or recovery.
+            epoch: formed
+                .then(|| format!("{:016x}", public_epoch(epoch_of(cx.raft.configuration())))),
+            stopped: stop.map(ToString::to_string),
+        };
+
+        let writes = write_health(cx);
+        *cx.system.write_health() = writes;
+
+        // A stopping member loses its leadership and its peers on purpose.
+        if stop.is_none() && !cx.is_stopping() {
+            let now = cx.uptime_ms();
+            self.health_log.observe(&status, &view.wiped_members(cx), now);
+            self.write_problem_log.observe(status.node, status.disk, writes, now);
+        }
+
+        self.send_status(cx, status, causes);
+        self.published_at_ms = cx.uptime_ms();
+    }
+
+    /// Returns the time since the status was last published.
+    pub(crate) fn age_ms(&self, cx: &Context) -> u64 {
+        cx.uptime_ms() - self.published_at_ms
+    }
+
+    /// Replaces the published status and the `causes` of its members' errors under one lock, so
+    /// that they match. Wakes the tasks that wait for a change.
+    fn send_status(&self, cx: &Context, status: Status, causes: Vec<MemberCause>) {
+        // A member may be elected again between two statuses, so a leader's term counts too.
+        let leadership = |status: &Status| {
+            (
+                status.leader.map(|leader| (leader, status.term)),
+                status.formed,
+                status.stopped.is_some(),
+            )
+        };
+
+        let mut has_new_leader = false;
+        let has_changed = self.status.send_if_modified(|published| {
+            has_new_leader = leadership(published) != leadership(&status);
+            let changed = *published != status;
+            *published = status;
+            *cx.system.error_causes() = causes;
+            changed
+        });
+
+        if has_changed {
+            cx.system.status_changed.notify_waiters();
+        }
+        if has_new_leader {
+            self.leader_changed.notify_waiters();
+        }
+    }
+
+    /// Decodes the members' info again if the configuration has changed.
+    fn decode_members(&mut self, cx: &Context) {
+        let configuration = cx.raft.configuration();
+        if self.configuration != *configuration {
+            self.monitor.on_new_configuration(cx);
+            let infos = configuration.members().map(|(member, _)| MemberInfo::decode(&member.info));
+            self.configuration = configuration.clone();
+            self.member_infos = infos.map(Result::unwrap_or_default).collect();
+        }
+    }
+
+    fn peer_view(&self, cx: &Context, raft_status: &raft::Status) -> PeerView {
+        PeerView { peers: cx.transport.peers(), overview: self.current_overview(cx, raft_status) }
+    }
+
+    /// Builds the member list that `Node::members` returns, with each member's role, connection
+    /// state and replication progress.
+    pub(crate) fn members(&mut self, cx: &Context) -> Members {
+        let raft_status = cx.raft.status();
+        let (index, current) = cx.newest_configuration();
+        let view = self.peer_view(cx, &raft_status);
+        self.decode_members(cx);
+
+        let member = |((member, role), info): (&(raft::Member, MemberRole), MemberInfo)| {
+            let MemberId { node, incarnation } = member.id;
+            // `trails` is the member's lag in entries. `reached` describes the connection to the
+            // member, and `peer.held` is the time since that connection state last changed.
+            let (matched, trails) = view.progress(node);
+            let (reached, reached_for_ms) = match view.peer(node) {
+                _ if member.id == cx.me => (Route::Local.encode(), cx.uptime_ms()),
+                // The connected process is another incarnation of the node: its disk was wiped or
+                // replaced.
+                Some(peer) if peer.member.is_some_and(|connected| connected != member.id) => {
+                    (Route::OtherIncarnation.encode(), millis(peer.held))
+                }
+                Some(peer) => (Route::from(peer.reached).encode(), millis(peer.held)),
+                None => (Route::None.encode(), 0),
+            };
+
+            Member {
+                node: node.0,
+                incarnation: IncarnationNumber(incarnation.0),
+                standing: (*role).into(),
+                island: info.island,
+                address: info.address,
+                relay: info.relay,
+                weight: info.kind.encode(),
+                storage: info.storage,
+                key: info.key,
+                matched,
+                trails,
+                reached,
+                reached_for_ms,
+            }
+        };
+
+        Members {
+            index: index.0,
+            leader: raft_status.leader.map(|leader| leader.node.0),
+            members: current.members().zip(self.member_infos.clone()).map(member).collect(),
+        }
+    }
+
+    /// Builds the member entries of the status from the replicated configuration, or from the
+    /// topology until a configuration exists. Also records the peers' round-trip times in the
+    /// metrics.
+    fn member_statuses(&self, cx: &Context, view: &PeerView) -> Vec<MemberStatus> {
+        for peer in &view.peers {
+            if let Some(round_trip) = peer.round_trip {
+                cx.metrics.record_round_trip(peer.node.0, round_trip);
+            }
+        }
+
+        if self.configuration.is_empty() {
+            let status = |member: &topology::Member| {
+                self.member_status(cx, NodeId(member.id), &member.into(), view)
+            };
+            return cx.config.topology.members.iter().map(status).collect();
+        }
+
+        let status = |((member, _), info): (&(raft::Member, MemberRole), &MemberInfo)| {
+            self.member_status(cx, member.id.node, info, view)
+        };
+        self.configuration.members().zip(&self.member_infos).map(status).collect()
+    }
+
+    /// Builds the status of one member from its configured properties, its replication progress,
+    /// and the transport's statistics.
+    fn member_status(
+        &self,
+        cx: &Context,
+        node: NodeId,
+        info: &MemberInfo,
+        view: &PeerView,
+    ) -> MemberStatus {
+        // `trails` is the member's lag in entries, `reached` describes the connection to the
+        // member, and `owns_ppm` is its share of the keys in parts per million.
+        let (matched, trails) = view.progress(node);
+        let status = MemberStatus {
+            node: node.0,
+            island: info.island.clone(),
+            address: info.address.clone(),
+            owns_ppm: self.placement.borrow().share_ppm(node.0),
+            matched,
+            trails,
+            reached: if node == cx.me.node { Route::Local } else { Route::None }.encode(),
+            last_error: cx.problem.as_ref().filter(|_| node == cx.me.node).map(ToString::to_string),
+            ..MemberStatus::default()
+        };
+
+        let Some(peer) = view.peer(node) else { return status };
+        let to_micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let lost = peer.lost.iter().map(|(reason, count)| (reason.name().to_owned(), *count));
+        MemberStatus {
+            reached: Route::from(peer.reached).encode(),
+            round_trip_us: peer.round_trip.map(to_micros),
+            sent_bytes: peer.sent.bytes,
+            received_bytes: peer.received.bytes,
+            lost: lost.collect(),
+            last_error: peer.last_error.clone(),
+            ..status
+        }
+    }
+
+    /// Sends a member that has just connected every overview for a while.
+    pub(crate) fn on_connect(&mut self, cx: &Context, node: NodeId) {
+        self.overview_schedule.start_burst(node, cx.ticks() / SLOT_TICKS);
+    }
+
+    /// On the leader, sends an overview of all members' match indexes to the followers that are due
+    /// for one.
+    pub(crate) fn broadcast_overview(&mut self, cx: &Context) {
+        if !cx.is_leader() {
+            return;
+        }
+
+        if self.overview_rate.take_turn(&cx.schedule, SLOT_TICKS) {
+            self.send_due_overviews(cx);
+        }
+        if let Some(slot) = self.overview_schedule.next_due_slot() {
+            let due_at = (slot * SLOT_TICKS).max(self.overview_rate.next_turn(SLOT_TICKS));
+            cx.schedule.wake_at(due_at);
+        }
+    }
+
+    fn send_due_overviews(&mut self, cx: &Context) {
+        let overview = leader_overview(cx, &cx.raft.status());
+        let slot = cx.ticks() / SLOT_TICKS;
+        let schedule = &mut self.overview_schedule;
+        schedule.set_heartbeat_ticks(cx.config.heartbeat_ticks);
+        schedule.update(&overview, slot);
+
+        for (member, role) in cx.raft.configuration().members() {
+            let node = member.id.node;
+            if cx.transport.path_estimate(node).is_some_and(|path| path.is_congested) {
+                schedule.record_congestion(node, slot);
+            }
+
+            let rollback = cx.raft.rollbacks().find(|(id, _)| *id == member.id);
+            if node != cx.me.node && (schedule.take_turn(node, *role, slot) || rollback.is_some()) {
+                let overview =
+                    crate::driver::log::rollbacks::overview_for(cx, member.id, overview.clone());
+                cx.send_control(node, &ControlMessage::Overview(overview));
+            }
+        }
+    }
+
+    /// Stores a leader's overview of all members' match indexes.
+    pub(crate) fn on_overview(&mut self, from: MemberId, overview: Overview) {
+        self.overview = (from.node, overview);
+    }
+
+    /// Returns the replication progress of all members: from the Raft core on the leader, and
+    /// otherwise from the last overview of the current leader.
+    pub(crate) fn current_overview(
+        &self,
+        cx: &Context,
+        raft_status: &raft::Status,
+    ) -> Option<Overview> {
+        if cx.is_leader() {
+            return Some(leader_overview(cx, raft_status));
+        }
+
+        let (from, overview) = &self.overview;
+        let is_current = raft_status.leader.is_some_and(|leader| leader.node == *from)
+            && raft_status.term.0 == overview.term;
+        is_current.then(|| overview.clone())
+    }
+}
+
+/// Sets the last error of each member that this member refuses, and returns the causes. A refusal
+/// tells an operator more than the connection error that it replaces.
+fn explain_refusals(
+    cx: &Context,
+    rollbacks: &RollbackDetector,
+    members: &mut [MemberStatus],
+) -> Vec<MemberCause> {
+    let mut causes = Vec::new();
+    for member in members {
+        if let Some((cause, message)) = find_refusal(cx, rollbacks, NodeId(member.node)) {
+            member.last_error = Some(message);
+            causes.push(MemberCause { node: member.node, cause });
+        }
+    }
+    causes
+}
+
+/// Returns the most serious reason to refuse `node`, and its description.
+fn find_refusal(
+    cx: &Context,
+    rollbacks: &RollbackDetector,
+    node: NodeId,
+) -> Option<(ErrorCause, String)> {
+    if let Some(member) = cx.raft.configuration().member(node) {
+        if let Some(message) = rollbacks.rollback_of(member.id) {
+            return Some((ErrorCause::RolledBack, message.clone()));
+        }
+        if cx.capabilities.outdated.contains(&node) {
+            return Some((ErrorCause::Outdated, describe_outdated()));
+        }
+    }
+
+    // These also apply before the cluster is formed.
+    if let Some(message) = cx.capabilities.describe_mismatch(node) {
+        return Some((ErrorCause::OtherStateMachine, message));
+    }
+    cx.transport.clone_error(node).map(|message| (ErrorCause::RunsTwice, message))
+}
+
+/// Returns the link matrix: for each known member, the members to which it has a direct link.
+fn link_statuses(cx: &Context) -> Vec<LinksStatus> {
+    let rows = cx.transport.link_matrix().into_iter();
+    let row = |row: holm_transport::Neighbours| LinksStatus {
+        node: row.node.0,
+        links: row.links.into_iter().map(|node| node.0).collect(),
+    };
+    rows.map(row).collect()
+}
+
+/// Returns the ids of the cluster secrets, in key ring order.
+fn secret_ids(cx: &Context) -> Vec<String> {
+    match &cx.config.security {
+        Security::Insecure => Vec::new(),
+        Security::Sealed { ring, .. } => ring.ids().map(|id| id.to_string()).collect(),
+    }
+}
+
+/// Returns the number of refused connections by reason. Further reasons are added: `older_copy`
+/// counts peers whose disk was rolled back, `runs_twice` refusals of a second process that runs as
+/// the same member, and `witness` the messages that a witness may not send.
+fn refused_connections(
+    cx: &Context,
+    rollbacks: &RollbackDetector,
+    witness_refusals: u64,
+) -> BTreeMap<String, u64> {
+    let refused = cx.transport.refusal_counts().into_iter();
+    let refused = refused.map(|(reason, count)| (reason.name(), count));
+    let duplicates = cx.transport.clone_counts().into_values().sum();
+    let others = [
+        ("older_copy", rollbacks.total()),
+        ("runs_twice", duplicates),
+        ("witness", witness_refusals),
+    ];
+    let others = others.into_iter().filter(|(_, count)| *count > 0);
+    refused.chain(others).map(|(reason, count)| (reason.to_owned(), count)).collect()
+}
+
+/// Logs this member's new role. Only a repair and a divergence concern the operator.
+fn log_role(cx: &Context, previous: Role, role: &str, raft_status: &holm_raft_core::Status) {
+    let node = cx.config.node;
+    tracing::debug!(node, "{raft_status}");
+    if role == Role::Repairing.name() {
+        tracing::info!(node, "waiting for a leader to resend the entries lost to corruption");
+    } else if previous == Role::Repairing && role != Role::Stopped.name() {
+        tracing::info!(node, "the log is repaired");
+    }
+
+    if role == Role::Diverged.name() {
+        let evidence = "its log contradicts that of a leader, which a member on an older copy of \
+                        its disk helped to elect";
+        let description = Alarm::Diverged.describe(node, Some(evidence.into()));
+        tracing::error!(node, committed = raft_status.committed.0, "{description}");
+    }
+}
+
+/// Builds the overview of all members' match indexes from the leader's Raft status.
+fn leader_overview(cx: &Context, raft_status: &raft::Status) -> Overview {
+    let followers =
+        raft_status.followers.iter().map(|(node, progress)| (*node, progress.matched.0));
+    // The leader's own match index is the end of its durable log.
+    let own = (raft_status.me.node, raft_status.durable.0);
+    let matched = followers.chain([own]).collect();
+    let witness = cx.raft.witness_status().map(|witness| WitnessFlags {
+        is_active: witness.is_active,
+        is_redundant: witness.is_redundant,
+    });
+    Overview {
+        term: raft_status.term.0,
+        last: raft_status.last.index.0,
+        matched,
+        witness,
+        ..Overview::default()
+    }
+}

@@ -1,0 +1,10 @@
+//! The operations on a whole member or cluster: backups, snapshots, versions and membership.
+
+pub(crate) mod backup;
+pub(crate) mod maintenance;
+pub(crate) mod membership;
+pub(crate) mod requirements;
+pub(crate) mod store_limits;
+pub(crate) mod verify;
+pub(crate) mod versions;
+pub(crate) mod whole_state;

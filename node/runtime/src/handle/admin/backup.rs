@@ -1,0 +1,247 @@
+//! Taking backups: [`Node::backup`] builds the file in memory, [`Node::backup_to`] writes it, and
+//! [`BackupStream`] delivers the file in chunks.
+
+use crate::StateMachine;
+use crate::cluster::error::Error;
+use crate::cluster::identity::MachineName;
+use crate::config::blocking::run_blocking;
+use crate::driver::DriverRequest;
+use crate::driver::requests::memory_budget::{MemoryBudget, Reservation};
+use crate::handle::read::ReadOptions;
+use crate::handle::{Deadline, Handle, Node};
+use crate::state::applier::StateCopy;
+use crate::state::replica::ReplicaError;
+use crate::state::replica::frozen::Encoded;
+use crate::state::views::CancelOnDrop;
+use crate::storage::backup::{Backup, BackupWriter, NAMED_VERSION};
+use bytes::Bytes;
+use holm_raft_core::limit::Limit;
+use holm_raft_core::{Index, MemberId, bug};
+use holm_state::machine::STORE_NAME;
+use std::io::{self, ErrorKind, Write};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::{mpsc, oneshot};
+
+/// The size up to which a [`BackupStream`] is encoded in one pass and buffered, in bytes.
+const BUFFERED_BYTES_MAX: u64 = 4 << 20;
+/// The maximum size of a chunk of a [`BackupStream`], in bytes.
+const CHUNK_BYTES_MAX: usize = 256 << 10;
+/// The maximum number of chunks that wait for the reader.
+const QUEUED_CHUNKS_MAX: usize = 8;
+
+/// A backup file that is encoded while it is read. Dropping the stream cancels the backup.
+#[derive(Debug)]
+pub struct BackupStream {
+    /// The log index of the backup.
+    pub index: Index,
+    /// The length of the file, in bytes.
+    pub length: u64,
+    /// The bytes of the file. If the encoding fails, the channel closes before `length` is reached.
+    pub chunks: mpsc::Receiver<Bytes>,
+}
+
+/// The data that [`Node::backup`] shares between all handles to a member.
+#[derive(Debug)]
+pub(crate) struct BackupState {
+    pub(crate) cluster: String,
+    pub(crate) member: MemberId,
+    /// Limits the member to one backup at a time.
+    pub(crate) budget: Arc<MemoryBudget>,
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Creates a backup of the whole replicated state at a single log index. With the default
+    /// options, the backup includes every write that any member acknowledged before the call. With
+    /// [`Consistency::Local`](crate::Consistency::Local), the backup contains the possibly stale
+    /// state of this member, and no other member has to be reachable.
+    ///
+    /// The state is copied as for a snapshot and encoded in the background, so memory briefly holds
+    /// two copies. A member creates one backup at a time. Dropping the future cancels the backup.
+    ///
+    /// The timeout limits the wait for the requested consistency, and for the end of a
+    /// [problem](Self::state_problem) of the state machine. Saving the state may take any time.
+    ///
+    /// # Errors
+    /// As for [`read`](Self::read). Also [`Error::Busy`] (`backups_max`) while another backup is in
+    /// progress, [`Error::Encode`] if the state cannot be encoded, and [`Error::Write`] if a
+    /// database cannot be saved to temporary files.
+    pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
+        self.handle.backup(options).await
+    }
+
+    /// Like [`backup`](Self::backup), but writes the file to `writer` on a blocking thread, and
+    /// does not build it in memory. Returns the backup's log index, and the flushed writer, which
+    /// the caller should sync. A [database](crate::DurableStateMachine) is first saved to temporary
+    /// files in the member's storage, so a slow writer does not prolong its view.
+    ///
+    /// Dropping the future cancels the backup, unless the state is already encoded.
+    ///
+    /// # Errors
+    /// [`Error::Write`], or as for [`backup`](Self::backup).
+    pub async fn backup_to<W: Write + Send + 'static>(
+        &self,
+        options: ReadOptions,
+        mut writer: W,
+    ) -> Result<(Index, W), Error> {
+        let (StateCopy { meta, encode }, reservation) = self.handle.copy_state(options).await?;
+        let cancel_on_drop = CancelOnDrop::default();
+        let control = cancel_on_drop.0.clone();
+
+        let backups = Arc::clone(&self.handle.backups);
+        let machine = self.handle.machine_in_backups();
+        let write = move || {
+            let _reservation = reservation;
+            let data =
+                encode(BUFFERED_BYTES_MAX, &control).map_err(|error| encode_error(&error))?;
+
+            let BackupState { cluster, member, .. } = &*backups;
+            let file = BackupWriter::new(cluster, machine.as_ref(), *member, &meta, data.len());
+            let result = file.write(&mut writer, |writer| data.write(writer));
+            result
+                .and_then(|()| writer.flush())
+                .map_err(|error| Error::Write(error.to_string()))?;
+            Ok((meta.last.index, writer))
+        };
+        run_blocking(write).await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::backup`].
+    pub async fn backup(&self, options: ReadOptions) -> Result<Backup, Error> {
+        let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
+        let cancel_on_drop = CancelOnDrop::default();
+        let control = cancel_on_drop.0.clone();
+
+        let backups = Arc::clone(&self.backups);
+        let machine = self.machine_in_backups();
+        #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
+        let encoded = tokio::task::spawn_blocking(move || {
+            let _reservation = reservation;
+            // `u64::MAX` lets the encoder buffer a state of any size in memory.
+            let data = encode(u64::MAX, &control).map_err(|error| encode_error(&error))?;
+            let cluster = backups.cluster.clone();
+            Ok(Backup::encode(cluster, machine, backups.member, meta, &data.into_bytes()))
+        });
+        encoded.await.map_err(|_| panic_error())?
+    }
+
+    /// Like [`backup`](Node::backup), but encodes the file while it is read. `format_max` is the
+    /// newest format version that the reader supports.
+    pub async fn stream_backup(
+        &self,
+        options: ReadOptions,
+        format_max: u32,
+    ) -> Result<BackupStream, Error> {
+        let (StateCopy { meta, encode }, reservation) = self.copy_state(options).await?;
+        let cancel_on_drop = CancelOnDrop::default();
+        let control = cancel_on_drop.0.clone();
+
+        let backups = Arc::clone(&self.backups);
+        let machine = self.machine_in_backups().filter(|_| format_max >= NAMED_VERSION);
+        let (reply, response) = oneshot::channel();
+        #[allow(deprecated, reason = "madsim deprecates spawn_blocking and runs it inline")]
+        tokio::task::spawn_blocking(move || {
+            let data = match encode(BUFFERED_BYTES_MAX, &control) {
+                Ok(data) => data,
+                Err(error) => {
+                    let _ = reply.send(Err(encode_error(&error)));
+                    return;
+                }
+            };
+
+            // The next backup may start as soon as the copy of the state is freed.
+            let reservation = if matches!(data, Encoded::InMemory(_)) {
+                drop(reservation);
+                None
+            } else {
+                Some(reservation)
+            };
+
+            let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
+            let BackupState { cluster, member, .. } = &*backups;
+            let file = BackupWriter::new(cluster, machine.as_ref(), *member, &meta, data.len());
+            let stream = BackupStream { index: meta.last.index, length: file.len(), chunks };
+
+            // Both calls fail if the reader is gone.
+            let _ = reply.send(Ok(stream));
+            let _ = file.write(&mut ChunkSender(sender), |writer| {
+                data.write(writer)?;
+                drop(reservation);
+                Ok(())
+            });
+        });
+
+        response.await.map_err(|_| panic_error())?
+    }
+
+    /// Returns the state machine that backups name. Those of the built-in store and of an unnamed
+    /// state machine name none, so that every release can read them.
+    fn machine_in_backups(&self) -> Option<MachineName> {
+        let name = self.machine.name;
+        if name.is_empty() || name == STORE_NAME {
+            return None;
+        }
+
+        let is_database = self.system.has_database.load(Ordering::Relaxed);
+        Some(MachineName { name: name.into(), is_database })
+    }
+
+    /// Returns a frozen copy of the state, and a reservation that excludes other backups.
+    async fn copy_state(&self, options: ReadOptions) -> Result<(StateCopy, Reservation), Error> {
+        let reservation = self.backups.budget.reserve(1);
+        let reservation = reservation.ok_or(Error::Busy { limit: Limit::Backups.name() })?;
+
+        let timeout = self.caller_timeout(options.timeout);
+        let copy = Box::pin(self.request_copy(options, Deadline::new(timeout)));
+        Ok((self.unless_blocked(timeout, copy).await?, reservation))
+    }
+
+    /// Asks the applier for a frozen copy of the state, however long the copying takes.
+    async fn request_copy(
+        &self,
+        mut options: ReadOptions,
+        read_deadline: Deadline,
+    ) -> Result<StateCopy, Error> {
+        bug!(BackupSkipsReadIndex => options.consistency = crate::Consistency::Local);
+        // The read waits until the local state satisfies the requested consistency.
+        self.read_barrier(options).await?;
+
+        let (reply, response) = oneshot::channel();
+        self.send_request(DriverRequest::Copy { reply })?;
+        match response.await {
+            Ok(Some(copy)) => Ok(copy),
+            // The cluster has not formed yet.
+            Ok(None) => Err(read_deadline.unavailable()),
+            Err(_) => Err(self.wait_for_stop_error().await),
+        }
+    }
+}
+
+/// Converts an error from encoding a backup. `Export` means that a database could not be saved.
+fn encode_error(error: &ReplicaError) -> Error {
+    match error {
+        ReplicaError::Export { .. } => Error::Write(error.to_string()),
+        _ => Error::Encode(error.to_string()),
+    }
+}
+
+fn panic_error() -> Error {
+    Error::Encode("encoding the state panicked; see the panic message".into())
+}
+
+/// Sends the written bytes to a channel, and blocks while the channel is full.
+struct ChunkSender(mpsc::Sender<Bytes>);
+
+impl Write for ChunkSender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES_MAX)];
+        self.0.blocking_send(Bytes::copy_from_slice(chunk)).map_err(|_| ErrorKind::BrokenPipe)?;
+        Ok(chunk.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

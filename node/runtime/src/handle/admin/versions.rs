@@ -1,0 +1,179 @@
+//! The cluster's version of the application's state: reading it, raising it, and refusing commands
+//! that need a higher one.
+//!
+//! The version is part of the system state, so all members migrate at the same log index. It is
+//! raised only after the members have confirmed their support. A member that is added or downgraded
+//! in the meantime stops, so a race costs availability but never causes a divergence.
+
+use super::maintenance::Request;
+use crate::StateMachine;
+use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence};
+use crate::cluster::error::Error;
+use crate::handle::read::ReadOptions;
+use crate::handle::{Deadline, Handle, Node};
+use crate::state::system::Command;
+use holm_raft_core::bug;
+use serde::{Deserialize, Serialize};
+
+/// The result of [`Node::versions`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Versions {
+    /// The cluster's [version](Node::version) of the state, as far as this member has applied it.
+    pub state_version: u32,
+    /// The members, in the order of their ids.
+    pub members: Vec<MemberVersion>,
+}
+
+/// The build of one member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MemberVersion {
+    /// The member's id.
+    pub node: u64,
+    /// The [name of the build](crate::NodeBuilder::build_name) and the version of Holm. `None` if
+    /// the member did not respond, or runs Holm 0.1.2 or older.
+    pub build: Option<String>,
+    /// The [`STATE_VERSION`](StateMachine::STATE_VERSION) that the member last confirmed. `None`
+    /// if that is unknown, and for a witness.
+    pub supported_state_version: Option<u32>,
+    /// The reason why this member holds back a version that some member supports, as
+    /// `problem; hint`.
+    pub holds_back: Option<String>,
+}
+
+impl MemberVersion {
+    /// Describes a member of a cluster whose state could rise to the version `upgrade`.
+    fn new(member: &MemberSupport, upgrade: Option<u32>) -> Self {
+        let MemberSupport { node, presence, capabilities, .. } = *member;
+
+        // Capabilities remain from an earlier connection, and are empty if there was none.
+        let is_known = presence == Presence::Confirmed || capabilities != Capabilities::default();
+
+        let holds_back = upgrade.and_then(|version| {
+            let reason = match presence {
+                Presence::Offline => "it is not connected; start it with the new build",
+                Presence::Pending => return None,
+                _ if capabilities.version < version => "its build is too old; upgrade it",
+                _ if capabilities.automatic_version >= version => return None,
+                _ => "it does not upgrade automatically; call `Node::raise_version`",
+            };
+            Some(format!("member {node} holds back state version {version}: {reason}"))
+        });
+
+        let supported_state_version = is_known.then_some(capabilities.version);
+        Self { node, build: None, supported_state_version, holds_back }
+    }
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Returns each member's build, and names the members that hold an upgrade of the state back.
+    /// The call needs no quorum, and waits for the other members until the request timeout.
+    /// Dropping the future cancels it.
+    ///
+    /// # Errors
+    /// [`Error::Witness`] on a witness, [`Error::Stopped`], or another error if this member is
+    /// overloaded.
+    pub async fn versions(&self) -> Result<Versions, Error> {
+        self.handle.versions().await
+    }
+
+    /// Returns the cluster's version of the state. By default it rises to the highest
+    /// [`STATE_VERSION`](StateMachine::STATE_VERSION) that all members support: before a new
+    /// cluster serves anything, and otherwise about a second after the last member was upgraded.
+    /// It never falls, except by a restore from a backup.
+    ///
+    /// # Errors
+    /// As for [`read`](Self::read).
+    pub async fn version(&self) -> Result<u32, Error> {
+        self.handle.version().await
+    }
+
+    /// Raises the cluster's version to at least `version`, and waits until this member has
+    /// migrated its state. The call is needed only if a member does not
+    /// [upgrade automatically](crate::NodeBuilder::upgrade_automatically).
+    ///
+    /// Every member must have confirmed that it supports the version, except a learner that is
+    /// unreachable. A member that was absent stops on its return if its build is too old.
+    ///
+    /// # Errors
+    /// [`Error::NotUpgraded`] names a member that has not confirmed. Otherwise as for
+    /// [`propose`](Self::propose); repeating the call is safe.
+    pub async fn raise_version(&self, version: u32) -> Result<(), Error> {
+        self.handle.raise_version(version).await
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::version`].
+    pub async fn version(&self) -> Result<u32, Error> {
+        self.read_barrier(ReadOptions::default()).await.map(|()| self.system.version())
+    }
+
+    /// Implements [`Node::versions`].
+    pub async fn versions(&self) -> Result<Versions, Error> {
+        self.require_data()?;
+        let deadline = Deadline::new(self.default_timeout());
+        let survey = deadline.run(self.survey()).await.ok_or(deadline.unavailable())??;
+
+        let state_version = self.system.version();
+        let newest = survey.members.iter().map(|member| member.capabilities.version).max();
+        let upgrade = newest.filter(|newest| *newest > state_version);
+        let members = survey.members.iter().map(|member| MemberVersion::new(member, upgrade));
+        let witness = self
+            .witness()
+            .map(|witness| MemberVersion { node: witness.node, ..MemberVersion::default() });
+
+        // Only the other members need a call to name their builds.
+        let (mut members, mut others): (Vec<_>, Vec<_>) =
+            members.chain(witness).partition(|member| member.node == self.id());
+        for own in &mut members {
+            own.build = Some(self.system.build());
+        }
+
+        let ids: Vec<u64> = others.iter().map(|member| member.node).collect();
+        let builds = self.call_members(&ids, Request::Build, deadline.remaining()).await;
+        for (member, build) in others.iter_mut().zip(builds) {
+            member.build = build.ok().flatten();
+        }
+
+        members.extend(others);
+        members.sort_by_key(|member| member.node);
+        Ok(Versions { state_version, members })
+    }
+
+    /// Implements [`Node::raise_version`].
+    pub async fn raise_version(&self, version: u32) -> Result<(), Error> {
+        self.require_data()?;
+        let deadline = Deadline::new(self.default_timeout());
+        self.require(Capability::Version(version), &deadline).await?;
+        self.propose_version(version).await
+    }
+
+    /// Returns once the cluster has the version `needed`, which it raises if possible.
+    pub(crate) async fn require_version(
+        &self,
+        needed: u32,
+        deadline: &Deadline,
+    ) -> Result<(), Error> {
+        bug!(VersionNotRequired => return Ok(()));
+        if needed == 0 || needed <= self.system.version() {
+            return Ok(());
+        }
+
+        let raise = Box::pin(async {
+            let supported = self.require(Capability::AutomaticVersion(needed), deadline).await?;
+            let node = self.with_request_timeout(deadline.remaining());
+            node.propose_version(supported.automatic_version).await
+        });
+        raise.await.map_err(|error| deadline.not_proposed(error))
+    }
+
+    /// Raises the version, unless it is already as high.
+    pub(crate) async fn propose_version(&self, version: u32) -> Result<(), Error> {
+        if version > self.system.version() {
+            self.propose_system(&Command::RaiseVersion(version)).await?;
+        }
+        Ok(())
+    }
+}

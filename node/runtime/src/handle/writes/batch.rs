@@ -1,0 +1,110 @@
+//! `Node::propose_batch`: many commands in one log entry.
+
+use crate::StateMachine;
+use crate::cluster::capabilities::Capability;
+use crate::cluster::error::Error;
+use crate::handle::{Node, ProposeOptions, check_size};
+use crate::state::command_list::CommandListBuilder;
+use crate::state::envelope::Body;
+use crate::state::reply::Applied;
+use holm_state::codec;
+
+impl<S: StateMachine> Node<S> {
+    /// Proposes several commands as one log entry, and returns their replies in order. A batch
+    /// costs little more than one command, because most of the work is done once per entry.
+    ///
+    /// All commands are applied or none, with no other command and no read in between, and in one
+    /// transaction of a [`DurableStateMachine`](crate::DurableStateMachine). A command that the
+    /// state machine rejects in its reply does not affect the others. The commands share one log
+    /// index and one call of [`advance`](StateMachine::advance).
+    ///
+    /// The first batch in a cluster requires that every member, except learners that are offline,
+    /// has confirmed its support for batches. Afterwards, a member without that support is refused.
+    ///
+    /// Dropping the future does not cancel the batch.
+    ///
+    /// ```
+    /// # extern crate holm_runtime as holm;
+    /// use holm::store::{Command, Store};
+    /// use holm::{Config, Node};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let config = Config::local_cluster(1).await?.remove(0);
+    /// let node = Node::open(config, Store::default()).await?;
+    /// let add = |by| Command::Add { name: "orders".into(), by };
+    /// let applied = node.propose_batch([add(1), add(2), add(3)]).await?;
+    /// assert_eq!(applied.reply.len(), 3);
+    /// assert_eq!(node.read(|store| store.counter("orders")).await?, 6);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`] if the encoded commands and their lengths together exceed
+    /// [`command_bytes_max`](crate::Config::command_bytes_max), [`Error::OldMember`], or as for
+    /// [`propose`](Self::propose).
+    pub async fn propose_batch(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+    ) -> Result<Applied<Vec<S::Reply>>, Error> {
+        self.propose_batch_with(commands, ProposeOptions::default()).await
+    }
+
+    /// Like [`propose_batch`](Self::propose_batch), with a custom timeout or one idempotency key
+    /// for the whole batch.
+    ///
+    /// # Errors
+    /// As for [`propose_batch`](Self::propose_batch).
+    pub async fn propose_batch_with(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+        options: ProposeOptions,
+    ) -> Result<Applied<Vec<S::Reply>>, Error> {
+        // Only the fingerprint of a key needs the commands after their encoding.
+        let mut kept = Vec::new();
+        let (body, version) = self.encode_each(commands, |command| {
+            if options.key.is_some() {
+                kept.push(command);
+            }
+        })?;
+        let key = self.handle.caller_key(options.key, &kept, &body)?;
+        drop(kept);
+
+        let deadline = self.handle.proposal_deadline(options.timeout);
+        self.handle.require(Capability::Batches, &deadline).await?;
+        self.handle.require_version(version, &deadline).await?;
+        Ok(self.handle.propose_under_key(body, key, &deadline).await?.downcast())
+    }
+
+    /// Encodes and checks a batch. Also returns the highest version that its commands require.
+    pub(crate) fn encode_batch(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+    ) -> Result<(Body, u32), Error> {
+        self.encode_each(commands, drop)
+    }
+
+    /// Like `encode_batch`, and passes each command to `on_encoded`.
+    fn encode_each(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+        mut on_encoded: impl FnMut(S::Command),
+    ) -> Result<(Body, u32), Error> {
+        let mut list = CommandListBuilder::default();
+        let mut encoded = Vec::new();
+        let mut version = 0;
+        for command in commands {
+            encoded.clear();
+            encoded = codec::encode(&command, encoded).map_err(Error::Encode)?;
+            check_size("a batch", list.push(&encoded), self.handle.settings.command_bytes_max)?;
+
+            // A committed command that cannot be decoded would stop every member.
+            (S::HOLM_HOOKS.check_encoded)(&encoded).map_err(Error::Encode)?;
+            version = version.max(S::required_version(&command));
+            on_encoded(command);
+        }
+
+        Ok((Body::Batch(list.finish()), version))
+    }
+}

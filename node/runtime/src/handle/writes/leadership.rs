@@ -1,0 +1,178 @@
+//! [`Leadership`], the handle for work that only the leader should do.
+
+use crate::StateMachine;
+use crate::cluster::error::Error;
+use crate::cluster::status::Status;
+use crate::handle::member::Shared;
+use crate::handle::member::deadline::{Deadline, Settings};
+use crate::handle::read::ReadOptions;
+use crate::handle::{Handle, Node, ProposeOptions};
+use crate::state::reply::Applied;
+use holm_raft_core::{Term, bug};
+use std::fmt;
+
+/// One term of this member as the leader. Returned by [`Node::lead`].
+///
+/// A command that is proposed through this handle is appended by this member in this term, or not
+/// at all. It is therefore never applied after a command of a later leader.
+///
+/// A `Leadership` is not a lease. A paused or partitioned member learns late that it was deposed,
+/// so two members may briefly both hold one. To protect a resource outside the cluster, pass it the
+/// [`term`](Self::term), and let it reject lower terms than it has seen. Like a [`Node`], the
+/// handle keeps the member running.
+///
+/// ```
+/// # extern crate holm_runtime as holm;
+/// use holm::store::{Command, Store};
+/// use holm::{Config, Node};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let config = Config::local_cluster(1).await?.remove(0);
+/// let node = Node::open(config, Store::default()).await?;
+/// let leadership = node.lead().await?;
+/// let job = leadership.propose(Command::Add { name: "sweeps".into(), by: 1 });
+/// tokio::select! {
+///     () = leadership.ended() => println!("another member takes over"),
+///     applied = job => println!("term {}: {:?}", leadership.term(), applied?.reply),
+/// }
+/// # Ok(())
+/// # }
+/// ```
+pub struct Leadership<S: StateMachine> {
+    /// A handle whose proposals are restricted to `term`.
+    node: Node<S>,
+    term: u64,
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Waits until this member is the leader and has applied all entries of earlier terms. There is
+    /// no timeout: on a member that is never elected, the future stays pending. Dropping the future
+    /// has no effect on the member.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`].
+    pub async fn lead(&self) -> Result<Leadership<S>, Error> {
+        self.handle.require_data()?;
+
+        loop {
+            // A stop also ends the wait, but without a term.
+            let term = self.handle.wait_for_status(|status| {
+                if status.stopped.is_some() { Some(None) } else { own_term(status).map(Some) }
+            });
+            let term = term.await.ok_or_else(|| self.handle.stopped_error())?;
+
+            let settings = Settings { leader_term: Some(Term(term)), ..self.handle.settings };
+            let leadership =
+                Leadership { node: Handle { settings, ..self.handle.clone() }.into_node(), term };
+            bug!(LeadsBeforeCatchingUp => return Ok(leadership));
+
+            // The read index is at least that of this term's first entry (thesis §6.4). The read
+            // also proves that a quorum has accepted a leader since this method was called.
+            let is_caught_up = self.handle.read_barrier(ReadOptions::default()).await.is_ok();
+            if is_caught_up && own_term(&self.handle.status.borrow()) == Some(term) {
+                return Ok(leadership);
+            }
+
+            // A read can fail immediately, for example if the member is busy.
+            self.handle.pause_before_retry(&Deadline::new(std::time::Duration::MAX)).await;
+        }
+    }
+}
+
+impl Shared {
+    /// Waits until `condition` returns a value. Only changes of leadership cause a new check.
+    pub(crate) async fn wait_for_status<T>(&self, condition: impl Fn(&Status) -> Option<T>) -> T {
+        loop {
+            // A notification is received from the moment at which this future is created.
+            let changed = self.leader_changed.notified();
+            if let Some(value) = condition(&self.status.borrow()) {
+                return value;
+            }
+            changed.await;
+        }
+    }
+}
+
+/// Returns the current term if the member is running and is the leader.
+fn own_term(status: &Status) -> Option<u64> {
+    (status.leader == Some(status.node) && status.stopped.is_none()).then_some(status.term)
+}
+
+impl<S: StateMachine> Leadership<S> {
+    /// Returns the Raft term, which is a fencing token: every later leader has a higher term. That
+    /// includes the leaders after a [restore](crate::restore) or a recovery, which derive the term
+    /// from the wall clock. The term is then about 2⁵¹, so store all 64 bits.
+    #[must_use]
+    pub const fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Waits until this member has stepped down, has learnt of a later term, or has stopped.
+    pub async fn ended(&self) {
+        let has_ended = |status: &Status| (own_term(status) != Some(self.term)).then_some(());
+        self.node.handle.wait_for_status(has_ended).await;
+    }
+
+    /// Like [`Node::propose`], but the command is never forwarded, and never appended in a later
+    /// term. A command that was appended before the leadership ended may still succeed.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`], or as for [`Node::propose`].
+    pub async fn propose(&self, command: S::Command) -> Result<Applied<S::Reply>, Error> {
+        self.node.propose(command).await
+    }
+
+    /// Like [`propose`](Self::propose), with an idempotency key or a custom timeout.
+    ///
+    /// # Errors
+    /// As for [`propose`](Self::propose).
+    pub async fn propose_with(
+        &self,
+        command: S::Command,
+        options: ProposeOptions,
+    ) -> Result<Applied<S::Reply>, Error> {
+        self.node.propose_with(command, options).await
+    }
+
+    /// Returns a handle to the same leadership, as [`Node::with_fingerprint`] does for a member.
+    #[must_use]
+    pub fn with_fingerprint(&self, fingerprint: impl AsRef<[u8]>) -> Self {
+        Self { node: self.node.with_fingerprint(fingerprint), term: self.term }
+    }
+
+    /// Like [`Node::propose_batch`], with the restrictions of [`propose`](Self::propose).
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`], or as for [`Node::propose_batch`].
+    pub async fn propose_batch(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+    ) -> Result<Applied<Vec<S::Reply>>, Error> {
+        self.node.propose_batch(commands).await
+    }
+
+    /// Like [`propose_batch`](Self::propose_batch), with an idempotency key or a custom timeout.
+    ///
+    /// # Errors
+    /// As for [`propose_batch`](Self::propose_batch).
+    pub async fn propose_batch_with(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+        options: ProposeOptions,
+    ) -> Result<Applied<Vec<S::Reply>>, Error> {
+        self.node.propose_batch_with(commands, options).await
+    }
+}
+
+impl<S: StateMachine> Clone for Leadership<S> {
+    fn clone(&self) -> Self {
+        Self { node: self.node.clone(), term: self.term }
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for Leadership<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Leadership").field("term", &self.term).finish_non_exhaustive()
+    }
+}

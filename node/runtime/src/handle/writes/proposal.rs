@@ -1,0 +1,140 @@
+//! The attempts of a proposal, whose command is already encoded.
+
+use crate::cluster::error::Error;
+use crate::driver::requests::memory_budget::Reservation;
+use crate::driver::{DriverRequest, Proposal};
+use crate::handle::{Deadline, Effect, Handle};
+use crate::state::envelope::{Body, Dedup};
+use crate::state::replica;
+use crate::state::reply::{AnyApplied, Applied, Proposer, RequestError};
+use crate::state::system::{Command, Reply};
+use bytes::Bytes;
+use holm_raft_core::bug;
+use holm_raft_core::limit::Limit;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+impl Handle {
+    /// Proposes `body` and retries until the command is applied or the deadline passes. An attempt
+    /// with an unknown outcome is retried only if `dedup` guarantees that the command takes effect
+    /// at most once.
+    pub(crate) async fn propose_with_retries(
+        &self,
+        body: Body,
+        dedup: Dedup,
+        deadline: &Deadline,
+    ) -> Result<AnyApplied, Error> {
+        let pending = self.metrics.start_proposal(deadline.started_at);
+        let reservation = self.command_budget.reserve(body.bytes().len());
+        let reservation = reservation.ok_or(Error::Busy { limit: Limit::WaitingBytes.name() })?;
+
+        // Count the command's growth against the store's size limit while it is in flight.
+        let charge = match self.admit_quickly(&body) {
+            Some(charge) => charge,
+            None => Box::pin(self.admit_exactly(&body, &dedup, deadline)).await?,
+        };
+
+        let command = Arc::new((body, reservation));
+        let mut effect = Effect::None;
+        let result = self.attempt_proposal(command, dedup, deadline, &mut effect).await;
+        let output = result.map_err(|error| deadline.final_error(effect, error))?;
+
+        // The store's size now includes the command, so its growth must not count twice.
+        charge.settle();
+        Ok(pending.succeed(output))
+    }
+
+    /// Makes the attempts of a proposal, and returns the result of the last one. Records in
+    /// `effect` whether an earlier attempt may have taken effect.
+    async fn attempt_proposal(
+        &self,
+        command: Arc<(Body, Reservation)>,
+        mut dedup: Dedup,
+        deadline: &Deadline,
+        effect: &mut Effect,
+    ) -> Result<AnyApplied, Error> {
+        // A large command gets more time, for as long as the links are transmitting.
+        let (body, _) = &*command;
+        let extended_until = deadline.extended_for(body.bytes().len());
+        let mut may_evict = true;
+        loop {
+            let (reply, response) = oneshot::channel();
+            let proposal = Proposal {
+                command: Arc::clone(&command),
+                deduplication: dedup.clone(),
+                deadline: extended_until,
+                leader_term: self.settings.leader_term,
+                reply: Proposer(reply),
+            };
+            self.send_request(DriverRequest::Propose(proposal))?;
+
+            let is_transmitting = || self.timeouts.borrow().is_transmitting;
+            let failure =
+                match deadline.run_extended(response, extended_until, is_transmitting).await {
+                    Some(Ok(Ok(output))) => return Ok(output),
+                    Some(Ok(Err(failure))) => failure,
+                    // The driver has stopped and dropped the reply channel.
+                    Some(Err(_)) => return Err(self.wait_for_stop_error().await),
+                    None => {
+                        bug!(TimeoutMeansNoEffect => return Err(deadline.unavailable()));
+                        return Err(deadline.unknown());
+                    }
+                };
+
+            match failure {
+                // This attempt had no effect, for example because there was no leader.
+                RequestError::Refused => {}
+                RequestError::Unknown if can_retry(&dedup) => *effect = Effect::Possible,
+                // The cache of replies is full. Try once to free space by evicting large replies.
+                RequestError::KeysFull { limit: Limit::IdempotencyBytes }
+                | RequestError::SessionsFull { limit: Limit::SessionBytes } => {
+                    if !std::mem::take(&mut may_evict) || !self.evict_replies(deadline).await {
+                        return Err(deadline.error(failure));
+                    }
+                }
+                other => return Err(self.request_error(deadline, other)),
+            }
+
+            if !self.pause_before_retry(deadline).await {
+                return Err(self.request_error(deadline, failure));
+            }
+            bug!(RetryWithoutItsKey => if can_retry(&dedup) { dedup = Dedup::None });
+        }
+    }
+
+    /// Proposes a command for the system state (Holm's own replicated data, such as leases and
+    /// session keys), and waits until this member has applied the command. The command takes effect
+    /// at most once despite retries: unless the command is idempotent, it gets a random idempotency
+    /// key. Dropping the future does not cancel the command.
+    ///
+    /// # Errors
+    /// As for [`propose`](crate::handle::Node::propose).
+    pub(crate) async fn propose_system(&self, command: &Command) -> Result<Applied<Reply>, Error> {
+        let bytes = command.encode();
+        let dedup = if command.is_idempotent() {
+            Dedup::Idempotent
+        } else {
+            let key = [self.entropy.draw().to_le_bytes(), self.entropy.draw().to_le_bytes()];
+            let key = Bytes::copy_from_slice(key.as_flattened());
+            Dedup::Keyed(replica::system_idempotency_key(key, &bytes, self.retention_ms()))
+        };
+
+        let deadline = Deadline::new(self.default_timeout());
+        let body = Body::System(bytes);
+        match self.propose_with_retries(body.clone(), dedup, &deadline).await {
+            // The cluster's table of idempotency keys is full. Clients must not be able to block
+            // system commands that way, so propose the command without a key. An attempt with an
+            // unknown outcome is then not retried.
+            Err(Error::KeysFull { .. }) => {
+                Ok(self.propose_with_retries(body, Dedup::None, &deadline).await?.downcast())
+            }
+            other => Ok(other?.downcast()),
+        }
+    }
+}
+
+/// Whether an attempt with an unknown outcome may be repeated.
+fn can_retry(dedup: &Dedup) -> bool {
+    bug!(PlainProposalRetried => return true);
+    dedup.is_retryable()
+}
