@@ -383,25 +383,29 @@ impl Catalog {
     }
 }
 
-/// Registers the newly durable snapshot that ends at `last`. Removes all older snapshots except the
-/// newest intact one, which is the fallback if the new snapshot becomes corrupt.
+/// Registers the newly durable snapshot that ends at `last`. Removes the older snapshots, except an
+/// intact one that is the fallback if the newest becomes corrupt.
 fn register_snapshot(disk: &dyn Disk, shared: &Mutex<Catalog>, last: &EntryId) -> io::Result<()> {
-    // Snapshot file names sort by index, so comparing names compares ages.
+    // A save and a transfer may end in either order. The later job must count both files.
     let name = snapshot_name(last);
-    let mut names = disk.list()?;
-    names.retain(|other| is_snapshot(other) && *other <= name);
-
-    let (corrupt_files, intact): (Vec<_>, Vec<_>) = {
+    let (newest, corrupt_names) = {
         let mut catalog = lock(shared);
         catalog.newest = catalog.newest.max(last.index);
         // The new file has replaced any corrupt file of the same name.
         catalog.corrupt_files.retain(|corrupt_name| *corrupt_name != name);
-        names.into_iter().partition(|name| catalog.corrupt_files.contains(name))
+        (catalog.newest, catalog.corrupt_files.clone())
     };
 
-    let obsolete_count = intact.len().saturating_sub(Snapshots::KEPT);
+    // Snapshot file names sort by index, so comparing names compares ages.
+    let mut names = disk.list()?;
+    names.retain(|other| snapshot_index(other).is_some_and(|index| index <= newest));
+    let (mut surplus, mut intact): (Vec<_>, Vec<_>) =
+        names.into_iter().partition(|other| corrupt_names.contains(other));
+    intact.truncate(intact.len().saturating_sub(Snapshots::KEPT));
+    surplus.extend(intact);
+
     // A concurrent job may be removing the same files.
-    for obsolete in corrupt_files.iter().chain(&intact[..obsolete_count]) {
+    for obsolete in surplus.iter().filter(|other| **other < name) {
         remove_if_exists(disk, obsolete)?;
     }
     lock(shared).corrupt_files.retain(|other| *other > name);

@@ -105,7 +105,8 @@ fn chunk_is_clamped_to_snapshot_end() {
 fn last_two_saved_or_received_are_kept() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     let (snapshots, _, _) = Snapshots::open(disk.clone()).expect("opened");
-    for index in 1..=6 {
+    // The last save ends after the transfer of a newer snapshot.
+    for index in [1, 2, 3, 4, 6, 5] {
         let snapshot = snapshot(index, 900);
         if index % 2 == 0 {
             snapshots.store_job(chunks(&snapshot, 0, 500))().expect("stored");
