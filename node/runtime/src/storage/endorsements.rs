@@ -71,6 +71,23 @@ mod tests {
     }
 
     #[test]
+    fn second_power_cut_keeps_loaded_record() {
+        for seed in 0..1_200 {
+            let disk = SimDisk::new(seed, SimDisk::inline_runner());
+            let interrupt_save = |index, operations| {
+                disk.stop_after(disk.operations() + operations);
+                let _ = record(index).save_job(disk.attach(), ME)();
+                disk.power_cut();
+                disk.stop_after(u64::MAX);
+                EndorsementRecord::load(&*disk.attach(), ME).expect("read").index
+            };
+
+            let first = interrupt_save(1, seed % 12);
+            assert!(interrupt_save(2, seed / 12 % 12) >= first, "seed {seed}");
+        }
+    }
+
+    #[test]
     fn corrupt_or_foreign_file_loads_as_empty() {
         let disk = SimDisk::new(1, SimDisk::inline_runner());
         record(1).save_job(disk.attach(), ME)().expect("saved");

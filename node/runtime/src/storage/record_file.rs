@@ -11,8 +11,9 @@
 
 use holm_raft_core::MemberId;
 use holm_state::digest;
-use holm_wal::Disk;
+use holm_wal::{Disk, File};
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 16;
@@ -20,34 +21,53 @@ const CHECKSUM_BYTES: usize = 16;
 /// Returns the body that the member `me` saved last, or `None` if the file is missing or corrupt.
 pub(crate) fn load(disk: &dyn Disk, name: &str, me: MemberId) -> io::Result<Option<Vec<u8>>> {
     // A save that was interrupted after its write has left the newer body.
-    for file_name in [&temporary_name(name), name] {
-        let file = match disk.open(file_name) {
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            file => file?,
-        };
-        let length = usize::try_from(file.len()).map_err(|_| ErrorKind::FileTooLarge)?;
-        let bytes = file.copy(0, length)?;
-
-        match bytes.strip_prefix(&[VERSION]).and_then(<[u8]>::split_first_chunk) {
-            Some((stored, body)) if *stored == checksum(body, me) => return Ok(Some(body.into())),
-            _ if file_name == name => {
-                tracing::warn!(
-                    node = me.node.0,
-                    "the file `{name}` is corrupt, and will be replaced"
-                );
-            }
-            _ => {}
-        }
+    if let Some(file) = open_if_present(disk, &temporary_name(name))?
+        && let Some(body) = read_body(&*file, me)?
+    {
+        return Ok(Some(body));
     }
-    Ok(None)
+
+    let Some(file) = open_if_present(disk, name)? else { return Ok(None) };
+    let body = read_body(&*file, me)?;
+    if body.is_none() {
+        tracing::warn!(node = me.node.0, "the file `{name}` is corrupt, and will be replaced");
+    }
+    Ok(body)
+}
+
+fn open_if_present(disk: &dyn Disk, name: &str) -> io::Result<Option<Arc<dyn File>>> {
+    match disk.open(name) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        file => file.map(Some),
+    }
+}
+
+/// Returns the body, or `None` if the file is corrupt.
+fn read_body(file: &dyn File, me: MemberId) -> io::Result<Option<Vec<u8>>> {
+    let length = usize::try_from(file.len()).map_err(|_| ErrorKind::FileTooLarge)?;
+    let bytes = file.copy(0, length)?;
+
+    Ok(match bytes.strip_prefix(&[VERSION]).and_then(<[u8]>::split_first_chunk) {
+        Some((stored, body)) if *stored == checksum(body, me) => Some(body.into()),
+        _ => None,
+    })
 }
 
 /// Durably replaces the file. Only one save of a file may run at a time.
 pub(crate) fn save(disk: &dyn Disk, name: &str, me: MemberId, body: &[u8]) -> io::Result<()> {
     let bytes = [&[VERSION][..], &checksum(body, me), body].concat();
 
-    // The new body must be durable before it replaces the old one.
+    // The member may have loaded the body of an interrupted save, so a crash must not revert it.
     let temporary = temporary_name(name);
+    if let Some(file) = open_if_present(disk, &temporary)?
+        && read_body(&*file, me)?.is_some()
+    {
+        file.sync()?;
+        disk.rename(&temporary, name)?;
+        disk.sync_directory()?;
+    }
+
+    // The new body must be durable before it replaces the old one.
     remove_if_present(disk, &temporary)?;
     let file = disk.create_to_fill(&temporary, bytes.len() as u64)?;
     file.write(0, &[&bytes])?;
