@@ -160,6 +160,12 @@ impl Raft {
     /// Whether this member would vote for `candidate`, whose log ends with `last`, in a later term.
     fn grants_pre_vote(&self, candidate: MemberId, last: EntryId) -> bool {
         bug!(PriorityAffectsVote => if self.core.outranks(candidate) { return false });
+
+        // The vote would never leave, and each lost election would abort those of the others.
+        if self.is_disk_stalled() {
+            return false;
+        }
+
         let is_free =
             !self.is_bound_to_leader() && !self.expects_leader() && self.core.has_vote_record();
         bug!(PreVoteByLength => return is_free && last.index >= self.core.last_required().index);

@@ -204,3 +204,15 @@ fn learner_reports_stall_as_soon_as_voter() {
     write_for_seconds(&mut cluster, 2);
     assert!(!cluster.raft(1).can_store(NodeId(4)));
 }
+
+#[test]
+fn stalled_voter_starts_no_futile_elections() {
+    let mut cluster = local(3);
+    cluster.sync_millis.insert(2, STALLED);
+    write_for_seconds(&mut cluster, 3);
+    let term = cluster.raft(3).status_summary().term;
+
+    cluster.stopped.insert(1);
+    cluster.run(10_000);
+    assert_eq!(cluster.raft(3).status_summary().term, term);
+}
