@@ -17,6 +17,8 @@ const SAMPLES: usize = 5;
 /// The time for which a single slow sync counts, unless another sync completes. It bridges the
 /// first syncs of a slow period, until the median has risen.
 const LATEST_SAMPLE_MILLIS: u64 = 2_000;
+/// The time without a write after which all samples are forgotten, as they are at a restart.
+const EXPIRY_MILLIS: u64 = 30_000;
 /// The syncs for which a step of the protocol allows. An election takes up to three: the
 /// candidate's vote, a voter's sync in progress, and that voter's vote.
 const ALLOWED_SYNCS: u64 = 4;
@@ -109,7 +111,7 @@ impl Disk {
 
 impl Raft {
     /// Returns the median duration of this member's last five syncs in milliseconds, with the
-    /// resolution of one tick.
+    /// resolution of one tick. It is 0 after 30 s without a write.
     #[must_use]
     pub fn sync_millis(&self) -> u64 {
         self.core.usual_sync_millis()
@@ -141,6 +143,13 @@ impl Raft {
             Some(age) if !has_leader => Some(age.saturating_add(1)),
             _ => None,
         };
+
+        // An idle member would never learn that its disk has recovered.
+        let is_outdated = self.core.config.millis(disk.ticks_since_sync) >= EXPIRY_MILLIS;
+        if is_outdated && !self.core.writes.has_issued_write() {
+            disk.samples = [0; SAMPLES];
+            disk.median_ticks = 0;
+        }
     }
 }
 

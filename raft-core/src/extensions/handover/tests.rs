@@ -216,3 +216,15 @@ fn stalled_voter_starts_no_futile_elections() {
     cluster.run(10_000);
     assert_eq!(cluster.raft(3).status_summary().term, term);
 }
+
+#[test]
+fn idle_member_forgets_its_sync_time() {
+    let mut cluster = local(3);
+    cluster.sync_millis.insert(2, 500);
+    write_for_seconds(&mut cluster, 5);
+
+    cluster.run(25_000);
+    assert!(cluster.raft(2).sync_millis() >= 500);
+    cluster.run(10_000);
+    assert_eq!(cluster.raft(2).sync_millis(), 0);
+}

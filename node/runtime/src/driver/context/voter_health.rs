@@ -31,22 +31,15 @@ pub(crate) fn is_present(cx: &Context, peers: &[PeerStatus], id: MemberId) -> bo
 /// Returns the learners that need this member's announcement to judge the fault tolerance.
 ///
 /// A voter without an announcement counts as healthy, so the links to learners stay quiet until its
-/// first problem. A learner that `was_informed` before must also hear of every later change.
-pub(crate) fn learners_to_inform(
-    cx: &Context,
-    was_informed: impl Fn(&NodeId) -> bool,
-) -> Vec<NodeId> {
+/// first problem.
+pub(crate) fn learners_to_inform(cx: &Context) -> Vec<NodeId> {
     bug!(LearnerMissesFailedDisk => return Vec::new());
     let configuration = cx.raft.configuration();
-    if !configuration.is_voter(cx.me) {
+    if !configuration.is_voter(cx.me) || cx.can_follow() {
         return Vec::new();
     }
 
-    let has_problem = !cx.can_follow();
     let learners =
         configuration.members().filter(|(_, role)| !role.is_new_voter() && !role.is_old_voter());
-    learners
-        .map(|(member, _)| member.id.node)
-        .filter(|node| has_problem || was_informed(node))
-        .collect()
+    learners.map(|(member, _)| member.id.node).collect()
 }

@@ -40,7 +40,7 @@ pub(crate) struct LinkMonitor {
     options: DriverOptions,
     links: BTreeMap<NodeId, PeerLink>,
     sent: BTreeMap<NodeId, SentAnnouncement>,
-    /// The peers that this member has ever told of a problem.
+    /// The peers that this member has ever told of a problem, or as a voter of its slow disk.
     alarmed: BTreeSet<NodeId>,
     /// The latest tick at which data was in transit to or from a responsive peer.
     transmitted_at: Option<u64>,
@@ -190,11 +190,12 @@ impl LinkMonitor {
         let leader = cx.raft.leader();
         let tells_voters = leader.is_none() || configuration.is_voter(cx.me);
         let voters = configuration.voters().map(|member| member.id).filter(|_| tells_voters);
-        let learners = learners_to_inform(cx, |node| self.sent.contains_key(node));
+        let learners = learners_to_inform(cx);
 
         // A learner or a removed member may campaign too, and must allow for the voters' disks.
-        let is_slow = announcement.sync_millis > Some(millis(cx.config.tick));
-        let delays_election = leader.is_none() && is_slow && configuration.is_voter(cx.me);
+        let is_slow_voter = announcement.sync_millis > Some(millis(cx.config.tick))
+            && configuration.is_voter(cx.me);
+        let delays_election = leader.is_none() && is_slow_voter;
         let candidates = self.links.keys().copied().filter(|_| delays_election);
 
         // A peer that has heard of a problem must hear of its end, even after a change of roles.
@@ -229,7 +230,7 @@ impl LinkMonitor {
                 continue;
             }
 
-            if !announcement.can_follow {
+            if !announcement.can_follow || is_slow_voter {
                 self.alarmed.insert(node);
             }
 
