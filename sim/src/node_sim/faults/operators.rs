@@ -186,6 +186,11 @@ impl Nemesis {
             configured.node != member.node && self.is_healthy(configured)
         };
 
+        // A restored cluster begins with a committed configuration, at first only on its founder.
+        let is_known_to_peer = self.members.iter().any(|other| {
+            other.node != member.node && configurations::is_in_log(other.node, other.node)
+        });
+
         let is_member = configurations::latest_committed()
             .member(member.node)
             .is_some_and(|configured| configured.incarnation == member.incarnation());
@@ -193,6 +198,7 @@ impl Nemesis {
         let is_eligible = is_member || member.is_in_memory();
 
         let keeps_quorum = !self.is_operating.get()
+            && is_known_to_peer
             && configurations::latest_committed().index > 0
             && configurations.iter().all(|config| config.has_quorum(remains_healthy));
         is_eligible
