@@ -237,6 +237,32 @@ pub mod error {
     pub use holm_runtime::Outcome;
 }
 
+pub mod health {
+    //! The members' reports, and the diagnosis that `holm status` shows.
+    //!
+    //! Start with [`Node::diagnose`](crate::Node::diagnose), or with
+    //! [`Node::report`](crate::Node::report) for the facts of one member.
+
+    #[doc(inline)]
+    pub use holm_runtime::cluster::access::AccessSummary;
+    #[doc(inline)]
+    pub use holm_runtime::cluster::certificate::CertificateStatus;
+    #[doc(inline)]
+    pub use holm_runtime::cluster::description::ClusterDescription;
+    #[doc(inline)]
+    pub use holm_runtime::cluster::diagnosis::{
+        Diagnosis, Problem, ProblemCode, Severity, Verdict,
+    };
+    #[doc(inline)]
+    pub use holm_runtime::cluster::error_cause::{ErrorCause, MemberCause};
+    #[doc(inline)]
+    pub use holm_runtime::cluster::report::{
+        ClusterReport, MemberReport, MemberResponse, StateReport,
+    };
+    #[doc(inline)]
+    pub use holm_runtime::cluster::write_health::WriteHealth;
+}
+
 pub mod events {
     //! Events from `apply`.
     //!

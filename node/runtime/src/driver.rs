@@ -74,7 +74,7 @@ use peers::removal_check::RemovalCheck;
 use peers::split_detector::SplitDetector;
 use peers::witness::WitnessMonitor;
 use peers::{negotiation, witness};
-use report::status::{LocalStatus, StatusPublisher};
+use report::status::{LocalStatus, Reporter};
 use requests::batching::Batcher;
 use requests::commit_notifications::CommitNotifications;
 use requests::deferred::DeferredRequests;
@@ -123,7 +123,8 @@ struct Driver {
     listening: ListeningPeriod,
     split: SplitDetector,
     negotiation: Negotiation,
-    status: StatusPublisher,
+    status: Reporter,
+    overviews: peers::overviews::Overviews,
     housekeeping: Housekeeping,
     witness: WitnessMonitor,
     /// The number of undecodable control messages. A warning is logged whenever it has doubled.
@@ -145,7 +146,7 @@ impl Driver {
         snapshots: SnapshotManager,
         state_machine: StateMachineParts,
         access: PeerAccess,
-        status: StatusPublisher,
+        status: Reporter,
         channels: ExternalChannels,
     ) -> Self {
         let StateMachineParts { applier, reports, identity } = state_machine;
@@ -183,6 +184,7 @@ impl Driver {
             split: SplitDetector::default(),
             negotiation: Negotiation::default(),
             status,
+            overviews: Default::default(),
             housekeeping: Housekeeping::default(),
             witness: WitnessMonitor::default(),
             undecodable_total: 0,
@@ -333,7 +335,7 @@ impl Driver {
 
         negotiation::on_connect(&mut self.cx, peer.node);
         self.access.send_confirmed_configuration(&self.cx, |node| node == peer.node);
-        self.status.on_connect(&self.cx, peer.node);
+        self.overviews.on_connect(&self.cx, peer.node);
         self.split.on_connect(&self.cx, peer.node);
         self.cx.raft.step(Input::Connected(peer));
     }
@@ -703,6 +705,6 @@ impl Driver {
             proposals_total: self.pending.proposals_total(),
             witness_refusals: self.witness.refused_total(),
         };
-        self.status.publish(&self.cx, &self.rollbacks, local, stop);
+        self.status.publish(&self.cx, &self.rollbacks, &self.overviews, local, stop);
     }
 }

@@ -17,10 +17,10 @@ pub mod read;
 pub mod remote;
 pub mod writes;
 
+pub use crate::cluster::versions::{MemberVersion, Versions};
 pub use admin::backup::BackupStream;
 pub use admin::maintenance::SnapshotReport;
 pub use admin::verify::{MemberVerdict, Verdict, Verification};
-pub use admin::versions::{MemberVersion, Versions};
 pub use builder::NodeBuilder;
 pub use events::Subscription;
 pub use internals::NodeInternals;

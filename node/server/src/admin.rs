@@ -175,6 +175,7 @@ impl Admin {
 
         // The secrets are reloaded even if the HTTP settings are invalid.
         let secrets_result = self.reload_secrets(node.handle()).await;
+        record_reload(node.handle(), &secrets_result, &serving_result);
         serving_result.and(secrets_result)
     }
 
@@ -250,7 +251,8 @@ impl Admin {
         // A listener on all interfaces has no host that a browser could use.
         let http_address = Some(&self.http).filter(|_| !bound.ip().is_unspecified());
         if let Some(address) = http_address.or(self.peer_address.as_ref()) {
-            node.system().set_page_url(format!("{scheme}://{}:{}", host(address), bound.port()));
+            let url = format!("{scheme}://{}:{}", host(address), bound.port());
+            node.update_report(|report| report.page_url = url);
         }
     }
 
@@ -322,4 +324,21 @@ pub(crate) fn bind_error(key: &str, address: &str, error: &io::Error) -> String 
         _ => "choose another address",
     };
     format!("{key}: can't listen on {address}: {error}; {hint}")
+}
+
+/// Makes a rejected reload a problem of the cluster, until one succeeds. The errors may quote the
+/// files, so the report, which any client can read, only names what was rejected.
+pub(crate) fn record_reload(
+    node: &Handle,
+    secrets: &Result<(), FileError>,
+    serving: &Result<(), FileError>,
+) {
+    let rejected = match (secrets, serving) {
+        (Ok(()), Ok(())) => None,
+        (Err(_), Ok(())) => Some("secrets"),
+        (Ok(()), Err(_)) => Some("tokens and certificates"),
+        (Err(_), Err(_)) => Some("secrets, tokens and certificates"),
+    };
+    let error = rejected.map(|settings| format!("the previous {settings} stay in effect"));
+    node.update_report(|report| report.reload_error = error);
 }

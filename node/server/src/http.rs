@@ -34,6 +34,7 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::MethodRouter;
 pub use cluster::members::MemberList;
+pub use cluster::monitoring::COLLECTOR_FIELDS;
 pub(crate) use cluster::monitoring::StartupRoutes;
 pub(crate) use dispatch::Dispatcher;
 pub(crate) use gate::ClientInfo;
@@ -87,7 +88,7 @@ pub(crate) fn admin_router(gate: Arc<Gate>, node: &Handle) -> Router {
 
 /// Renders the metrics of a node that serves no HTTP requests.
 pub(crate) fn node_metrics(node: &Handle) -> String {
-    Context::without_store(Arc::default(), node.clone()).render_metrics(&[])
+    Context::without_store(Arc::default(), node.clone()).render_metrics(&[], None)
 }
 
 /// The state shared by all handlers, cloned for each request. It has no type parameter, so that

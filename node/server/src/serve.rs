@@ -8,7 +8,7 @@ mod preflight;
 
 pub use preflight::check;
 
-use crate::admin::{Admin, bind_error};
+use crate::admin::{Admin, bind_error, record_reload};
 use crate::connections::{HttpServer, Routes};
 use crate::file::{HttpOptions, ServeConfig, Storage};
 use crate::http::{Dispatcher, StartupRoutes};
@@ -402,11 +402,15 @@ async fn reload_on_signal(
     loop {
         signal.notified().await;
 
-        if let Err(error) = admin.reload_secrets(node.handle()).await {
+        let secrets = admin.reload_secrets(node.handle()).await;
+        let serving = load().and_then(|options| admin.reload_serving(&options.admin));
+        record_reload(node.handle(), &secrets, &serving);
+
+        if let Err(error) = secrets {
             tracing::error!("the secrets {outcome}: {error}");
         }
 
-        if let Err(error) = load().and_then(|options| admin.reload_serving(&options.admin)) {
+        if let Err(error) = serving {
             tracing::error!("tokens and certificates for HTTP {outcome}: {error}");
         }
     }

@@ -48,12 +48,9 @@ async fn rolled_back_member_stops_and_is_reported() {
     for id in [1, 2] {
         let reported = wait_for_status(&cluster[id], |it| rollback_error(it).is_some()).await;
         assert_eq!(reported.refused.get("older_copy"), Some(&1), "{reported:?}");
-        assert_eq!(
-            cluster[id].handle().status_with_causes().cause(3),
-            Some(ErrorCause::RolledBack)
-        );
+        assert_eq!(cluster[id].report().cause(3), Some(ErrorCause::RolledBack));
     }
-    let (remote, _) = cluster[1].handle().remote_status(2, TIMEOUT).await.unwrap();
+    let remote = cluster[1].handle().peer_report(2, TIMEOUT).await.unwrap();
     assert_eq!(remote.cause(3), Some(ErrorCause::RolledBack));
 
     let Stop::Disk(why) = rolled_back.stopped().await else { panic!("expected a disk error") };

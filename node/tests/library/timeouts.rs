@@ -65,8 +65,8 @@ async fn calls_overtake_large_value_on_thin_link() {
     let calls = async {
         wait_for_status(&leader, |status| status.last > last).await;
         let timeout = Duration::from_secs(10);
-        leader.handle().remote_status(follower.id(), timeout).await.unwrap();
-        follower.handle().remote_status(leader.id(), timeout).await.unwrap();
+        leader.handle().peer_report(follower.id(), timeout).await.unwrap();
+        follower.handle().peer_report(leader.id(), timeout).await.unwrap();
         let refusal = follower.transfer(Some(9)).await.unwrap_err();
         assert!(matches!(refusal, MembershipError::Refused(_)), "{refusal}");
     };

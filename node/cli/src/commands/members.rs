@@ -1,11 +1,12 @@
 //! `holm members` and `holm transfer`: list and change the membership, and transfer leadership.
 
 use super::client::fetch_json;
-use super::status::{describe_witness, loss_warnings};
+use super::status::describe_witness;
 use super::{ClientArgs, Failure, Output, parse_member_address, print_output};
 use crate::client::ClientRequest;
 use axum::http::Method;
 use clap::{Args, Subcommand};
+use holm_runtime::cluster::diagnosis::loss_warnings;
 use holm_runtime::cluster::members::{IncarnationNumber, Member, Members};
 use holm_runtime::cluster::topology::Topology;
 use holm_server::http::MemberList;

@@ -37,6 +37,8 @@ pub(crate) enum Capability {
     InitialVersion,
     /// The member recognizes a retry whatever the order of its hash maps.
     UnorderedFingerprints,
+    /// The member forms a cluster from a staged backup.
+    StagedRestores,
 }
 
 /// A set of capabilities. Each field is a level that includes all lower ones. The fields are sent

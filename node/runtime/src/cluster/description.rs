@@ -1,5 +1,7 @@
 //! [`ClusterDescription`], by which an operator chooses among separate clusters of one name.
 
+use crate::cluster::member_info::recovery_count;
+use holm_transport::Epoch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,11 +27,21 @@ pub struct ClusterDescription {
     pub leader: Option<u64>,
     /// The log time in milliseconds, which a restore continues. A witness reports none.
     pub age_ms: Option<u64>,
-    /// The log time since the last command, unless the member has that only in a snapshot.
+    /// The time since the last command, if the member was running and had a leader at that moment.
     pub since_write_ms: Option<u64>,
 }
 
 impl ClusterDescription {
+    /// States the number of restores and recoveries. A cluster has more than the one it replaces.
+    fn describe_recoveries(&self) -> Option<String> {
+        let epoch = Epoch(u64::from_str_radix(self.id.as_ref()?, 16).ok()?);
+        Some(match recovery_count(epoch) {
+            0 => "never restored or recovered".into(),
+            1 => "restored or recovered once".into(),
+            count => format!("restored or recovered {count} times"),
+        })
+    }
+
     /// Orders the descriptions of one cluster by how much their authors know.
     fn completeness(&self) -> impl Ord + use<> {
         (self.age_ms.is_some(), self.leader.is_some(), self.since_write_ms.is_some())
@@ -50,13 +62,12 @@ impl fmt::Display for ClusterDescription {
             facts.push(format!("at {}", address.escape_debug()));
         }
         facts.push(self.leader.map_or("no leader".into(), |id| format!("member {id} leads")));
-        if let Some(age_ms) = self.age_ms {
-            facts.push(format!("age {}", format_duration(age_ms)));
-            facts.push(match self.since_write_ms {
-                Some(millis) => format!("last write {} ago", format_duration(millis)),
-                None => "no write in its log".into(),
-            });
-        }
+        facts.extend(self.describe_recoveries());
+        facts.push(match self.since_write_ms {
+            Some(millis) => format!("last write {} ago", format_duration(millis)),
+            None => "no write observed".into(),
+        });
+
         write!(f, " ({})", facts.join(", "))
     }
 }
@@ -119,7 +130,7 @@ mod tests {
     fn split_lists_best_description_of_each_cluster() {
         let caller = |node| ClusterDescription { members: [node].into(), ..Default::default() };
         let own = ClusterDescription { id: Some("a".into()), age_ms: Some(9_000), ..caller(1) };
-        let witness = ClusterDescription { id: Some("b".into()), ..caller(2) };
+        let witness = ClusterDescription { id: Some("000100000000000b".into()), ..caller(2) };
         let leader = ClusterDescription {
             address: Some("two\n:7600".into()),
             leader: Some(2),
@@ -136,8 +147,9 @@ mod tests {
         assert_eq!(
             describe_split(&clusters).unwrap(),
             "2 separate clusters have the same name, and share no writes or locks: a cluster with \
-             member 1 (no leader, age 9 s, no write in its log), and a cluster with member 2 (at \
-             two\\n:7600, member 2 leads, age 3 days, last write 5 min ago)"
+             member 1 (no leader, never restored or recovered, no write observed), and a cluster \
+             with member 2 (at two\\n:7600, member 2 leads, restored or recovered once, \
+             last write 5 min ago)"
         );
     }
 }

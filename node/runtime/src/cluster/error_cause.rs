@@ -1,10 +1,5 @@
 //! [`ErrorCause`], which lets a program act on a member's last error without reading its text.
 
-use crate::cluster::access::AccessSummary;
-use crate::cluster::certificate::CertificateStatus;
-use crate::cluster::description::ClusterDescription;
-use crate::cluster::status::Status;
-use crate::cluster::write_health::WriteHealth;
 use serde::{Deserialize, Serialize};
 
 /// Describes [`ErrorCause::Outdated`] to operators.
@@ -30,7 +25,7 @@ pub enum ErrorCause {
     Unknown,
 }
 
-/// The cause of the `last_error` of one member in a [`Status`].
+/// The cause of the `last_error` of one member in a [`Status`](crate::Status).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MemberCause {
@@ -38,38 +33,6 @@ pub struct MemberCause {
     pub node: u64,
     /// Why the member is refused.
     pub cause: ErrorCause,
-}
-
-/// A [`Status`] with the causes of its errors and delays, for which that released type has no
-/// fields.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct StatusWithCauses {
-    /// The status of one member.
-    #[serde(flatten)]
-    pub status: Status,
-    /// One element for each member in `status` whose last error has a cause.
-    pub error_causes: Vec<MemberCause>,
-    /// The member's sync time and the state of its commits. Versions up to 0.1.3 report none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub writes: Option<WriteHealth>,
-    /// The access rules of the member's HTTP API, if it has one. Versions up to 0.1.3 report none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub access: Option<AccessSummary>,
-    /// The certificates of the member's HTTP API. Versions up to 0.1.3 report none.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub certificates: Vec<CertificateStatus>,
-    /// The member's cluster, followed by any separate ones with its name and secret. Empty before
-    /// the formation, and from versions up to 0.1.3.
-    pub clusters: Vec<ClusterDescription>,
-}
-
-impl StatusWithCauses {
-    /// Returns the cause of the last error of the member `node`.
-    #[must_use]
-    pub fn cause(&self, node: u64) -> Option<ErrorCause> {
-        self.error_causes.iter().find(|member| member.node == node).map(|member| member.cause)
-    }
 }
 
 /// Explains the refusal of an outdated member, and names the version that it needs.

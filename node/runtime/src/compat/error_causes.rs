@@ -6,6 +6,7 @@ use crate::cluster::status::{MemberStatus, Status};
 
 impl MemberCause {
     /// Returns the causes of the errors in a status that came without them.
+    #[doc(hidden)]
     #[must_use]
     pub fn infer_all(status: &Status) -> Vec<Self> {
         // The member's own row has a problem of its state machine, in the application's words.

@@ -15,16 +15,14 @@
 //!
 //! Since 0.1.4, the response to a status call may end with a trailer:
 //! `255 │ causes of errors │ health of writes │ optional summary of access rules │ certificates │
-//! clusters │ ignored`. An older version still decodes such a status, but not its URL.
+//! clusters │ since 0.1.5, optional error of a reload │ ignored`. An older version still decodes
+//! such a status, but not its URL.
 
-use crate::cluster::access::AccessSummary;
 use crate::cluster::capabilities::{Capabilities, Capability};
-use crate::cluster::certificate::CertificateStatus;
-use crate::cluster::description::ClusterDescription;
-use crate::cluster::error_cause::{MemberCause, StatusWithCauses};
+use crate::cluster::certificate::REPORTED_CERTIFICATES_MAX;
+use crate::cluster::error_cause::MemberCause;
 use crate::cluster::identity::Identity;
-use crate::cluster::status::Status;
-use crate::cluster::write_health::WriteHealth;
+use crate::cluster::report::MemberReport;
 use bytes::Bytes;
 use holm_state::extension::Extension;
 use serde::Serialize;
@@ -80,6 +78,7 @@ impl From<Capability> for Capabilities {
             | Capability::RefusesVoters => RELEASE_0_1_3,
             Capability::ErrorCauses
             | Capability::InitialVersion
+            | Capability::StagedRestores
             | Capability::UnorderedFingerprints => RELEASE_0_1_4,
         }
     }
@@ -99,7 +98,7 @@ pub(crate) fn encode_capabilities(own: Capabilities, voters: &[AgedConfirmation]
 pub(crate) fn decode_capabilities(response: &[u8]) -> (Capabilities, Vec<AgedConfirmation>) {
     // A release without maintenance calls responds with its status.
     let Some((version, is_automatic)) = decode_response(response) else {
-        let extension = decode_status(response).map_or(0, |response| response.extension);
+        let extension = decode_report(response).map_or(0, |(_, extension)| extension);
         return (Capabilities::from_extension(extension), Vec::new());
     };
 
@@ -129,74 +128,52 @@ pub(crate) fn decode_response<T: DeserializeOwned>(response: &[u8]) -> Option<T>
     postcard::from_bytes(response.strip_prefix(&[RESPONSE_TAG])?).ok()
 }
 
-/// The response to a status call.
-pub(crate) struct StatusResponse<'a> {
-    pub(crate) status: StatusWithCauses,
-    extension: u8,
-    /// Empty if the member has no web page.
-    pub(crate) page_url: &'a str,
-}
-
-/// The fields that follow the URL in the response to a status call.
-#[derive(Clone, Copy, Serialize)]
-pub(crate) struct StatusTrailer<'a> {
-    pub(crate) error_causes: &'a [MemberCause],
-    pub(crate) writes: WriteHealth,
-    pub(crate) access: Option<&'a AccessSummary>,
-    pub(crate) certificates: &'a [CertificateStatus],
-    pub(crate) clusters: &'a [ClusterDescription],
-}
-
 /// Encodes the response to a status call, from which 0.1.1 and 0.1.2 also learn the extension (the
-/// level of store commands). With a `trailer`, versions before 0.1.4 can't read `page_url`.
-pub(crate) fn encode_status(
-    status: &Status,
-    page_url: &str,
-    trailer: Option<StatusTrailer<'_>>,
-) -> Bytes {
-    let bytes = postcard::to_stdvec(&(status, Extension::NEWEST as u8));
+/// level of store commands).
+pub(crate) fn encode_status(report: &MemberReport) -> Vec<u8> {
+    let bytes = postcard::to_stdvec(&(&report.status, Extension::NEWEST as u8));
     let mut bytes = bytes.expect("a status is always serializable");
-    bytes.extend_from_slice(page_url.as_bytes());
-
-    if let Some(trailer) = trailer {
-        bytes.push(URL_END);
-        bytes = postcard::to_extend(&trailer, bytes).expect("a trailer is always serializable");
-    }
-    bytes.into()
+    bytes.extend_from_slice(report.page_url.as_bytes());
+    bytes
 }
 
-/// Decodes any release's response to a status call.
-pub(crate) fn decode_status(response: &[u8]) -> Option<StatusResponse<'_>> {
+/// Like [`encode_status`], with the trailer. Versions before 0.1.4 then can't read the URL.
+pub(crate) fn encode_report(report: &MemberReport) -> Vec<u8> {
+    let trailer = (
+        URL_END,
+        report.error_causes.as_deref().unwrap_or_default(),
+        report.writes.unwrap_or_default(),
+        &report.access,
+        &report.certificates[..report.certificates.len().min(REPORTED_CERTIFICATES_MAX)],
+        &report.clusters,
+        &report.reload_error,
+    );
+    postcard::to_extend(&trailer, encode_status(report)).expect("a trailer is always serializable")
+}
+
+/// Decodes any release's response to a status call. Returns the report and the extension.
+pub(crate) fn decode_report(response: &[u8]) -> Option<(MemberReport, u8)> {
     // The response of 0.1.0 ends after the status, and that release has extension 0.
-    let (status, trailer) = postcard::take_from_bytes(response).ok()?;
-    let (&extension, trailer) = trailer.split_first().unwrap_or((&0, &[]));
+    let (status, rest) = postcard::take_from_bytes(response).ok()?;
+    let (&extension, rest) = rest.split_first().unwrap_or((&0, &[]));
 
-    // Releases before 0.1.4 send no causes after the URL, only the texts of the errors.
-    let mut parts = trailer.splitn(2, |byte| *byte == URL_END);
-    let page_url = std::str::from_utf8(parts.next()?).unwrap_or_default();
-    let status = match parts.next() {
-        Some(mut trailer) => {
-            let error_causes = take_field(&mut trailer)?;
-            let writes = take_field(&mut trailer);
-            let access = take_field(&mut trailer).flatten();
-            let certificates = take_field(&mut trailer).unwrap_or_default();
-            let clusters = take_field(&mut trailer).unwrap_or_default();
-            StatusWithCauses { status, error_causes, writes, access, certificates, clusters }
-        }
-        None => {
-            let error_causes = MemberCause::infer_all(&status);
-            StatusWithCauses {
-                status,
-                error_causes,
-                writes: None,
-                access: None,
-                certificates: Vec::new(),
-                clusters: Vec::new(),
-            }
-        }
+    let mut parts = rest.splitn(2, |byte| *byte == URL_END);
+    let page_url = std::str::from_utf8(parts.next()?).unwrap_or_default().to_owned();
+    let trailer = &mut parts.next().unwrap_or_default();
+
+    // Releases before 0.1.4 send no causes, only the texts of the errors.
+    let report = MemberReport {
+        error_causes: take_field(trailer).or_else(|| Some(MemberCause::infer_all(&status))),
+        writes: take_field(trailer),
+        access: take_field(trailer).flatten(),
+        certificates: take_field(trailer).unwrap_or_default(),
+        clusters: take_field(trailer).unwrap_or_default(),
+        reload_error: take_field(trailer).flatten(),
+        status,
+        page_url,
+        ..MemberReport::default()
     };
-
-    Some(StatusResponse { status, extension, page_url })
+    Some((report, extension))
 }
 
 /// Decodes the next field of a trailer, and advances past it.
@@ -210,14 +187,16 @@ fn take_field<T: DeserializeOwned>(trailer: &mut &[u8]) -> Option<T> {
 mod tests {
     use super::*;
     use crate::cluster::error_cause::ErrorCause;
-    use crate::cluster::status::MemberStatus;
+    use crate::cluster::status::{MemberStatus, Status};
+    use crate::cluster::write_health::WriteHealth;
 
     #[test]
     fn text_of_error_counts_only_without_causes() {
         let last_error = Some("member 7 runs twice".into());
         let members = vec![MemberStatus { node: 7, last_error, ..MemberStatus::default() }];
         let status = Status { members, ..Status::default() };
-        let released = encode_status(&status, "http://a", None);
+        let mut report = MemberReport { page_url: "http://a".into(), ..status.into() };
+        let released = encode_status(&report);
 
         for (trailer, expected) in [
             (&[][..], Some(ErrorCause::RunsTwice)),
@@ -229,24 +208,23 @@ mod tests {
             (&[255, 1, 7, 99, 255], Some(ErrorCause::Unknown)),
         ] {
             let bytes = [&released, trailer].concat();
-            let response = decode_status(&bytes).unwrap();
-            assert_eq!(response.status.cause(7), expected, "{trailer:?}");
+            let (response, _) = decode_report(&bytes).unwrap();
+            assert_eq!(response.cause(7), expected, "{trailer:?}");
             assert_eq!(response.page_url, "http://a");
         }
 
         let causes = [MemberCause { node: 7, cause: ErrorCause::Outdated }];
         let writes =
             WriteHealth { sync_ms: 120, disk_slow: true, commit_wait_ms: 9, ..Default::default() };
-        let trailer = StatusTrailer {
-            error_causes: &causes,
-            writes,
-            access: None,
-            certificates: &[],
-            clusters: &[],
-        };
-        let current = encode_status(&status, "http://a", Some(trailer));
-        assert_eq!(current, [&released[..], &[255, 1, 7, 1, 120, 1, 9, 0, 0, 0, 0]].concat());
-        assert_eq!(decode_status(&current).unwrap().status.writes, Some(writes));
+        report.error_causes = Some(causes.into());
+        report.writes = Some(writes);
+        report.reload_error = Some("x".into());
+        let of_0_1_4 = [&released[..], &[255, 1, 7, 1, 120, 1, 9, 0, 0, 0, 0]].concat();
+        assert_eq!(decode_report(&of_0_1_4).unwrap().0.writes, Some(writes));
+
+        let current = encode_report(&report);
+        assert_eq!(current, [&of_0_1_4[..], &[1, 1, b'x']].concat());
+        assert_eq!(decode_report(&current).unwrap().0.reload_error, report.reload_error);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::cluster::error::Error;
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::StorageKind;
 use crate::cluster::problem::StateProblem;
+use crate::cluster::report::{SharedReport, StateReport};
 use crate::config::Config;
 use crate::config::environment::Environment;
 use crate::config::metrics::MetricsRecorder;
@@ -79,6 +80,7 @@ pub(crate) struct Context {
     /// The part of the system state that the applier shares with the driver and the handles.
     pub(crate) system: Arc<SharedState>,
     pub(crate) metrics: Arc<MetricsRecorder>,
+    pub(crate) report: SharedReport,
     pub(crate) schedule: Schedule,
     pub(crate) capabilities: CapabilityTable,
     pub(crate) problem: Option<StateProblem>,
@@ -141,7 +143,11 @@ impl Context {
         let ContextParts { config, env, me, boot_id, raft, transport, system, metrics } = parts;
         let (disk_events, receiver) = mpsc::unbounded_channel();
 
+        let report = SharedReport::default();
+        report.write().state = (!config.is_witness()).then(StateReport::default);
+
         let context = Self {
+            report,
             is_witness: config.is_witness(),
             schedule: Schedule::new(config.tick),
             config,

@@ -56,7 +56,7 @@ impl Driver {
             // The peers' replication progress and timeouts.
             ControlMessage::Overview(overview) => {
                 rollbacks::on_overview(&mut self.cx, from, &overview);
-                self.status.on_overview(from, overview)
+                self.overviews.on_overview(from, overview)
             }
             ControlMessage::Report(epoch, report) => {
                 rollbacks::on_report(&mut self.cx, from, epoch, report)

@@ -163,11 +163,11 @@ impl Driver {
         self.maintain_membership()?;
 
         // On the leader, send all members' match indexes to the followers.
-        self.status.broadcast_overview(&self.cx);
+        self.overviews.broadcast(&self.cx);
         if self.housekeeping.status.take_turn(&self.cx.schedule, size_factor(&self.cx)) {
             self.publish_status(None);
         }
-        self.witness.advance(&self.cx, &self.status)?;
+        self.witness.advance(&self.cx)?;
 
         // A test cluster skips ticks by its own rule, which relies on housekeeping at all others.
         if self.idle_ticks.is_some() {
@@ -203,12 +203,11 @@ impl Driver {
         // A member without entries may be about to get the leader's snapshot.
         let has_log = self.cx.raft.status_summary().committed.0 > 0;
         if self.applier.is_database_lost() && has_log {
-            let (status, _) = self.status.channels();
             // The copy must reach the local snapshot, behind which the log may be compacted, and
             // the end of a failed replay.
             let replay_end = self.applier.uncertain_replay_end().map_or(1, |end| end.0);
             let index_min = self.snapshots.index().max(replay_end);
-            self.fetcher.start(&self.cx, status.subscribe(), index_min);
+            self.fetcher.start(&self.cx, index_min);
         } else {
             self.fetcher.cancel();
         }
@@ -271,7 +270,7 @@ impl Driver {
     /// Looks for another cluster with this name and secret, and continues to form a new one.
     fn advance_formation(&mut self) -> Result<(), Stop> {
         let mismatches = self.cx.transport.take_epoch_mismatches();
-        self.split.advance(&self.cx, &mismatches);
+        self.split.advance(&self.cx, &self.overviews, &mismatches);
         if !self.restoration.is_installing() {
             self.listening.advance(&self.cx, &mut self.formation, &mismatches)?;
         }
@@ -309,7 +308,7 @@ impl Driver {
     /// Updates which peers may connect, checks whether this member has been removed, and readmits
     /// the members that have restarted without their logs.
     fn maintain_membership(&mut self) -> Result<(), Stop> {
-        self.access.advance(&mut self.cx, &self.formation, &self.status)?;
+        self.access.advance(&mut self.cx, &self.formation, &self.overviews)?;
         self.removal_check.advance(&self.cx, &self.access)?;
 
         if self.cx.is_leader()

@@ -15,18 +15,14 @@ use super::machine::snapshots::SnapshotManager;
 use super::peers::access::PeerAccess;
 use super::peers::link_monitor::LinkMonitor;
 use super::peers::negotiation::Negotiation;
-use super::peers::witness::WitnessMonitor;
-use super::report::status::StatusPublisher;
+use super::report::status::Reporter;
 use super::requests::pending::DriverRequest;
 use super::{Driver, ExternalChannels, StateMachineParts};
-use crate::cluster::fault_tolerance::Situation;
 use crate::cluster::member_info::epoch_of;
 use crate::cluster::members::IncarnationNumber;
-use crate::cluster::placement::Placement;
+use crate::cluster::report::SharedReport;
 use crate::cluster::status::Status;
-use crate::cluster::timeouts::Timeouts;
 use crate::cluster::topology::Member;
-use crate::cluster::witness::WitnessStatus;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::metrics::MetricsRecorder;
@@ -69,10 +65,7 @@ pub(crate) struct DriverHandle {
     pub(crate) metrics: Arc<MetricsRecorder>,
     pub(crate) requests: mpsc::Sender<DriverRequest>,
     pub(crate) status: watch::Receiver<Status>,
-    pub(crate) placement: watch::Receiver<Placement>,
-    pub(crate) timeouts: watch::Receiver<Timeouts>,
-    pub(crate) witness: watch::Receiver<Option<WitnessStatus>>,
-    pub(crate) situation: watch::Receiver<Option<Situation>>,
+    pub(crate) report: SharedReport,
     pub(crate) leader_changed: Arc<Notify>,
     pub(crate) system: Arc<system::SharedState>,
     pub(crate) unknown_peers: mpsc::Receiver<NonMemberRequest>,
@@ -183,43 +176,32 @@ pub(super) async fn open(
     let snapshots = SnapshotManager::new(storage.snapshots, storage.snapshot, state_kind);
 
     let (requests, inbox) = mpsc::channel(config.inbox_requests_max);
-    let (status_sender, status) = watch::channel(Status::default());
-    let (placement_sender, placement) = watch::channel(Placement::default());
-    let (timeouts_sender, timeouts) = watch::channel(Timeouts::default());
-    let (witness_sender, witness) = watch::channel(None);
-    let leader_changed = Arc::<Notify>::default();
-    let publisher =
-        StatusPublisher::new(status_sender, placement_sender, Arc::clone(&leader_changed));
-    let handle = DriverHandle {
-        founder_delay: None,
-        me,
-        stopped,
-        metrics: Arc::clone(&metrics),
-        requests,
-        status,
-        placement,
-        timeouts,
-        witness,
-        situation: publisher.monitor.situation.subscribe(),
-        leader_changed,
-        system: Arc::clone(&system),
-        unknown_peers,
-    };
-
     let context = ContextParts { config, env, me, boot_id, raft, transport, system, metrics };
     let channels = ExternalChannels { inbound, requests: inbox };
     let mut driver =
-        Driver::new(context, log, snapshots, state_machine, access, publisher, channels);
-    driver.links = LinkMonitor::start(&mut driver.cx, options, timeouts_sender);
-    driver.witness = WitnessMonitor::start(&driver.cx, &driver.status, witness_sender);
+        Driver::new(context, log, snapshots, state_machine, access, Reporter::default(), channels);
+    driver.links = LinkMonitor::start(&mut driver.cx, options);
     driver.initial_version = initial_version;
     driver.rollbacks = rollbacks;
     driver.restoration = restoration;
-    driver.fetcher.requests = Some(handle.requests.downgrade());
+    driver.fetcher.requests = Some(requests.downgrade());
     driver.negotiation = Negotiation::open(&mut driver.cx, options.capabilities)?;
 
     driver.state_monitor.advance(&mut driver.cx, &driver.applier, None);
     driver.publish_status(None);
+    let (status, leader_changed) = driver.status.channels();
+    let handle = DriverHandle {
+        founder_delay: None,
+        me,
+        stopped,
+        metrics: Arc::clone(&driver.cx.metrics),
+        requests,
+        status: status.subscribe(),
+        report: driver.cx.report.clone(),
+        leader_changed,
+        system: Arc::clone(&driver.cx.system),
+        unknown_peers,
+    };
     Ok((driver, handle))
 }
 
@@ -500,7 +482,9 @@ fn log_start(config: &Config, me: MemberId, configuration: &Configuration) {
 fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<Stop>>) {
     // Create the guard outside the task, because the task may be dropped before its first poll.
     let (status, leader_changed) = driver.status.channels();
-    let guard = StopGuard { status, leader_changed, stopped, stop: None, is_polling: false };
+    let report = driver.cx.report.clone();
+    let guard =
+        StopGuard { status, report, leader_changed, stopped, stop: None, is_polling: false };
 
     tokio::task::spawn(async move {
         // The guard is declared first, so it is dropped after the driver.
@@ -525,6 +509,7 @@ fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<S
 
 /// A guard that reports the stop reason to the node's handles when it is dropped.
 struct StopGuard {
+    report: SharedReport,
     status: watch::Sender<Status>,
     leader_changed: Arc<Notify>,
     stopped: watch::Sender<Option<Stop>>,
@@ -549,6 +534,7 @@ impl Drop for StopGuard {
                 status.role = "stopped".into();
                 status.leader = None;
                 status.stopped.get_or_insert_with(|| reason.into());
+                self.report.write().status.clone_from(status);
             });
             stop
         });

@@ -55,7 +55,7 @@ impl Driver {
                 self.rpc.on_service_response(&self.cx, id, response)
             }
             DriverRequest::Members { reply } => {
-                let _ = reply.send(self.status.members(&self.cx));
+                let _ = reply.send(self.status.members(&self.cx, &self.overviews));
             }
             DriverRequest::RefreshStatus(reply) => {
                 self.refresh_status();

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod maintenance;
 pub(crate) mod membership;
+mod reports;
 pub(crate) mod requirements;
 pub(crate) mod store_limits;
 pub(crate) mod verify;

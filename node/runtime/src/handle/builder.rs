@@ -9,10 +9,10 @@ use crate::config::environment::Environment;
 use crate::driver::open::{BootstrapPolicy, DriverHandle, ReplicaFactory, start};
 use crate::driver::requests::memory_budget::MemoryBudget;
 use crate::driver::{DriverOptions, UnknownDatabase};
-use crate::handle::admin::backup::BackupState;
 use crate::handle::admin::maintenance::spawn_maintenance;
 use crate::handle::admin::requirements::upgrade_in_background;
 use crate::handle::join::server::JoinServer;
+use crate::handle::member::BackupState;
 use crate::handle::member::Shared;
 use crate::handle::member::deadline::Settings;
 use crate::handle::member::machine::Machine;
@@ -345,10 +345,7 @@ impl StartOptions {
             me,
             requests,
             status,
-            placement,
-            timeouts,
-            witness,
-            situation,
+            report,
             stopped,
             leader_changed,
             system,
@@ -365,10 +362,7 @@ impl StartOptions {
             machine: self.machine,
             listens_until: founder_delay.map(|delay| Instant::now() + delay),
             status,
-            placement,
-            timeouts,
-            witness,
-            situation,
+            report,
             stopped,
             leader_changed,
             clock,
@@ -378,6 +372,7 @@ impl StartOptions {
             backups,
             watch_budget: MemoryBudget::new(Limit::Watches, watches_max),
             no_old_member_until_ms: Arc::default(),
+            baselines: Arc::default(),
             metrics,
         };
         let node = Handle { requests, settings, shared: Arc::new(shared) };
@@ -387,9 +382,7 @@ impl StartOptions {
         if let Some(limit) = store_bytes_max.filter(|_| !node.is_witness()) {
             spawn_limit_monitor(&node, limit);
         }
-        if let Some(name) = self.build_name {
-            node.system.build_name.get_or_init(|| name);
-        }
+        node.set_build_name(self.build_name.as_deref());
         spawn_maintenance(&node).await;
         Ok(node)
     }

@@ -5,19 +5,14 @@
 //! multi-step HTTP requests idempotent. A record is retained as long as an idempotency key.
 
 use crate::StateMachine;
-use crate::cluster::control::Call;
 use crate::cluster::error::Error;
-use crate::cluster::error_cause::StatusWithCauses;
 use crate::cluster::members::{Attempt, Change, ChangeOptions, MembershipError};
 use crate::compat::records::{PutOutcome, RecordKey};
-use crate::compat::releases::decode_status;
 use crate::config::environment::Clock;
 use crate::config::metrics::Distribution;
-use crate::driver::CallError;
-use crate::driver::DriverRequest;
 use crate::handle::member::deadline::Deadline;
 use crate::handle::read::Consistency;
-use crate::handle::{Handle, Node, RpcError, check_size};
+use crate::handle::{Handle, Node, check_size};
 use crate::state::envelope::{Body, Dedup, IdempotencyKey};
 use crate::state::replica;
 use crate::state::system::{Command, SharedState};
@@ -27,11 +22,6 @@ use holm_state::digest;
 use holm_state::usage::LimitCause;
 use holm_transport::Secret;
 use orion::hazardous::aead::xchacha20poly1305::{Nonce, SecretKey, XChaCha20Poly1305};
-use std::time::Duration;
-use tokio::sync::oneshot;
-
-/// The longest wait for the driver to refresh the status.
-const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
@@ -121,53 +111,6 @@ impl Handle {
     ) -> Result<Index, MembershipError> {
         let expect = options.expect.unwrap_or(original_index);
         self.request_change(change, options, expect, Attempt::Retry).await
-    }
-
-    /// Updates the status if it is more than a second old, as on an idle member of a large cluster.
-    pub async fn refresh_status(&self) {
-        // The last status of a member that is stopped or overloaded is better than none.
-        let (reply, response) = oneshot::channel();
-        if self.send_request(DriverRequest::RefreshStatus(reply)).is_ok() {
-            let _ = tokio::time::timeout(REFRESH_TIMEOUT, response).await;
-        }
-    }
-
-    /// Like [`status_now`](Node::status_now), with the causes of the errors.
-    pub fn status_with_causes(&self) -> StatusWithCauses {
-        let status = self.status.borrow();
-        let error_causes = self.system.error_causes().clone();
-        let writes = Some(*self.system.write_health());
-        let clusters = self.system.clusters().clone();
-        let access = self.system.access_summary();
-        let certificates = self.system.certificates().clone();
-        StatusWithCauses {
-            status: status.clone(),
-            error_causes,
-            writes,
-            access,
-            certificates,
-            clusters,
-        }
-    }
-
-    /// Requests the status of the member `to` and the URL of its web page, which is empty if the
-    /// member has no page. The error is a message for operators.
-    pub async fn remote_status(
-        &self,
-        to: u64,
-        timeout: Duration,
-    ) -> Result<(StatusWithCauses, String), String> {
-        let response = self.send_call(Call::Status, to, timeout).await;
-        let response = response.map_err(|failure| match failure {
-            RpcError::Refused(CallError::Unreachable) => "it is not connected".to_owned(),
-            RpcError::Refused(_) => {
-                "the request was not sent because too many calls are pending".to_owned()
-            }
-            RpcError::Unknown => format!("it did not respond within {timeout:?}"),
-        })?;
-
-        let response = decode_status(&response).ok_or("it runs another version of holm")?;
-        Ok((response.status, response.page_url.to_owned()))
     }
 
     /// Stores `value` as a record (a replicated write-once value) under `name`, unless a record
@@ -266,6 +209,7 @@ mod tests {
     use crate::driver::OUTGOING_CALLS_MAX;
     use crate::testing::Cluster;
     use holm_store::store::{Command, Store};
+    use std::time::Duration;
 
     /// A stale last index in the status would look like a reverted disk.
     #[tokio::test(start_paused = true)]
@@ -274,8 +218,8 @@ mod tests {
         for _ in 0..20 {
             let delete = Command::Delete { key: "key".into(), expect: None };
             let index = cluster[1].propose(delete).await.unwrap().index.0;
-            let (StatusWithCauses { status, .. }, _) =
-                cluster[1].handle.remote_status(2, Duration::from_secs(60)).await.unwrap();
+            let status =
+                cluster[1].handle.peer_report(2, Duration::from_secs(60)).await.unwrap().status;
             assert!(status.last >= index, "the log ends at {}, before {index}", status.last);
         }
     }

@@ -5,12 +5,13 @@ pub(crate) mod deadline;
 pub(crate) mod machine;
 
 use crate::StateMachine;
+use crate::cluster::diagnosis::baselines::Baselines;
 use crate::cluster::error::Error;
-use crate::cluster::fault_tolerance::{FaultTolerance, Situation};
+use crate::cluster::fault_tolerance::FaultTolerance;
 use crate::cluster::placement::Placement;
 use crate::cluster::problem::StateProblem;
+use crate::cluster::report::SharedReport;
 use crate::cluster::status::Status;
-use crate::cluster::timeouts::Timeouts;
 use crate::cluster::witness::WitnessStatus;
 use crate::config::environment::{Clock, Entropy};
 use crate::config::metrics::{Metrics, MetricsRecorder};
@@ -18,11 +19,11 @@ use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::driver::DriverRequest;
 use crate::driver::requests::memory_budget::MemoryBudget;
-use crate::handle::admin::backup::BackupState;
 use crate::handle::{Deadline, Node, RETRY_PAUSE};
 use crate::state::reply::RequestError;
 use crate::state::system;
 use deadline::Settings;
+use holm_raft_core::MemberId;
 use holm_raft_core::bug;
 use holm_raft_core::limit::{self, Limit};
 use holm_transport::KeyRing;
@@ -30,6 +31,7 @@ use machine::Machine;
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -51,10 +53,8 @@ pub struct Shared {
     /// The end of the period in which a sole founder listens for an existing cluster.
     pub(super) listens_until: Option<Instant>,
     pub(super) status: watch::Receiver<Status>,
-    pub(super) placement: watch::Receiver<Placement>,
-    pub(super) timeouts: watch::Receiver<Timeouts>,
-    pub(super) witness: watch::Receiver<Option<WitnessStatus>>,
-    pub(super) situation: watch::Receiver<Option<Situation>>,
+    pub(crate) report: SharedReport,
+    pub(super) baselines: Arc<Mutex<Baselines>>,
     pub(super) stopped: watch::Receiver<Option<Stop>>,
     /// Notified when the known leader changes or the member stops. The status channel is not used
     /// for this purpose, because the order in which a `watch` channel wakes its waiters depends on
@@ -74,6 +74,15 @@ pub struct Shared {
     /// The time on `clock` until which proposals assume that no member is older than 0.1.4.
     pub(super) no_old_member_until_ms: Arc<AtomicU64>,
     pub(crate) metrics: Arc<MetricsRecorder>,
+}
+
+/// The data that [`Node::backup`] shares between all handles to a member.
+#[derive(Debug)]
+pub(crate) struct BackupState {
+    pub(crate) cluster: String,
+    pub(crate) member: MemberId,
+    /// Limits the member to one backup at a time.
+    pub(crate) budget: Arc<MemoryBudget>,
 }
 
 impl Deref for Handle {
@@ -102,12 +111,12 @@ impl Handle {
 
     /// Implements [`Node::witness`].
     pub fn witness(&self) -> Option<WitnessStatus> {
-        *self.witness.borrow()
+        self.report.read().witness
     }
 
     /// Implements [`Node::fault_tolerance`].
     pub fn fault_tolerance(&self) -> Option<FaultTolerance> {
-        let situation = self.situation.borrow().clone()?;
+        let situation = self.report.read().situation.clone()?;
         Some(situation.with_links(&self.status_now()).fault_tolerance())
     }
 
@@ -151,7 +160,7 @@ impl Handle {
 
     /// Implements [`Node::state_problem`].
     pub fn state_problem(&self) -> Option<StateProblem> {
-        self.system.problem().clone()
+        self.report.read().state.as_ref()?.state_problem.clone()
     }
 
     /// Converts a failure to its error, which names the state machine if that is the cause.
@@ -176,7 +185,7 @@ impl Handle {
 
     /// Implements [`Node::placement`].
     pub fn placement(&self) -> Placement {
-        self.placement.borrow().clone()
+        self.report.read().placement.clone()
     }
 
     /// Implements [`Node::change_secrets`].

@@ -21,7 +21,6 @@ use std::fmt;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::thread;
@@ -316,7 +315,7 @@ impl Handle {
         /// Ordinary work can keep a state machine busy for a shorter time.
         const BUSY_MIN: Duration = Duration::from_millis(100);
 
-        let busy = Duration::from_millis(self.system.applier_busy_ms.load(Ordering::Relaxed));
+        let busy = Duration::from_millis(self.report.read().applier_busy_ms);
         match self.request_error(deadline, failure) {
             Error::Unavailable { waited } if busy > BUSY_MIN.max(waited / 2) => {
                 Error::StateUnavailable { problem: StateProblem::Stalled }

@@ -191,7 +191,7 @@ impl<S: StateMachine> Replica<S> {
         now: LogTime,
     ) -> Result<ProposalResult<S::Reply>, ReplicaError> {
         if !matches!(envelope.body, Body::System(_)) {
-            self.system.set_last_write(Some(now));
+            self.system.set_last_write(index);
         }
 
         // An extension is a command of the built-in store that is outside its `Command` enum.

@@ -264,8 +264,7 @@ impl HttpOptions {
 
     /// Returns a warning for each certificate that expires soon or is invalid.
     pub fn certificate_warnings(&self) -> Vec<String> {
-        let warnings = expiry::warnings(&self.admin.certificates.borrow(), SystemTime::now());
-        warnings.iter().map(ToString::to_string).collect()
+        expiry::warnings(&self.admin.certificates.borrow(), SystemTime::now())
     }
 
     /// Returns a builder for the member, with the options for which `Config` has no fields.

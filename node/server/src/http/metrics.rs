@@ -8,6 +8,8 @@ use crate::log;
 use crate::terminal::escape;
 use axum::http::{Method, StatusCode};
 use holm_runtime::cluster::certificate::CertificateStatus;
+use holm_runtime::cluster::diagnosis::{Diagnosis, Verdict};
+use holm_runtime::cluster::report::{MemberReport, StateReport};
 use holm_runtime::cluster::status::{DiskState, MemberStatus, Status};
 use holm_runtime::cluster::timeouts::Timeouts;
 use holm_runtime::cluster::write_health::WriteHealth;
@@ -63,53 +65,15 @@ struct RouteMetrics {
 
 /// All values that `/metrics` reports, apart from those that [`HttpMetrics`] records.
 pub(super) struct MemberMetrics<'a> {
-    pub(super) status: &'a Status,
-    pub(super) writes: WriteHealth,
-    pub(super) timeouts: &'a Timeouts,
-    pub(super) witness: Option<&'a WitnessStatus>,
-    /// The consequences of losing each site and member.
-    pub(super) losses: &'a [Loss],
-    /// The number of separate clusters with the same name and secret.
-    pub(super) other_clusters: usize,
+    pub(super) report: &'a MemberReport,
+    pub(super) diagnosis: Option<&'a Diagnosis>,
     pub(super) node_metrics: &'a Metrics,
     pub(super) proposal_latency: &'a Distribution,
     /// The number of rejected requests and connections, by limit.
     pub(super) rejections: &'a BTreeMap<&'static str, u64>,
     /// The number of detected corruptions, by file type.
     pub(super) corruptions: &'a [(&'a str, u64)],
-    pub(super) state: Option<StateHealth>,
-    pub(super) store: Option<StoreUsage>,
     pub(super) couriers: &'a [Summary],
-    pub(super) certificates: &'a [CertificateStatus],
-}
-
-/// The state machine's part of the status and the metrics.
-#[derive(Serialize)]
-pub(super) struct StateHealth {
-    pub(super) state_version: u32,
-    pub(super) supported_state_version: u32,
-    #[serde(serialize_with = "serialize_problem")]
-    pub(super) state_problem: Option<StateProblem>,
-}
-
-fn serialize_problem<S: Serializer>(
-    problem: &Option<StateProblem>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    let to_json =
-        |problem: &StateProblem| json!({ "kind": problem.kind(), "message": problem.to_string() });
-    problem.as_ref().map(to_json).serialize(serializer)
-}
-
-impl StateHealth {
-    /// Returns `None` on a witness, which runs no state machine.
-    pub(super) fn from_node(node: &Handle) -> Option<Self> {
-        (!node.is_witness()).then(|| Self {
-            state_version: node.system().version(),
-            supported_state_version: node.supported_state_version(),
-            state_problem: node.state_problem(),
-        })
-    }
 }
 
 impl HttpMetrics {
@@ -149,25 +113,30 @@ impl HttpMetrics {
 
     /// Renders all metrics of a member in the Prometheus text format.
     pub(super) fn render(&self, member: &MemberMetrics<'_>) -> String {
+        let report = member.report;
         let mut text = PrometheusWriter::default();
-        write_gauges(&mut text, member.status);
-        write_other_clusters(&mut text, member.other_clusters);
-        write_delays(&mut text, member.writes);
-        write_timeouts(&mut text, member.timeouts);
-        write_witness(&mut text, member.status, member.witness);
-        write_losses(&mut text, member.losses);
-        write_counters(&mut text, member.status, member.node_metrics);
+        write_diagnosis(&mut text, member.diagnosis);
+        write_gauges(&mut text, &report.status);
+        write_other_clusters(&mut text, report.clusters.len().saturating_sub(1));
+        write_delays(&mut text, report.writes.unwrap_or_default());
+        write_timeouts(&mut text, &report.timeouts);
+        write_witness(&mut text, &report.status, report.witness.as_ref());
+        write_losses(
+            &mut text,
+            report.fault_tolerance.as_ref().map_or(&[], |tolerance| &tolerance.losses),
+        );
+        write_counters(&mut text, &report.status, member.node_metrics);
         write_corruptions(&mut text, member.corruptions);
         write_histograms(&mut text, member.node_metrics, member.proposal_latency);
-        write_peers(&mut text, member.status, member.node_metrics);
-        write_links(&mut text, member.status);
+        write_peers(&mut text, &report.status, member.node_metrics);
+        write_links(&mut text, &report.status);
 
-        if let Some(state) = &member.state {
+        if let Some(state) = &report.state {
             write_state(&mut text, state);
         }
-        write_store(&mut text, member.store.as_ref());
+        write_store(&mut text, report.store.as_ref());
         write_couriers(&mut text, member.couriers);
-        write_certificates(&mut text, member.certificates);
+        write_certificates(&mut text, &report.certificates);
         self.write_http_metrics(&mut text, member.rejections);
 
         let help = "Log lines dropped because standard error was blocked.";
@@ -304,6 +273,33 @@ fn write_gauges(text: &mut PrometheusWriter, status: &Status) {
     }
 }
 
+/// Appends the verdict and the problems. Without a diagnosis, there are no samples.
+fn write_diagnosis(text: &mut PrometheusWriter, diagnosis: Option<&Diagnosis>) {
+    text.family("holm_verdict", "gauge", "1 for the current verdict on the cluster.");
+    if let Some(diagnosis) = diagnosis {
+        for verdict in [Verdict::Healthy, Verdict::Degraded, Verdict::Unavailable] {
+            text.sample(
+                &[("verdict", &verdict.to_string())],
+                u8::from(verdict == diagnosis.verdict),
+            );
+        }
+    }
+
+    // A series may occur only once, so equal labels are counted.
+    let mut counts: BTreeMap<_, u64> = BTreeMap::new();
+    for problem in diagnosis.iter().flat_map(|diagnosis| &diagnosis.problems) {
+        let node = problem.node.map(|node| node.to_string()).unwrap_or_default();
+        *counts
+            .entry((problem.code.to_string(), node, problem.severity.to_string()))
+            .or_default() += 1;
+    }
+
+    text.family("holm_problems", "gauge", "Current problems and warnings of the cluster.");
+    for ((code, node, severity), count) in counts {
+        text.sample(&[("code", &code), ("node", &node), ("severity", &severity)], count);
+    }
+}
+
 fn write_other_clusters(text: &mut PrometheusWriter, count: usize) {
     let help = "Separate clusters with this cluster's name and secret that the member has found.";
     text.single("holm_other_clusters", "gauge", help, count as u64);
@@ -391,7 +387,7 @@ fn write_losses(text: &mut PrometheusWriter, losses: &[Loss]) {
 }
 
 /// Appends the state machine's versions, and its current problem, if any.
-fn write_state(text: &mut PrometheusWriter, state: &StateHealth) {
+fn write_state(text: &mut PrometheusWriter, state: &StateReport) {
     text.single("holm_state_version", "gauge", "The version of the state.", state.state_version);
     let help = "The highest version of the state that this build supports.";
     text.single("holm_supported_state_version", "gauge", help, state.supported_state_version);

@@ -63,7 +63,7 @@ pub(super) async fn index(
 
     if app.pages.is_empty() {
         // The call is made for its side effect: it records the members' URLs in `app.pages`.
-        super::cluster::monitoring::collect_member_views(&app, DISCOVERY_TIMEOUT).await;
+        app.cluster_report(Some(2 * DISCOVERY_TIMEOUT)).await;
     }
 
     let policy = app.pages.content_security_policy();

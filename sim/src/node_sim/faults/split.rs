@@ -152,8 +152,7 @@ impl Nemesis {
 
     /// Checks that all members forget the cluster of a machine that is off.
     async fn check_reports_end(&self, member: &Member) {
-        let reports_split =
-            |node: AnyNode| with_node!(node, node => node.handle().system().clusters().len() > 1);
+        let reports_split = |node: AnyNode| with_node!(node, node => node.handle().with_report(|report| report.clusters.len()) > 1);
 
         // A paused member forgets nothing, and a cut link delays the last description.
         let limit = self.recovery_timeout();
@@ -194,8 +193,7 @@ fn check_description(node: &AnyNode, other: &AnyNode) {
         with_node!(other, other => (other.id(), other.handle().system().history()));
     let expected = history.map(|history| format!("{history:016x}"));
 
-    let (id, clusters) =
-        with_node!(node, node => (node.id(), node.handle().system().clusters().clone()));
+    let (id, clusters) = with_node!(node, node => (node.id(), node.report().clusters));
     let ids: BTreeSet<_> = clusters.iter().skip(1).map(|cluster| &cluster.id).collect();
     ensure(ids.contains(&expected), REPORTED, || {
         format!("member {id} does not describe the cluster of member {other_id}")

@@ -67,9 +67,7 @@ impl Nemesis {
         let id = member.node;
         let is_reported = || {
             let leader = self.leader().and_then(Member::any_node);
-            let cause = leader.and_then(
-                |node| with_node!(node, node => node.handle().status_with_causes().cause(id)),
-            );
+            let cause = leader.and_then(|node| with_node!(node, node => node.report().cause(id)));
             cause == Some(ErrorCause::Outdated)
         };
 

@@ -24,7 +24,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Requests the status and a snapshot of the member `other`.
 pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     let id = node.id();
-    let Ok((response, _)) = node.handle().remote_status(other, STATUS_TIMEOUT).await else {
+    let Ok(response) = node.handle().peer_report(other, STATUS_TIMEOUT).await else {
         let is_busy =
             [Limit::InboxRequests, Limit::OutgoingCalls].into_iter().any(limits::was_reached);
         if !Excuse::LimitReached.applies_if(is_busy) {
@@ -39,7 +39,7 @@ pub(super) async fn check_remote_calls(node: &Node<Register>, other: u64) {
     count_event("remote statuses");
 
     // During an upgrade, an older `holm status` must reach the same diagnosis from the texts.
-    ensure(response.error_causes == MemberCause::infer_all(status), REMOTE, || {
+    ensure(response.error_causes == Some(MemberCause::infer_all(status)), REMOTE, || {
         format!("the causes in the status of member {other} contradict its errors")
     });
 

@@ -1,8 +1,8 @@
 //! The section that `holm status --verbose` adds: each member's routes to its peers, a connectivity
 //! matrix, the history of link errors, the secrets in use, the key shares and the epochs.
 
-use super::diagnosis::name_members;
 use super::text::{UNKNOWN, WIDTH, append_line, append_table, append_wrapped};
+use holm_runtime::cluster::diagnosis::name_members;
 use holm_runtime::cluster::route::Route;
 use holm_runtime::cluster::status::{MemberStatus, Status};
 use holm_runtime::cluster::timeouts::Timeouts;

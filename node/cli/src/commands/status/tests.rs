@@ -1,13 +1,13 @@
 //! Tests of the text and JSON output of `holm status`, on constructed surveys.
 
-use super::diagnosis::is_unsettled;
-use super::survey::{Reporter, Survey};
+use super::survey::{list_members, parse_cluster};
 use super::text::{Detail, WIDTH, append_wrapped, format_report};
-use super::to_json;
-use crate::client::Endpoint;
+use holm_runtime::cluster::diagnosis::Survey;
 use holm_runtime::cluster::members::{IncarnationNumber, MemberRole};
+use holm_runtime::cluster::report::MemberReport;
 use holm_runtime::cluster::status::{DiskState, DiskStatus, LinksStatus, MemberStatus, Status};
 use serde_json::json;
+use std::time::UNIX_EPOCH;
 
 /// Returns the status of member `node` in a healthy cluster of `count` members that member 2 leads.
 /// Each link has errors in its history.
@@ -38,23 +38,49 @@ fn status(node: u64, count: u64) -> Status {
     }
 }
 
-fn endpoint(text: &str) -> Reporter {
-    Reporter::Endpoint(Endpoint::parse(text).expect("valid"))
+fn parse<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
+    serde_json::from_value(value).expect("valid")
 }
 
 /// Builders for the faults of a three-member cluster that is surveyed through member 1.
-impl Survey {
+#[derive(Default)]
+struct Case(Survey);
+
+impl Case {
     fn healthy() -> Self {
-        let members = (1..=3).map(|id| (Reporter::Member(id), Ok(status(id, 3)))).collect();
-        let baseline = (1..=3).map(|id| (id, status(id, 3))).collect();
-        Self { members, collector: Some(1), baseline, ..Self::default() }
+        let members = [1, 2, 3].map(|id| json!({ "node": id, "status": status(id, 3) }));
+        let cluster = parse(json!({ "asked": 1, "members": members }));
+        Self(Survey { cluster, ..Survey::default() }).with_baseline()
     }
 
-    fn with(mut self, id: usize, change: impl FnOnce(&mut Status)) -> Self {
-        if let Ok(status) = &mut self.members[id - 1].1 {
-            change(status);
+    fn with_baseline(mut self) -> Self {
+        self.0.reset_baseline();
+        self
+    }
+
+    fn report(mut self, id: usize, change: impl FnOnce(&mut MemberReport)) -> Self {
+        if let Some(report) = &mut self.0.cluster.members[id - 1].report {
+            change(report);
         }
         self
+    }
+
+    fn with(self, id: usize, change: impl FnOnce(&mut Status)) -> Self {
+        self.report(id, |report| change(&mut report.status))
+    }
+
+    fn roles(mut self, roles: [MemberRole; 3]) -> Self {
+        self.0.cluster.roles = (1..).zip(roles).collect();
+        self
+    }
+
+    fn endpoint(mut self, host: &str, status: Result<Status, String>) -> Self {
+        self.0.endpoints.push((format!("{host}:7680"), status.map(MemberReport::from)));
+        self
+    }
+
+    fn text(&self, detail: Detail) -> String {
+        format_report(&self.0, &self.0.diagnose(UNIX_EPOCH), detail)
     }
 
     fn route(self, one: usize, other: usize, route: &str) -> Self {
@@ -64,7 +90,8 @@ impl Survey {
 
     /// The member does not respond, but its links have not timed out.
     fn frozen(mut self, id: usize) -> Self {
-        self.members[id - 1].1 = Err("it did not respond within 2s".into());
+        self.0.cluster.members[id - 1] =
+            parse(json!({ "node": id, "error": "it did not respond within 2s" }));
         self
     }
 
@@ -75,12 +102,11 @@ impl Survey {
     /// Makes member 3 the witness.
     fn witness(self, state: &str, redundant: Option<bool>) -> Self {
         let report = json!({ "node": 3, "state": state, "redundant": redundant });
-        let report = serde_json::from_value(report).expect("a status");
-        Self { witness_reports: [(1, report)].into(), ..self }
+        self.report(1, |one| one.witness = parse(report))
     }
 
     fn summary(&self) -> String {
-        format_report(self, Detail::Summary)
+        self.text(Detail::Summary)
     }
 
     /// Asserts the verdict, and the start of each problem.
@@ -103,7 +129,7 @@ fn lose_leader(status: &mut Status) {
 
 #[test]
 fn healthy_summary_omits_history() {
-    let survey = Survey::healthy().with(2, |two| two.refused = [("secret".into(), 12)].into());
+    let survey = Case::healthy().with(2, |two| two.refused = [("secret".into(), 12)].into());
     let expected = "\
 cluster c is healthy: member 2 leads, 3 of 3 members up
 
@@ -113,17 +139,19 @@ MEMBER  ISLAND  ROLE      TERM  COMMIT  APPLIED  LAG  ADDRESS
 3       north   follower  3     40      40       0    only dials
 ";
     assert_eq!(survey.summary(), expected);
-    assert!(!is_unsettled(&survey));
+    assert!(!survey.0.is_unsettled());
 }
 
 /// Returns a survey in which the members have these numbers of tokens.
-fn with_tokens(counts: [u64; 3]) -> Survey {
+fn with_tokens(counts: [u64; 3]) -> Case {
     let summary = |count: u64| {
         let summary = json!({ "tokens": count, "client_certificates": false, "tls": true,
             "digest": count.to_string() });
         serde_json::from_value(summary).expect("a summary")
     };
-    Survey { access: (1..).zip(counts.map(summary)).collect(), ..Survey::healthy() }
+    (1..).zip(counts).fold(Case::healthy(), |survey, (id, count)| {
+        survey.report(id, |own| own.access = summary(count))
+    })
 }
 
 #[test]
@@ -131,14 +159,14 @@ fn open_data_member_among_secured_ones_is_a_problem() {
     with_tokens([1, 1, 0]).assert("degraded", &["clients of member 3 can read and change all"]);
     with_tokens([1, 1, 0]).witness("standby", Some(true)).assert("healthy", &[]);
     for counts in [[0; 3], [2; 3]] {
-        assert_eq!(with_tokens(counts).summary(), Survey::healthy().summary());
+        assert_eq!(with_tokens(counts).summary(), Case::healthy().summary());
     }
 }
 
 #[test]
 fn different_access_rules_are_warnings() {
-    let mut survey = with_tokens([2, 1, 2]);
-    survey.access.get_mut(&3).expect("a member").tls = false;
+    let survey =
+        with_tokens([2, 1, 2]).report(3, |own| own.access.as_mut().expect("set").tls = false);
     survey.assert("healthy", &[]);
 
     let text = survey.summary().replace("\n    ", " ");
@@ -148,7 +176,7 @@ fn different_access_rules_are_warnings() {
 
 #[test]
 fn verbose_report_adds_links_and_history() {
-    let survey = Survey::healthy().killed(3).with(1, |one| {
+    let survey = Case::healthy().killed(3).with(1, |one| {
         let [_, two, three] = &mut one.members[..] else { panic!("three members") };
         (two.round_trip_us, two.sent_bytes, two.last_error) = (Some(417), 1_234_567, None);
         three.lost = [("no_link".into(), 3), ("queue_full".into(), 2)].into();
@@ -190,24 +218,24 @@ member 1: links are encrypted, secret 5f00c0ffee
 member 2: links are encrypted, secret 5f00c0ffee, also 8a00c0ffee
 keys owned by member 1 33.3 %, 2 33.3 %, 3 33.3 %
 ";
-    assert_eq!(format_report(&survey, Detail::Verbose), expected);
+    assert_eq!(survey.text(Detail::Verbose), expected);
 }
 
 #[test]
 fn lost_quorum_or_leader_is_unavailable() {
     let (two, three) = ("member 2 is unreachable", "member 3 is unreachable");
     // Member 1 still believes in its leader.
-    let cut_off = Survey::healthy().frozen(2).frozen(3);
+    let cut_off = Case::healthy().frozen(2).frozen(3);
     cut_off.assert("unavailable", &["only 1 of 3 voters can be reached", two, three]);
     let no_leader = "a quorum of the voters is running, but has no leader";
-    Survey::healthy().killed(2).assert("unavailable", &[no_leader, two]);
-    let electing = (1..=3).fold(Survey::healthy(), |survey, id| survey.with(id, lose_leader));
+    Case::healthy().killed(2).assert("unavailable", &[no_leader, two]);
+    let electing = (1..=3).fold(Case::healthy(), |survey, id| survey.with(id, lose_leader));
     electing.assert("unavailable", &[no_leader]);
-    assert!(is_unsettled(&electing));
+    assert!(electing.0.is_unsettled());
     let full = |one: &mut Status| one.disk = DiskStatus { state: DiskState::Full, for_ms: 1500 };
     let problems = ["only 1 of 3 voters accept", three, "member 1: disk full for 1500 ms"];
-    Survey::healthy().killed(3).with(1, full).assert("unavailable", &problems);
-    let forming = Survey::healthy().killed(2).killed(3).with(1, |one| {
+    Case::healthy().killed(3).with(1, full).assert("unavailable", &problems);
+    let forming = Case::healthy().killed(2).killed(3).with(1, |one| {
         (one.formed, one.role, one.leader) = (false, "forming".into(), None);
     });
     forming.assert("unavailable", &["no member that responded belongs to a formed", two, three]);
@@ -217,7 +245,7 @@ fn lost_quorum_or_leader_is_unavailable() {
 fn stalled_majority_is_unavailable_unless_the_stall_is_short() {
     let stalled_for = |for_ms| {
         let stall = |own: &mut Status| own.disk = DiskStatus { state: DiskState::Stalled, for_ms };
-        Survey::healthy().with(1, stall).with(3, stall)
+        Case::healthy().with(1, stall).with(3, stall)
     };
 
     let problems = ["only 1 of 3 voters accept", "member 1: disk stalled", "member 3: disk"];
@@ -227,21 +255,22 @@ fn stalled_majority_is_unavailable_unless_the_stall_is_short() {
 
 #[test]
 fn waiting_leader_is_unavailable_only_without_progress() {
-    let mut survey = Survey::healthy();
-    survey.writes.entry(2).or_default().commit_wait_ms = 9_000;
+    let survey =
+        Case::healthy().report(2, |two| two.writes.get_or_insert_default().commit_wait_ms = 9_000);
     survey.assert("healthy", &[]);
-    assert!(is_unsettled(&survey));
+    assert!(survey.0.is_unsettled());
 
-    survey.writes.entry(2).or_default().commit_stalled = true;
+    let survey = survey.report(2, |two| two.writes.get_or_insert_default().commit_stalled = true);
     survey.assert("unavailable", &["no entry has committed for 9000 ms"]);
 }
 
 #[test]
 fn slow_disk_is_a_warning_with_its_sync_time() {
-    let mut survey = Survey::healthy();
-    let writes = survey.writes.entry(3).or_default();
-    writes.sync_ms = 800;
-    writes.disk_slow = true;
+    let survey = Case::healthy().report(3, |three| {
+        let writes = three.writes.get_or_insert_default();
+        writes.sync_ms = 800;
+        writes.disk_slow = true;
+    });
 
     survey.assert("healthy", &[]);
     assert!(survey.summary().contains("warning: member 3: disk slow, 800 ms per sync"));
@@ -256,7 +285,7 @@ fn distant_member_causes_a_warning_only_as_leader() {
                 peer.round_trip_us = Some(if is_far { 2_000_000 } else { 1_000 });
             }
         };
-        (1..=3).fold(Survey::healthy(), |survey, id| survey.with(id, measure)).summary()
+        (1..=3).fold(Case::healthy(), |survey, id| survey.with(id, measure)).summary()
     };
 
     let text = summary_with_distant(2);
@@ -267,16 +296,13 @@ fn distant_member_causes_a_warning_only_as_leader() {
 
 #[test]
 fn quorum_counts_voters_in_both_halves() {
-    let with_roles = |roles: [MemberRole; 3]| Survey {
-        roles: (1..).zip(roles).collect(),
-        ..Survey::healthy().killed(3)
-    };
+    let with_roles = |roles| Case::healthy().killed(3).roles(roles);
     let (voter, three) = (MemberRole::Voter, "member 3 is unreachable");
     with_roles([voter, voter, MemberRole::Learner]).assert("degraded", &[three]);
     for role in [MemberRole::Learner, MemberRole::Incoming, MemberRole::Outgoing] {
         with_roles([role, voter, voter]).assert("unavailable", &["only 1 of 2 voters", three]);
     }
-    let learner = Survey { roles: [(3, MemberRole::Learner)].into(), ..Survey::healthy() };
+    let learner = Case::healthy().roles([voter, voter, MemberRole::Learner]);
     learner.assert("healthy", &[]);
     assert!(learner.summary().contains("3       north   learner "));
 }
@@ -307,41 +333,38 @@ fn faulty_member_degrades_the_cluster() {
         ),
     ];
     for (fault, problem) in faults {
-        Survey::healthy().with(3, fault).assert("degraded", &[problem]);
+        Case::healthy().with(3, fault).assert("degraded", &[problem]);
     }
     let problem = "member 3 is unreachable: it did not respond";
-    Survey::healthy().frozen(3).assert("degraded", &[problem]);
+    Case::healthy().frozen(3).assert("degraded", &[problem]);
 }
 
 #[test]
 fn repair_at_startup_counts_no_voters() {
     let one = Status { role: "repairing".into(), leader: None, term: 9, ..status(1, 0) };
-    let mut survey = Survey { endpoints: vec![(endpoint("a"), Ok(one))], ..Survey::default() };
+    let survey = Case::default().endpoint("a", Ok(one));
     survey.assert("unavailable", &["no member that responded has opened", "member 1 has lost"]);
     assert!(!survey.summary().contains("0 of 0"));
-    survey.endpoints.push((endpoint("b"), Ok(Status { leader: None, ..status(3, 3) })));
+    let survey = survey.endpoint("b", Ok(Status { leader: None, ..status(3, 3) }));
     assert!(survey.summary().contains("2 of 3 members up"), "{}", survey.summary());
 }
 
 #[test]
 fn separate_clusters_are_the_first_problem() {
-    let report = |status: Status, ids: &[&str]| {
-        let cluster = |id| json!({ "id": id, "members": [1] });
-        (status, serde_json::from_value(ids.iter().map(cluster).collect()).expect("descriptions"))
-    };
-
-    let mut survey = Survey::healthy();
-    survey.clusters = vec![report(status(1, 3), &["a"]), report(status(2, 3), &["a"])];
+    let clusters =
+        |ids: &[&str]| parse(ids.iter().map(|id| json!({ "id": id, "members": [1] })).collect());
+    let in_first = |own: &mut MemberReport| own.clusters = clusters(&["a"]);
+    let mut survey = Case::healthy().report(1, in_first).report(2, in_first);
     survey.assert("healthy", &[]);
 
     // Only the endpoints show the split.
-    survey.endpoints.push((endpoint("b"), Ok(status(4, 4))));
-    survey.clusters.push(report(status(4, 4), &["b"]));
+    let mut four = MemberReport::from(status(4, 4));
+    four.clusters = clusters(&["b"]);
+    survey.0.endpoints.push(("b".into(), Ok(four)));
     survey.assert("degraded", &["2 separate clusters"]);
 
     // Only a member that is no endpoint knows of it.
-    let mut survey = Survey::healthy().frozen(3);
-    survey.clusters = vec![report(status(2, 3), &["a", "b"])];
+    let survey = Case::healthy().frozen(3).report(2, |two| two.clusters = clusters(&["a", "b"]));
     survey.assert("degraded", &["2 separate clusters", "member 3 is unreachable"]);
 }
 
@@ -352,9 +375,9 @@ fn hints_for_wiped_members_need_no_quorum() {
         own.formed = false;
         own.leader = None;
     };
-    let says = |survey: &Survey, text| survey.summary().replace("\n    ", " ").contains(text);
+    let says = |survey: &Case, text| survey.summary().replace("\n    ", " ").contains(text);
 
-    let survey = Survey::healthy().with(3, wipe);
+    let survey = Case::healthy().with(3, wipe);
     assert!(says(&survey, "holm members replace 3"));
 
     let survey = survey.with(2, wipe).with(1, lose_leader);
@@ -366,18 +389,18 @@ fn hints_for_wiped_members_need_no_quorum() {
 
 #[test]
 fn first_epoch_of_old_member_is_healthy() {
-    let survey = Survey::healthy().with(3, |old| old.epoch = Some("00003fa2c1d05b7e".into()));
+    let survey = Case::healthy().with(3, |old| old.epoch = Some("00003fa2c1d05b7e".into()));
     survey.assert("healthy", &[]);
 }
 
 #[test]
 fn lag_counts_if_large_or_stuck() {
-    let mut survey = Survey::healthy().with(3, |three| three.applied = 30);
-    survey.baseline.get_mut(&3).expect("listed").applied = 20;
+    let earlier = Case::healthy().with(3, |three| three.applied = 20).with_baseline();
+    let survey = earlier.with(3, |three| three.applied = 30);
     survey.assert("healthy", &[]);
-    survey.baseline.get_mut(&3).expect("listed").applied = 30;
+    let survey = survey.with_baseline();
     survey.assert("degraded", &["member 3 is 10 entries behind, and applied none during"]);
-    let survey = Survey::healthy().with(1, |one| one.applied = 20_000);
+    let survey = Case::healthy().with(1, |one| one.applied = 20_000);
     let survey = survey.with(2, |two| (two.commit, two.applied) = (20_040, 20_040));
     survey.assert("degraded", &["member 3 is 20000 entries behind"]);
 }
@@ -387,10 +410,10 @@ fn filling_store_warns_then_degrades() {
     let with_mib = |mib: u64| {
         let store =
             json!({ "keys": 1, "bytes": mib << 20, "limit_bytes": 100 << 20, "limit_node": 2 });
-        Survey { store: serde_json::from_value(store).expect("valid"), ..Survey::healthy() }
+        Case::healthy().report(1, |one| one.store = parse(store))
     };
-    assert_eq!(with_mib(79).summary(), Survey::healthy().summary());
-    assert!(format_report(&with_mib(79), Detail::Verbose).contains("the store is 79 % full"));
+    assert_eq!(with_mib(79).summary(), Case::healthy().summary());
+    assert!(with_mib(79).text(Detail::Verbose).contains("the store is 79 % full"));
     with_mib(80).assert("healthy", &[]);
     let warning = "warning: the store is 80 % full (80.0 MiB of 100.0 MiB, the limit of member 2)";
     assert!(with_mib(80).summary().contains(warning), "{}", with_mib(80).summary());
@@ -399,12 +422,12 @@ fn filling_store_warns_then_degrades() {
 
 #[test]
 fn relays_are_normal_only_between_islands() {
-    let relayed = || Survey::healthy().route(1, 3, "via 2");
+    let relayed = || Case::healthy().route(1, 3, "via 2");
     relayed().assert("degraded", &["member 3 reaches member 1 only via 2"]);
     let move_three = |own: &mut Status| own.members[2].island = "south".into();
     (1..=3).fold(relayed(), |survey, id| survey.with(id, move_three)).assert("healthy", &[]);
     let problems = ["member 3 is connected, but", "member 1 has no route to member 3"];
-    Survey::healthy().route(1, 3, NO_ROUTE).frozen(3).assert("degraded", &problems);
+    Case::healthy().route(1, 3, NO_ROUTE).frozen(3).assert("degraded", &problems);
 }
 
 #[test]
@@ -412,40 +435,39 @@ fn partitioned_endpoint_is_reported() {
     let mut three = status(3, 3);
     lose_leader(&mut three);
     three.members[..2].iter_mut().for_each(|member| member.reached = NO_ROUTE.into());
-    let survey = Survey { endpoints: vec![(endpoint("c"), Ok(three))], ..Survey::healthy() };
+    let survey = Case::healthy().endpoint("c", Ok(three));
     let problems = ["member 3 does not follow", "member 3 has no route to members 1, 2"];
     survey.killed(3).assert("degraded", &problems);
 }
 
 #[test]
 fn second_process_counts_while_refused() {
-    let mut survey = Survey::healthy().with(1, |one| {
+    let survey = Case::healthy().with(1, |one| {
         one.refused = [("runs_twice".into(), 5)].into();
         one.members[2].last_error = Some("member 3 runs twice".into());
     });
     survey.assert("degraded", &["member 3 runs twice"]);
-    survey.baseline.get_mut(&1).expect("listed").refused = [("runs_twice".into(), 5)].into();
+    let survey = survey.with_baseline();
     survey.assert("healthy", &[]);
-    assert!(is_unsettled(&survey), "the count may rise");
+    assert!(survey.0.is_unsettled(), "the count may rise");
 }
 
 #[test]
 fn wrong_endpoints_are_reported() {
-    let endpoints = vec![
-        (endpoint("a"), Ok(Status { incarnation: IncarnationNumber(7), ..status(1, 3) })),
-        (endpoint("b"), Ok(Status { cluster: "other".into(), term: 9, ..status(2, 3) })),
-        (endpoint("c"), Err("gone".into())),
-        (endpoint("d"), Ok(Status { leader: None, ..status(4, 3) })),
-    ];
+    let survey = Case::healthy()
+        .endpoint("a", Ok(Status { incarnation: IncarnationNumber(7), ..status(1, 3) }))
+        .endpoint("b", Ok(Status { cluster: "other".into(), term: 9, ..status(2, 3) }))
+        .endpoint("c", Err("gone".into()))
+        .endpoint("d", Ok(Status { leader: None, ..status(4, 3) }));
     let problems = [
         "member 4 is not in the cluster",
         "a:7680 is member 1 of another cluster",
         "b:7680 is member 2 of another cluster, named other",
         "c:7680 did not respond: gone",
     ];
-    Survey { endpoints, ..Survey::healthy() }.assert("degraded", &problems);
+    survey.assert("degraded", &problems);
     // Without the members' statuses, one endpoint proves nothing about the others.
-    let alone = Survey { endpoints: vec![(endpoint("b"), Ok(status(2, 3)))], ..Survey::default() };
+    let alone = Case::default().endpoint("b", Ok(status(2, 3)));
     alone.assert("degraded", &["member 1 is connected, but", "member 3 is connected, but"]);
 }
 
@@ -458,8 +480,8 @@ fn names_from_the_cluster_are_escaped() {
         (member.island, member.address) = (text(), Some(text()));
         (member.last_error, member.reached) = (Some(text()), format!("via {}", text()));
     }
-    let endpoints = vec![(endpoint("a"), Ok(own)), (endpoint("b"), Err(text()))];
-    let report = format_report(&Survey { endpoints, ..Survey::default() }, Detail::Verbose);
+    let survey = Case::default().endpoint("a", Ok(own)).endpoint("b", Err(text()));
+    let report = survey.text(Detail::Verbose);
     assert!(report.contains("forged") && report.is_ascii(), "{report}");
     assert!(!report.contains("\nforged") && !report.contains('\x1b'), "{report}");
 }
@@ -473,8 +495,8 @@ fn large_cluster_fits_80_columns() {
         (member.sent_bytes, member.round_trip_us) = (u64::MAX, Some(9_999_999));
     }
     one.secrets = (0..8).map(|number| format!("{number:016x}")).collect();
-    let survey = Survey { endpoints: vec![(endpoint("a"), Ok(one))], ..Survey::default() };
-    let report = format_report(&survey, Detail::Verbose);
+    let survey = Case::default().endpoint("a", Ok(one));
+    let report = survey.text(Detail::Verbose);
     let long: Vec<_> = report.lines().filter(|line| line.chars().count() > WIDTH).collect();
     assert!(long.is_empty(), "{long:#?}");
     let heads: Vec<_> = report.lines().filter(|line| line.starts_with("FROM\\TO")).collect();
@@ -486,15 +508,15 @@ fn large_cluster_fits_80_columns() {
 #[test]
 fn single_member_has_no_link_table() {
     let own = Status { role: "leader".into(), leader: Some(1), secrets: vec![], ..status(1, 1) };
-    let survey = Survey { endpoints: vec![(endpoint("a"), Ok(own))], ..Survey::default() };
+    let survey = Case::default().endpoint("a", Ok(own));
     let details = "\nmember 1: links are insecure\nkeys owned by member 1 33.3 %\n";
-    assert_eq!(format_report(&survey, Detail::Verbose), survey.summary() + details);
+    assert_eq!(survey.text(Detail::Verbose), survey.summary() + details);
 }
 
 #[test]
 fn epochs_are_shown_after_recovery() {
-    let survey = Survey::healthy().with(2, |two| two.epoch = Some("0001c0ffee000000".into()));
-    let report = format_report(&survey, Detail::Verbose);
+    let survey = Case::healthy().with(2, |two| two.epoch = Some("0001c0ffee000000".into()));
+    let report = survey.text(Detail::Verbose);
     let expected = "epoch 0000000000000000: members 1, 3\nepoch 0001c0ffee000000: member 2\n";
     assert!(report.ends_with(expected), "{report}");
 }
@@ -510,47 +532,55 @@ fn wrapping_keeps_words_and_commands() {
 }
 
 #[test]
-fn json_names_each_endpoint_or_member() {
-    let views = [
-        (endpoint("a"), Ok(status(2, 3))),
-        (endpoint("b"), Err("gone".into())),
-        (Reporter::Member(2), Err("it is not connected".into())),
-    ];
-    let (timeouts, mut with_timeouts) = (holm_runtime::Timeouts::default(), json!(status(2, 3)));
-    with_timeouts["timeouts"] = json!(timeouts);
-    with_timeouts["error_causes"] = json!([]);
-    let expected = json!([
-        { "endpoint": "a:7680", "status": with_timeouts },
-        { "endpoint": "b:7680", "error": "gone" },
-        { "member": 2, "error": "it is not connected" },
-    ]);
-    let endpoint_timeouts = [(2, timeouts)].into();
-    let survey = Survey { endpoints: views.into(), endpoint_timeouts, ..Survey::default() };
-    assert_eq!(to_json(&survey), expected);
+fn response_of_older_collector_is_completed() {
     let witness = json!({ "node": 3, "state": "standby", "redundant": true });
-    let survey = Survey::healthy().witness("standby", Some(true));
-    assert_eq!(to_json(&survey)[1]["status"]["witness"], witness);
+    let members = json!([{ "node": 1, "status": status(1, 3) }, { "node": 2, "error": "gone" }]);
+    let mut body = json!({ "asked": 1, "members": members, "witness": witness });
+
+    let cluster = parse_cluster(&mut body).expect("valid");
+    assert_eq!(json!(cluster.member(1).expect("it has responded").witness), witness);
+
+    let mut one = json!(status(1, 3));
+    one["witness"] = witness;
+    one["error_causes"] = json!([]);
+    let expected = [json!({ "member": 1, "status": one }), json!({ "member": 2, "error": "gone" })];
+    assert_eq!(list_members(&body, &cluster), expected);
+}
+
+#[test]
+fn problems_have_codes_and_members() {
+    let codes = |survey: Case| {
+        let diagnosis = survey.0.diagnose(UNIX_EPOCH);
+        let codes: Vec<_> =
+            diagnosis.problems.iter().map(|problem| (problem.code, problem.node)).collect();
+        json!([diagnosis.verdict, codes])
+    };
+
+    let survey = Case::healthy().killed(3).report(2, |two| two.reload_error = Some("x".into()));
+    assert_eq!(codes(survey), json!(["degraded", [["unreachable", 3], ["reload_rejected", 2]]]));
+
+    let survey = Case::default().endpoint("a", Err("gone".into()));
+    assert_eq!(codes(survey), json!(["unavailable", [["endpoint", null]]]));
 }
 
 #[test]
 fn active_witness_degrades_and_warns() {
-    let standby = Survey::healthy().witness("standby", Some(true));
+    let standby = Case::healthy().witness("standby", Some(true));
     standby.assert("healthy", &[]);
     let text = standby.summary();
     assert!(text.contains("\nmember 3 is the witness, and is on standby\n"), "{text}");
     assert!(text.contains("north   witness ") && !text.contains("warning"), "{text}");
-    let catching_up = Survey::healthy().witness("active", Some(false));
+    let catching_up = Case::healthy().witness("active", Some(false));
     catching_up.assert("degraded", &["too few data voters"]);
-    assert!(is_unsettled(&catching_up) && !is_unsettled(&standby));
-    assert!(is_unsettled(&Survey::healthy().witness("unknown", None)));
+    assert!(catching_up.0.is_unsettled() && !standby.0.is_unsettled());
+    assert!(Case::healthy().witness("unknown", None).0.is_unsettled());
     assert!(catching_up.summary().contains("warning: recent writes exist at one site only"));
 }
 
 #[test]
 fn fatal_loss_degrades_only_cluster_with_witness() {
     let report = json!({ "losses": [], "warnings": ["a site is too large; balance the sites"] });
-    let survey =
-        Survey { fault_tolerance: serde_json::from_value(report).ok(), ..Survey::healthy() };
+    let survey = Case::healthy().report(1, |one| one.fault_tolerance = parse(report));
     survey.assert("healthy", &[]);
     assert!(survey.summary().contains("warning: a site is too large"));
     survey.witness("standby", Some(true)).assert("degraded", &["not every site may fail"]);
@@ -559,14 +589,14 @@ fn fatal_loss_degrades_only_cluster_with_witness() {
 #[test]
 fn emptied_member_is_no_part_of_quorum() {
     let empty = |it: &mut Status| (it.role, it.leader, it.formed) = ("waiting".into(), None, false);
-    let survey = Survey::healthy().killed(2).with(1, lose_leader).with(3, empty);
+    let survey = Case::healthy().killed(2).with(1, lose_leader).with(3, empty);
     survey.assert("unavailable", &["only 1 of 3 voters", "member 2 is unreach", "member 3"]);
 }
 
 #[test]
 fn reverted_witness_is_not_restored() {
     let error = Some("has lost data that it acknowledged".into());
-    let survey = Survey::healthy().with(1, |one| one.members[2].last_error = error);
+    let survey = Case::healthy().with(1, |one| one.members[2].last_error = error);
     assert!(survey.summary().contains("hint: start it on the newest copy"));
     assert!(survey.witness("unknown", None).summary().contains("hint: never restore a witness"));
 }
@@ -574,7 +604,7 @@ fn reverted_witness_is_not_restored() {
 #[test]
 fn witness_ahead_explains_missing_leader() {
     let survey = |last| {
-        let survey = Survey::healthy().witness("unknown", None).killed(2).with(1, lose_leader);
+        let survey = Case::healthy().witness("unknown", None).killed(2).with(1, lose_leader);
         survey.with(3, |witness| (witness.leader, witness.last) = (None, last))
     };
     survey(9).assert("unavailable", &["the running members lack log", "member 2 is unreach"]);
@@ -584,10 +614,11 @@ fn witness_ahead_explains_missing_leader() {
 #[test]
 fn other_program_degrades_but_held_upgrade_warns() {
     let error = "it runs a, not b; run the same program on all data members".to_owned();
-    let survey = Survey::healthy().with(2, |two| two.members[2].last_error = Some(error));
+    let survey = Case::healthy().with(2, |two| two.members[2].last_error = Some(error));
     survey.assert("degraded", &["member 3 is refused: it runs a, not b"]);
     let versions = json!({ "state_version": 4, "members": [{ "node": 3, "holds_back": "a; b" }] });
-    let survey = Survey { versions: serde_json::from_value(versions).ok(), ..Survey::healthy() };
+    let mut survey = Case::healthy();
+    survey.0.cluster.versions = parse(versions);
     survey.assert("healthy", &[]);
     assert!(survey.summary().ends_with("4\nmember 3: unknown build\n\nwarning: a\nhint: b\n"));
 }
@@ -596,10 +627,8 @@ fn other_program_degrades_but_held_upgrade_warns() {
 fn reported_causes_override_the_wording() {
     let survey = |error: &str, causes| {
         let survey =
-            Survey::healthy().with(2, |leader| leader.members[2].last_error = Some(error.into()));
-        let causes = serde_json::from_value(causes).expect("a list of causes");
-        let status = survey.statuses()[&2].clone();
-        Survey { error_causes: vec![(status, causes)], ..survey }
+            Case::healthy().with(2, |leader| leader.members[2].last_error = Some(error.into()));
+        survey.report(2, |leader| leader.error_causes = parse(causes))
     };
     let reworded = |cause| survey("new words; a hint", json!([{ "node": 3, "cause": cause }]));
 
@@ -609,14 +638,8 @@ fn reported_causes_override_the_wording() {
     reworded("of_a_later_version").assert("degraded", &["member 3 is refused: new words"]);
 
     let count_clone = |leader: &mut Status| leader.refused = [("runs_twice".into(), 1)].into();
-    let mut cloned = reworded("runs_twice").with(2, count_clone);
-    count_clone(&mut cloned.error_causes[0].0);
+    let cloned = reworded("runs_twice").with(2, count_clone);
     cloned.assert("degraded", &["member 3 runs twice"]);
-
-    // The causes of one status say nothing about another status of that member.
-    reworded("outdated")
-        .with(2, |leader| leader.members[2].last_error = Some("timed out".into()))
-        .assert("healthy", &[]);
 
     survey("a proxy has lost data that it acknowledged", json!([])).assert("healthy", &[]);
 }

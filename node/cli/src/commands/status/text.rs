@@ -1,15 +1,13 @@
 //! The text output of `holm status`: the verdict, the member table and the problems.
 
 use super::details::{format_details, format_timeouts};
-use super::diagnosis::{
-    Cluster, Problem, Severity, Verdict, describe_store, find_certificate_problems,
-    find_endpoint_errors, name_members,
+use holm_runtime::cluster::diagnosis::{
+    Cluster, Diagnosis, Problem, Severity, Survey, Verdict, describe_store, name_members,
 };
-use super::survey::Survey;
 use holm_runtime::cluster::members::MemberRole;
 use holm_runtime::cluster::status::Role;
 use holm_runtime::handle::Versions;
-use holm_runtime::{Loss, WitnessState, WitnessStatus};
+use holm_runtime::{Loss, Timeouts, WitnessState, WitnessStatus};
 use holm_server::terminal::{align_columns, escape};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,17 +28,14 @@ pub(super) enum Detail {
 
 /// Formats the output of `holm status` from the members' reports in `survey`. If no member has
 /// responded, the output has only the problems of the endpoints and the client's certificates.
-pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
+pub(super) fn format_report(survey: &Survey, diagnosis: &Diagnosis, detail: Detail) -> String {
     let mut text = String::new();
     let Some(cluster) = Cluster::new(survey) else {
-        let mut problems = find_endpoint_errors(survey);
-        problems.extend(find_certificate_problems(survey));
-        append_problems(&mut text, &problems);
+        append_problems(&mut text, &diagnosis.problems);
         return text;
     };
 
-    let (verdict, problems) = cluster.diagnose();
-    append_wrapped(&mut text, &format_verdict(&cluster, verdict));
+    append_wrapped(&mut text, &format_verdict(&cluster, diagnosis.verdict));
     if let Some(witness) = cluster.witness() {
         append_wrapped(&mut text, &describe_witness(witness));
     }
@@ -52,12 +47,13 @@ pub(super) fn format_report(survey: &Survey, detail: Detail) -> String {
     let responding =
         survey.member_versions().filter(|member| cluster.statuses.contains_key(&member.node));
     let is_mixed = responding.map(|member| &member.build).collect::<BTreeSet<_>>().len() > 1;
-    let shows_versions = is_mixed || survey.store.is_none() || detail == Detail::Verbose;
-    if shows_versions && let Some(versions) = &survey.versions {
+    let has_store = survey.collector().is_some_and(|report| report.store.is_some());
+    let shows_versions = is_mixed || !has_store || detail == Detail::Verbose;
+    if shows_versions && let Some(versions) = &survey.cluster.versions {
         append_versions(&mut text, versions);
     }
 
-    append_problems(&mut text, &problems);
+    append_problems(&mut text, &diagnosis.problems);
 
     if detail == Detail::Verbose {
         append_verbose_section(&mut text, survey, &cluster);
@@ -79,24 +75,21 @@ fn append_member_table(text: &mut String, cluster: &Cluster<'_>) {
 /// reported by the member that has collected the statuses.
 fn append_verbose_section(text: &mut String, survey: &Survey, cluster: &Cluster<'_>) {
     text.push_str(&format_details(&cluster.statuses, cluster.latest));
-    if let Some((id, timeouts)) = survey.collector.zip(survey.timeouts.as_ref()) {
-        text.push_str(&format_timeouts(id, timeouts));
+
+    let Some(collector) = survey.collector() else { return };
+    if collector.timeouts != Timeouts::default() {
+        text.push_str(&format_timeouts(collector.status.node, &collector.timeouts));
     }
-    if let Some(fault_tolerance) = &survey.fault_tolerance {
+    if let Some(fault_tolerance) = &collector.fault_tolerance {
         append_losses(text, &fault_tolerance.losses);
     }
-    if let Some(store) = &survey.store {
+    if let Some(store) = &collector.store {
         append_wrapped(text, &describe_store(store));
     }
 }
 
 fn format_verdict(cluster: &Cluster<'_>, verdict: Verdict) -> String {
     let latest = cluster.latest;
-    let state = match verdict {
-        Verdict::Healthy => "healthy",
-        Verdict::Degraded => "degraded",
-        Verdict::Unavailable => "unavailable",
-    };
     let leader = match latest.leader {
         Some(id) if verdict == Verdict::Unavailable => format!("member {id} was the last leader"),
         Some(id) => format!("member {id} leads"),
@@ -106,7 +99,7 @@ fn format_verdict(cluster: &Cluster<'_>, verdict: Verdict) -> String {
     let up = latest.members.iter().filter(|member| cluster.is_up(member.node)).count();
     let total = latest.members.len();
     let count = if total == 0 { String::new() } else { format!(", {up} of {total} members up") };
-    format!("cluster {} is {state}: {leader}{count}", latest.cluster)
+    format!("cluster {} is {verdict}: {leader}{count}", latest.cluster)
 }
 
 /// Names the witness and its state.
@@ -178,7 +171,7 @@ fn append_versions(text: &mut String, versions: &Versions) {
 }
 
 fn append_problems(text: &mut String, problems: &[Problem]) {
-    for Problem { severity, description, hint } in problems {
+    for Problem { severity, description, hint, .. } in problems {
         if !text.is_empty() {
             append_line(text, "");
         }

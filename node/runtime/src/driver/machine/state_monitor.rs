@@ -6,7 +6,6 @@ use crate::cluster::problem::StateProblem;
 use crate::config::time::millis;
 use crate::driver::context::Context;
 use holm_raft_core::{Input, bug};
-use std::sync::atomic::Ordering;
 
 /// The time without progress after which the state machine is stalled, in milliseconds.
 const STALL_MS: u64 = 5_000;
@@ -50,7 +49,7 @@ impl StateMonitor {
 
             // A slow command stalls all members, so wait for the peers to announce their health.
             self.transfer_at = cx.ticks() + TRANSFER_DELAY_TIMEOUTS * election_ticks;
-            cx.system.problem().clone_from(&problem);
+            cx.report.write().set_state_problem(problem.clone());
             cx.problem = problem;
         }
 
@@ -99,7 +98,7 @@ impl StateMonitor {
 
         // The work may have begun just before the tick that first saw it.
         let busy_ms = elapsed_ms(self.idle_at).saturating_sub(millis(cx.config.tick));
-        cx.system.applier_busy_ms.store(busy_ms, Ordering::Relaxed);
+        cx.report.write().applier_busy_ms = busy_ms;
 
         if elapsed_ms(self.progressed_at) >= STALL_MS {
             self.stalled_at = cx.ticks();

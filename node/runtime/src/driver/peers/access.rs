@@ -21,7 +21,7 @@ use crate::cluster::placement::Placement;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::lifecycle::formation::Formation;
-use crate::driver::report::status::StatusPublisher;
+use crate::driver::peers::overviews::Overviews;
 use crate::storage::island::publish_island_addresses;
 use crate::storage::links::configured_peers;
 use endorsing::Endorsements;
@@ -202,7 +202,7 @@ impl PeerAccess {
         &mut self,
         cx: &mut Context,
         formation: &Formation,
-        status: &StatusPublisher,
+        overviews: &Overviews,
     ) -> Result<(), Stop> {
         // On the first tick, load the stored endorsements and retired keys.
         if cx.ticks() == 1 {
@@ -237,7 +237,7 @@ impl PeerAccess {
         if let Some(previous_keys) = previous_keys {
             self.retire_keys(previous_keys);
             let IndexedConfiguration { index, configuration } = &self.committed;
-            status.publish_placement(Placement::from_configuration(*index, configuration));
+            cx.report.write().placement = Placement::from_configuration(*index, configuration);
         }
 
         if is_newly_confirmed {
@@ -248,7 +248,7 @@ impl PeerAccess {
 
         self.retire_file_only_keys(cx);
         self.advance_introductions(cx, formation);
-        self.endorsements.advance(cx, &self.confirmed, status)
+        self.endorsements.advance(cx, &self.confirmed, overviews)
     }
 
     /// Updates `confirmed`, the newest configuration that is known to be committed, from the local

@@ -15,7 +15,6 @@ use holm_raft_core::probe::{self, Periodic, Probe};
 use holm_raft_core::{Announcement, Input, NodeId, PeerLink, Switch, bug};
 use holm_transport::{Adaptation, PathEstimate};
 use std::collections::{BTreeMap, BTreeSet};
-use tokio::sync::watch;
 
 /// The number of ticks between two updates of the published timeouts.
 const PUBLISH_TICKS: u64 = 10;
@@ -46,7 +45,6 @@ pub(crate) struct LinkMonitor {
     transmitted_at: Option<u64>,
     /// The target of the transfer by priority that was last logged.
     logged_transfer: Option<NodeId>,
-    timeouts: watch::Sender<Timeouts>,
     publication: RateLimit,
     callers: CallerMonitor,
 }
@@ -77,14 +75,9 @@ impl SentAnnouncement {
 }
 
 impl LinkMonitor {
-    /// Applies `options` to the Raft core and the transport, and publishes the first timeouts to
-    /// `timeouts`.
-    pub(crate) fn start(
-        cx: &mut Context,
-        options: DriverOptions,
-        timeouts: watch::Sender<Timeouts>,
-    ) -> Self {
-        let monitor = Self { options, timeouts, ..Self::default() };
+    /// Applies `options` to the Raft core and the transport, and publishes the first timeouts.
+    pub(crate) fn start(cx: &mut Context, options: DriverOptions) -> Self {
+        let monitor = Self { options, ..Self::default() };
         monitor.apply_options(cx);
         monitor.publish(cx);
         monitor
@@ -267,7 +260,7 @@ impl LinkMonitor {
 
         // After its transmission, a command still needs the time of any other request.
         let is_recent = |tick| (cx.ticks() - tick) * millis(cx.config.tick) < request_timeout_ms;
-        self.timeouts.send_replace(Timeouts {
+        cx.report.write().timeouts = Timeouts {
             is_transmitting: self.transmitted_at.is_some_and(is_recent),
             transfer_syncs_ms: cx.transfer_syncs_ms(),
             adaptive,
@@ -279,7 +272,7 @@ impl LinkMonitor {
             request_timeout_ms,
             priority: own.priority,
             peers: self.links.iter().map(peer).collect(),
-        });
+        };
     }
 }
 

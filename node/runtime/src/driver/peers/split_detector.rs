@@ -5,6 +5,7 @@
 //! and gets the receiver's in return. The result is only reported: no member can tell which cluster
 //! has the data that matters, and anyone with the secret can send a description.
 
+use super::overviews::Overviews;
 use super::removal_check::non_member_identity;
 use crate::cluster::description::{
     ClusterDescription, SPLIT_HINT, describe_split, distinct_clusters,
@@ -13,7 +14,7 @@ use crate::cluster::join_protocol::{JoinRequest, JoinResponse, decode, encode};
 use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::driver::context::Context;
 use crate::storage::links::{configured_peers, peers_from_file};
-use holm_raft_core::{NodeId, bug};
+use holm_raft_core::{Index, NodeId, bug};
 use holm_transport::{Dial, EpochMismatch, NonMemberResponse, Timing, request_as_non_member};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,6 +49,7 @@ pub(crate) struct SplitDetector {
     refusal_expiry_ms: u64,
     next_update_ms: u64,
     logged: Option<LoggedSplit>,
+    last_write: LastWrite,
 }
 
 struct Report {
@@ -66,13 +68,47 @@ struct LoggedSplit {
     at_ms: u64,
 }
 
+/// The time of the application's last command. Log time stops in an outage, so the time is known
+/// only if this member had a leader when the command was appended.
+#[derive(Default)]
+struct LastWrite {
+    index: Index,
+    at_ms: Option<u64>,
+    /// The current leader's last index when this member first heard of it.
+    observed_after: Option<u64>,
+}
+
+impl LastWrite {
+    fn observe(&mut self, cx: &Context, overviews: &Overviews) {
+        if cx.raft.leader().is_none() {
+            self.observed_after = None;
+        } else if self.observed_after.is_none() {
+            let overview = overviews.current(cx, &cx.raft.status());
+            self.observed_after = overview.map(|overview| overview.last);
+        }
+
+        let index = cx.system.last_write();
+        if index != self.index {
+            let is_observed = self.observed_after.is_some_and(|last| index.0 > last);
+            self.index = index;
+            self.at_ms = is_observed.then(|| cx.env.clock.now());
+        }
+    }
+}
+
 impl SplitDetector {
     /// Collects the evidence of other clusters, and sends the due queries.
-    pub(crate) fn advance(&mut self, cx: &Context, mismatches: &BTreeMap<NodeId, EpochMismatch>) {
+    pub(crate) fn advance(
+        &mut self,
+        cx: &Context,
+        overviews: &Overviews,
+        mismatches: &BTreeMap<NodeId, EpochMismatch>,
+    ) {
         if cx.raft.configuration().is_empty() {
             return;
         }
 
+        self.last_write.observe(cx, overviews);
         for (&node, &mismatch) in mismatches {
             if mismatch == EpochMismatch::OtherCluster {
                 self.on_handshake(cx, node);
@@ -112,9 +148,9 @@ impl SplitDetector {
             return None;
         }
 
-        bug!(OnlyCallerLearnsOfSplit => return Some(own_cluster(cx)));
+        bug!(OnlyCallerLearnsOfSplit => return Some(own_cluster(cx, &self.last_write)));
         self.record(cx, from, Some(cluster));
-        Some(own_cluster(cx))
+        Some(own_cluster(cx, &self.last_write))
     }
 
     /// Forgets the report of a node that now has a link, and so has left the other cluster.
@@ -177,7 +213,9 @@ impl SplitDetector {
         let connected = cx.connected_nodes();
         peers.retain(|peer| peer.dial == Dial::Dial && !connected.contains(&peer.node));
         for address in peers.into_iter().filter_map(|peer| peer.address) {
-            self.queries.entry(address).or_insert_with_key(|address| Query::send(cx, address));
+            self.queries
+                .entry(address)
+                .or_insert_with_key(|address| Query::send(cx, address, &self.last_write));
         }
     }
 
@@ -198,15 +236,15 @@ impl SplitDetector {
             return;
         }
 
-        let own = own_cluster(cx);
+        let own = own_cluster(cx, &self.last_write);
         let others = self.reports.values().map(|report| &report.cluster);
-        *cx.system.clusters() = distinct_clusters([&own].into_iter().chain(others));
+        cx.report.write().clusters = distinct_clusters([&own].into_iter().chain(others));
     }
 
     /// Logs the published split when it begins, gains a description or ends, and while it lasts.
     fn log(&mut self, cx: &Context) {
         let node = cx.config.node;
-        let clusters = cx.system.clusters().clone();
+        let clusters = cx.report.read().clusters.clone();
         let Some(problem) = describe_split(&clusters) else {
             if self.logged.take().is_some() {
                 tracing::info!(node, "no other cluster with this name is in contact any more");
@@ -227,8 +265,8 @@ impl SplitDetector {
 
 impl Query {
     /// Sends this cluster's description to `address`, in a task that ends with the query.
-    fn send(cx: &Context, address: &str) -> Self {
-        let request = encode(&JoinRequest::Describe(own_cluster(cx)));
+    fn send(cx: &Context, address: &str, last_write: &LastWrite) -> Self {
+        let request = encode(&JoinRequest::Describe(own_cluster(cx, last_write)));
         let caller = non_member_identity(&cx.config, &cx.env, cx.me);
         let timing = Timing::default().after_failures(TIMEOUT_DOUBLINGS);
         let network = Arc::clone(&cx.env.network);
@@ -265,7 +303,7 @@ fn own_id(cx: &Context) -> String {
 }
 
 /// Describes the cluster of this member, which must have a configuration.
-fn own_cluster(cx: &Context) -> ClusterDescription {
+fn own_cluster(cx: &Context, last_write: &LastWrite) -> ClusterDescription {
     let configuration = cx.raft.configuration();
     let own_entry = configuration.member(cx.me.node);
     let now = cx.system.now();
@@ -276,6 +314,6 @@ fn own_cluster(cx: &Context) -> ClusterDescription {
         address: own_entry.and_then(|entry| MemberInfo::decode(&entry.info).ok()?.address),
         leader: cx.raft.leader().map(|leader| leader.node.0),
         age_ms: (!cx.is_witness).then_some(now.0),
-        since_write_ms: cx.system.last_write().map(|time| now.0.saturating_sub(time.0)),
+        since_write_ms: last_write.at_ms.map(|at_ms| cx.env.clock.now().saturating_sub(at_ms)),
     }
 }

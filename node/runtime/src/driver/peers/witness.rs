@@ -1,4 +1,4 @@
-//! Enforces what a witness may do, and publishes its state.
+//! Enforces what a witness may do.
 //!
 //! A witness is not trusted with the data, so each data member checks its messages: only responses
 //! and status queries pass. A witness in turn stops rather than store data, and so does any member
@@ -7,15 +7,12 @@
 #[cfg(test)]
 mod tests;
 
-use crate::cluster::fault_tolerance::Situation;
-use crate::cluster::witness::{WitnessState, WitnessStatus};
+use crate::cluster::witness::WitnessStatus;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
-use crate::driver::report::status::StatusPublisher;
 use crate::state::witness::SNAPSHOT_DATA;
 use crate::storage::witness::{check_kind, kind_mismatch};
 use holm_raft_core::{Body, EntryKind, MemberId};
-use tokio::sync::watch;
 
 /// The number of ticks without redundancy after which the leader warns. A new leader needs a moment
 /// to confirm the redundancy.
@@ -24,7 +21,6 @@ const WARNING_TICKS: u64 = 100;
 /// Counts the refused messages of the witness, and tracks its state.
 #[derive(Default)]
 pub(crate) struct WitnessMonitor {
-    status: watch::Sender<Option<WitnessStatus>>,
     refused_total: u64,
     /// The tick since which this member has led without redundancy.
     exposed_since: Option<u64>,
@@ -33,15 +29,6 @@ pub(crate) struct WitnessMonitor {
 }
 
 impl WitnessMonitor {
-    pub(crate) fn start(
-        cx: &Context,
-        publisher: &StatusPublisher,
-        status: watch::Sender<Option<WitnessStatus>>,
-    ) -> Self {
-        status.send_replace(current_status(cx, publisher));
-        Self { status, ..Self::default() }
-    }
-
     /// Counts a message that a witness may not send. Logs the first, and again whenever the count
     /// has doubled.
     pub(crate) fn refuse(&mut self, cx: &Context, from: MemberId) {
@@ -62,17 +49,12 @@ impl WitnessMonitor {
         self.refused_total
     }
 
-    /// Publishes the witness's state, and logs the loss and return of redundancy. Fails if this
+    /// Logs the loss and return of redundancy. Fails if this
     /// member is not of the kind that the cluster expects.
-    pub(crate) fn advance(
-        &mut self,
-        cx: &Context,
-        publisher: &StatusPublisher,
-    ) -> Result<(), Stop> {
+    pub(crate) fn advance(&mut self, cx: &Context) -> Result<(), Stop> {
         check_kind(&cx.config, cx.me, cx.raft.configuration()).map_err(Stop::Refused)?;
 
-        let status = current_status(cx, publisher);
-        self.status.send_replace(status);
+        let status = cx.report.read().witness;
 
         self.log_redundancy(cx, status);
         Ok(())
@@ -107,30 +89,6 @@ impl WitnessMonitor {
             _ => self.exposed_since = None,
         }
     }
-}
-
-/// Returns the state of the witness, or `None` if the cluster has no witness.
-fn current_status(cx: &Context, publisher: &StatusPublisher) -> Option<WitnessStatus> {
-    let configuration = cx.raft.configuration();
-    let node = match configuration.witness() {
-        None if configuration.is_empty() => cx.config.topology.witness()?.id,
-        witness => witness?.node.0,
-    };
-
-    // Only the leader knows whether commits need the witness, and broadcasts that in its overview.
-    let overview = publisher.current_overview(cx, &cx.raft.status());
-    let flags = overview.and_then(|overview| overview.witness);
-    let state = match flags {
-        Some(flags) if flags.is_active => WitnessState::Active,
-        Some(_) => WitnessState::Standby,
-        None => WitnessState::Unknown,
-    };
-
-    // The cluster is redundant if, in addition, two sites hold every committed write.
-    let situation = publisher.monitor.situation.borrow();
-    let redundant =
-        flags.map(|flags| flags.is_redundant && situation.iter().any(Situation::is_redundant));
-    Some(WitnessStatus { node, state, redundant })
 }
 
 /// On a witness, fails if a message carries data, before the data can reach the disk.

@@ -3,20 +3,18 @@
 
 use crate::cluster::control::Overview;
 use crate::cluster::fault_tolerance::{Health, Layout, Situation};
+use crate::cluster::witness::{WitnessState, WitnessStatus};
 use crate::driver::context::Context;
 use crate::driver::context::voter_health::{can_store, is_present};
 use holm_raft_core::probe::View;
 use holm_raft_core::{Index, MemberId, bug, quorum};
 use holm_transport::PeerStatus;
 use std::sync::Arc;
-use tokio::sync::watch;
 
 #[derive(Default)]
 pub(crate) struct SituationMonitor {
     layout: Arc<Layout>,
     logged: Vec<String>,
-    /// `None` while this member knows no leader's view of the progress.
-    pub(crate) situation: watch::Sender<Option<Situation>>,
 }
 
 impl SituationMonitor {
@@ -37,11 +35,16 @@ impl SituationMonitor {
         self.logged = warnings;
     }
 
-    /// Publishes each member's health. `overview` has the leader's match indexes, without which the
+    /// Returns each member's health. `overview` has the leader's match indexes, without which the
     /// health is unknown.
-    pub(crate) fn publish(&self, cx: &Context, peers: &[PeerStatus], overview: Option<&Overview>) {
+    pub(crate) fn observe(
+        &self,
+        cx: &Context,
+        peers: &[PeerStatus],
+        overview: Option<&Overview>,
+    ) -> Option<Situation> {
         let configuration = cx.raft.configuration();
-        let situation = overview.filter(|_| !configuration.is_empty()).map(|overview| {
+        overview.filter(|_| !configuration.is_empty()).map(|overview| {
             let acknowledged = acknowledged_index(cx, overview);
             let health = |id: MemberId| Health {
                 is_up: can_store(cx, peers, id),
@@ -53,8 +56,7 @@ impl SituationMonitor {
 
             let health = configuration.members().map(|(member, _)| health(member.id)).collect();
             Situation { layout: Arc::clone(&self.layout), health, neighbors: Vec::new() }
-        });
-        self.situation.send_replace(situation);
+        })
     }
 }
 
@@ -80,4 +82,30 @@ fn acknowledged_index(cx: &Context, overview: &Overview) -> u64 {
     // witness (no redundancy).
     let uses_commit = cx.is_leader() || overview.witness.is_some_and(|flags| !flags.is_redundant);
     if uses_commit { quorum_index.max(own.committed).0 } else { quorum_index.0 }
+}
+
+/// Returns the state of the witness, or `None` if the cluster has no witness.
+pub(super) fn witness_status(
+    cx: &Context,
+    overview: Option<&Overview>,
+    situation: Option<&Situation>,
+) -> Option<WitnessStatus> {
+    let configuration = cx.raft.configuration();
+    let node = match configuration.witness() {
+        None if configuration.is_empty() => cx.config.topology.witness()?.id,
+        witness => witness?.node.0,
+    };
+
+    // Only the leader knows whether commits need the witness, and broadcasts that in its overview.
+    let flags = overview.and_then(|overview| overview.witness);
+    let state = match flags {
+        Some(flags) if flags.is_active => WitnessState::Active,
+        Some(_) => WitnessState::Standby,
+        None => WitnessState::Unknown,
+    };
+
+    // The cluster is redundant if, in addition, two sites hold every committed write.
+    let redundant =
+        flags.map(|flags| flags.is_redundant && situation.is_some_and(Situation::is_redundant));
+    Some(WitnessStatus { node, state, redundant })
 }

@@ -1,30 +1,24 @@
 //! Builds and publishes this member's status: its Raft state, its connection to each member, and
 //! each member's replication progress.
-//!
-//! Only the leader knows the progress. It broadcasts an overview periodically, so that a client
-//! that reaches any one member can see the whole cluster.
 
-use super::fault_tolerance::SituationMonitor;
+use super::fault_tolerance::{SituationMonitor, witness_status};
 use super::health_log::HealthLog;
 use super::write_monitor::{WriteProblemLog, write_health};
 use crate::cluster::capabilities::Capability;
-use crate::cluster::certificate::REPORTED_CERTIFICATES_MAX;
-use crate::cluster::control::{ControlMessage, Overview, WitnessFlags};
+use crate::cluster::control::Overview;
 use crate::cluster::error_cause::{ErrorCause, MemberCause, describe_outdated};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
-use crate::cluster::placement::Placement;
 use crate::cluster::route::Route;
 use crate::cluster::status::{DiskStatus, LinksStatus, MemberStatus, Role, Status};
 use crate::cluster::topology;
-use crate::compat::releases::{StatusTrailer, encode_status};
+use crate::compat::releases::{encode_report, encode_status};
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::driver::context::Context;
-use crate::driver::context::schedule::RateLimit;
 use crate::driver::log::rollbacks::RollbackDetector;
-use crate::driver::peers::overview_schedule::{OverviewSchedule, SLOT_TICKS};
+use crate::driver::peers::overviews::Overviews;
 use crate::storage::alarm::Alarm;
 use bytes::Bytes;
 use holm_raft_core as raft;
@@ -42,6 +36,10 @@ struct PeerView {
 }
 
 impl PeerView {
+    fn new(cx: &Context, overviews: &Overviews, raft_status: &raft::Status) -> Self {
+        Self { peers: cx.transport.peers(), overview: overviews.current(cx, raft_status) }
+    }
+
     fn peer(&self, node: NodeId) -> Option<&PeerStatus> {
         self.peers.iter().find(|peer| peer.node == node)
     }
@@ -72,14 +70,10 @@ impl PeerView {
     }
 }
 
-/// Publishes the member's status and the key placement to the node's handles.
-pub(crate) struct StatusPublisher {
-    /// The sender and the content of the last replication overview that was received from a leader.
-    overview: (NodeId, Overview),
-    overview_schedule: OverviewSchedule,
-    overview_rate: RateLimit,
-    /// The assignment of keys to members under the newest committed configuration.
-    placement: watch::Sender<Placement>,
+/// Updates the member's report with the state of the Raft core and of the links.
+#[derive(Default)]
+pub(crate) struct Reporter {
+    /// The released view of the report, which closes when the driver ends.
     status: watch::Sender<Status>,
     /// The uptime at which the status was last published.
     published_at_ms: u64,
@@ -87,7 +81,7 @@ pub(crate) struct StatusPublisher {
     leader_changed: Arc<Notify>,
     health_log: HealthLog,
     write_problem_log: WriteProblemLog,
-    pub(crate) monitor: SituationMonitor,
+    monitor: SituationMonitor,
     /// The last reported configuration.
     configuration: raft::Configuration,
     /// The decoded info of each member of `configuration`.
@@ -108,36 +102,11 @@ pub(crate) struct LocalStatus {
     pub(crate) witness_refusals: u64,
 }
 
-impl StatusPublisher {
-    pub(crate) fn new(
-        status: watch::Sender<Status>,
-        placement: watch::Sender<Placement>,
-        leader_changed: Arc<Notify>,
-    ) -> Self {
-        Self {
-            overview: Default::default(),
-            overview_schedule: OverviewSchedule::default(),
-            overview_rate: RateLimit::default(),
-            placement,
-            status,
-            published_at_ms: 0,
-            leader_changed,
-            health_log: HealthLog::default(),
-            write_problem_log: WriteProblemLog::default(),
-            monitor: SituationMonitor::default(),
-            configuration: raft::Configuration::default(),
-            member_infos: Vec::new(),
-        }
-    }
-
+impl Reporter {
     /// Returns the status channel and the notification of leader changes, which can report a stop
     /// after the driver is gone.
     pub(crate) fn channels(&self) -> (watch::Sender<Status>, Arc<Notify>) {
         (self.status.clone(), Arc::clone(&self.leader_changed))
-    }
-
-    pub(crate) fn publish_placement(&self, placement: Placement) {
-        self.placement.send_replace(placement);
     }
 
     /// Whether the leader has changed, or the cluster was formed, since the last published status.
@@ -156,19 +125,10 @@ impl StatusPublisher {
         let sends_trailer =
             cx.is_witness || cx.capabilities.supports(peer, Capability::ErrorCauses) == Some(true);
 
-        let status = self.status.borrow();
-        let causes = cx.system.error_causes();
-        let clusters = cx.system.clusters().clone();
         let access = cx.system.access_summary();
-        let certificates = cx.system.certificates();
-        let trailer = StatusTrailer {
-            error_causes: &causes,
-            writes: write_health(cx),
-            access: access.as_ref(),
-            certificates: &certificates[..certificates.len().min(REPORTED_CERTIFICATES_MAX)],
-            clusters: &clusters,
-        };
-        encode_status(&status, cx.system.page_url(), sends_trailer.then_some(trailer))
+        let mut report = cx.report.write();
+        report.access = access;
+        if sends_trailer { encode_report(&report) } else { encode_status(&report) }.into()
     }
 
     /// Publishes the member's current `Status` to the node's handles, and logs changes of leader
@@ -177,6 +137,7 @@ impl StatusPublisher {
         &mut self,
         cx: &Context,
         rollbacks: &RollbackDetector,
+        overviews: &Overviews,
         local: LocalStatus,
         stop: Option<&Stop>,
     ) {
@@ -199,10 +160,10 @@ impl StatusPublisher {
             cx.metrics.record_leader_change();
         }
 
-        let view = self.peer_view(cx, &raft_status);
+        let view = PeerView::new(cx, overviews, &raft_status);
         self.decode_members(cx);
         let overview = view.overview.as_ref().filter(|_| stop.is_none());
-        self.monitor.publish(cx, &view.peers, overview);
+        let situation = self.monitor.observe(cx, &view.peers, overview);
         cx.metrics.record_dropped(raft_status.dropped);
 
         let mut members = self.member_statuses(cx, &view);
@@ -235,7 +196,6 @@ impl StatusPublisher {
         };
 
         let writes = write_health(cx);
-        *cx.system.write_health() = writes;
 
         // A stopping member loses its leadership and its peers on purpose.
         if stop.is_none() && !cx.is_stopping() {
@@ -244,7 +204,16 @@ impl StatusPublisher {
             self.write_problem_log.observe(status.node, status.disk, writes, now);
         }
 
-        self.send_status(cx, status, causes);
+        // One update keeps the status consistent with the causes of its errors.
+        let mut report = cx.report.write();
+        report.status.clone_from(&status);
+        report.error_causes = Some(causes);
+        report.writes = Some(writes);
+        report.witness = witness_status(cx, overview, situation.as_ref());
+        report.situation = situation;
+        drop(report);
+
+        self.send_status(cx, status);
         self.published_at_ms = cx.uptime_ms();
     }
 
@@ -253,9 +222,8 @@ impl StatusPublisher {
         cx.uptime_ms() - self.published_at_ms
     }
 
-    /// Replaces the published status and the `causes` of its members' errors under one lock, so
-    /// that they match. Wakes the tasks that wait for a change.
-    fn send_status(&self, cx: &Context, status: Status, causes: Vec<MemberCause>) {
+    /// Publishes the status, and wakes the tasks that wait for a change.
+    fn send_status(&self, cx: &Context, status: Status) {
         // A member may be elected again between two statuses, so a leader's term counts too.
         let leadership = |status: &Status| {
             (
@@ -270,7 +238,6 @@ impl StatusPublisher {
             has_new_leader = leadership(published) != leadership(&status);
             let changed = *published != status;
             *published = status;
-            *cx.system.error_causes() = causes;
             changed
         });
 
@@ -293,16 +260,12 @@ impl StatusPublisher {
         }
     }
 
-    fn peer_view(&self, cx: &Context, raft_status: &raft::Status) -> PeerView {
-        PeerView { peers: cx.transport.peers(), overview: self.current_overview(cx, raft_status) }
-    }
-
     /// Builds the member list that `Node::members` returns, with each member's role, connection
     /// state and replication progress.
-    pub(crate) fn members(&mut self, cx: &Context) -> Members {
+    pub(crate) fn members(&mut self, cx: &Context, overviews: &Overviews) -> Members {
         let raft_status = cx.raft.status();
         let (index, current) = cx.newest_configuration();
-        let view = self.peer_view(cx, &raft_status);
+        let view = PeerView::new(cx, overviews, &raft_status);
         self.decode_members(cx);
 
         let member = |((member, role), info): (&(raft::Member, MemberRole), MemberInfo)| {
@@ -384,7 +347,7 @@ impl StatusPublisher {
             node: node.0,
             island: info.island.clone(),
             address: info.address.clone(),
-            owns_ppm: self.placement.borrow().share_ppm(node.0),
+            owns_ppm: cx.report.read().placement.share_ppm(node.0),
             matched,
             trails,
             reached: if node == cx.me.node { Route::Local } else { Route::None }.encode(),
@@ -404,71 +367,6 @@ impl StatusPublisher {
             last_error: peer.last_error.clone(),
             ..status
         }
-    }
-
-    /// Sends a member that has just connected every overview for a while.
-    pub(crate) fn on_connect(&mut self, cx: &Context, node: NodeId) {
-        self.overview_schedule.start_burst(node, cx.ticks() / SLOT_TICKS);
-    }
-
-    /// On the leader, sends an overview of all members' match indexes to the followers that are due
-    /// for one.
-    pub(crate) fn broadcast_overview(&mut self, cx: &Context) {
-        if !cx.is_leader() {
-            return;
-        }
-
-        if self.overview_rate.take_turn(&cx.schedule, SLOT_TICKS) {
-            self.send_due_overviews(cx);
-        }
-        if let Some(slot) = self.overview_schedule.next_due_slot() {
-            let due_at = (slot * SLOT_TICKS).max(self.overview_rate.next_turn(SLOT_TICKS));
-            cx.schedule.wake_at(due_at);
-        }
-    }
-
-    fn send_due_overviews(&mut self, cx: &Context) {
-        let overview = leader_overview(cx, &cx.raft.status());
-        let slot = cx.ticks() / SLOT_TICKS;
-        let schedule = &mut self.overview_schedule;
-        schedule.set_heartbeat_ticks(cx.config.heartbeat_ticks);
-        schedule.update(&overview, slot);
-
-        for (member, role) in cx.raft.configuration().members() {
-            let node = member.id.node;
-            if cx.transport.path_estimate(node).is_some_and(|path| path.is_congested) {
-                schedule.record_congestion(node, slot);
-            }
-
-            let rollback = cx.raft.rollbacks().find(|(id, _)| *id == member.id);
-            if node != cx.me.node && (schedule.take_turn(node, *role, slot) || rollback.is_some()) {
-                let overview =
-                    crate::driver::log::rollbacks::overview_for(cx, member.id, overview.clone());
-                cx.send_control(node, &ControlMessage::Overview(overview));
-            }
-        }
-    }
-
-    /// Stores a leader's overview of all members' match indexes.
-    pub(crate) fn on_overview(&mut self, from: MemberId, overview: Overview) {
-        self.overview = (from.node, overview);
-    }
-
-    /// Returns the replication progress of all members: from the Raft core on the leader, and
-    /// otherwise from the last overview of the current leader.
-    pub(crate) fn current_overview(
-        &self,
-        cx: &Context,
-        raft_status: &raft::Status,
-    ) -> Option<Overview> {
-        if cx.is_leader() {
-            return Some(leader_overview(cx, raft_status));
-        }
-
-        let (from, overview) = &self.overview;
-        let is_current = raft_status.leader.is_some_and(|leader| leader.node == *from)
-            && raft_status.term.0 == overview.term;
-        is_current.then(|| overview.clone())
     }
 }
 
@@ -564,25 +462,5 @@ fn log_role(cx: &Context, previous: Role, role: &str, raft_status: &holm_raft_co
                         its disk helped to elect";
         let description = Alarm::Diverged.describe(node, Some(evidence.into()));
         tracing::error!(node, committed = raft_status.committed.0, "{description}");
-    }
-}
-
-/// Builds the overview of all members' match indexes from the leader's Raft status.
-fn leader_overview(cx: &Context, raft_status: &raft::Status) -> Overview {
-    let followers =
-        raft_status.followers.iter().map(|(node, progress)| (*node, progress.matched.0));
-    // The leader's own match index is the end of its durable log.
-    let own = (raft_status.me.node, raft_status.durable.0);
-    let matched = followers.chain([own]).collect();
-    let witness = cx.raft.witness_status().map(|witness| WitnessFlags {
-        is_active: witness.is_active,
-        is_redundant: witness.is_redundant,
-    });
-    Overview {
-        term: raft_status.term.0,
-        last: raft_status.last.index.0,
-        matched,
-        witness,
-        ..Overview::default()
     }
 }

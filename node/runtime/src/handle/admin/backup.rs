@@ -6,7 +6,8 @@ use crate::cluster::error::Error;
 use crate::cluster::identity::MachineName;
 use crate::config::blocking::run_blocking;
 use crate::driver::DriverRequest;
-use crate::driver::requests::memory_budget::{MemoryBudget, Reservation};
+use crate::driver::requests::memory_budget::Reservation;
+use crate::handle::member::BackupState;
 use crate::handle::read::ReadOptions;
 use crate::handle::{Deadline, Handle, Node};
 use crate::state::applier::StateCopy;
@@ -16,7 +17,7 @@ use crate::state::views::CancelOnDrop;
 use crate::storage::backup::{Backup, BackupWriter, NAMED_VERSION};
 use bytes::Bytes;
 use holm_raft_core::limit::Limit;
-use holm_raft_core::{Index, MemberId, bug};
+use holm_raft_core::{Index, bug};
 use holm_state::machine::STORE_NAME;
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
@@ -39,15 +40,6 @@ pub struct BackupStream {
     pub length: u64,
     /// The bytes of the file. If the encoding fails, the channel closes before `length` is reached.
     pub chunks: mpsc::Receiver<Bytes>,
-}
-
-/// The data that [`Node::backup`] shares between all handles to a member.
-#[derive(Debug)]
-pub(crate) struct BackupState {
-    pub(crate) cluster: String,
-    pub(crate) member: MemberId,
-    /// Limits the member to one backup at a time.
-    pub(crate) budget: Arc<MemoryBudget>,
 }
 
 impl<S: StateMachine> Node<S> {

@@ -162,7 +162,7 @@ impl Handle {
     async fn wait_until_call_lost(&self, to: u64) {
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
-            let timeout = Duration::from_millis(self.timeouts.borrow().request_timeout_ms);
+            let timeout = Duration::from_millis(self.report.read().timeouts.request_timeout_ms);
             let probe = self.send_maintenance_call::<usize>(to, Request::CallsInFlight, timeout);
             if probe.await == Ok(Some(0)) {
                 return;
@@ -209,7 +209,9 @@ impl Handle {
                 }
                 Ok(Request::Hash(marker)) => encode_response(&self.collect_hash(marker).await),
                 Ok(Request::CallsInFlight) => encode_response(&calls_in_flight),
-                Ok(Request::Build) => encode_response(&self.system.build()),
+                Ok(Request::Build) => {
+                    encode_response(&self.report.read().build.as_deref().unwrap_or_default())
+                }
                 // The empty response means "unsupported". An undecodable request comes from a later
                 // version, and the driver itself responds to `Capabilities`.
                 Ok(Request::Capabilities) | Err(_) => Bytes::new(),

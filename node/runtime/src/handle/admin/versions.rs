@@ -7,64 +7,14 @@
 
 use super::maintenance::Request;
 use crate::StateMachine;
-use crate::cluster::capabilities::{Capabilities, Capability, MemberSupport, Presence};
+use crate::cluster::capabilities::Capability;
 use crate::cluster::error::Error;
+use crate::cluster::versions::{MemberVersion, Versions};
 use crate::handle::read::ReadOptions;
 use crate::handle::{Deadline, Handle, Node};
 use crate::state::system::Command;
 use holm_raft_core::bug;
 use serde::{Deserialize, Serialize};
-
-/// The result of [`Node::versions`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Versions {
-    /// The cluster's [version](Node::version) of the state, as far as this member has applied it.
-    pub state_version: u32,
-    /// The members, in the order of their ids.
-    pub members: Vec<MemberVersion>,
-}
-
-/// The build of one member.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct MemberVersion {
-    /// The member's id.
-    pub node: u64,
-    /// The [name of the build](crate::NodeBuilder::build_name) and the version of Holm. `None` if
-    /// the member did not respond, or runs Holm 0.1.2 or older.
-    pub build: Option<String>,
-    /// The [`STATE_VERSION`](StateMachine::STATE_VERSION) that the member last confirmed. `None`
-    /// if that is unknown, and for a witness.
-    pub supported_state_version: Option<u32>,
-    /// The reason why this member holds back a version that some member supports, as
-    /// `problem; hint`.
-    pub holds_back: Option<String>,
-}
-
-impl MemberVersion {
-    /// Describes a member of a cluster whose state could rise to the version `upgrade`.
-    fn new(member: &MemberSupport, upgrade: Option<u32>) -> Self {
-        let MemberSupport { node, presence, capabilities, .. } = *member;
-
-        // Capabilities remain from an earlier connection, and are empty if there was none.
-        let is_known = presence == Presence::Confirmed || capabilities != Capabilities::default();
-
-        let holds_back = upgrade.and_then(|version| {
-            let reason = match presence {
-                Presence::Offline => "it is not connected; start it with the new build",
-                Presence::Pending => return None,
-                _ if capabilities.version < version => "its build is too old; upgrade it",
-                _ if capabilities.automatic_version >= version => return None,
-                _ => "it does not upgrade automatically; call `Node::raise_version`",
-            };
-            Some(format!("member {node} holds back state version {version}: {reason}"))
-        });
-
-        let supported_state_version = is_known.then_some(capabilities.version);
-        Self { node, build: None, supported_state_version, holds_back }
-    }
-}
 
 impl<S: StateMachine> Node<S> {
     /// Returns each member's build, and names the members that hold an upgrade of the state back.
@@ -128,7 +78,7 @@ impl Handle {
         let (mut members, mut others): (Vec<_>, Vec<_>) =
             members.chain(witness).partition(|member| member.node == self.id());
         for own in &mut members {
-            own.build = Some(self.system.build());
+            own.build.clone_from(&self.report.read().build);
         }
 
         let ids: Vec<u64> = others.iter().map(|member| member.node).collect();

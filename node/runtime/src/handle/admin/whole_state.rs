@@ -95,9 +95,9 @@ mod tests {
             let work = async {
                 for _ in 0..2 {
                     sleep(TIMEOUT).await;
-                    *node.handle.system.problem() = Some(problem.clone());
+                    node.handle.report.write().set_state_problem(Some(problem.clone()));
                     sleep(duration).await;
-                    *node.handle.system.problem() = None;
+                    node.handle.report.write().set_state_problem(None);
                 }
                 Ok(())
             };
@@ -114,9 +114,9 @@ mod tests {
             let work = async {
                 sleep(POLL_INTERVAL).await;
                 node.handle.system.slow_step_ms_max.store(20_000, Ordering::Relaxed);
-                *node.handle.system.problem() = Some(StateProblem::Stalled);
+                node.handle.report.write().set_state_problem(Some(StateProblem::Stalled));
                 sleep(Duration::from_secs(seconds)).await;
-                *node.handle.system.problem() = None;
+                node.handle.report.write().set_state_problem(None);
                 Ok(())
             };
             let result = node.handle.unless_blocked(Duration::from_secs(2), work).await;

@@ -87,7 +87,7 @@ impl<S: StateMachine> Node<S> {
 impl Handle {
     /// Implements [`Node::timeouts`].
     pub fn timeouts(&self) -> Timeouts {
-        self.timeouts.borrow().clone()
+        self.report.read().timeouts.clone()
     }
 
     /// Returns the timeout of a request that does not specify its own.
@@ -100,7 +100,7 @@ impl Handle {
         let timeout = match timeout {
             Some(timeout) => timeout,
             None if self.settings.is_default_timeout => {
-                Duration::from_millis(self.timeouts.borrow().request_timeout_ms)
+                Duration::from_millis(self.report.read().timeouts.request_timeout_ms)
             }
             None => self.settings.request_timeout,
         };
@@ -118,13 +118,13 @@ impl Handle {
 
     /// Returns the deadline for a single attempt of a request, after which it is sent again.
     pub(crate) fn attempt_within(&self, deadline: &Deadline) -> Deadline {
-        deadline.at_most(Duration::from_millis(self.timeouts.borrow().attempt_timeout_ms))
+        deadline.at_most(Duration::from_millis(self.report.read().timeouts.attempt_timeout_ms))
     }
 
     /// Returns the longest wait for a leadership transfer: two election timeouts, each randomized
     /// up to twice its minimum, and the target's syncs. The old leader aborts the transfer earlier.
     pub(crate) fn transfer_timeout(&self) -> Duration {
-        let timeouts = self.timeouts.borrow();
+        let timeouts = &self.report.read().timeouts;
         let elections_ms = timeouts.election_timeout_ms.saturating_mul(TRANSFER_ELECTION_TIMEOUTS);
         Duration::from_millis(elections_ms.saturating_add(timeouts.transfer_syncs_ms))
     }

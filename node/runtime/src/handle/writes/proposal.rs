@@ -68,7 +68,7 @@ impl Handle {
             };
             self.send_request(DriverRequest::Propose(proposal))?;
 
-            let is_transmitting = || self.timeouts.borrow().is_transmitting;
+            let is_transmitting = || self.report.read().timeouts.is_transmitting;
             let failure =
                 match deadline.run_extended(response, extended_until, is_transmitting).await {
                     Some(Ok(Ok(output))) => return Ok(output),

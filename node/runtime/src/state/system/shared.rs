@@ -4,13 +4,8 @@
 use super::{Command, Reply, State};
 use crate::cluster::access::AccessSummary;
 use crate::cluster::capabilities::{Capabilities, Capability};
-use crate::cluster::certificate::CertificateStatus;
-use crate::cluster::description::ClusterDescription;
-use crate::cluster::error_cause::MemberCause;
 use crate::cluster::id::ClusterId;
 use crate::cluster::member_info::{public_epoch, recovery_count};
-use crate::cluster::problem::StateProblem;
-use crate::cluster::write_health::WriteHealth;
 use crate::config::access::{AccessRules, SharedAccessRules};
 use crate::config::environment::{Clock, Entropy};
 use crate::state::capacity::Capacity;
@@ -20,9 +15,7 @@ use crate::state::views::Views;
 use holm_raft_core::{Index, LogTime, bug};
 use holm_transport::{Epoch, KeyRing};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{
-    Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -39,8 +32,6 @@ const EXTRAPOLATION_MS_MAX: u64 = CLOCK_ENTRY_INTERVAL_MS_MAX + 30_000;
 const NANOS_PER_MILLI: u128 = 1_000_000;
 /// The expiry time of a state in which nothing expires.
 const NO_EXPIRY_MS: u64 = u64::MAX;
-/// The time of the last write while none is known.
-const NO_WRITE_MS: u64 = u64::MAX;
 
 /// The system state, and the other facts about the cluster that this member's tasks share.
 pub struct SharedState {
@@ -50,9 +41,7 @@ pub struct SharedState {
     /// The log time at which the next item in the application's state expires, in milliseconds.
     /// `NO_EXPIRY_MS` if nothing expires.
     app_expiry_ms: AtomicU64,
-    /// The log time of the last applied command of the application, or `NO_WRITE_MS`.
-    last_write_ms: AtomicU64,
-    clusters: Mutex<Vec<ClusterDescription>>,
+    last_write: AtomicU64,
     /// Notified when the state or the secrets change.
     changed: Notify,
     /// Notified when the published status changes.
@@ -79,24 +68,14 @@ pub struct SharedState {
     pub(crate) eviction_lock: tokio::sync::Mutex<u64>,
     /// The work on views of the state that runs beside the applier.
     pub(crate) views: Views,
-    problem: Mutex<Option<StateProblem>>,
-    certificates: Mutex<Vec<CertificateStatus>>,
-    error_causes: Mutex<Vec<MemberCause>>,
-    write_health: Mutex<WriteHealth>,
-    /// The time since the applier was last seen idle, in milliseconds.
-    pub(crate) applier_busy_ms: AtomicU64,
     /// The time that the applier's current step on the whole state may take, in milliseconds, or 0.
     pub(crate) slow_step_ms_max: AtomicU64,
     /// Whether the state may still lack a new cluster's initial version.
     pub(crate) awaits_initial_version: AtomicBool,
     /// Whether the application keeps its state in a database. Set while the member opens.
     pub(crate) has_database: AtomicBool,
-    /// The URL of this member's web page, if the member serves one.
-    page_url: OnceLock<String>,
     /// The access rules of this member's HTTP API, if the member serves one.
     access_rules: Mutex<Option<SharedAccessRules>>,
-    /// The name of the application's build, if it has one.
-    pub(crate) build_name: OnceLock<String>,
 }
 
 struct AppliedState {
@@ -125,8 +104,7 @@ impl SharedState {
             current: RwLock::new(current),
             retries: Mutex::default(),
             app_expiry_ms: AtomicU64::new(NO_EXPIRY_MS),
-            last_write_ms: AtomicU64::new(NO_WRITE_MS),
-            clusters: Mutex::default(),
+            last_write: AtomicU64::new(0),
             changed: Notify::new(),
             status_changed: Notify::new(),
             clock,
@@ -142,17 +120,10 @@ impl SharedState {
             snapshot_lock: tokio::sync::Mutex::default(),
             eviction_lock: tokio::sync::Mutex::default(),
             views: Views::default(),
-            problem: Mutex::default(),
-            certificates: Mutex::default(),
-            error_causes: Mutex::default(),
-            write_health: Mutex::default(),
-            applier_busy_ms: AtomicU64::new(0),
             slow_step_ms_max: AtomicU64::new(0),
             awaits_initial_version: AtomicBool::new(false),
             has_database: AtomicBool::new(false),
-            page_url: OnceLock::new(),
             access_rules: Mutex::default(),
-            build_name: OnceLock::new(),
         }
     }
 
@@ -182,23 +153,6 @@ impl SharedState {
         index.0 <= self.applied_before_restart.load(Ordering::Relaxed)
     }
 
-    /// Locks the causes of the errors in the published status. They change only under the lock of
-    /// that status, so borrow it first to get a matching pair.
-    pub(crate) fn error_causes(&self) -> MutexGuard<'_, Vec<MemberCause>> {
-        self.error_causes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Locks the sync time and the state of the commits, which are published with the status.
-    pub(crate) fn write_health(&self) -> MutexGuard<'_, WriteHealth> {
-        self.write_health.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Describes this member's build to operators.
-    pub fn build(&self) -> String {
-        let holm = concat!("holm ", env!("CARGO_PKG_VERSION"));
-        self.build_name.get().map_or(holm.into(), |name| format!("{name} ({holm})"))
-    }
-
     /// Registers the access rules of this member's HTTP API, in place of any earlier ones.
     pub fn set_access_rules(&self, rules: SharedAccessRules) {
         *self.lock_access_rules() = Some(rules);
@@ -214,23 +168,6 @@ impl SharedState {
 
     fn lock_access_rules(&self) -> MutexGuard<'_, Option<SharedAccessRules>> {
         self.access_rules.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Sets the URL of this member's web page, which is advertised to the other members.
-    pub fn set_page_url(&self, url: String) {
-        // The URL never changes while the process runs, so later calls are ignored.
-        let _ = self.page_url.set(url);
-    }
-
-    /// Returns the URL of this member's web page, or an empty string if there is none.
-    pub fn page_url(&self) -> &str {
-        self.page_url.get().map_or("", String::as_str)
-    }
-
-    /// Locks the list of the certificates that this member's HTTP API uses. Peers get only its
-    /// beginning, so the most important ones come first.
-    pub fn certificates(&self) -> MutexGuard<'_, Vec<CertificateStatus>> {
-        self.certificates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the epoch of this member's cluster configuration.
@@ -257,20 +194,13 @@ impl SharedState {
         recovery_count(Epoch(self.epoch.load(Ordering::Relaxed))) < recovery_count(Epoch(history))
     }
 
-    /// Locks the descriptions of this member's cluster, and then of the others with its name.
-    pub fn clusters(&self) -> MutexGuard<'_, Vec<ClusterDescription>> {
-        self.clusters.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn set_last_write(&self, index: Index) {
+        self.last_write.store(index.0, Ordering::Relaxed);
     }
 
-    /// Records the log time of the last command of the application, or that it is unknown.
-    pub(crate) fn set_last_write(&self, time: Option<LogTime>) {
-        self.last_write_ms.store(time.map_or(NO_WRITE_MS, |time| time.0), Ordering::Relaxed);
-    }
-
-    /// Returns the log time of the last command that was applied since a snapshot was loaded.
-    pub(crate) fn last_write(&self) -> Option<LogTime> {
-        let millis = self.last_write_ms.load(Ordering::Relaxed);
-        (millis != NO_WRITE_MS).then_some(LogTime(millis))
+    /// Returns the index of the application's last command since a snapshot was loaded, or 0.
+    pub(crate) fn last_write(&self) -> Index {
+        Index(self.last_write.load(Ordering::Relaxed))
     }
 
     /// Returns the cluster's name and its internal epoch.
@@ -327,10 +257,6 @@ impl SharedState {
     /// Returns the cluster's name.
     pub(crate) fn name(&self) -> &str {
         &self.name
-    }
-
-    pub(crate) fn problem(&self) -> MutexGuard<'_, Option<StateProblem>> {
-        self.problem.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks and returns the retry cache.
@@ -483,7 +409,7 @@ impl SharedState {
     /// waiting tasks.
     pub(crate) fn restore(&self, state: State, index: Index, time: LogTime) {
         // The snapshot may contain later writes than the last one that was applied here.
-        self.set_last_write(None);
+        self.set_last_write(Index(0));
 
         let mut current = self.write();
         current.state = state;

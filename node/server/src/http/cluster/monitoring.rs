@@ -6,7 +6,7 @@
 use crate::http::gate::Operation;
 use crate::http::headers::CommonHeaders;
 use crate::http::input::Query;
-use crate::http::metrics::{MemberMetrics, StateHealth};
+use crate::http::metrics::MemberMetrics;
 use crate::http::openapi::document;
 use crate::http::store::couriers::read_summaries;
 use crate::http::{App, Context, Gate, store};
@@ -18,10 +18,9 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holm_runtime::StateProblem;
-use holm_runtime::cluster::description::{
-    ClusterDescription, SPLIT_HINT, describe_split, distinct_clusters,
-};
-use holm_runtime::cluster::error_cause::StatusWithCauses;
+use holm_runtime::cluster::diagnosis::{Diagnosis, ProblemCode};
+use holm_runtime::cluster::members::{Member, MemberRole};
+use holm_runtime::cluster::report::{ClusterReport, MemberReport};
 use holm_runtime::cluster::status;
 use holm_runtime::cluster::status::Status;
 use holm_runtime::cluster::timeouts::Timeouts;
@@ -34,18 +33,18 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use std::time::SystemTime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 // All routes accept `timeout_ms`. Most routes here respond immediately and only validate it.
 const PARAMS: &[&str] = &["timeout_ms"];
-/// The time for which `/v1/cluster` waits for the other members, or that many round trips to the
-/// farthest one if they take longer.
-const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
-const CLUSTER_ROUND_TRIPS: u64 = 3;
-/// The same for the read of a readiness check, which takes two round trips on a follower.
+/// The wait for the read of a readiness check, or that many round trips to the farthest peer if
+/// they take longer. The read takes two round trips on a follower.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
-const READY_ROUND_TRIPS: u64 = 6;
+const READY_ROUND_TRIPS: u32 = 6;
+/// The parts of its own report that a member repeats at the top level of `/v1/cluster`.
+pub const COLLECTOR_FIELDS: [&str; 4] = ["store", "timeouts", "witness", "fault_tolerance"];
 /// The maximum time that `/metrics` waits to read the state machine.
 const STATE_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -70,149 +69,74 @@ pub(crate) fn diverged_error(node: u64) -> Problem {
     )
 }
 
-#[derive(serde::Serialize)]
-struct StatusJson {
-    #[serde(flatten)]
-    status: StatusWithCauses,
-    build: String,
-    #[serde(flatten)]
-    state: Option<StateHealth>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    store: Option<StoreUsage>,
-    timeouts: Timeouts,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    witness: Option<WitnessStatus>,
-    fault_tolerance: Option<FaultTolerance>,
-}
-
-/// Handles `GET /v1/status`: returns this member's status, the size of its store, the timeouts
-/// in effect, the state of the witness, and the fault tolerance.
+/// Handles `GET /v1/status`: returns this member's report.
 pub(crate) async fn status(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     Query::parse(query.as_deref(), PARAMS)?.timeout()?;
-
-    let node = &app.node;
-    node.refresh_status().await;
-
-    let body = StatusJson {
-        store: app.store_usage().filter(|_| !node.is_witness()),
-        build: node.system().build(),
-        state: StateHealth::from_node(node),
-        timeouts: node.timeouts(),
-        witness: node.witness(),
-        status: node.status_with_causes(),
-        fault_tolerance: node.fault_tolerance(),
-    };
-    Ok(json_response(StatusCode::OK, &body))
+    app.node.refresh_status().await;
+    Ok(json_response(StatusCode::OK, &app.report()))
 }
 
-/// Handles `GET /v1/cluster`: returns each member's status and web page URL, or an error for
-/// members that do not respond. Also returns the client's role and prefixes, for the web page.
+/// Handles `GET /v1/cluster`: returns the reports of all members, and their diagnosis.
 pub(crate) async fn cluster(
     State(app): State<App>,
     RawQuery(query): RawQuery,
     Extension(grant): Extension<Grant>,
 ) -> Result<Response, Problem> {
     let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
-    let timeouts = app.node.timeouts();
+    let report = app.cluster_report(timeout).await;
+    let mut body = cluster_body(&report, &app.node.diagnose(&report), &grant);
 
-    let wait = status_wait(&timeouts, timeout);
-    let node = app.node.with_request_timeout(wait);
-    let (views, versions) = tokio::join!(collect_member_views(&app, wait), node.versions());
-
-    let mut body = cluster_body(app.node.id(), &grant, &views);
-    if let Ok(versions) = versions {
-        body["versions"] = json!(versions);
+    // Released clients expect these parts of the collector's report at the top level.
+    let own = json!(app.report());
+    for name in COLLECTOR_FIELDS {
+        if let Some(value) = own.get(name) {
+            body[name] = value.clone();
+        }
     }
-    if let Some(store) = app.store_usage().filter(|_| !app.node.is_witness()) {
-        body["store"] = json!(store);
-    }
-    if let Some(witness) = app.node.witness() {
-        body["witness"] = json!(witness);
-    }
-    if let Some(split) = reported_split(&views) {
-        body["split"] = json!(split);
-    }
-    body["timeouts"] = json!(timeouts);
-    body["fault_tolerance"] = json!(app.node.fault_tolerance());
     Ok(json_response(StatusCode::OK, &body))
 }
 
-/// Returns how long to wait for the members' statuses: at most half of the client's `timeout`, so
-/// that the response arrives in time even if a member is down.
-fn status_wait(timeouts: &Timeouts, timeout: Option<Duration>) -> Duration {
-    let wait_max = CLUSTER_TIMEOUT.max(round_trips(timeouts, CLUSTER_ROUND_TRIPS));
-    timeout.map_or(wait_max, |timeout| (timeout / 2).min(wait_max))
+/// Builds the body of `GET /v1/cluster`. The web page also needs the client's role and prefixes.
+fn cluster_body(report: &ClusterReport, diagnosis: &Diagnosis, grant: &Grant) -> Value {
+    let mut body = json!(report);
+    body["verdict"] = json!(diagnosis.verdict);
+    body["problems"] = json!(diagnosis.problems);
+    body["role"] = json!(grant.role());
+    body["prefixes"] = json!(grant.prefixes());
+    if let Some(split) = describe_split(diagnosis) {
+        body["split"] = json!(split);
+    }
+
+    for (position, member) in report.members.iter().enumerate() {
+        if member.report.is_some() {
+            body["members"][position]["page"] = json!(page_url(report, member.node));
+        }
+    }
+    body
+}
+
+/// Returns the URL to which the web page may fail over. That of the witness is withheld, because
+/// the user would be asked to enter an access token there.
+fn page_url(report: &ClusterReport, node: u64) -> Option<&str> {
+    let collector = report.member(report.collector?)?;
+    let is_witness = collector.witness.is_some_and(|witness| witness.node == node);
+    if is_witness && node != collector.status.node {
+        return None;
+    }
+    Some(&report.member(node)?.page_url)
 }
 
 /// Describes the separate clusters that any member has found. `timeout` is the client's.
 pub(super) async fn find_split(app: &App, timeout: Option<Duration>) -> Option<String> {
-    let wait = status_wait(&app.node.timeouts(), timeout);
-    reported_split(&collect_member_views(app, wait).await)
+    describe_split(&app.node.diagnose(&app.cluster_report(timeout).await))
 }
 
-/// Describes the separate clusters in the members' statuses, with a hint.
-fn reported_split(views: &[Value]) -> Option<String> {
-    let parse = |view: &Value| serde_json::from_value(view["status"]["clusters"].clone()).ok();
-    let lists: Vec<Vec<ClusterDescription>> = views.iter().filter_map(parse).collect();
-    let problem = describe_split(&distinct_clusters(lists.iter().flatten()))?;
-    Some(format!("{problem}; {SPLIT_HINT}"))
-}
-
-/// Returns the duration of `count` round trips to the farthest peer.
-fn round_trips(timeouts: &Timeouts, count: u64) -> Duration {
-    let farthest_ms = timeouts.peers.iter().map(|peer| peer.round_trip_ms).max().unwrap_or(0);
-    Duration::from_millis(farthest_ms * count)
-}
-
-/// Builds the body of `GET /v1/cluster`, as served by the member `own_id`.
-fn cluster_body(own_id: u64, grant: &Grant, members: &[Value]) -> Value {
-    json!({ "asked": own_id, "role": grant.role(), "prefixes": grant.prefixes(),
-        "members": members })
-}
-
-/// Requests the status and web page URL of all members concurrently. Returns one JSON object per
-/// member in id order, with an `error` field if the member did not respond within `wait`.
-pub(crate) async fn collect_member_views(app: &App, wait: Duration) -> Vec<Value> {
-    let own_id = app.node.id();
-    app.node.refresh_status().await;
-    let own_status = app.node.status_with_causes();
-    let mut ids: BTreeSet<u64> =
-        own_status.status.members.iter().map(|member| member.node).collect();
-    ids.insert(own_id);
-
-    // Dropping the set of tasks cancels the requests.
-    let request = |id: u64| {
-        let node = app.node.clone();
-        async move { (id, node.remote_status(id, wait).await) }
-    };
-    let others = ids.into_iter().filter(|id| *id != own_id);
-    let tasks: JoinSet<_> = others.map(request).collect();
-
-    let page = app.node.system().page_url();
-    let own_view = json!({ "node": own_id, "status": own_status, "page": page });
-    let mut views = BTreeMap::from([(own_id, own_view)]);
-
-    let witness = app.node.witness().map(|witness| witness.node);
-    for (id, response) in tasks.join_all().await {
-        let view = match response {
-            // The web page fails over to the listed URLs. The witness's URL is withheld, because
-            // the user would be asked to enter an access token on the witness.
-            Ok((status, _)) if Some(id) == witness => {
-                json!({ "node": id, "status": status, "page": null })
-            }
-            Ok((status, page)) => {
-                // Remember the URL for the content security policy of this member's own web page.
-                app.pages.record(id, &page);
-                json!({ "node": id, "status": status, "page": page })
-            }
-            Err(error) => json!({ "node": id, "error": error }),
-        };
-        views.insert(id, view);
-    }
-    views.into_values().collect()
+fn describe_split(diagnosis: &Diagnosis) -> Option<String> {
+    let split = diagnosis.problems.iter().find(|problem| problem.code == ProblemCode::Split)?;
+    Some(format!("{}; {}", split.description, split.hint))
 }
 
 /// Handles `GET /health/live`: returns 200 as long as the process serves HTTP.
@@ -293,7 +217,7 @@ async fn check_read(node: &Handle, timeout: Option<Duration>) -> Result<(), Prob
     // The time for one attempt allows for slow disks, which would make all members unready at once.
     let timeouts = node.timeouts();
     let attempt = Duration::from_millis(timeouts.attempt_timeout_ms);
-    let wait = READY_TIMEOUT.max(round_trips(&timeouts, READY_ROUND_TRIPS)).max(attempt);
+    let wait = READY_TIMEOUT.max(READY_ROUND_TRIPS * node.farthest_round_trip()).max(attempt);
 
     let options = ReadOptions::default().with_timeout(wait.min(timeout.unwrap_or(wait)));
     node.read_barrier(options).await.map_err(|_| {
@@ -330,48 +254,74 @@ pub(crate) async fn metrics(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    Query::parse(query.as_deref(), PARAMS)?.timeout()?;
+    let timeout = Query::parse(query.as_deref(), PARAMS)?.timeout()?;
     app.node.refresh_status().await;
 
-    // Only the metrics of couriers (links to remote clusters) require a read of the state machine.
-    // If it is busy or stopped, omit them rather than fail, so that the others stay available.
-    let options =
-        ReadOptions { consistency: Consistency::Local, timeout: Some(STATE_READ_TIMEOUT) };
-    let text = match &app.store {
-        Some(store) => {
-            app.render_metrics(&read_summaries(store, options).await.unwrap_or_default())
-        }
-        None => app.render_metrics(&[]),
-    };
+    let (couriers, diagnosis) =
+        tokio::join!(read_couriers(&app), diagnose_for_metrics(&app, timeout));
+    let text = app.render_metrics(&couriers, diagnosis.as_ref());
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
 }
 
+/// Reads the couriers (links to remote clusters) from the state machine. If that is busy or
+/// stopped, there are none, so that the other metrics stay available.
+async fn read_couriers(app: &App) -> Vec<Summary> {
+    let Some(store) = &app.store else { return Vec::new() };
+    let options =
+        ReadOptions { consistency: Consistency::Local, timeout: Some(STATE_READ_TIMEOUT) };
+    read_summaries(store, options).await.unwrap_or_default()
+}
+
+/// Diagnoses the cluster, except on a learner that has a leader. The voters report its problems,
+/// and each scrape of many learners would make every member call every other.
+async fn diagnose_for_metrics(app: &App, timeout: Option<Duration>) -> Option<Diagnosis> {
+    let is_own_learner =
+        |member: &Member| member.node == app.node.id() && member.standing == MemberRole::Learner;
+    if let Ok(Ok(list)) = tokio::time::timeout(STATE_READ_TIMEOUT, app.node.members_local()).await
+        && list.leader.is_some()
+        && list.members.iter().any(is_own_learner)
+    {
+        return None;
+    }
+    Some(app.node.diagnose(&app.cluster_report(timeout).await))
+}
+
 impl Context {
-    fn store_usage(&self) -> Option<StoreUsage> {
-        self.store.as_ref().map(Node::store_usage)
+    /// Returns this member's report. It has the store only if the store's routes are served.
+    fn report(&self) -> MemberReport {
+        let mut report = self.node.report();
+        report.store = report.store.filter(|_| self.store.is_some());
+        report
     }
 
-    /// Renders all metrics in the Prometheus text format. `couriers` describes the links to remote
-    /// clusters, which the caller has read from the store.
-    pub(in crate::http) fn render_metrics(&self, couriers: &[Summary]) -> String {
-        let node = &self.node;
-        let losses = node.fault_tolerance().unwrap_or_default().losses;
-        let own = node.status_with_causes();
+    /// Collects the members' reports for at most half of the client's `timeout`, so that the
+    /// response arrives in time even if a member is down.
+    pub(in crate::http) async fn cluster_report(&self, timeout: Option<Duration>) -> ClusterReport {
+        let report = self.node.cluster_report(timeout.map(|timeout| timeout / 2)).await;
+
+        // The content security policy of this member's web page must list the other pages.
+        for peer in report.members.iter().filter(|member| member.node != self.node.id()) {
+            if let Some(url) = page_url(&report, peer.node) {
+                self.pages.record(peer.node, url);
+            }
+        }
+        report
+    }
+
+    /// Renders all metrics in the Prometheus text format.
+    pub(in crate::http) fn render_metrics(
+        &self,
+        couriers: &[Summary],
+        diagnosis: Option<&Diagnosis>,
+    ) -> String {
         self.metrics.render(&MemberMetrics {
-            status: &own.status,
-            writes: own.writes.unwrap_or_default(),
-            timeouts: &node.timeouts(),
-            witness: node.witness().as_ref(),
-            losses: &losses,
-            other_clusters: own.clusters.len().saturating_sub(1),
-            node_metrics: &node.metrics(),
-            proposal_latency: &node.proposal_latencies(),
+            report: &self.report(),
+            diagnosis,
+            node_metrics: &self.node.metrics(),
+            proposal_latency: &self.node.proposal_latencies(),
             rejections: &self.gate.rejections(),
-            corruptions: &node.corruptions(),
-            state: StateHealth::from_node(node),
-            store: self.store_usage(),
+            corruptions: &self.node.corruptions(),
             couriers,
-            certificates: &own.certificates,
         })
     }
 }
@@ -410,8 +360,9 @@ impl StartupRoutes {
             Some("/health/probe" | "/") => not_ready_error().into_response(),
             Some("/v1/status") => json_response(StatusCode::OK, &*status),
             Some("/v1/cluster") => {
-                let members = [json!({ "node": status.node, "status": *status, "page": null })];
-                json_response(StatusCode::OK, &cluster_body(status.node, &grant, &members))
+                let report = ClusterReport::from(MemberReport::from(status.clone()));
+                let diagnosis = report.diagnose(SystemTime::now());
+                json_response(StatusCode::OK, &cluster_body(&report, &diagnosis, &grant))
             }
             _ if status.role() == status::Role::Starting => {
                 starting_error(status.node).into_response()

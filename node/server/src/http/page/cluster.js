@@ -1,6 +1,6 @@
-// Turns the response of `/v1/cluster` into members, links, a list of problems and a diagram.
+// Turns the response of `/v1/cluster` into members, links and a diagram.
 
-import { escape, formatDuration, formatMicros } from "./modules/format.js";
+import { escape, formatMicros } from "./modules/format.js";
 import { drawIslands } from "./picture.js";
 
 /** @import { Integer } from "./modules/api.js" */
@@ -25,14 +25,6 @@ import { drawIslands } from "./picture.js";
  * @property {boolean} commit_stalled
  */
 /**
- * A certificate that a member has loaded.
- * @typedef {object} Certificate
- * @property {string} setting
- * @property {number} position
- * @property {number} not_before_s
- * @property {number} not_after_s
- */
-/**
  * The response of `/v1/status`.
  * @typedef {object} Status
  * @property {string} cluster
@@ -41,8 +33,6 @@ import { drawIslands } from "./picture.js";
  * @property {Integer} term
  * @property {Id | null} leader
  * @property {Peer[]} members
- * @property {{ node: Id, cause: string }[]} [error_causes] Why members are refused.
- * @property {Certificate[]} [certificates] Absent without TLS.
  * @property {string[]} secrets
  * @property {number} log_bytes
  * @property {{ state: string, for_ms: number }} disk
@@ -145,49 +135,7 @@ export function collectLinks(members) {
   return links;
 }
 
-/**
- * Returns the reason why the cluster commits nothing, or null if it does commit.
- * @param {Status | undefined} own
- * @param {Member[]} members
- */
-export function findOutage(own, members) {
-  if (own?.leader === null) return "There is no leader, so writes are blocked.";
 
-  const writes = members.find((member) => member.isLeader)?.status?.writes;
-  if (!writes?.commit_stalled) return null;
-  return `No entry has committed for ${formatDuration(writes.commit_wait_ms)}, so writes fail.`;
-}
-
-/**
- * Returns one sentence for each problem in the cluster.
- * @param {Id | null} ownId
- * @param {Member[]} members
- * @param {Link[]} links
- */
-export function findProblems(ownId, members, links) {
-  const own = members.find((member) => member.node === ownId)?.status;
-  const outage = findOutage(own, members);
-  const problems = outage ? [outage] : [];
-  for (const { node, isDown, error, status, lag } of members) {
-    if (isDown)
-      problems.push(`Member ${node} is unreachable: ${error || "no member can reach it"}.`);
-    if (status && status.disk.state !== "ok") {
-      const duration = formatDuration(status.disk.for_ms);
-      problems.push(`The disk of member ${node} has been ${status.disk.state} for ${duration}.`);
-    }
-    if (lastError(status, node)) problems.push(`Member ${node}: ${lastError(status, node)}.`);
-    if (own?.error_causes?.find((error) => error.node === node)?.cause === "other_state_machine")
-      problems.push(`Member ${node} is refused: ${lastError(own, node)}.`);
-    if (status?.stopped) problems.push(`Member ${node} has stopped: ${status.stopped}.`);
-    else if (status && !WORKING_ROLES.includes(status.role))
-      problems.push(`Member ${node} is ${status.role}.`);
-    if (!isDown && Number(lag) > 10000) problems.push(`Member ${node} is ${lag} entries behind.`);
-  }
-  for (const { a, b } of links.filter((link) => link.how === "cut")) {
-    problems.push(`Members ${a} and ${b} can't reach each other.`);
-  }
-  return problems;
-}
 
 /**
  * Draws islands, members and links.

@@ -72,7 +72,7 @@ async fn direct_dispatch_matches_router() {
     // The durations differ between the two paths, but the counts must match.
     let is_timing = |line: &str| line.contains("_seconds_bucket") || line.contains("_seconds_sum");
     let http_metrics = |app: &App| -> Vec<String> {
-        let text = app.render_metrics(&[]);
+        let text = app.render_metrics(&[], None);
         let lines = text.lines().filter(|line| line.starts_with("holm_http_") && !is_timing(line));
         lines.map(str::to_owned).collect()
     };

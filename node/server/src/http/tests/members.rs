@@ -159,8 +159,7 @@ async fn separate_clusters_are_reported() {
     cluster.heal();
 
     for node in [founder.clone(), cluster[2].clone()] {
-        let is_described =
-            || node.handle().system().clusters().get(1).is_some_and(|other| other.id.is_some());
+        let is_described = || node.report().clusters.get(1).is_some_and(|other| other.id.is_some());
         wait_until(async || is_described()).await;
 
         let router = Dispatcher::new(Arc::default(), node);

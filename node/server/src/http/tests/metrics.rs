@@ -2,6 +2,7 @@
 //! [`parse_families`], and the values of the peer metrics.
 
 use super::*;
+use holm_runtime::cluster::report::{ClusterReport, MemberReport};
 use holm_runtime::cluster::status::{LinksStatus, MemberStatus};
 use holm_runtime::config::metrics::{Metrics, MetricsRecorder};
 use std::collections::{BTreeMap, BTreeSet};
@@ -220,11 +221,7 @@ fn render_sample() -> String {
     let store = json!({ "keys": 2, "bytes": 900, "limit_bytes": 1_024, "limit_node": 1 });
     let certificate = json!({ "setting": "tls_cert", "position": 2, "subject": "a",
         "not_before_s": 5, "not_after_s": 7 });
-    let health = crate::http::metrics::StateHealth {
-        state_version: 1,
-        supported_state_version: 2,
-        state_problem: None,
-    };
+    let state = json!({ "state_version": 1, "supported_state_version": 2 });
     let mut timeouts = holm_runtime::Timeouts::default();
     (timeouts.base_election_timeout_ms, timeouts.election_timeout_ms) = (150, 2_400);
     let witness = json!({ "node": 3, "state": "active", "redundant": false });
@@ -232,21 +229,26 @@ fn render_sample() -> String {
     let loss = json!({ "site": "a", "members": [1], "keeps_quorum": false, "keeps_writes": true });
     let writes = json!({ "sync_ms": 800, "disk_slow": true, "commit_wait_ms": 1_500,
         "commit_stalled": false });
+
+    let mut report = MemberReport::from(status());
+    report.writes = serde_json::from_value(writes).expect("a report");
+    report.timeouts = timeouts;
+    report.witness = Some(witness);
+    report.clusters = vec![<_>::default(); 3];
+    report.fault_tolerance.get_or_insert_default().losses =
+        vec![serde_json::from_value(loss).expect("a loss")];
+    report.state = serde_json::from_value(state).expect("a state");
+    report.store = serde_json::from_value(store).expect("a usage");
+    report.certificates = vec![serde_json::from_value(certificate).expect("a certificate")];
+
     metrics.render(&crate::http::metrics::MemberMetrics {
-        writes: serde_json::from_value(writes).expect("a report"),
-        status: &status(),
-        timeouts: &timeouts,
-        witness: Some(&witness),
-        other_clusters: 2,
-        losses: &[serde_json::from_value(loss).expect("a loss")],
+        report: &report,
+        diagnosis: Some(&ClusterReport::from(report.clone()).diagnose(std::time::UNIX_EPOCH)),
         node_metrics: &node_metrics,
         proposal_latency: &node_metrics.turns,
         rejections: &refused,
         corruptions: &corruptions,
-        state: Some(health),
-        store: serde_json::from_value(store).expect("a usage"),
         couriers: &couriers,
-        certificates: &[serde_json::from_value(certificate).expect("a certificate")],
     })
 }
 

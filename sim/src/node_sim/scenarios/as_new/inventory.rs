@@ -72,7 +72,7 @@ pub(super) fn find_leftover(member: &Member) -> Option<String> {
     }
 
     let node = member.host.state.handle()?;
-    if with_node!(node, node => node.handle().system().clusters().len() > 1) {
+    if with_node!(node, node => node.handle().with_report(|report| report.clusters.len()) > 1) {
         return Some(format!("member {id} reports a separate cluster"));
     }
     if with_node!(node, node => node.witness())
@@ -130,7 +130,7 @@ fn count_files(member: &Member) -> BTreeMap<String, usize> {
 
 /// Lists what a node reports, except counters, measurements and what depends on who leads.
 fn describe<S: StateMachine>(node: &Node<S>) -> Vec<String> {
-    let report = node.handle().status_with_causes();
+    let report = node.report();
     let status = &report.status;
     let timeouts = node.timeouts();
 
@@ -138,7 +138,7 @@ fn describe<S: StateMachine>(node: &Node<S>) -> Vec<String> {
         format!("incarnation {}", status.incarnation.0),
         format!("epoch {}", status.epoch.as_deref().unwrap_or("none")),
         format!("{} members", status.members.len()),
-        format!("{} causes of errors", report.error_causes.len()),
+        format!("{} causes of errors", report.error_causes.as_ref().map_or(0, Vec::len)),
         format!("a disk that is {:?}", status.disk.state).to_lowercase(),
         format!("a base election timeout of {} ms", timeouts.base_election_timeout_ms),
     ];

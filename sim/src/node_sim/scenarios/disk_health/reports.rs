@@ -167,7 +167,5 @@ pub(super) fn check_working_disk(member: &Member) -> Result<(), String> {
 }
 
 fn write_health(node: &AnyNode) -> WriteHealth {
-    with_node!(node, node => node.handle().status_with_causes())
-        .writes
-        .expect("a local status has it")
+    with_node!(node, node => node.report()).writes.expect("a local status has it")
 }

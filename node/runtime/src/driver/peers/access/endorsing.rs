@@ -12,7 +12,7 @@ use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::context::file_writer::{FileWriter, file_failure};
 use crate::driver::lifecycle::formation::Formation;
-use crate::driver::report::status::StatusPublisher;
+use crate::driver::peers::overviews::Overviews;
 use crate::storage::endorsements::{EndorsementRecord, FILE_NAME};
 use holm_raft_core::{Body, Configuration, Index, MemberId, Message, NodeId, bug};
 use holm_transport::{PublicKey, Reachability};
@@ -175,11 +175,11 @@ impl Endorsements {
         &mut self,
         cx: &Context,
         confirmed: &IndexedConfiguration,
-        status: &StatusPublisher,
+        overviews: &Overviews,
     ) -> Result<(), Stop> {
         // `recipients` are the other members. Nothing is needed if all their logs contain this one.
         if self.recipients.iter().any(|recipient| !self.is_known_to(NodeId(recipient.node))) {
-            self.drop_unneeded_chains(cx, confirmed, status);
+            self.drop_unneeded_chains(cx, confirmed, overviews);
             self.request_chains(cx, &confirmed.configuration);
         }
         self.save(cx)
@@ -192,9 +192,9 @@ impl Endorsements {
         &mut self,
         cx: &Context,
         confirmed: &IndexedConfiguration,
-        status: &StatusPublisher,
+        overviews: &Overviews,
     ) {
-        let Some(overview) = status.current_overview(cx, &cx.raft.status()) else { return };
+        let Some(overview) = overviews.current(cx, &cx.raft.status()) else { return };
 
         for recipient in self.recipients.clone() {
             let matched = overview.matched.get(&NodeId(recipient.node));

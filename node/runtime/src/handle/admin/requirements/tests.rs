@@ -40,7 +40,7 @@ async fn batch(node: &Node<Store>) -> Result<(), Error> {
 
 /// Waits until `node` reports `cause` for member 3.
 async fn wait_for_cause(node: &Node<Store>, cause: Option<ErrorCause>) {
-    wait_for_status(node, |_| node.handle.status_with_causes().cause(3) == cause).await;
+    wait_for_status(node, |_| node.report().cause(3) == cause).await;
 }
 
 #[tokio::test(start_paused = true)]

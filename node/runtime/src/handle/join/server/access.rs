@@ -78,13 +78,13 @@ async fn survey_members(node: &Handle, peer: &Requester) -> Survey {
         }
 
         let node = node.clone();
-        let call = tokio::task::spawn(async move { node.remote_status(id, STATUS_TIMEOUT).await });
+        let call = tokio::task::spawn(async move { node.peer_report(id, STATUS_TIMEOUT).await });
         calls.push((id, member.route().is_connected(), call));
     }
 
     for (id, is_connected, call) in calls {
         match call.await {
-            Ok(Ok((status, _))) => match status.access {
+            Ok(Ok(report)) => match report.access {
                 Some(access) if access.has_authentication() => {
                     survey.secured = Some(id);
                     break;

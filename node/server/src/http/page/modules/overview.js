@@ -1,6 +1,6 @@
 // Shows the state of the cluster: the verdict, the diagram, and the tables of members and couriers.
 
-import { collectLinks, collectMembers, drawCluster, findOutage, findProblems } from "../cluster.js";
+import { collectLinks, collectMembers, drawCluster } from "../cluster.js";
 import { ApiError, NoResponse } from "./api.js";
 import { byId, element, find, updateChildren } from "./dom.js";
 import { count, escape, formatBytes, formatDuration, formatMicros } from "./format.js";
@@ -9,6 +9,7 @@ import { applyRole, isOnWitness, state } from "./state.js";
 
 /** @import { Member } from "../cluster.js" */
 /** @import { Id, Link } from "../picture.js" */
+/** @import { Problem } from "./state.js" */
 /** @import { Integer } from "./api.js" */
 /**
  * An element of `/v1/couriers`.
@@ -22,11 +23,6 @@ import { applyRole, isOnWitness, state } from "./state.js";
  * @property {Integer} given_revision
  * @property {number} open_requests
  */
-
-/** The share of its limit from which the size of the store is a problem. */
-const STORE_WARNING_PERCENT = 80;
-/** The time before its expiry from which a certificate is shown: 30 days. */
-const CERTIFICATE_WARNING_S = 30 * 24 * 60 * 60;
 
 /** The time at which the current problems were first seen. */
 let problemsSince = /** @type {Date | null} */ (null);
@@ -45,95 +41,66 @@ export function showCluster() {
   showVersions();
   showTimeouts();
 
-  const problems = [
-    ...(state.split ? [toSentence(state.split)] : []),
-    ...showWitness(members),
-    ...showFaultTolerance(),
-    ...findProblems(state.memberId, members, links),
-    ...showStore(),
-    ...showCertificates(members),
-  ];
-  problemsSince = problems.length ? (problemsSince ?? new Date()) : null;
+  showWitness(members);
+  showFaultTolerance();
+  showStore();
+
+  problemsSince = state.verdict === "healthy" ? null : (problemsSince ?? new Date());
   const up = members.filter((member) => !member.isDown).length;
-  const severity = findOutage(own, members) ? "Unavailable, with problems" : "Degraded";
+  const severity = state.verdict === "unavailable" ? "Unavailable, with problems" : "Degraded";
   const verdict = problemsSince
     ? `${severity} since ${problemsSince.toLocaleTimeString()}`
     : `Healthy: member ${own.leader} is the leader, and ${up} of ${members.length} members respond`;
-  show(verdict, problems.map(escape), members, links);
+  byId("verdict").className = problemsSince ? "ill" : "well";
+  show(verdict, state.problems.map(describeProblem), members, links);
+}
+
+/** @param {Problem} problem */
+function describeProblem({ severity, description, hint }) {
+  const summary = severity === "warning" ? `warning: ${description}` : description;
+  const remedy = element("span", { className: "remedy" }, escape(toSentence(hint)));
+  return element("span", {}, `${escape(toSentence(summary))} `, remedy);
 }
 
 /**
- * Shows the state of the witness, and sets its role in `members`. Returns its problems.
+ * Shows the state of the witness, and sets its role in `members`.
  * @param {Member[]} members
  */
 function showWitness(members) {
   const witness = state.witness;
   byId("witness").hidden = !witness;
   document.body.classList.toggle("on-witness", isOnWitness());
-  if (!witness) return [];
+  if (!witness) return;
   const member = members.find(({ node }) => node === witness.node);
   if (member?.status?.role === "follower") member.witnessRole = `witness (${witness.state})`;
   byId("witness").textContent =
     `Member ${witness.node} is the witness: it relays and votes, and holds no data.` +
     (isOnWitness() ? " To see the data or change the cluster, open another member's page." : "");
-  return witness.state === "active" ? ["The witness is active: too few data voters respond."] : [];
 }
 
 /** @param {string} text */
 const toSentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 
-/** Shows the losses that the cluster would not survive. With a witness, they are problems. */
+/** Shows the losses that the cluster would not survive. */
 function showFaultTolerance() {
   byId("fault-tolerance").hidden = !state.faultTolerance;
-  if (!state.faultTolerance) return [];
-  const { losses, warnings } = state.faultTolerance;
+  if (!state.faultTolerance) return;
+  const { losses } = state.faultTolerance;
   const fatal = losses.filter((loss) => !loss.keeps_quorum);
   const names = fatal.map(({ site, members }) => (site ? `site ${site}` : `member ${members}`));
   const kinds = losses.some((loss) => loss.site) ? "member or site" : "member";
   const summary = names.length
     ? `No quorum would remain after the loss of: ${names.join(", ")}.`
     : `A quorum would remain after the loss of any one ${kinds}.`;
-  const sentences = warnings.map(toSentence);
-  byId("fault-tolerance").textContent = escape(
-    [summary, ...(state.witness ? [] : sentences)].join(" "),
-  );
-  return state.witness ? sentences : [];
+  byId("fault-tolerance").textContent = escape(summary);
 }
 
-/**
- * Shows the certificates that need attention. Returns those that lock out clients as problems.
- * @param {Member[]} members
- */
-function showCertificates(members) {
-  const now = Date.now() / 1000;
-  const date = (/** @type {number} */ seconds) => new Date(Number(seconds) * 1000).toLocaleString();
-  const warnings = [];
-  const problems = [];
-  for (const { node, status } of members) {
-    for (const { setting, position, not_before_s, not_after_s } of status?.certificates ?? []) {
-      const isValid = not_before_s <= now && now <= not_after_s;
-      if (isValid && now + CERTIFICATE_WARNING_S <= not_after_s) continue;
-
-      const span = now < not_before_s ? `from ${date(not_before_s)}` : `until ${date(not_after_s)}`;
-      const text = `Member ${node}: certificate ${position} in ${setting} is valid only ${span}.`;
-      if (!isValid && setting === "tls_cert") problems.push(text);
-      else warnings.push(text);
-    }
-  }
-
-  byId("certificates").hidden = !warnings.length;
-  byId("certificates").textContent = escape(warnings.join(" "));
-  return problems;
-}
-
-/** Shows the version of the state, and the members that hold an upgrade back. */
+/** Shows the version of the state. */
 function showVersions() {
   byId("versions").hidden = !state.versions;
   if (!state.versions) return;
-  const reasons = state.versions.members.flatMap((member) => member.holds_back ?? []);
-  const sentences = reasons.map((text) => ` ${toSentence(text)}`);
   byId("versions").textContent =
-    `The state has version ${state.versions.state_version}.${escape(sentences.join(""))}`;
+    `The state has version ${state.versions.state_version}.`;
 }
 
 /** Shows the timeouts in effect on the member that serves the page. */
@@ -149,26 +116,17 @@ function showTimeouts() {
     `${own.request_timeout_ms} ms.`;
 }
 
-const LIMIT_HINTS = new Map([
-  ["disk_space", "That member is short of disk space: free some, or delete keys."],
-  ["memory_pressure", "That member is short of memory: restart it, or add memory."],
-]);
-
-/** Shows the size of the store. Returns a problem if the store is nearly full. */
+/** Shows the size of the store. */
 function showStore() {
   byId("data-section").hidden = !state.store;
-  if (!state.store) return [];
-  const { keys, bytes, limit_bytes: limit, limit_node: node } = state.store;
+  if (!state.store) return;
+  const { keys, bytes, limit_bytes: limit } = state.store;
   const percent = limit ? Math.floor((100 * bytes) / limit) : 0;
   const size = formatBytes(bytes) + (limit ? ` of ${formatBytes(limit)}` : "");
   byId("store").textContent =
     `The store has ${count(keys, "key")} and uses ${size}${limit ? ` (${percent} %)` : ""}.`;
-  const isNearlyFull = percent >= STORE_WARNING_PERCENT;
+  const isNearlyFull = state.problems.some((problem) => problem.code === "store_full");
   byId("store").classList.toggle("warn", isNearlyFull);
-  const problem =
-    `The store is ${percent} % full (${size}, the limit of member ${node}). ` +
-    (LIMIT_HINTS.get(state.store.limit_cause) ?? "Delete keys, or raise store_bytes_max.");
-  return isNearlyFull ? [problem] : [];
 }
 
 /**
@@ -192,6 +150,7 @@ export function showOutage(source, failure) {
   );
   const reason = escape((failure ?? new NoResponse("GET")).message);
   const event = isRefused ? "refuses the page's requests" : "does not respond";
+  byId("verdict").className = "ill";
   show(`State unknown: ${source.toLowerCase()} ${event}`, [reason, ...links], members, []);
 }
 
@@ -215,7 +174,6 @@ export function otherPages() {
  * @param {Link[]} links
  */
 function show(verdict, problems, members, links) {
-  byId("verdict").className = problems.length ? "ill" : "well";
   updateChildren(byId("verdict"), [new Text(verdict)]);
   updateChildren(
     byId("troubles"),

@@ -16,6 +16,13 @@ const FAILOVER_AFTER_MS = 4000;
 /** The extra delay between polls while the tab is hidden. */
 const HIDDEN_DELAY_MS = 4000;
 
+const NO_DIAGNOSIS = {
+  code: "refused",
+  severity: "persistent",
+  description: "the member that has responded is too old to diagnose the cluster",
+  hint: "reload the page, or run `holm status`",
+};
+
 /** The time at which the member last reported the state of the cluster. */
 let updatedAt = performance.now();
 /** The error of the latest poll, if the poll failed. */
@@ -56,7 +63,9 @@ async function updateCluster() {
       timeouts: cluster.timeouts ?? null,
       witness: cluster.witness ?? null,
       faultTolerance: cluster.fault_tolerance ?? null,
-      split: cluster.split ?? null,
+      // Behind a load balancer, an older member may respond.
+      verdict: cluster.verdict ?? "degraded",
+      problems: cluster.problems ?? [NO_DIAGNOSIS],
       isStale: false,
     });
     showCluster();

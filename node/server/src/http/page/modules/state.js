@@ -19,6 +19,7 @@
  * @property {number} priority
  * @property {{ round_trip_ms: number }[]} peers
  */
+/** @typedef {{ code: string, severity: string, description: string, hint: string }} Problem */
 /** @typedef {{ node: Id, state: string, redundant: boolean | null }} Witness */
 /**
  * @typedef {{ warnings: string[], losses: { site: string | null, members: Id[],
@@ -46,7 +47,8 @@ export const state = {
   store: /** @type {StoreUsage | null} */ (null),
   timeouts: /** @type {Timeouts | null} */ (null),
   faultTolerance: /** @type {FaultTolerance | null} */ (null),
-  split: /** @type {string | null} */ (null),
+  verdict: "",
+  problems: /** @type {Problem[]} */ ([]),
   witness: /** @type {Witness | null} */ (null),
   /** Whether the member has stopped reporting the state of the cluster. */
   isStale: false,

@@ -1,9 +1,9 @@
 //! Finds what stops or slows the writes of a cluster that has a leader.
 
-use super::{Cluster, Problem, Severity, peer};
-use holm_runtime::cluster::members::MemberRole;
-use holm_runtime::cluster::status::{DiskState, DiskStatus, Status};
-use holm_runtime::cluster::write_health::{OUTAGE_MS_MIN, WriteHealth};
+use super::{Cluster, Problem, ProblemCode, Severity, peer};
+use crate::cluster::members::MemberRole;
+use crate::cluster::status::{DiskState, DiskStatus, Status};
+use crate::cluster::write_health::{OUTAGE_MS_MIN, WriteHealth};
 use std::time::Duration;
 
 /// The wait for a commit from which the survey watches whether it ends, in milliseconds.
@@ -24,6 +24,7 @@ impl Cluster<'_> {
 
         let (count, voters) = self.check_quorum(can_acknowledge).err()?;
         Some(Severity::Transient.problem(
+            ProblemCode::QuorumFailed,
             format!("only {count} of {voters} voters accept new entries, which is no quorum"),
             "fix the members' problems below",
         ))
@@ -33,6 +34,7 @@ impl Cluster<'_> {
     pub(super) fn find_stalled_commit(&self) -> Option<Problem> {
         let writes = self.leader_writes().filter(|writes| writes.commit_stalled)?;
         Some(Severity::Transient.problem(
+            ProblemCode::CommitStalled,
             format!("no entry has committed for {} ms, although some wait", writes.commit_wait_ms),
             "check the voters' disks, and whether their links lose large packets",
         ))
@@ -44,25 +46,32 @@ impl Cluster<'_> {
     }
 
     fn leader_writes(&self) -> Option<&WriteHealth> {
-        self.survey.writes.get(&self.latest.leader?)
+        self.reports.get(&self.latest.leader?)?.writes.as_ref()
     }
 
     /// Reports a disk that is full, stalled or slow.
     pub(super) fn find_disk_problem(&self, status: &Status) -> Option<Problem> {
-        let (severity, hint) = match status.disk.state {
+        let (code, severity, hint) = match status.disk.state {
             DiskState::Ok => return self.find_slow_disk(status.node),
-            DiskState::Stalled => (Severity::Transient, DISK_HINT),
-            DiskState::Full => {
-                (Severity::Persistent, "free disk space; the member resumes by itself")
-            }
+            DiskState::Stalled => (ProblemCode::DiskStalled, Severity::Transient, DISK_HINT),
+            DiskState::Full => (
+                ProblemCode::DiskFull,
+                Severity::Persistent,
+                "free disk space; the member resumes by itself",
+            ),
         };
-        Some(severity.problem(format!("member {}: disk {}", status.node, status.disk), hint))
+        Some(severity.problem_at(
+            status.node,
+            code,
+            format!("member {}: disk {}", status.node, status.disk),
+            hint,
+        ))
     }
 
     fn find_slow_disk(&self, id: u64) -> Option<Problem> {
-        let writes = self.survey.writes.get(&id).filter(|writes| writes.disk_slow)?;
+        let writes = self.reports[&id].writes.filter(|writes| writes.disk_slow)?;
         let description = format!("member {id}: disk slow, {} ms per sync", writes.sync_ms);
-        Some(Severity::Warning.problem(description, DISK_HINT))
+        Some(Severity::Warning.problem_at(id, ProblemCode::DiskSlow, description, DISK_HINT))
     }
 
     /// Warns if another voter is much closer to a quorum than the leader. Timeouts adapt to a link
@@ -79,7 +88,9 @@ impl Cluster<'_> {
             return None;
         }
 
-        Some(Severity::Warning.problem(
+        Some(Severity::Warning.problem_at(
+            leader,
+            ProblemCode::DistantLeader,
             format!(
                 "the leader's round trip to a quorum is {} ms, and that of member {closest} only \
                  {} ms, so writes are slow",

@@ -1,8 +1,8 @@
 //! Compares the members' access rules. Every data member serves all data, so a cluster is only as
 //! closed as its most open member.
 
-use super::{Cluster, Problem, Severity, name_members};
-use holm_runtime::cluster::access::AccessSummary;
+use super::{Cluster, Problem, ProblemCode, Severity, name_members};
+use crate::cluster::access::AccessSummary;
 use std::collections::BTreeMap;
 
 /// The access rules of some members, by id.
@@ -14,7 +14,7 @@ impl Cluster<'_> {
         // The witness serves no data, and is not trusted with tokens.
         let witness = self.witness().map(|witness| witness.node);
         let ids = self.statuses.keys().copied().filter(|id| Some(*id) != witness);
-        let reported = ids.filter_map(|id| Some((id, self.survey.access.get(&id)?)));
+        let reported = ids.filter_map(|id| Some((id, self.reports[&id].access.as_ref()?)));
         let (secured, open): (Summaries<'_>, Summaries<'_>) =
             reported.partition(|(_, access)| access.has_authentication());
 
@@ -30,12 +30,12 @@ impl Cluster<'_> {
 /// Reports members without authentication among members with it.
 fn find_open_members(open: &Summaries<'_>, secured: &Summaries<'_>) -> Option<Problem> {
     let (example, _) = secured.first_key_value()?;
-    if open.is_empty() {
-        return None;
-    }
+    let first = *open.keys().next()?;
 
     let open = name_members(&Vec::from_iter(open.keys().copied()));
-    Some(Severity::Persistent.problem(
+    Some(Severity::Persistent.problem_at(
+        first,
+        ProblemCode::NoAuthentication,
         format!("clients of {open} can read and change all data without authentication"),
         format!(
             "copy [[tokens]] and any tls_client_ca from the configuration of member {example}, \
@@ -59,6 +59,7 @@ fn find_different_rules(secured: &Summaries<'_>) -> Option<Problem> {
     groups.sort();
     let groups: Vec<_> = groups.iter().map(|ids| describe_group(ids, secured[&ids[0]])).collect();
     Some(Severity::Warning.problem(
+        ProblemCode::AccessDiffers,
         format!("the access rules differ between {}", groups.join(" and ")),
         "give all members the same [[tokens]] and tls_client_ca, and send them SIGHUP; a token is \
          revoked only once no member lists it",
@@ -78,8 +79,11 @@ fn find_missing_tls(secured: &Summaries<'_>) -> Option<Problem> {
         return None;
     }
 
+    let first = plain[0];
     let plain = name_members(&plain);
-    Some(Severity::Warning.problem(
+    Some(Severity::Warning.problem_at(
+        first,
+        ProblemCode::NoTls,
         format!("TLS is disabled only on {plain}"),
         format!(
             "issue a certificate (`holm cert new`), set tls_cert and tls_key, and restart {plain}"

@@ -1,24 +1,25 @@
 //! Finds members that are not one cluster: they have formed several, or none, or have lost the
 //! storage of a quorum.
 
-use super::{Cluster, Problem, Severity, name_members};
-use holm_runtime::cluster::description::{SPLIT_HINT, describe_split, distinct_clusters};
-use holm_runtime::cluster::status::{Role, Status};
+use super::{Cluster, Problem, ProblemCode, Severity, name_members};
+use crate::cluster::description::{SPLIT_HINT, describe_split, distinct_clusters};
+use crate::cluster::status::{Role, Status};
 
 impl Cluster<'_> {
     /// Reports the separate clusters that members have found, or to which the endpoints belong.
     pub(super) fn find_split(&self) -> Option<Problem> {
-        let statuses = self.survey.views().filter_map(|(_, status)| status.as_ref().ok());
-        let same_name = statuses.filter(|status| status.cluster == self.latest.cluster);
-        let clusters =
-            distinct_clusters(same_name.flat_map(|status| self.survey.clusters_in(status)));
-        Some(Severity::Persistent.problem(describe_split(&clusters)?, SPLIT_HINT))
+        let clusters = distinct_clusters(self.survey.reports().flat_map(|report| &report.clusters));
+        Some(Severity::Persistent.problem(
+            ProblemCode::Split,
+            describe_split(&clusters)?,
+            SPLIT_HINT,
+        ))
     }
 
     /// Returns whether the member with this `status` is known to belong to a separate cluster.
     pub(super) fn is_in_other_cluster(&self, status: &Status) -> bool {
-        let theirs = self.survey.clusters_in(status).first();
-        let ours = self.survey.clusters_in(self.latest).first();
+        let theirs = self.reports[&status.node].clusters.first();
+        let ours = self.reports[&self.latest.node].clusters.first();
         theirs.zip(ours).is_some_and(|(theirs, ours)| theirs.id != ours.id)
     }
 
@@ -30,7 +31,11 @@ impl Cluster<'_> {
 
         let waiting = self.statuses.values().filter(|status| status.role() == Role::Waiting);
         let waiting: Vec<u64> = waiting.map(|status| status.node).collect();
-        let hint = if waiting.is_empty() {
+        let is_blocked =
+            self.latest.members.iter().any(|member| self.find_refusal(member.node).is_some());
+        let hint = if is_blocked {
+            "fix the members' problems below".to_owned()
+        } else if waiting.is_empty() {
             "a new cluster forms a few seconds after all members of the topology run with \
              --bootstrap-if-empty; to join an existing one, see `holm members add --help`"
                 .to_owned()
@@ -47,10 +52,11 @@ impl Cluster<'_> {
         // Members that are all ready only listen for an existing cluster before they form one.
         let is_ready = |id| self.statuses.get(&id).is_some_and(|own| own.role() == Role::Forming);
         let will_form = self.latest.members.iter().all(|member| is_ready(member.node));
-        let severity = if will_form { Severity::Transient } else { Severity::Persistent };
+        let severity =
+            if will_form && !is_blocked { Severity::Transient } else { Severity::Persistent };
 
         let description = "no member that responded belongs to a formed cluster";
-        Some(severity.problem(description, hint))
+        Some(severity.problem(ProblemCode::NotFormed, description, hint))
     }
 
     /// Returns whether a member has responded, but has no vote because its storage is empty.
@@ -62,6 +68,7 @@ impl Cluster<'_> {
     pub(super) fn find_wiped_quorum(&self) -> Option<Problem> {
         let (intact, voters) = self.check_quorum(|id| !self.has_empty_storage(id)).err()?;
         Some(Severity::Persistent.problem(
+            ProblemCode::QuorumLost,
             format!("only {intact} of {voters} voters still have their data, which is no quorum"),
             "restart the others on their old storage if it exists; otherwise keep the remaining \
              data, and see `holm recover --help`",

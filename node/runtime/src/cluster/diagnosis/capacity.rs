@@ -1,0 +1,41 @@
+//! Finds a built-in store that is full, or nearly so.
+
+use super::{Problem, ProblemCode, Severity};
+use holm_state::usage::StoreUsage;
+
+/// The size of the largest value that the HTTP API accepts.
+const FULL_MARGIN_BYTES: u64 = 1 << 20;
+
+/// Warns about a store that is nearly full. Once a value of the maximum size no longer fits, writes
+/// may fail, which is a problem.
+pub(super) fn find_full_store(store: &StoreUsage) -> Option<Problem> {
+    let free_bytes = store.limit_bytes?.saturating_sub(store.bytes);
+    let is_full = free_bytes < FULL_MARGIN_BYTES;
+    let severity = if is_full { Severity::Persistent } else { Severity::Warning };
+    let hint = format!("{}; writes beyond the limit are rejected", store.limit_cause.hint());
+    store.is_nearly_full().then(|| {
+        severity.problem_at(store.limit_node, ProblemCode::StoreFull, describe_store(store), hint)
+    })
+}
+
+/// Describes the size of the store, and its limit.
+pub fn describe_store(store: &StoreUsage) -> String {
+    let size = format_size(store.bytes);
+    match (store.percent(), store.limit_bytes.map(format_size), store.limit_node) {
+        (Some(percent), Some(limit), Some(id)) => {
+            format!("the store is {percent} % full ({size} of {limit}, the limit of member {id})")
+        }
+        _ => format!("the store holds {size}, and has no limit"),
+    }
+}
+
+/// Formats a size in the largest binary unit that it reaches.
+fn format_size(bytes: u64) -> String {
+    const UNITS: [(&str, u64); 4] =
+        [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+
+    match UNITS.into_iter().find(|(_, unit)| bytes >= *unit) {
+        Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / unit as f64),
+        None => format!("{bytes} B"),
+    }
+}

@@ -1,0 +1,108 @@
+//! Finds the certificates that expire soon or are invalid.
+
+use super::{Problem, ProblemCode, Severity, Survey};
+use crate::cluster::certificate::CertificateStatus;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The time before the expiry from which a certificate causes a warning.
+const WARNING_PERIOD: Duration = Duration::from_hours(30 * 24);
+/// The last second of the year 9999. A later time may not fit into `SystemTime`.
+const DATE_S_MAX: u64 = 253_402_300_799;
+
+/// The settings that name a member's certificate, and the CAs of its clients.
+const CERT_SETTING: &str = "tls_cert";
+const CA_SETTING: &str = "tls_client_ca";
+
+/// Checks the certificates of all members and of the client.
+pub(super) fn find_problems(survey: &Survey, now: SystemTime) -> Vec<Problem> {
+    let check = |certificate| check_certificate(certificate, now);
+
+    let mut problems = Vec::new();
+    for (id, report) in survey.newest_reports() {
+        for problem in report.certificates.iter().filter_map(check) {
+            let description = format!("member {id}: {}", problem.description);
+            problems.push(Problem { description, ..problem.at(id) });
+        }
+    }
+
+    problems.extend(survey.client_certificates.iter().filter_map(check));
+    problems
+}
+
+/// Reports a certificate that is invalid at `now`, or expires within 30 days.
+pub fn check_certificate(certificate: &CertificateStatus, now: SystemTime) -> Option<Problem> {
+    let not_before = to_time(certificate.not_before_s);
+    let not_after = to_time(certificate.not_after_s);
+    let CertificateStatus { setting, position, subject, .. } = certificate;
+
+    let mut hint = renewal_hint(setting);
+    let state = if now > not_after {
+        format!("expired on {}", format_date(certificate.not_after_s))
+    } else if now < not_before {
+        hint = "check the clocks of this machine and the certificate's issuer";
+        format!("is not valid before {}", format_date(certificate.not_before_s))
+    } else if now + WARNING_PERIOD > not_after {
+        format!("expires on {}", format_date(certificate.not_after_s))
+    } else {
+        return None;
+    };
+
+    let name = if subject.is_empty() { String::new() } else { format!(" ({subject})") };
+    let description = format!("certificate {position} in {setting}{name} {state}");
+    let is_valid = (not_before..=not_after).contains(&now);
+    let locks_out_clients = !is_valid && setting == CERT_SETTING;
+    let severity = if locks_out_clients { Severity::Persistent } else { Severity::Warning };
+    Some(severity.problem(ProblemCode::Certificate, description, hint))
+}
+
+fn to_time(seconds: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(seconds.min(DATE_S_MAX))
+}
+
+fn renewal_hint(setting: &str) -> &'static str {
+    if setting == CERT_SETTING {
+        "renew it (`holm cert new`, or your own CA), and reload or restart the member"
+    } else if setting == CA_SETTING {
+        "replace or remove that CA, and reload or restart the member"
+    } else {
+        "replace it with a renewed certificate"
+    }
+}
+
+/// Formats the seconds since 1970 like a date in HTTP.
+fn format_date(seconds: u64) -> String {
+    const DAY_S: u64 = 86_400;
+    const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
+    const MONTHS: [&str; 12] =
+        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+
+    let seconds = seconds.min(DATE_S_MAX);
+    let time = format!("{:02}:{:02}:{:02}", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
+    let mut days = seconds / DAY_S;
+    let weekday = WEEKDAYS[(days % 7) as usize];
+
+    let mut year = 1970;
+    loop {
+        let is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+        let lengths = [31, 28 + u64::from(is_leap_year), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+        for (month, length) in MONTHS.into_iter().zip(lengths) {
+            if days < length {
+                return format!("{weekday}, {:02} {month} {year} {time} GMT", days + 1);
+            }
+            days -= length;
+        }
+        year += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dates_follow_the_calendar() {
+        assert_eq!(format_date(0), "Thu, 01 Jan 1970 00:00:00 GMT");
+        assert_eq!(format_date(951_786_123), "Tue, 29 Feb 2000 01:02:03 GMT");
+        assert_eq!(format_date(u64::MAX), "Fri, 31 Dec 9999 23:59:59 GMT");
+    }
+}

@@ -1,0 +1,92 @@
+//! Finds the members that can't reach each other as they should.
+
+use super::{Cluster, Problem, ProblemCode, Severity, is_unrouted, name_members, peer};
+use crate::cluster::route::Route;
+use crate::cluster::status::{Role, Status};
+use std::collections::BTreeSet;
+
+impl<'a> Cluster<'a> {
+    /// Reports the pairs of running members that have no route to each other. The members with the
+    /// most missing routes come first, so that an isolated member is a single problem.
+    pub(super) fn find_missing_routes(&self) -> Vec<Problem> {
+        let missing = |status: &&'a Status| {
+            let peers = self.latest.members.iter().map(|member| member.node);
+            let is_cut = |id: &u64| self.is_up(*id) && peer(status, *id).is_some_and(is_unrouted);
+            (status.node, peers.filter(is_cut).collect::<Vec<_>>())
+        };
+
+        let members = self.statuses.values().filter(|status| self.member(status.node).is_some());
+        let members =
+            members.filter(|status| !matches!(status.role(), Role::Repairing | Role::Starting));
+        let mut cuts: Vec<_> = members.map(missing).collect();
+        cuts.sort_by_key(|(_, peers)| std::cmp::Reverse(peers.len()));
+
+        // Both ends report a missing route, but each pair is listed once.
+        let mut reported = BTreeSet::new();
+        let mut problems = Vec::new();
+        for (id, mut peers) in cuts {
+            peers.retain(|other| reported.insert((id.min(*other), id.max(*other))));
+            if !peers.is_empty() {
+                problems.push(Severity::Transient.problem_at(
+                    id,
+                    ProblemCode::NoRoute,
+                    format!("member {id} has no route to {}", name_members(&peers)),
+                    "check the network and the firewall; --verbose shows each link's last error",
+                ));
+            }
+        }
+        problems
+    }
+
+    /// Reports relayed routes within an island, whose members should all be linked directly.
+    /// Between islands, relays are normal.
+    pub(super) fn find_broken_links(&self) -> Vec<Problem> {
+        let mut reported = BTreeSet::new();
+        let mut problems = Vec::new();
+
+        for (&id, status) in &self.statuses {
+            let island = peer(status, id).map(|own| &own.island);
+            for other in &status.members {
+                if Some(&other.island) == island
+                    && other.address.is_some()
+                    && matches!(other.route(), Route::Via(_))
+                    && self.is_up(other.node)
+                    && reported.insert((id.min(other.node), id.max(other.node)))
+                {
+                    let to = other.node;
+                    let route = &other.reached;
+                    let error = other.last_error.as_deref().unwrap_or("the direct link is down");
+                    problems.push(Severity::Transient.problem_at(
+                        id,
+                        ProblemCode::LinkDown,
+                        format!("member {id} reaches member {to} only {route}: {error}"),
+                        "check the addresses and the firewall, since both are on one island",
+                    ));
+                }
+            }
+        }
+        problems
+    }
+
+    /// Reports a secret that one member uses and another does not accept. Their link stays open,
+    /// but can't be renewed from that side.
+    pub(super) fn find_secret_mismatch(&self) -> Option<Problem> {
+        // A member that repairs its log at startup reports no secrets.
+        let statuses = || self.statuses.values().filter(|status| !status.secrets.is_empty());
+        statuses().find_map(|user| {
+            // A member uses its first secret, and accepts all of its secrets.
+            let refusers = statuses().filter(|other| !other.secrets.contains(&user.secrets[0]));
+            let refusers: Vec<u64> = refusers.map(|status| status.node).collect();
+            (!refusers.is_empty()).then(|| {
+                let id = user.node;
+                let refusers = name_members(&refusers);
+                Severity::Persistent.problem_at(
+                    id,
+                    ProblemCode::SecretMismatch,
+                    format!("the secret that member {id} uses is unknown to {refusers}"),
+                    "give all members the same secrets file, and send them SIGHUP",
+                )
+            })
+        })
+    }
+}

@@ -1,0 +1,220 @@
+//! Finds the members that are absent, refused or behind, or that report a problem of their own.
+
+use super::{Cluster, Problem, ProblemCode, Severity, has_route, last_error, recovered_epoch};
+use crate::cluster::error_cause::ErrorCause;
+use crate::cluster::report::Counters;
+use crate::cluster::status::{MemberStatus, Role, Status};
+
+/// The number of entries by which a member that makes progress may be behind the leader.
+const LAG_ENTRIES_MAX: u64 = 10_000;
+
+impl Cluster<'_> {
+    /// Reports the problems that a responding member's own report shows.
+    pub(super) fn find_own_problems(&self, status: &Status) -> Vec<Problem> {
+        let id = status.node;
+        let mut problems = Vec::new();
+        problems.extend(self.find_role_problem(status).or_else(|| self.find_lag(status)));
+        problems.extend(self.find_disk_problem(status));
+
+        // The error in a member's own row is the problem of its state machine.
+        if let Some(error) = last_error(status, id) {
+            let text = format!("member {id}: {error}");
+            problems.push(Severity::Persistent.reported(ProblemCode::StateMachine, &text).at(id));
+        }
+
+        if let Some(error) = &self.reports[&id].reload_error {
+            let description = format!("member {id} has rejected a reload: {error}");
+            let hint = "fix the error in its log output, and reload; revoked tokens may still work";
+            problems.push(Severity::Persistent.problem_at(
+                id,
+                ProblemCode::ReloadRejected,
+                description,
+                hint,
+            ));
+        }
+        problems
+    }
+
+    /// Returns whether the member with this `status` refuses the member `id` for `cause`.
+    fn refuses(&self, status: &Status, id: u64, cause: ErrorCause) -> bool {
+        self.reports[&status.node].cause(id) == Some(cause)
+    }
+
+    /// Reports the member `id` if its peers refuse it. Unlike a connection error, these refusals
+    /// are in a status only while they last.
+    pub(super) fn find_refusal(&self, id: u64) -> Option<Problem> {
+        let find_refuser =
+            |cause| self.statuses.values().copied().find(|status| self.refuses(status, id, cause));
+
+        if find_refuser(ErrorCause::RolledBack).is_some() {
+            let hint = if self.witness().is_some_and(|witness| witness.node == id) {
+                "never restore a witness from a copy;"
+            } else {
+                "start it on the newest copy of its storage, or"
+            };
+            return Some(Severity::Persistent.problem_at(
+                id,
+                ProblemCode::RolledBack,
+                format!("member {id} has lost data that it acknowledged, and is ignored"),
+                format!("{hint} {}", replace_hint(id)),
+            ));
+        }
+
+        // Members with different programs refuse each other, so only the best-informed one counts.
+        let refuser = if self.refuses(self.latest, id, ErrorCause::OtherStateMachine) {
+            self.latest
+        } else {
+            find_refuser(ErrorCause::Outdated).or_else(|| find_refuser(ErrorCause::Unknown))?
+        };
+        let error = last_error(refuser, id)?;
+        Some(
+            Severity::Persistent
+                .reported(ProblemCode::Refused, &format!("member {id} is refused: {error}"))
+                .at(id),
+        )
+    }
+
+    /// Reports a member that did not respond.
+    pub(super) fn find_absence(&self, member: &MemberStatus) -> Option<Problem> {
+        let id = member.node;
+        if self.statuses.contains_key(&id) {
+            return None;
+        }
+        if self.is_up(id) {
+            return Some(Severity::Persistent.problem_at(
+                id,
+                ProblemCode::ReportMissing,
+                format!("member {id} is connected, but its status could not be requested"),
+                "ask that member or the leader with --endpoint",
+            ));
+        }
+
+        let response = self.survey.cluster.members.iter().find(|response| response.node == id);
+        let call_error = response.and_then(|response| response.error.as_ref());
+        // While a route exists, the last error belongs to an earlier connection.
+        let link_error = member.last_error.as_ref().filter(|_| !has_route(self.latest, id));
+        let error = link_error.or(call_error).map_or("it is not connected", String::as_str);
+        Some(Severity::Persistent.problem_at(
+            id,
+            ProblemCode::Unreachable,
+            format!("member {id} is unreachable: {error}"),
+            "start it, or check its log output, its address and the network",
+        ))
+    }
+
+    /// Reports a responding member that does not take part in the cluster.
+    fn find_role_problem(&self, status: &Status) -> Option<Problem> {
+        let id = status.node;
+        let latest = self.latest;
+
+        let (code, state, hint): (_, String, String) = match status.role() {
+            Role::Diverged => (
+                ProblemCode::Diverged,
+                "has diverged: its log contradicts the leader's, so it refuses reads and writes"
+                    .into(),
+                format!(
+                    "it may have the only copy of some writes; recover from it, or {}",
+                    replace_hint(id)
+                ),
+            ),
+            Role::Repairing => (
+                ProblemCode::Repairing,
+                "has lost entries to corruption, and waits for a repair".into(),
+                "start all members, since one of them has the lost entries".into(),
+            ),
+            Role::Starting => (
+                ProblemCode::Starting,
+                "is starting, and loads its log and its state".into(),
+                "wait; a restart would repeat the load".into(),
+            ),
+            Role::Stopped => (
+                ProblemCode::Stopped,
+                format!("has stopped: {}", status.stopped.as_deref().unwrap_or_default()),
+                "check its log output, fix the cause and restart it".into(),
+            ),
+            // A cluster that has not formed is reported once, not for each member.
+            _ if !latest.formed => return None,
+            _ if status.formed && recovered_epoch(status) != recovered_epoch(latest) => (
+                ProblemCode::OtherEpoch,
+                format!("and member {} are in different epochs", latest.node),
+                "one of them missed a recovery or restore; move its data_dir aside and readmit it"
+                    .into(),
+            ),
+            _ if self.member(id).is_none() => (
+                ProblemCode::NotMember,
+                "is not in the cluster".into(),
+                "add it (see `holm members add --help`), or stop it".into(),
+            ),
+            Role::Waiting | Role::Forming => (
+                ProblemCode::EmptyStorage,
+                "has empty storage, and does not vote".into(),
+                self.empty_storage_hint(id),
+            ),
+            _ if latest.leader.is_some() && !self.follows_leader(status) => (
+                ProblemCode::NotFollowing,
+                "does not follow the leader".into(),
+                "check its log output, and its route to the leader".into(),
+            ),
+            _ => return None,
+        };
+        let may_pass = matches!(
+            code,
+            ProblemCode::Starting | ProblemCode::EmptyStorage | ProblemCode::NotFollowing
+        );
+        let severity = if may_pass { Severity::Transient } else { Severity::Persistent };
+        Some(severity.problem_at(id, code, format!("member {id} {state}"), hint))
+    }
+
+    /// Reports a member that is far behind the leader, or that is behind and applies nothing.
+    fn find_lag(&self, status: &Status) -> Option<Problem> {
+        // Without a leader, there is no commit index to compare with.
+        self.latest.leader?;
+
+        let id = status.node;
+        let lag = self.latest.commit.saturating_sub(status.applied);
+
+        // Under load, the statuses differ merely because they are from different moments. So a
+        // member is stuck only if it was behind at the baseline, and has applied nothing since.
+        let earlier = |id| self.survey.cluster.baseline.get(&id);
+        let baselines = earlier(id).zip(earlier(self.latest.node));
+        let is_stuck = baselines.is_some_and(|(own, leader)| {
+            own.applied_index < leader.commit_index && own.applied_index == status.applied
+        });
+
+        // The survey is too short to tell a stalled member from one that receives a large entry.
+        let progress = if is_stuck { ", and applied none during this check" } else { "" };
+        let noun = if lag == 1 { "entry" } else { "entries" };
+        (is_stuck || lag > LAG_ENTRIES_MAX).then(|| {
+            Severity::Transient.problem_at(
+                id,
+                ProblemCode::Lagging,
+                format!("member {id} is {lag} {noun} behind{progress}"),
+                "a large entry or a snapshot takes time on a slow link; if APPLIED stays the same, \
+                 check its log output, its disk and its link",
+            )
+        })
+    }
+
+    /// Reports a member that runs twice, on copies of one data directory. A peer's count of refused
+    /// connections must have risen since the baseline, because the count includes past incidents.
+    pub(super) fn find_clone(&self) -> Option<Problem> {
+        let observer = self.statuses.values().find(|status| {
+            let earlier = self.survey.cluster.baseline.get(&status.node);
+            earlier.is_some_and(|old| old.clone_refusals < Counters::of(status).clone_refusals)
+        })?;
+
+        let runs_twice = |id: &u64| self.refuses(observer, *id, ErrorCause::RunsTwice);
+        let clone = observer.members.iter().map(|member| member.node).find(runs_twice);
+        let member = clone.map_or("a member".into(), |id| format!("member {id}"));
+        Some(Severity::Persistent.problem_at(
+            clone,
+            ProblemCode::RunsTwice,
+            format!("{member} runs twice, on two copies of the same storage"),
+            "stop one of the two processes permanently",
+        ))
+    }
+}
+
+fn replace_hint(id: u64) -> String {
+    format!("move its data_dir aside, start it, and run `holm members replace {id}`")
+}

@@ -1,0 +1,141 @@
+//! The reports of this member and of the whole cluster.
+
+use super::maintenance::join_all;
+use crate::StateMachine;
+use crate::cluster::control::{Call, CallError};
+use crate::cluster::diagnosis::Diagnosis;
+use crate::cluster::report::{ClusterReport, MemberReport, MemberResponse};
+use crate::compat::releases::decode_report;
+use crate::driver::DriverRequest;
+use crate::handle::{Handle, Node, RpcError};
+use holm_state::machine::STORE_NAME;
+use std::sync::PoisonError;
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::sync::oneshot;
+
+/// The longest wait for the driver to refresh the status.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
+/// The wait for the peers' reports, or that many round trips to the farthest if they take longer.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+const PEER_ROUND_TRIPS: u32 = 3;
+
+impl<S: StateMachine> Node<S> {
+    /// Returns all that this member reports about itself, including its [status](Self::status).
+    #[must_use]
+    pub fn report(&self) -> MemberReport {
+        self.handle.report()
+    }
+
+    /// Collects the reports of all members. The call needs no quorum, and waits for a member for
+    /// 2 s, or for three round trips if they take longer. Dropping the future cancels it.
+    pub async fn cluster_report(&self) -> ClusterReport {
+        self.handle.cluster_report(None).await
+    }
+
+    /// Returns the verdict and the problems that `holm status` shows, from a new
+    /// [`cluster_report`](Self::cluster_report).
+    ///
+    /// A member that is stuck or runs twice is found only by a second call, between 2 s and five
+    /// minutes after the first.
+    pub async fn diagnose(&self) -> Diagnosis {
+        self.handle.diagnose(&self.cluster_report().await)
+    }
+}
+
+impl Handle {
+    /// Implements [`Node::report`].
+    pub fn report(&self) -> MemberReport {
+        let mut report = self.report.read().clone();
+
+        // These facts change with each command, or are costly, so only a request computes them.
+        report.access = self.system.access_summary();
+        report.fault_tolerance = self.fault_tolerance();
+        if let Some(state) = &mut report.state {
+            state.state_version = self.system.version();
+            state.supported_state_version = self.supported_state_version();
+            report.store = (self.machine.name == STORE_NAME).then(|| self.system.capacity.usage());
+        }
+        report
+    }
+
+    /// Reads a part of the report, without the facts that [`report`](Self::report) computes.
+    pub fn with_report<T>(&self, read: impl FnOnce(&MemberReport) -> T) -> T {
+        read(&self.report.read())
+    }
+
+    /// Changes the facts that the driver does not know, such as those of the HTTP API.
+    pub fn update_report(&self, update: impl FnOnce(&mut MemberReport)) {
+        update(&mut self.report.write());
+    }
+
+    pub(crate) fn set_build_name(&self, name: Option<&str>) {
+        let holm = concat!("holm ", env!("CARGO_PKG_VERSION"));
+        self.report.write().build =
+            Some(name.map_or(holm.into(), |name| format!("{name} ({holm})")));
+    }
+
+    /// Updates the status if it is more than a second old, as on an idle member of a large cluster.
+    pub async fn refresh_status(&self) {
+        // The last status of a member that is stopped or overloaded is better than none.
+        let (reply, response) = oneshot::channel();
+        if self.send_request(DriverRequest::RefreshStatus(reply)).is_ok() {
+            let _ = tokio::time::timeout(REFRESH_TIMEOUT, response).await;
+        }
+    }
+
+    /// Requests the report of the member `to`. The error is a message for operators.
+    pub async fn peer_report(&self, to: u64, timeout: Duration) -> Result<MemberReport, String> {
+        let response = self.send_call(Call::Status, to, timeout).await;
+        let response = response.map_err(|failure| match failure {
+            RpcError::Refused(CallError::Unreachable) => "it is not connected".to_owned(),
+            RpcError::Refused(_) => {
+                "the request was not sent because too many calls are pending".to_owned()
+            }
+            RpcError::Unknown => format!("it did not respond within {timeout:?}"),
+        })?;
+
+        let (report, _) = decode_report(&response).ok_or("it runs another version of holm")?;
+        Ok(report)
+    }
+
+    /// Implements [`Node::cluster_report`]. `limit` can shorten the wait for the peers.
+    pub async fn cluster_report(&self, limit: Option<Duration>) -> ClusterReport {
+        let wait = PEER_TIMEOUT.max(PEER_ROUND_TRIPS * self.farthest_round_trip());
+        let wait = limit.map_or(wait, |limit| limit.min(wait));
+
+        self.refresh_status().await;
+        let own = self.report();
+        let peers =
+            own.status.members.iter().map(|member| member.node).filter(|id| *id != self.id());
+        let request = |id| async move { MemberResponse::new(id, self.peer_report(id, wait).await) };
+        let requests: Vec<_> = peers.map(request).collect();
+
+        let node = self.with_request_timeout(wait);
+        let list = tokio::time::timeout(wait, self.members_local());
+        let (responses, versions, list) = tokio::join!(join_all(requests), node.versions(), list);
+
+        let mut report = ClusterReport::from(own);
+        report.members.extend(responses);
+        report.members.sort_by_key(|member| member.node);
+        report.versions = versions.ok();
+        if let Ok(Ok(list)) = list {
+            report.roles =
+                list.members.iter().map(|member| (member.node, member.standing)).collect();
+        }
+
+        let mut baselines = self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
+        report.baseline = baselines.record(report.counters(), self.clock.now());
+        report
+    }
+
+    /// Diagnoses `report` at the time of this member's wall clock.
+    pub fn diagnose(&self, report: &ClusterReport) -> Diagnosis {
+        report.diagnose(UNIX_EPOCH + self.clock.wall_time())
+    }
+
+    /// Returns the round-trip time to the farthest connected peer.
+    pub fn farthest_round_trip(&self) -> Duration {
+        let peers = &self.report.read().timeouts.peers;
+        Duration::from_millis(peers.iter().map(|peer| peer.round_trip_ms).max().unwrap_or(0))
+    }
+}
