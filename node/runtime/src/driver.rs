@@ -13,9 +13,9 @@
 //! Only this task calls `Raft::step` and `Raft::poll`, so the core needs no lock.
 //!
 //! `Driver` itself only dispatches: here, in `request_dispatch`, `control_dispatch` and
-//! `housekeeping`. Each component in the other submodules owns its state, and its methods name the
-//! other components that they use as parameters. All components share one `Context`, which holds
-//! the Raft core, the transport and the member's settings.
+//! `housekeeping`. Each folder is a part, whose one struct owns its state. A part takes the lower
+//! ones that it uses as parameters: `report`, `lifecycle`, `peers`, `requests`, `machine`, `log`,
+//! and last `context`, which holds the Raft core, the transport and the member's settings.
 
 mod context;
 mod control_dispatch;
@@ -33,9 +33,8 @@ pub(crate) mod requests;
 mod tick_timer;
 
 pub use crate::cluster::control::CallError;
-pub(crate) use context::options::DriverOptions;
+pub(crate) use context::options::{DriverOptions, StartMode, UnknownDatabase};
 pub(crate) use housekeeping::interval_factor;
-pub(crate) use machine::identity::UnknownDatabase;
 pub(crate) use peers::removal_check::non_member_identity;
 pub(crate) use requests::pending::{DriverRequest, Proposal, ReadMode};
 #[cfg(test)]
@@ -43,154 +42,47 @@ pub(crate) use requests::rpc::OUTGOING_CALLS_MAX;
 pub use requests::rpc::{CallId, Cancellation, IncomingCall};
 pub(crate) use requests::rpc::{INCOMING_CALLS_MAX, Service};
 
-use crate::cluster::control::{Callers, ControlMessage};
+use crate::cluster::control::Callers;
 use crate::config::stop::Stop;
 use crate::state::applier::Report;
-use bytes::Bytes;
-use context::{Context, ContextParts, DiskEvent, trace};
+use context::{Context, DiskEvent, trace};
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::{Body, Input, MemberId, Message, Outbound, Output, SnapshotMeta, bug};
 use holm_transport::Inbound;
 use housekeeping::Housekeeping;
-use idle_ticks::{IdleTicks, next_tick};
-use inbox::{ExternalChannels, Inbox, LoopInput};
-use lifecycle::formation::Formation;
-use lifecycle::initial_version::InitialVersion;
-use lifecycle::listening::ListeningPeriod;
-use lifecycle::restoration::Restoration;
-use log::rollbacks;
-use log::rollbacks::RollbackDetector;
-use log::writer::LogWriter;
-use machine::applier::ApplierHandle;
-use machine::clock_entries::ClockEntries;
-use machine::identity::IdentityCheck;
-use machine::snapshots::SnapshotManager;
-use machine::state_monitor::StateMonitor;
-use peers::access::PeerAccess;
-use peers::fetch::Fetcher;
-use peers::link_monitor::LinkMonitor;
-use peers::negotiation::Negotiation;
-use peers::removal_check::RemovalCheck;
-use peers::split_detector::SplitDetector;
-use peers::witness::WitnessMonitor;
-use peers::{negotiation, witness};
-use report::status::{LocalStatus, Reporter};
-use requests::batching::Batcher;
-use requests::commit_notifications::CommitNotifications;
-use requests::deferred::DeferredRequests;
-use requests::forwarding::Forwarder;
-use requests::membership::PendingChanges;
-use requests::pending::PendingRequests;
-use requests::rpc::Rpc;
+use idle_ticks::next_tick;
+use inbox::{Inbox, LoopInput};
+use lifecycle::Startup;
+use lifecycle::phases::InputKind;
+use log::{Log, rollbacks};
+use machine::Machine;
+use peers::{Peers, witness};
+use report::status::{Reporter, Sources};
+use requests::Requests;
 use tick_timer::TickTimer;
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 /// The maximum number of peer messages and client requests that one iteration of the event loop
 /// handles.
 const ITERATION_INPUTS_MAX: usize = 1024;
 
-/// The event loop that runs one member, and the components to which it dispatches.
+/// The event loop that runs one member, and the parts to which it dispatches.
 struct Driver {
     cx: Context,
-    /// A buffer that is reused across iterations to avoid allocations. It is empty between
-    /// iterations.
-    output: Output,
-    log: LogWriter,
-    snapshots: SnapshotManager,
-    applier: ApplierHandle,
-    identity: IdentityCheck,
-    initial_version: InitialVersion,
-    deferred: DeferredRequests,
-    state_monitor: StateMonitor,
-    fetcher: Fetcher,
-    clock_entries: ClockEntries,
-    /// `None` outside a test cluster.
-    idle_ticks: Option<IdleTicks>,
     inbox: Inbox,
-    pending: PendingRequests,
-    batcher: Batcher,
-    commit_notifications: CommitNotifications,
-    forwarder: Forwarder,
-    links: LinkMonitor,
-    rpc: Rpc,
-    formation: Formation,
-    restoration: Restoration,
-    membership: PendingChanges,
-    rollbacks: RollbackDetector,
-    access: PeerAccess,
-    removal_check: RemovalCheck,
-    listening: ListeningPeriod,
-    split: SplitDetector,
-    negotiation: Negotiation,
-    status: Reporter,
-    overviews: peers::overviews::Overviews,
+    /// A buffer that is reused across iterations to avoid allocations. It is empty between them.
+    output: Output,
     housekeeping: Housekeeping,
-    witness: WitnessMonitor,
-    /// The number of undecodable control messages. A warning is logged whenever it has doubled.
-    undecodable_total: u64,
-}
 
-/// The running state machine, and the check that it belongs to this cluster.
-struct StateMachineParts {
-    applier: ApplierHandle,
-    reports: mpsc::UnboundedReceiver<Report>,
-    identity: IdentityCheck,
+    log: Log,
+    machine: Machine,
+    requests: Requests,
+    peers: Peers,
+    startup: Startup,
+    reporter: Reporter,
 }
 
 impl Driver {
-    /// Assembles a driver from the components that startup has recovered.
-    fn new(
-        context: ContextParts,
-        log: LogWriter,
-        snapshots: SnapshotManager,
-        state_machine: StateMachineParts,
-        access: PeerAccess,
-        status: Reporter,
-        channels: ExternalChannels,
-    ) -> Self {
-        let StateMachineParts { applier, reports, identity } = state_machine;
-
-        let (mut cx, disk_events) = Context::new(context);
-        cx.capabilities.machine.clone_from(&identity.own.machine);
-
-        Self {
-            formation: Formation::new(cx.config.start, cx.raft.configuration()),
-            idle_ticks: cx.env.clock.holm_test_activity().map(IdleTicks::new),
-            cx,
-            output: Output::default(),
-            log,
-            snapshots,
-            applier,
-            identity,
-            initial_version: InitialVersion::default(),
-            deferred: DeferredRequests::default(),
-            state_monitor: StateMonitor::default(),
-            fetcher: Fetcher::default(),
-            clock_entries: ClockEntries::default(),
-            inbox: Inbox::new(disk_events, reports, channels),
-            pending: PendingRequests::default(),
-            batcher: Batcher::default(),
-            commit_notifications: CommitNotifications::default(),
-            forwarder: Forwarder::default(),
-            links: LinkMonitor::default(),
-            rpc: Rpc::default(),
-            restoration: Restoration::default(),
-            membership: PendingChanges::default(),
-            rollbacks: RollbackDetector::default(),
-            access,
-            removal_check: RemovalCheck::default(),
-            listening: ListeningPeriod::default(),
-            split: SplitDetector::default(),
-            negotiation: Negotiation::default(),
-            status,
-            overviews: Default::default(),
-            housekeeping: Housekeeping::default(),
-            witness: WitnessMonitor::default(),
-            undecodable_total: 0,
-        }
-    }
-
     /// Runs the event loop until the node is shut down, its last handle is dropped, or an error
     /// occurs. Then stops the applier and the transport, and returns the reason for the stop.
     async fn run(mut self) -> Stop {
@@ -211,17 +103,17 @@ impl Driver {
 
         // Save the commit index to disk for the next start (the commit hint), despite the rate
         // limit.
-        self.log.reset_hint_rate_limit();
-        self.log.write_commit_hint(&self.cx, self.applier.committed());
+        self.log.writer.reset_hint_rate_limit();
+        self.log.writer.write_commit_hint(&self.cx, self.machine.applier.committed());
         if matches!(stop, Stop::Shutdown) {
-            self.log.persist_sync_point(&self.cx);
+            self.log.writer.persist_sync_point(&self.cx);
         }
         self.publish_status(Some(&stop));
 
         // Stopping the applier drops the response channels, which wakes the waiting callers.
         self.inbox.discard_reports();
-        self.applier.stop().await;
-        self.fetcher.stop().await;
+        self.machine.applier.stop().await;
+        self.peers.fetcher.stop().await;
         self.cx.system.views.stop().await;
         self.cx.transport.shutdown().await;
         stop
@@ -233,14 +125,14 @@ impl Driver {
         let mut timer = TickTimer::new(self.cx.config.tick);
 
         // The recovered state may already require work, before any input arrives.
-        self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)?;
+        self.machine.snapshot_if_due(&self.cx, &self.log.writer)?;
         self.process_output()?;
-        trace::iteration(&self.cx, self.applier.applied());
+        trace::iteration(&self.cx, self.machine.applier.applied());
 
         loop {
             // While a batch of proposals is growing, let other tasks run so that they can add to
             // it.
-            if self.batcher.is_yielding() {
+            if self.requests.batcher.is_yielding() {
                 tokio::task::yield_now().await;
             }
 
@@ -251,7 +143,7 @@ impl Driver {
                 () = next_tick(&mut timer, pause) => LoopInput::Tick,
                 input = self.inbox.recv() => input,
                 // While a batch is growing, this always-ready branch keeps the loop from blocking.
-                () = async {}, if self.batcher.is_yielding() => LoopInput::Yielded,
+                () = async {}, if self.requests.batcher.is_yielding() => LoopInput::Yielded,
             };
 
             // The ticks that have passed must not count as time after the input.
@@ -263,11 +155,11 @@ impl Driver {
 
             self.handle_input(first_input)?;
             let drained = self.drain_inputs()?;
-            self.batcher.propose_batch(&mut self.cx, &self.log, &mut self.pending);
+            self.requests.propose_batch(&mut self.cx, &self.log.writer);
             self.process_output()?;
 
             self.cx.metrics.record_iteration(started_at, 1 + drained);
-            trace::iteration(&self.cx, self.applier.applied());
+            trace::iteration(&self.cx, self.machine.applier.applied());
         }
     }
 
@@ -312,7 +204,7 @@ impl Driver {
             LoopInput::Request(request) => self.on_request(request),
             LoopInput::Disk(event) => self.on_disk_event(event),
             LoopInput::Report(Some(report)) => self.on_report(report),
-            LoopInput::Report(None) => Err(self.applier.stop_reason()),
+            LoopInput::Report(None) => Err(self.machine.applier.stop_reason()),
             LoopInput::HandlesDropped => Err(Stop::Shutdown),
             LoopInput::Inbound(Inbound::Message(message)) => self.on_message(message),
             // A note is a control message, which is not part of the Raft protocol.
@@ -333,10 +225,7 @@ impl Driver {
         tracing::debug!(node = self.cx.config.node, %peer, "connected");
         self.housekeeping.on_link_changed(&self.cx);
 
-        negotiation::on_connect(&mut self.cx, peer.node);
-        self.access.send_confirmed_configuration(&self.cx, |node| node == peer.node);
-        self.overviews.on_connect(&self.cx, peer.node);
-        self.split.on_connect(&self.cx, peer.node);
+        self.peers.on_connect(&mut self.cx, peer.node);
         self.cx.raft.step(Input::Connected(peer));
     }
 
@@ -344,14 +233,8 @@ impl Driver {
     fn on_disconnect(&mut self, peer: MemberId) {
         tracing::debug!(node = self.cx.config.node, %peer, "disconnected");
         self.housekeeping.on_link_changed(&self.cx);
-        self.links.on_disconnect(&mut self.cx, peer.node);
-        self.commit_notifications.set_callers(peer.node, Callers::Possible);
-
-        // Requests and responses in transit may have been lost with the connection.
-        self.rpc.fail_calls_to(peer.node);
-        if self.cx.raft.leader() == Some(peer) {
-            self.pending.retry_forwarded();
-        }
+        self.peers.links.on_disconnect(&mut self.cx, peer.node);
+        self.requests.on_disconnect(&self.cx, peer);
 
         self.cx.read_clock();
         self.cx.raft.step(Input::Disconnected(peer));
@@ -363,19 +246,17 @@ impl Driver {
         // A witness is not trusted, and may only send responses. The core checks this too, but
         // knows only the witness of its own log, which may be outdated.
         if !message.body.is_allowed_from_witness()
-            && self.access.is_witness(&self.cx, message.from.node)
+            && self.peers.refuse_if_witness(&self.cx, message.from)
         {
-            self.witness.refuse(&self.cx, message.from);
             return Ok(());
         }
 
         // A peer that runs another state machine must not take part in this log.
-        if !self.identity.admits(&self.cx, message.from) {
+        if !self.machine.identity.admits(&self.cx, message.from) {
             return Ok(());
         }
 
-        // The log must stay empty until it continues the staged backup. The peer retransmits.
-        if self.restoration.is_staged() {
+        if !self.startup.lifecycle.handles(InputKind::RaftMessage) {
             return Ok(());
         }
 
@@ -384,7 +265,9 @@ impl Driver {
 
         // A new member drops log entries until it has stored the proofs of its membership. The
         // leader retransmits the entries.
-        if self.access.should_defer_replication(&self.cx, &self.formation, &message) {
+        if self.startup.lifecycle.may_join()
+            && self.peers.access.should_defer_replication(&self.cx, &message)
+        {
             return Ok(());
         }
 
@@ -393,7 +276,7 @@ impl Driver {
             && let Body::Propose { data, .. } = &message.body
         {
             let command_bytes = data.len();
-            self.deferred.push_proposal(message, command_bytes);
+            self.requests.deferred.push_proposal(message, command_bytes);
             return Ok(());
         }
 
@@ -416,29 +299,12 @@ impl Driver {
 
         let invalid_before = self.cx.raft.dropped().impossible;
         self.cx.raft.step(Input::Message(message));
+        self.startup.observe_core(&self.cx);
 
         // The core drops and counts a message that no correct member can have sent. One cause is a
         // member that runs on an older copy of its disk.
         if self.cx.raft.dropped().impossible > invalid_before {
-            self.rollbacks.log_invalid_message(&self.cx, from, kind);
-        }
-    }
-
-    /// Decodes and dispatches a control message. An undecodable message is logged and ignored.
-    fn on_control_message(&mut self, from: MemberId, message: Bytes) -> Result<(), Stop> {
-        match ControlMessage::decode(message) {
-            Ok(message) => self.dispatch_control_message(from, message),
-            Err(error) => {
-                self.undecodable_total += 1;
-                if self.undecodable_total.is_power_of_two() {
-                    tracing::warn!(
-                        node = self.cx.config.node,
-                        from = from.node.0,
-                        "{error} was ignored; check that all members run the same version"
-                    );
-                }
-                Ok(())
-            }
+            self.log.rollbacks.log_invalid_message(&self.cx, from, kind);
         }
     }
 
@@ -447,14 +313,19 @@ impl Driver {
     fn process_output(&mut self) -> Result<(), Stop> {
         // The state machine's readers must know the cluster's epoch before any entry is applied.
         self.cx.publish_first_epoch();
+        self.startup.observe_core(&self.cx);
 
         // A new database gets no entries until it was compared with the cluster's initial state.
-        if self.identity.check_new_database(&self.cx, &self.formation, &mut self.applier)? {
-            self.applier.apply_committed(&self.cx, &mut self.log, &mut self.pending)?;
+        let is_forming = self.startup.lifecycle.phase().is_bootstrapping();
+        if self.machine.identity.check_new_database(
+            &self.cx,
+            is_forming,
+            &mut self.machine.applier,
+        )? {
+            self.apply_committed()?;
         }
 
-        if self.initial_version.is_pending() {
-            self.initial_version.advance(&mut self.cx, &self.applier);
+        if self.startup.advance_version(&mut self.cx, &self.machine) {
             self.release_deferred_requests()?;
         }
 
@@ -462,10 +333,10 @@ impl Driver {
         loop {
             let has_work = self.cx.raft.poll(&mut output);
             if let Some(metadata) = output.metadata.take() {
-                self.log.remove_expired_promises(&self.cx, metadata.promise_millis);
-                self.rollbacks.save_history(metadata.history);
+                self.log.save_metadata(&self.cx, metadata);
             }
-            self.rollbacks.advance(&self.cx)?;
+            self.log.rollbacks.advance(&self.cx)?;
+            self.cx.files.advance(&self.cx)?;
             if !has_work {
                 break;
             }
@@ -476,7 +347,7 @@ impl Driver {
             }
 
             // A restore replaces this core, and its successor would take the responses for its own.
-            if self.restoration.is_staged() {
+            if !self.startup.lifecycle.handles(InputKind::RaftMessage) {
                 output.control.clear();
             }
 
@@ -490,115 +361,102 @@ impl Driver {
                 if let Some(meta) = persist.snapshot.take() {
                     self.install_snapshot(&meta)?;
                 }
-                self.log.append(&mut self.cx, persist)?;
+                self.log.writer.append(&mut self.cx, persist)?;
             }
-            self.snapshots.store_chunks(&self.cx, std::mem::take(&mut output.chunks));
+            self.machine.snapshots.store_chunks(&self.cx, std::mem::take(&mut output.chunks));
 
             for outbound in output.send.drain(..) {
                 self.send_outbound(outbound)?;
             }
-            self.forwarder.flush(&mut self.cx);
+            self.requests.forwarder.flush(&mut self.cx);
 
-            self.deliver_results(&mut output)?;
+            if let Some(range) = output.committed.take() {
+                self.machine.applier.on_committed(*range.end());
+                self.apply_committed()?;
+            }
+            self.requests.deliver(&self.cx, &self.machine.applier, &mut output);
 
-            self.log.start_sync(&self.cx, self.applier.committed());
+            self.log.writer.start_sync(&self.cx, self.machine.applier.committed());
             // This call may give the core more output, which the next iteration processes.
-            self.log.release_durable_writes(&mut self.cx);
+            self.log.writer.release_durable_writes(&mut self.cx);
         }
         self.output = output;
         self.housekeeping.observe_core(&mut self.cx);
 
-        if !self.batcher.expects_entries(&self.applier) {
+        if !self.requests.batcher.expects_entries(&self.machine.applier) {
             self.announce_commits();
         }
 
-        if !self.cx.raft.is_full() && !self.log.wal().is_disk_full() {
-            self.log.on_disk_space_available(&self.cx);
+        if !self.cx.raft.is_full() && !self.log.writer.wal().is_disk_full() {
+            self.log.writer.on_disk_space_available(&self.cx);
         }
 
-        self.membership.resolve_changes(&self.cx);
-        self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)?;
+        self.requests.membership.resolve_changes(&self.cx);
+        self.machine.snapshot_if_due(&self.cx, &self.log.writer)?;
         self.publish_leader_change();
 
         // During a graceful shutdown, stop once no caller waits for a response.
-        let has_proposals = self.pending.has_proposals() || self.batcher.len() > 0;
-        self.cx.check_shutdown(!has_proposals && self.applier.waiting_callers() == 0)
+        let has_proposals = self.requests.has_proposals();
+        self.cx.check_shutdown(!has_proposals && self.machine.applier.waiting_callers() == 0)
     }
 
     /// Tells the followers the commit index, and saves it for a restart (the commit hint), as far
     /// as the next write or heartbeat would do so too late.
     fn announce_commits(&mut self) {
-        self.commit_notifications.send_due(&mut self.cx);
+        self.requests.commit_notifications.send_due(&mut self.cx);
 
         // After a crash, callers must not read an older state than they have seen. An fsync in
         // flight is usually followed by another, which writes the hint too.
-        if self.links.callers(&self.cx) == Callers::Possible && !self.log.wal().is_syncing() {
-            self.log.write_commit_hint(&self.cx, self.applier.committed());
+        if self.peers.links.callers(&self.cx) == Callers::Possible
+            && !self.log.writer.wal().is_syncing()
+        {
+            self.log.writer.write_commit_hint(&self.cx, self.machine.applier.committed());
         }
     }
 
-    /// Passes the newly committed entries in `output` to the applier, and the outcomes of
-    /// proposals, membership changes and reads to the components that track their callers.
-    fn deliver_results(&mut self, output: &mut Output) -> Result<(), Stop> {
-        if let Some(range) = output.committed.take() {
-            self.applier.on_committed(&self.cx, &mut self.log, &mut self.pending, *range.end())?;
-        }
-
-        for (number, outcome) in output.proposals.drain(..) {
-            self.pending.on_proposal_outcome(number, outcome);
-        }
-        for (number, changed) in output.changes.drain(..) {
-            self.membership.on_change_result(&self.cx, number, changed);
-        }
-        for (number, index) in output.reads.drain(..) {
-            self.pending.on_read_index(&self.applier, number, index);
-        }
+    /// Sends the committed entries to the applier, followed by the reads that waited for them.
+    fn apply_committed(&mut self) -> Result<(), Stop> {
+        self.machine.applier.apply_committed(
+            &self.cx,
+            &mut self.log.writer,
+            &mut self.requests.pending,
+        )?;
+        self.requests.pending.release_reads(&self.machine.applier);
         Ok(())
     }
 
     /// Publishes the status immediately if the leader has changed or the cluster was just formed,
     /// because callers may be waiting for a leader.
     fn publish_leader_change(&mut self) {
-        if self.status.is_leader_stale(&self.cx) {
+        if self.reporter.is_leader_stale(&self.cx) {
             self.publish_status(None);
         }
     }
 
-    /// Sends a message, a range of entries or a snapshot chunk, as the Raft core has requested. A
-    /// message that only announces a new commit index is queued instead, because a later message
-    /// may make it unnecessary, unless the follower's proposals are waiting for it.
+    /// Sends a message, a range of entries or a snapshot chunk, as the Raft core has requested.
     fn send_outbound(&mut self, outbound: Outbound) -> Result<(), Stop> {
         // Send nothing that the peer's build may be too old to apply.
-        if !self.negotiation.allows(&mut self.cx, &outbound) {
+        if !self.peers.negotiation.allows(&mut self.cx, &outbound) {
             return Ok(());
         }
 
         match outbound {
-            Outbound::Message(message) => match message.body {
-                // Sent before the applier is woken, so that it does not wait for this member's
-                // state machine.
-                Body::Committed { commit } if self.forwarder.on_commit(message.to.node, commit) => {
-                    self.commit_notifications.on_commit_sent(message.to.node, commit);
-                    self.cx.send_message(message);
-                }
-                Body::Committed { .. } => {
-                    self.commit_notifications.queue(&self.cx, message, self.applier.committed());
-                }
-                Body::Heartbeat { commit, .. } => {
-                    self.commit_notifications.on_commit_sent(message.to.node, commit);
-                    self.cx.send_message(message);
-                }
-                Body::Propose { .. } | Body::Proposed { .. } => {
-                    self.forwarder.push(&mut self.cx, message);
-                }
-                _ => self.cx.send_message(message),
-            },
+            Outbound::Message(message) => {
+                self.requests.send_message(&mut self.cx, message, self.machine.applier.committed())
+            }
             Outbound::Entries { to, term, prev, last, commit } => {
-                self.commit_notifications.on_commit_sent(to.node, commit);
-                return self.log.send_entries(&mut self.cx, to, term, prev, last, commit);
+                self.requests.commit_notifications.on_commit_sent(to.node, commit);
+                return self.log.writer.send_entries(&mut self.cx, to, term, prev, last, commit);
             }
             Outbound::Snapshot { to, term, snapshot, offset, bytes_max } => {
-                self.snapshots.send_chunk(&mut self.cx, to, term, snapshot, offset, bytes_max);
+                self.machine.snapshots.send_chunk(
+                    &mut self.cx,
+                    to,
+                    term,
+                    snapshot,
+                    offset,
+                    bytes_max,
+                );
             }
         }
         Ok(())
@@ -610,22 +468,23 @@ impl Driver {
     fn on_report(&mut self, report: Report) -> Result<(), Stop> {
         match report {
             Report::Applied { to, bytes, receipt_bytes } => {
-                self.applier.record_applied(to, bytes, receipt_bytes);
-                self.applier.apply_committed(&self.cx, &mut self.log, &mut self.pending)
+                self.machine.applier.record_applied(to, bytes, receipt_bytes);
+                self.apply_committed()
             }
             Report::Frozen(state) => {
-                self.snapshots.save(&self.cx, state);
+                self.machine.snapshots.save(&self.cx, state);
                 Ok(())
             }
             Report::Exported(view) => {
-                let exporter = self.snapshots.exporter.as_ref().expect("an export was started");
+                let exporter =
+                    self.machine.snapshots.exporter.as_ref().expect("an export was started");
                 exporter.save(&self.cx, view);
                 Ok(())
             }
             Report::ReceiptMissing => {
                 let node = self.cx.config.node;
                 tracing::warn!(node, "the database depends on a snapshot that is now corrupt");
-                self.applier.on_receipt_missing();
+                self.machine.applier.on_receipt_missing();
                 Ok(())
             }
             Report::Failed(error) => Err(error.into()),
@@ -637,33 +496,40 @@ impl Driver {
     fn on_disk_event(&mut self, event: DiskEvent) -> Result<(), Stop> {
         match event {
             DiskEvent::Synced(result) => {
-                self.log.on_synced(&mut self.cx, self.applier.committed(), result)?
+                self.log.writer.on_synced(&mut self.cx, self.machine.applier.committed(), result)?
             }
-            DiskEvent::Reserved(result) => self.log.on_reserved(&mut self.cx, result)?,
+            DiskEvent::Reserved(result) => self.log.writer.on_reserved(&mut self.cx, result)?,
             DiskEvent::SnapshotSaved(result) => {
-                self.snapshots.on_saved(&mut self.cx, &self.log, &mut self.applier, result)?;
+                self.machine.snapshots.on_saved(
+                    &mut self.cx,
+                    &self.log.writer,
+                    &mut self.machine.applier,
+                    result,
+                )?;
 
                 // A fetched snapshot has replaced a lost database, so its entries are skipped.
-                if let Some((last, _)) = self.snapshots.fetched
-                    && !self.applier.is_database_lost()
+                if let Some((last, _)) = self.machine.snapshots.fetched
+                    && !self.machine.applier.is_database_lost()
                 {
-                    self.pending.fail_covered_by_snapshot(last);
+                    self.requests.pending.fail_covered_by_snapshot(last);
                 }
             }
-            DiskEvent::SnapshotVerified(result) => self.snapshots.on_verified(&self.cx, result),
+            DiskEvent::SnapshotVerified(result) => {
+                self.machine.snapshots.on_verified(&self.cx, result)
+            }
             DiskEvent::Exported(result) => {
-                for offer in self.snapshots.on_exported(&self.cx, result) {
+                for offer in self.machine.snapshots.on_exported(&self.cx, result) {
                     self.send_outbound(offer)?;
                 }
             }
             DiskEvent::ExportVerified(result) => {
-                self.snapshots.on_export_verified(&self.cx, result)
+                self.machine.snapshots.on_export_verified(&self.cx, result)
             }
             // The housekeeping that follows collects the result.
             DiskEvent::TaskEnded => {}
-            DiskEvent::Fetched(last, parts) => self.snapshots.fetched = Some((last, parts)),
+            DiskEvent::Fetched(last, parts) => self.machine.snapshots.fetched = Some((last, parts)),
             DiskEvent::ChunksStored(result) => {
-                self.snapshots.on_chunks_stored(&mut self.cx, result)?
+                self.machine.snapshots.on_chunks_stored(&mut self.cx, result)?
             }
         }
         Ok(())
@@ -673,38 +539,29 @@ impl Driver {
     /// disk. Local proposals that the snapshot may contain fail with an unknown outcome. Reads that
     /// waited for an index within the snapshot proceed.
     fn install_snapshot(&mut self, meta: &SnapshotMeta) -> Result<(), Stop> {
-        let snapshot = self.snapshots.adopt_received(&self.cx, meta);
+        let snapshot = self.machine.snapshots.adopt_received(&self.cx, meta);
         let last = snapshot.meta.last;
 
-        self.log.clear_cache();
-        self.identity.before_install(&self.applier);
-        self.applier.restore(snapshot);
+        self.log.writer.clear_cache();
+        self.machine.restore(snapshot);
 
-        self.pending.fail_covered_by_snapshot(last);
-        self.pending.release_reads(&self.applier);
+        self.requests.pending.fail_covered_by_snapshot(last);
+        self.requests.pending.release_reads(&self.machine.applier);
 
         // A snapshot that contains a whole database is replaced at once by one without it, which
         // saves disk space.
-        self.snapshots.start_if_due(&self.cx, &self.log, &mut self.applier)
+        self.machine.snapshot_if_due(&self.cx, &self.log.writer)
     }
 
     /// Collects the status of all components and publishes it to the node's handles. `stop` is the
     /// reason for the stop if the member has stopped.
     fn publish_status(&mut self, stop: Option<&Stop>) {
         // The description of the cluster must name the same leader as the status.
-        if self.status.is_leader_stale(&self.cx) {
-            self.split.publish(&self.cx);
+        if self.reporter.is_leader_stale(&self.cx) {
+            self.peers.split.publish(&self.cx);
         }
 
-        let local = LocalStatus {
-            unformed_role: self.formation.role_name(),
-            applied: self.applier.applied(),
-            snapshot_index: self.snapshots.index(),
-            log_bytes: self.log.wal().bytes(),
-            disk: self.log.disk_status(),
-            proposals_total: self.pending.proposals_total(),
-            witness_refusals: self.witness.refused_total(),
-        };
-        self.status.publish(&self.cx, &self.rollbacks, &self.overviews, local, stop);
+        let Self { cx, log, machine, requests, peers, startup, reporter, .. } = self;
+        reporter.publish(cx, Sources { log, machine, requests, peers, startup }, stop);
     }
 }

@@ -3,7 +3,9 @@
 
 pub(crate) mod alarm;
 pub mod backup;
+pub(crate) mod capabilities;
 pub(crate) mod endorsements;
+pub(crate) mod export;
 pub(crate) mod identity;
 pub mod import;
 pub mod index_jump;
@@ -12,6 +14,7 @@ pub(crate) mod island;
 pub(crate) mod known_cluster;
 pub(crate) mod links;
 mod marker;
+pub(crate) mod member_files;
 pub mod open;
 pub(crate) mod promise;
 pub(crate) mod record_file;

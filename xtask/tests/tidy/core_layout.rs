@@ -16,7 +16,7 @@ const UNRESTRICTED: [&str; 3] = ["lib", "compat", "support"];
 const HOOKS: [&str; 3] = ["limit", "mutation", "probe"];
 
 /// Returns the shipped code of each file below `directory`, with the path from there.
-fn code_in(directory: &str) -> Vec<(String, String)> {
+pub(super) fn code_in(directory: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
     for (name, text) in sources() {
         if let Some(path) = name.strip_prefix(directory)
@@ -33,7 +33,7 @@ fn code_in(directory: &str) -> Vec<(String, String)> {
 }
 
 /// Whether the file at `path` uses `super::` to leave the first module of that path.
-fn leaves_through_super(path: &str, code: &str) -> bool {
+pub(super) fn leaves_through_super(path: &str, code: &str) -> bool {
     code.contains(&"super::".repeat(path.split('/').count()))
 }
 

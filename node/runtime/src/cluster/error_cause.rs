@@ -40,3 +40,11 @@ pub(crate) fn describe_outdated() -> String {
     let version = env!("CARGO_PKG_VERSION");
     format!("{OUTDATED_REASON}; upgrade it to holm {version} and restart it with the same data")
 }
+
+/// Explains why a staged restore waits for a member with an older build.
+pub(crate) fn describe_too_old_to_restore() -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    format!(
+        "{OUTDATED_REASON}; a staged restore needs 0.1.4 or later, so upgrade it to holm {version}"
+    )
+}

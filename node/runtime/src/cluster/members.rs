@@ -118,7 +118,9 @@ pub enum MemberRole {
 }
 
 /// The place where a member stores its log, which determines whether the log survives a restart.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum StorageKind {
     /// The log is in a data directory. After a restart, the member continues as the same

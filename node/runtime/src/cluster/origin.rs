@@ -11,7 +11,7 @@ use holm_state::digest::digest;
 use std::fmt;
 
 /// A hash that identifies a backup or an imported state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Fingerprint(pub(crate) u128);
 
 impl Fingerprint {

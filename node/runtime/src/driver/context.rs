@@ -2,7 +2,7 @@
 //! settings, the Raft core, the transport, and the graceful shutdown.
 
 pub(crate) mod capability_table;
-pub(crate) mod file_writer;
+pub(crate) mod file_queue;
 pub(crate) mod options;
 pub(crate) mod schedule;
 pub(crate) mod trace;
@@ -20,11 +20,12 @@ use crate::config::metrics::MetricsRecorder;
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
-use crate::driver::machine::export::Export;
 use crate::state::envelope::{self, Dedup, Envelope};
 use crate::state::system::{Command, SharedState};
+use crate::storage::export::Export;
 use bytes::Bytes;
 use capability_table::CapabilityTable;
+use file_queue::FileQueue;
 use holm_raft_core::{
     Announcement, Body, Boot, Configuration, EntryId, Index, Input, MemberId, Message, NodeId,
     Raft, RequestNumber, bug, quorum,
@@ -81,6 +82,7 @@ pub(crate) struct Context {
     pub(crate) system: Arc<SharedState>,
     pub(crate) metrics: Arc<MetricsRecorder>,
     pub(crate) report: SharedReport,
+    pub(crate) files: FileQueue,
     pub(crate) schedule: Schedule,
     pub(crate) capabilities: CapabilityTable,
     pub(crate) problem: Option<StateProblem>,
@@ -92,6 +94,7 @@ pub(crate) struct Context {
 
 /// The parts from which a `Context` is built at startup.
 pub(crate) struct ContextParts {
+    pub(crate) capabilities: CapabilityTable,
     pub(crate) config: Config,
     pub(crate) env: Environment,
     pub(crate) me: MemberId,
@@ -140,7 +143,17 @@ impl Context {
 
     /// Creates the context, and the channel on which background disk jobs report their completion.
     pub(crate) fn new(parts: ContextParts) -> (Self, mpsc::UnboundedReceiver<DiskEvent>) {
-        let ContextParts { config, env, me, boot_id, raft, transport, system, metrics } = parts;
+        let ContextParts {
+            capabilities,
+            config,
+            env,
+            me,
+            boot_id,
+            raft,
+            transport,
+            system,
+            metrics,
+        } = parts;
         let (disk_events, receiver) = mpsc::unbounded_channel();
 
         let report = SharedReport::default();
@@ -158,8 +171,9 @@ impl Context {
             transport,
             system,
             metrics,
-            capabilities: CapabilityTable::default(),
+            capabilities,
             problem: None,
+            files: FileQueue::default(),
             disk_events,
             last_request_number: 0,
             shutdown: None,

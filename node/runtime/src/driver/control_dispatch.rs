@@ -7,56 +7,40 @@ use super::log::rollbacks;
 use super::peers::negotiation;
 use super::requests::rpc::{CallId, Service, respond_to_call, respond_urgently};
 use crate::cluster::control::{Call, Callers, ControlMessage, RpcResponse};
-use crate::cluster::members::StorageKind;
 use crate::cluster::message_batch::MessageBatch;
-use crate::cluster::origin::Fingerprint;
 use crate::config::stop::Stop;
 use crate::state::replica::ReplicaError;
+use bytes::Bytes;
 use holm_raft_core::{Announcement, Input, MemberId, Message, NodeId};
 
 impl Driver {
     /// Dispatches a control message from another member to its handler.
-    pub(super) fn dispatch_control_message(
+    pub(super) fn on_control_message(
         &mut self,
         from: MemberId,
-        message: ControlMessage,
+        message: Bytes,
     ) -> Result<(), Stop> {
+        let Some(message) = self.peers.decode(&self.cx, from, message) else { return Ok(()) };
+
         // A witness is not trusted, so it may send only a few kinds of message.
-        if !message.is_allowed_from_witness() && self.access.is_witness(&self.cx, from.node) {
-            self.witness.refuse(&self.cx, from);
+        if !message.is_allowed_from_witness() && self.peers.refuse_if_witness(&self.cx, from) {
             return Ok(());
         }
 
         let call_id = |number| CallId { member: from, number };
         match message {
-            // The bootstrap of a new cluster. A peer is ignored unless its state machine and its
-            // initial data are acceptable, and its state version is known.
             ControlMessage::Ready(_)
-            | ControlMessage::Formed(_)
             | ControlMessage::Staged(_)
+            | ControlMessage::Formed(_)
             | ControlMessage::Restored(_)
-                if !self.identity.may_form_with(&self.cx, from.node)
-                    || !negotiation::may_form_with(&self.cx, from.node) => {}
-            ControlMessage::Ready(storage) => {
-                self.restoration.on_ready(&self.cx, from.node, storage);
-                self.formation.on_member_ready(&self.cx, from, storage)
-            }
-            ControlMessage::Staged(fingerprint) => self.on_staged(from, fingerprint),
-            ControlMessage::Restored(origin) => {
-                self.restoration.on_restored(&self.cx, from.node, *origin)?
-            }
-            ControlMessage::Formed(_) if self.restoration.is_staged() => {}
-            ControlMessage::Formed(configuration) => {
-                self.formation.on_formed(&mut self.cx, configuration)
-            }
-            ControlMessage::FormedWithoutYou => {
-                self.formation.on_formed_without_us(&self.cx, from.node)?
+            | ControlMessage::FormedWithoutYou => {
+                self.startup.on_message(&mut self.cx, &self.machine, from, message)?
             }
 
             // The peers' replication progress and timeouts.
             ControlMessage::Overview(overview) => {
                 rollbacks::on_overview(&mut self.cx, from, &overview);
-                self.overviews.on_overview(from, overview)
+                self.peers.overviews.on_overview(from, overview)
             }
             ControlMessage::Report(epoch, report) => {
                 rollbacks::on_report(&mut self.cx, from, epoch, report)
@@ -67,20 +51,20 @@ impl Driver {
 
             // The peer reports a committed configuration that may be newer than the local log.
             ControlMessage::Members(index, members) => {
-                self.access.on_vouched_configuration(&self.cx, from, index, members)?
+                self.peers.access.on_vouched_configuration(&self.cx, from, index, members)?
             }
             // A chain is a sequence of endorsements, with which a member proves its membership to a
             // peer whose log is too old to contain that member.
             ControlMessage::ChainRequest(recipients) => {
-                self.access.on_chain_request(&self.cx, from, &recipients)
+                self.peers.access.on_chain_request(&self.cx, from, &recipients)
             }
-            ControlMessage::Chain(chain) => self.access.on_chain(&self.cx, chain),
+            ControlMessage::Chain(chain) => self.peers.access.on_chain(&self.cx, chain),
             ControlMessage::Introduction(introduction) => {
-                self.access.on_relayed(&self.cx, introduction)
+                self.peers.access.on_relayed(&self.cx, introduction)
             }
 
             ControlMessage::RepairRequest(missing) => {
-                self.log.on_repair_request(&self.cx, from, missing)
+                self.log.writer.on_repair_request(&self.cx, from, missing)
             }
             // Only a member that repairs its log during startup handles repair offers.
             ControlMessage::RepairOffer(_) => {}
@@ -95,23 +79,17 @@ impl Driver {
             ControlMessage::Response(number, response) => {
                 self.on_response(call_id(number), response)
             }
-            ControlMessage::CallCancelled(number) => self.rpc.on_call_cancelled(call_id(number)),
+            ControlMessage::CallCancelled(number) => {
+                self.requests.rpc.on_call_cancelled(call_id(number))
+            }
         }
         Ok(())
     }
 
     /// Records a peer's timeouts and health, and whether it needs commit notifications.
     fn on_announcement(&mut self, from: NodeId, announcement: Announcement, callers: Callers) {
-        self.commit_notifications.set_callers(from, callers);
+        self.requests.commit_notifications.set_callers(from, callers);
         self.cx.raft.step(Input::Announcement { from, announcement: Some(announcement) });
-    }
-
-    /// Handles the announcement of a member that is ready to form the cluster from a backup.
-    fn on_staged(&mut self, from: MemberId, fingerprint: Fingerprint) {
-        self.restoration.on_staged(&self.cx, from, fingerprint);
-        if self.formation.is_forming() {
-            self.formation.on_member_ready(&self.cx, from, StorageKind::Disk);
-        }
     }
 
     /// Handles the messages of a batch as if each had arrived alone.
@@ -131,9 +109,9 @@ impl Driver {
                 rollbacks::on_substitute(&mut self.cx, id.member, id.number, &status)
             }
             RpcResponse::Service(Ok(response)) if negotiation::is_query(&self.cx, id.number) => {
-                negotiation::on_response(&mut self.cx, &self.access, id, &response)
+                negotiation::on_response(&mut self.cx, &self.peers.access, id, &response)
             }
-            response => self.rpc.on_call_response(&self.cx, id, response),
+            response => self.requests.rpc.on_call_response(&self.cx, id, response),
         }
     }
 
@@ -141,15 +119,17 @@ impl Driver {
     /// a maintenance request, or a request for the status, the capabilities or the last entry.
     fn on_call(&mut self, id: CallId, call: Call) {
         match call {
-            Call::Leader(request) => self.membership.on_leader_call(&mut self.cx, id, request),
+            Call::Leader(request) => {
+                self.requests.membership.on_leader_call(&mut self.cx, id, request)
+            }
             Call::Service(request) => {
-                self.rpc.serve_call(&self.cx, Service::Application, id, request)
+                self.requests.rpc.serve_call(&self.cx, Service::Application, id, request)
             }
             Call::Maintenance(request) => {
-                self.rpc.serve_call(&self.cx, Service::Maintenance, id, request)
+                self.requests.rpc.serve_call(&self.cx, Service::Maintenance, id, request)
             }
             Call::NonMember(request) => {
-                self.rpc.serve_call(&self.cx, Service::NonMembers, id, request)
+                self.requests.rpc.serve_call(&self.cx, Service::NonMembers, id, request)
             }
 
             // The caller checks for a disk rollback, and needs the status only from older
@@ -158,18 +138,22 @@ impl Driver {
             Call::Status => {
                 // The caller may compare logs, and the last tick's status lacks newer entries.
                 self.publish_status(None);
-                let status = self.status.encode_for_peer(&self.cx, id.member.node);
+                let status = self.reporter.encode_for_peer(&self.cx, id.member.node);
                 respond_urgently(&self.cx, id, RpcResponse::Service(Ok(status)));
             }
             Call::Capabilities => {
                 let Context { capabilities, raft, env, .. } = &self.cx;
                 let response = capabilities.response(raft.configuration(), env.clock.now());
-                let response = self.identity.append_to(&self.cx, &response);
+                let response = self.machine.identity.append_to(&self.cx, &response);
                 respond_urgently(&self.cx, id, RpcResponse::Service(Ok(response)));
             }
             Call::Fetch(request) => {
-                let result =
-                    self.snapshots.serve_fetch(&self.cx, &self.applier, id.member.node, request);
+                let result = self.machine.snapshots.serve_fetch(
+                    &self.cx,
+                    &self.machine.applier,
+                    id.member.node,
+                    request,
+                );
                 respond_to_call(&self.cx, id, RpcResponse::Service(result));
             }
             Call::LastEntry => {

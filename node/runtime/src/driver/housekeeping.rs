@@ -9,7 +9,8 @@
 use super::Driver;
 use super::context::Context;
 use super::context::schedule::RateLimit;
-use super::lifecycle::formation::Formation;
+use super::idle_ticks::IdleTicks;
+use super::lifecycle::phases::InputKind;
 use super::open;
 use super::requests::membership::readmit_restarted_members;
 use crate::config::stop::Stop;
@@ -38,6 +39,8 @@ pub(super) struct Housekeeping {
     /// The uptime at which a peer last connected or disconnected.
     links_changed_at_ms: u64,
     observed: CoreState,
+    /// `None` outside a test cluster.
+    pub(super) idle_ticks: Option<IdleTicks>,
 }
 
 /// The part of the core's state that ticks and heartbeats can change without any output.
@@ -51,6 +54,13 @@ struct CoreState {
 }
 
 impl Housekeeping {
+    pub(super) fn new(cx: &Context) -> Self {
+        Self {
+            idle_ticks: cx.env.clock.holm_test_activity().map(IdleTicks::new),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn on_link_changed(&mut self, cx: &Context) {
         self.links_changed_at_ms = cx.uptime_ms();
     }
@@ -108,7 +118,7 @@ impl Driver {
             1 => 1,
             ticks => ticks
                 .min(self.cx.raft.ticks_until_deadline())
-                .min(self.commit_notifications.ticks_until_due(&self.cx)),
+                .min(self.requests.commit_notifications.ticks_until_due(&self.cx)),
         }
     }
 
@@ -130,16 +140,16 @@ impl Driver {
     /// is due.
     pub(super) fn tick(&mut self) -> Result<(), Stop> {
         self.cx.schedule.count_tick();
-        self.batcher.on_tick();
+        self.requests.batcher.on_tick();
         let is_housekeeping_due = self.cx.schedule.take_due();
         if is_housekeeping_due {
-            self.advance_restoration()?;
+            self.finish_restore()?;
         }
 
         // The core's timeouts depend on the state of the links, so update that before its tick.
         let now = self.cx.env.clock.now();
-        self.snapshots.defer_queued_chunk_retries(&mut self.cx);
-        self.links.measure(&mut self.cx);
+        self.machine.snapshots.defer_queued_chunk_retries(&mut self.cx);
+        self.peers.links.measure(&mut self.cx);
         self.cx.raft.step(Input::Tick { now });
 
         if is_housekeeping_due { self.keep_house(now) } else { Ok(()) }
@@ -147,30 +157,52 @@ impl Driver {
 
     /// Runs the housekeeping of all components, which name their next deadlines meanwhile.
     fn keep_house(&mut self, now: u64) -> Result<(), Stop> {
-        self.monitor_state()?;
-        self.monitor_requests(now);
-        self.maintain_log(now)?;
-
-        // Query the features that the peers' builds support.
-        self.negotiation.advance(&mut self.cx)?;
-
-        // On the leader, propose the commands that are due, such as a timestamp that expires keys.
-        if !self.initial_version.is_pending() {
-            self.clock_entries.propose_if_due(&mut self.cx, &self.log, now);
+        self.machine.advance(&mut self.cx)?;
+        match self.machine.needed_copy(&self.cx) {
+            Some(index_min) => self.peers.fetcher.start(&self.cx, index_min),
+            None => self.peers.fetcher.cancel(),
         }
 
-        self.advance_formation()?;
-        self.maintain_membership()?;
+        // The announcement to the peers has the state machine's health, and whether callers wait.
+        if self.machine.applier.has_watchers() || self.requests.pending.has_reads() {
+            self.peers.links.on_caller(&self.cx);
+        }
+        self.peers.links.report(&self.cx);
+
+        self.requests.advance(&self.cx, self.peers.links.to_leader(&self.cx), now);
+        self.expire_abandoned(now);
+        self.machine.snapshots.complete_requests(&self.cx, &mut self.log.writer);
+        self.log.advance(&self.cx, self.machine.applier.committed(), now)?;
+
+        // Query the features that the peers' builds support.
+        self.peers.negotiation.advance(&mut self.cx);
+        // On the leader, propose the commands that are due, such as a timestamp that expires keys.
+        if self.startup.lifecycle.handles(InputKind::QuorumRequest) {
+            self.machine.clock_entries.propose_if_due(&mut self.cx, &self.log.writer, now);
+        }
+
+        // Handshakes reveal other clusters with this name and secret.
+        let mismatches = self.cx.transport.take_epoch_mismatches();
+        self.peers.split.advance(&self.cx, &self.peers.overviews, &mismatches);
+        self.startup.advance(&mut self.cx, &mut self.machine, &mismatches)?;
+
+        self.peers
+            .update_access(&mut self.cx, self.startup.lifecycle.phase().is_bootstrapping())?;
+        if self.cx.is_leader()
+            && self.housekeeping.readmission.take_turn(&self.cx.schedule, READMIT_TICKS)
+        {
+            readmit_restarted_members(&mut self.cx);
+        }
 
         // On the leader, send all members' match indexes to the followers.
-        self.overviews.broadcast(&self.cx);
+        self.peers.overviews.broadcast(&self.cx);
         if self.housekeeping.status.take_turn(&self.cx.schedule, size_factor(&self.cx)) {
             self.publish_status(None);
         }
-        self.witness.advance(&self.cx)?;
+        self.peers.witness.advance(&self.cx)?;
 
         // A test cluster skips ticks by its own rule, which relies on housekeeping at all others.
-        if self.idle_ticks.is_some() {
+        if self.housekeeping.idle_ticks.is_some() {
             self.cx.schedule.wake_next_tick();
         }
         self.housekeeping.schedule_refresh(&self.cx);
@@ -179,65 +211,19 @@ impl Driver {
 
     /// Publishes the status for a caller, unless it is as recent as that of a small cluster.
     pub(super) fn refresh_status(&mut self) {
-        if self.status.age_ms(&self.cx) > REFRESH_MS {
+        if self.reporter.age_ms(&self.cx) > REFRESH_MS {
             self.publish_status(None);
         }
     }
 
-    /// Checks the state machine's identity and health, replaces a lost database, and announces the
-    /// result to the peers.
-    fn monitor_state(&mut self) -> Result<(), Stop> {
-        self.identity.advance(&self.cx, &self.applier)?;
-        self.initial_version.save_if_due(&self.cx)?;
-
-        // The exporter saves copies of the database for other members.
-        let exporter = self.snapshots.exporter.as_mut();
-        let save_error = exporter.and_then(|exporter| exporter.advance(&self.cx));
-        self.state_monitor.advance(&mut self.cx, &self.applier, save_error);
-
-        // A copy of the database for a follower should end at a later index than the previous one.
-        if self.snapshots.needs_entry(&self.applier) {
-            self.clock_entries.request();
-        }
-
-        // A member without entries may be about to get the leader's snapshot.
-        let has_log = self.cx.raft.status_summary().committed.0 > 0;
-        if self.applier.is_database_lost() && has_log {
-            // The copy must reach the local snapshot, behind which the log may be compacted, and
-            // the end of a failed replay.
-            let replay_end = self.applier.uncertain_replay_end().map_or(1, |end| end.0);
-            let index_min = self.snapshots.index().max(replay_end);
-            self.fetcher.start(&self.cx, index_min);
-        } else {
-            self.fetcher.cancel();
-        }
-
-        if self.applier.has_watchers() || self.pending.has_reads() {
-            self.links.on_caller(&self.cx);
-        }
-        self.links.report(&self.cx);
-        Ok(())
-    }
-
-    /// Retries lost proposals, and removes the requests, calls, state hashes and snapshot transfers
-    /// for which no caller or peer waits.
-    fn monitor_requests(&mut self, now: u64) {
-        self.deferred.remove_abandoned();
-        if let Some(link) = self.links.to_leader(&self.cx) {
-            self.pending.retry_lost(link, now);
-        }
-
-        // The timeouts of a proposal depend on whether the links are transmitting.
-        if self.pending.has_proposals() {
-            self.cx.schedule.wake_for_sample();
-        }
-
+    /// Removes the requests, calls, state hashes and snapshot transfers for which nobody waits.
+    fn expire_abandoned(&mut self, now: u64) {
         let elapsed_ticks = self.cx.ticks() - self.housekeeping.expired_at;
         if elapsed_ticks >= EXPIRY_TICKS {
             self.housekeeping.expired_at = self.cx.ticks();
-            self.pending.expire_requests(&mut self.cx, now);
-            self.rpc.expire_calls(&self.cx, now);
-            self.snapshots.release_sent_snapshots(&self.cx, &self.log);
+            self.requests.pending.expire_requests(&mut self.cx, now);
+            self.requests.rpc.expire_calls(&self.cx, now);
+            self.machine.snapshots.release_sent_snapshots(&self.cx, &self.log.writer);
 
             // A caller can't claim its hash while it waits behind a slow `view`.
             if self.cx.system.slow_step_limit().is_zero() {
@@ -245,77 +231,28 @@ impl Driver {
             }
         }
 
-        if self.pending.has_reads() || self.rpc.has_calls() || self.snapshots.is_sending() {
+        if self.requests.pending.has_reads()
+            || self.requests.rpc.has_calls()
+            || self.machine.snapshots.is_sending()
+        {
             self.cx.schedule.wake_at(self.housekeeping.expired_at + EXPIRY_TICKS);
         }
     }
 
-    /// Checks the log, gives back its surplus space, and saves the commit index.
-    fn maintain_log(&mut self, now: u64) -> Result<(), Stop> {
-        self.log.check()?;
-        self.snapshots.complete_requests(&self.cx, &mut self.log);
-        self.log.release_space_if_quiet(&self.cx, now);
-
-        // A shrinking log needs an fsync without any write, and one that found the disk full is
-        // retried. Each fsync saves the commit index, so only a pause needs a job of its own.
-        self.log.reset_hint_rate_limit();
-        self.log.start_sync(&self.cx, self.applier.committed());
-        self.log.write_commit_hint(&self.cx, self.applier.committed());
-
-        self.log.update_disk_status(&self.cx, now);
-        self.log.name_deadline(&self.cx, self.applier.committed());
-        Ok(())
-    }
-
-    /// Looks for another cluster with this name and secret, and continues to form a new one.
-    fn advance_formation(&mut self) -> Result<(), Stop> {
-        let mismatches = self.cx.transport.take_epoch_mismatches();
-        self.split.advance(&self.cx, &self.overviews, &mismatches);
-        if !self.restoration.is_installing() {
-            self.listening.advance(&self.cx, &mut self.formation, &mismatches)?;
-        }
-
-        let is_saving = self.identity.delays_formation(&self.cx, &self.formation)
-            || self.negotiation.delays_formation(&self.cx);
-        if !is_saving && !self.listening.is_active() {
-            self.formation.advance(&mut self.cx, &mut self.restoration)?;
-        }
-        self.formation.name_deadline(&self.cx);
-        Ok(())
-    }
-
-    /// Continues forming a cluster from a staged backup, and loads its first snapshot.
-    fn advance_restoration(&mut self) -> Result<(), Stop> {
-        if !self.formation.is_forming() {
-            self.restoration.abandon(&self.cx);
-        }
-        let Some(snapshot) = self.restoration.advance(&self.cx, &mut self.snapshots)? else {
+    /// Restarts the Raft core and the state from the first snapshot of a restore, once it is saved.
+    fn finish_restore(&mut self) -> Result<(), Stop> {
+        let Some(snapshot) = self.startup.poll_restore(&mut self.machine)? else {
             return Ok(());
         };
 
         // A tick is the first input of its iteration, so the old core has no output left.
-        open::restart_core(&mut self.cx, self.log.promise(), snapshot.meta.clone());
-        self.links.apply_options(&mut self.cx);
-        self.formation = Formation::Done;
+        open::restart_core(&mut self.cx, self.log.writer.promise(), snapshot.meta.clone());
+        self.peers.links.apply_options(&mut self.cx);
+        self.startup.observe_core(&self.cx);
 
         self.cx.publish_first_epoch();
-        self.identity.before_install(&self.applier);
-        self.applier.restore(snapshot);
-        self.pending.release_reads(&self.applier);
-        Ok(())
-    }
-
-    /// Updates which peers may connect, checks whether this member has been removed, and readmits
-    /// the members that have restarted without their logs.
-    fn maintain_membership(&mut self) -> Result<(), Stop> {
-        self.access.advance(&mut self.cx, &self.formation, &self.overviews)?;
-        self.removal_check.advance(&self.cx, &self.access)?;
-
-        if self.cx.is_leader()
-            && self.housekeeping.readmission.take_turn(&self.cx.schedule, READMIT_TICKS)
-        {
-            readmit_restarted_members(&mut self.cx);
-        }
+        self.machine.restore(snapshot);
+        self.requests.pending.release_reads(&self.machine.applier);
         Ok(())
     }
 }

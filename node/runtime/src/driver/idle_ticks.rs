@@ -61,13 +61,13 @@ pub(super) async fn next_tick(timer: &mut TickTimer, pause: Option<Pause>) {
 impl Driver {
     /// Records a tick, or keeps the cluster active for as long as `input` may need ticks.
     pub(super) fn record_activity(&mut self, input: &LoopInput) {
-        let Some(idle) = &mut self.idle_ticks else { return };
+        let Some(idle) = &mut self.housekeeping.idle_ticks else { return };
 
         match input {
             LoopInput::Tick => {
                 let elapsed_ticks = millis(idle.ticked_at.elapsed()) / millis(self.cx.config.tick);
                 idle.ticked_at = Instant::now();
-                self.clock_entries.on_ticks_skipped(elapsed_ticks.saturating_sub(1));
+                self.machine.clock_entries.on_ticks_skipped(elapsed_ticks.saturating_sub(1));
             }
             LoopInput::Inbound(Inbound::Up { .. } | Inbound::Down { .. })
             | LoopInput::Disk(DiskEvent::ChunksStored(_) | DiskEvent::Exported(_))
@@ -83,11 +83,11 @@ impl Driver {
     /// Returns the pause before the next tick, if the cluster is idle. Called before each iteration
     /// of the event loop.
     pub(super) fn prepare_pause(&mut self) -> Option<Pause> {
-        let idle = self.idle_ticks.as_mut()?;
+        let idle = self.housekeeping.idle_ticks.as_mut()?;
         let activity = idle.activity.clone();
         let ticked_at = idle.ticked_at;
         let previous_leader = std::mem::replace(&mut idle.leader, self.cx.raft.leader());
-        let previous_applied = std::mem::replace(&mut idle.applied, self.applier.applied());
+        let previous_applied = std::mem::replace(&mut idle.applied, self.machine.applier.applied());
 
         if self.cx.raft.leader() != previous_leader {
             activity.extend(self.recovery_time());
@@ -98,15 +98,15 @@ impl Driver {
         let idle_for = ticked_at.checked_duration_since(activity.idle_from())?;
 
         // The heartbeat that would carry the commit index may be a minute away.
-        self.commit_notifications.send_all(&mut self.cx);
+        self.requests.commit_notifications.send_all(&mut self.cx);
 
         // Ticks publish the status, which would otherwise be outdated throughout the pause.
-        if self.applier.applied() != previous_applied {
+        if self.machine.applier.applied() != previous_applied {
             self.publish_status(None);
         }
 
         let mut end = ticked_at + idle_for.min(IDLE_PAUSE_MAX);
-        if let Some(delay) = self.clock_entries.time_until_due(&self.cx) {
+        if let Some(delay) = self.machine.clock_entries.time_until_due(&self.cx) {
             end = end.min(deadline_after(delay));
         }
         Some(Pause { activity, end })
@@ -114,14 +114,14 @@ impl Driver {
 
     /// Whether this member waits for something that ticks retry or time out.
     fn has_unfinished_work(&self) -> bool {
-        self.pending.has_proposals()
-            || self.pending.has_reads()
+        self.requests.pending.has_proposals()
+            || self.requests.pending.has_reads()
             || self.cx.problem.is_some()
             || self.cx.is_stopping()
     }
 
     fn stay_active(&self, duration: Duration) {
-        if let Some(idle) = &self.idle_ticks {
+        if let Some(idle) = &self.housekeeping.idle_ticks {
             idle.activity.extend(duration);
         }
     }
@@ -133,7 +133,7 @@ impl Driver {
 
     /// Returns the time for which the cluster stays active after a fault or a change of leader.
     fn recovery_time(&self) -> Duration {
-        let has_priority = self.links.priority() != Raft::DEFAULT_PRIORITY;
+        let has_priority = self.peers.links.priority() != Raft::DEFAULT_PRIORITY;
         let minimum = if has_priority { PRIORITY_RECOVERY_TIME_MIN } else { RECOVERY_TIME_MIN };
         Duration::from_millis(RECOVERY_TIMEOUTS * self.cx.election_timeout_ms()).max(minimum)
     }

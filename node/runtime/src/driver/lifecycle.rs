@@ -1,6 +1,327 @@
 //! How a member comes to belong to a cluster, and to serve.
+//!
+//! [`Lifecycle`] makes all decisions. [`Startup`] passes it the events, and performs its actions.
 
-pub(crate) mod formation;
+mod formation;
 pub(crate) mod initial_version;
-pub(crate) mod listening;
+mod intent;
+mod listening;
+pub(crate) mod phases;
 pub(crate) mod restoration;
+
+use crate::cluster::capabilities::Capability;
+use crate::cluster::control::ControlMessage;
+use crate::cluster::description::ClusterDescription;
+use crate::cluster::error_cause::describe_too_old_to_restore;
+use crate::cluster::members::{IncarnationNumber, StorageKind};
+use crate::config::stop::Stop;
+use crate::driver::context::Context;
+use crate::driver::context::options::DriverOptions;
+use crate::driver::machine::Machine;
+use crate::driver::peers::negotiation;
+use crate::storage::known_cluster;
+use crate::storage::member_files::Update;
+use formation::{Announcement, READY_TICKS, Setup};
+use holm_raft_core::{Index, Input, MemberId, NodeId};
+use holm_transport::EpochMismatch;
+use holm_wal::Snapshot;
+use initial_version::InitialVersion;
+use intent::{Instructions, Intent};
+use phases::{Action, Event, InputKind, Lifecycle, Observations, Phase, Uptime};
+use restoration::Restoration;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// What the storage has recorded of a member's way into its cluster.
+pub(crate) struct StoredProgress {
+    /// Whether the storage belongs to a cluster, even if corruption has taken its configuration.
+    pub(crate) is_formed: bool,
+    pub(crate) known_cluster: Option<NodeId>,
+    pub(crate) restoration: Restoration,
+    pub(crate) initial_version: Option<InitialVersion>,
+}
+
+/// Connects the lifecycle to the Raft core, the network and the disk.
+pub(crate) struct Startup {
+    pub(crate) lifecycle: Lifecycle,
+    restoration: Restoration,
+    /// `None` once the state has its initial version.
+    initial_version: Option<InitialVersion>,
+    /// The member that the marker of an existing cluster names.
+    known_cluster: Option<NodeId>,
+    /// The peers for whose backups a restore waits, each with whether its build supports one.
+    unstaged: BTreeMap<NodeId, bool>,
+}
+
+impl Startup {
+    pub(crate) fn new(cx: &Context, options: DriverOptions, stored: StoredProgress) -> Self {
+        let StoredProgress { is_formed, known_cluster, restoration, mut initial_version } = stored;
+        let instructions = Instructions {
+            mode: options.start_mode(cx.config.start),
+            join_if_formed: options.join_if_formed,
+            backup: restoration.backup(),
+        };
+        let intent = if is_formed {
+            Intent::Join
+        } else {
+            Intent::new(instructions, &setup(cx), known_cluster)
+        };
+
+        if let Some(wait) = &mut initial_version {
+            wait.is_joining = intent == Intent::Join && cx.raft.configuration().is_empty();
+        }
+
+        let lifecycle = Lifecycle::new(intent, initial_version.is_some());
+        let mut startup = Self {
+            lifecycle,
+            restoration,
+            initial_version,
+            known_cluster,
+            unstaged: BTreeMap::new(),
+        };
+        startup.observe_core(cx);
+
+        let node = cx.config.node;
+        let incarnation = IncarnationNumber(cx.me.incarnation.0);
+        match startup.lifecycle.phase() {
+            Phase::Joining => {
+                tracing::info!(node, %incarnation, "waiting to be added to the cluster")
+            }
+            Phase::Listening | Phase::Forming => {
+                tracing::info!(node, "waiting for all members to start, to form the cluster")
+            }
+            Phase::Installing | Phase::AwaitingVersion | Phase::Serving => {}
+        }
+        startup
+    }
+
+    /// Returns how long a starting member listens before it forms a cluster alone, if it does.
+    pub(crate) fn sole_founder_delay(&self, cx: &Context) -> Option<Duration> {
+        let listens_alone =
+            self.lifecycle.phase() == Phase::Listening && cx.config.topology.members.len() == 1;
+        listens_alone.then_some(Duration::from_millis(listening::LISTEN_MS))
+    }
+
+    /// Whether a restore waits for `node`, whose build does not support it.
+    pub(crate) fn is_too_old_to_restore(&self, node: NodeId) -> bool {
+        self.unstaged.get(&node) == Some(&false)
+    }
+
+    /// Notices the first configuration, which may also come from a leader.
+    pub(crate) fn observe_core(&mut self, cx: &Context) {
+        if !self.lifecycle.phase().has_cluster() && !cx.raft.configuration().is_empty() {
+            self.lifecycle.on_configured();
+        }
+    }
+
+    /// Continues any wait for the initial version, and returns whether there was one.
+    pub(crate) fn advance_version(&mut self, cx: &mut Context, machine: &Machine) -> bool {
+        let Some(wait) = &mut self.initial_version else { return false };
+        if wait.advance(cx, &machine.applier) {
+            self.initial_version = None;
+            self.lifecycle.on_version_reached();
+        }
+        true
+    }
+
+    /// Returns the first snapshot of a restored cluster when it has become durable.
+    pub(crate) fn poll_restore(&mut self, machine: &mut Machine) -> Result<Option<Snapshot>, Stop> {
+        self.restoration.poll(&mut machine.snapshots)
+    }
+
+    /// Continues the formation, or cleans up after it. `mismatches` are the recent handshakes that
+    /// have shown a cluster.
+    pub(crate) fn advance(
+        &mut self,
+        cx: &mut Context,
+        machine: &mut Machine,
+        mismatches: &BTreeMap<NodeId, EpochMismatch>,
+    ) -> Result<(), Stop> {
+        self.log_unstaged_peers(cx);
+        if self.lifecycle.phase().has_cluster() {
+            self.restoration.remove_file(cx);
+            if self.known_cluster.take_if(|_| cx.raft.status().durable > Index(0)).is_some() {
+                cx.files.save(Update::KnownCluster(None));
+            }
+        }
+        if !self.lifecycle.handles(InputKind::Formation) {
+            return Ok(());
+        }
+
+        for (&from, &mismatch) in mismatches {
+            let event = if mismatch == EpochMismatch::FormedPeer {
+                Event::FormedPeer
+            } else {
+                Event::Call(from)
+            };
+            self.step(cx, machine, event)?;
+        }
+
+        cx.schedule.wake_at(cx.ticks().next_multiple_of(READY_TICKS) + 1);
+        let observations = Observations {
+            has_handshake: cx.transport.has_inbound_handshake(),
+            is_saving: machine.identity.delays_formation(cx) || negotiation::delays_formation(cx),
+            has_marker: self.known_cluster.is_some() && cx.files.is_saved(known_cluster::FILE),
+        };
+        self.step(cx, machine, Event::Tick(observations))
+    }
+
+    /// Handles a control message of the formation.
+    pub(crate) fn on_message(
+        &mut self,
+        cx: &mut Context,
+        machine: &Machine,
+        from: MemberId,
+        message: ControlMessage,
+    ) -> Result<(), Stop> {
+        // A peer's state machine and initial data must be acceptable, and its state version known.
+        let is_acceptable = machine.identity.may_form_with(cx, from.node)
+            && negotiation::may_form_with(cx, from.node);
+        let announced =
+            |storage, backup| Event::Announced(Announcement { member: from, storage, backup });
+
+        let event = match message {
+            ControlMessage::FormedWithoutYou => Event::FormedWithoutUs(from.node),
+            _ if !is_acceptable => return Ok(()),
+            ControlMessage::Ready(storage) => announced(storage, None),
+            ControlMessage::Staged(fingerprint) => announced(StorageKind::Disk, Some(fingerprint)),
+            ControlMessage::Formed(configuration) => Event::Formed(configuration),
+            ControlMessage::Restored(origin) => Event::Restored(from.node, *origin),
+            _ => unreachable!("only the messages of a formation are dispatched here"),
+        };
+
+        if let Event::Announced(announcement) = event {
+            self.respond(cx, announcement);
+        }
+        self.step(cx, machine, event)
+    }
+
+    /// Notes the query of a cluster, unless the sender may have just formed it with this member.
+    pub(crate) fn on_description(
+        &mut self,
+        cx: &mut Context,
+        machine: &Machine,
+        from: NodeId,
+        cluster: &ClusterDescription,
+    ) -> Result<(), Stop> {
+        let is_listed = cx.config.topology.member(from.0).is_some();
+        if is_listed && cluster.members.contains(&cx.config.node) {
+            return Ok(());
+        }
+        self.step(cx, machine, Event::Call(from))
+    }
+
+    /// Tells a late founder about the cluster, once that is durable on this member.
+    fn respond(&self, cx: &Context, announcement: Announcement) {
+        if !self.lifecycle.phase().has_cluster() || cx.raft.status().durable == Index(0) {
+            return;
+        }
+
+        let (index, configuration) = cx.newest_configuration();
+        if let Some(response) =
+            formation::respond(announcement, index, configuration, self.restoration.origin())
+        {
+            cx.send_control(announcement.member.node, &response);
+        }
+    }
+
+    fn step(&mut self, cx: &mut Context, machine: &Machine, event: Event) -> Result<(), Stop> {
+        let previous = self.lifecycle.phase();
+        let now = Uptime { ticks: cx.ticks(), millis: cx.uptime_ms() };
+        let action = self
+            .lifecycle
+            .step(&setup(cx), now, event)
+            .inspect_err(|_| self.log_known_cluster(cx))?;
+
+        if previous != Phase::Joining && self.lifecycle.phase() == Phase::Joining {
+            let node = cx.config.node;
+            let incarnation = IncarnationNumber(cx.me.incarnation.0);
+            self.log_known_cluster(cx);
+            tracing::info!(node, %incarnation, "the cluster exists; waiting to be added to it");
+            self.restoration.abandon(cx);
+        }
+
+        action.map_or(Ok(()), |action| self.perform(cx, machine, action))
+    }
+
+    fn perform(&mut self, cx: &mut Context, machine: &Machine, action: Action) -> Result<(), Stop> {
+        let node = cx.config.node;
+        match action {
+            Action::Announce(announcement) => {
+                for peer in cx.config.topology.members.iter().filter(|peer| peer.id != node) {
+                    cx.send_control(NodeId(peer.id), &announcement.message());
+                }
+            }
+            Action::Form(configuration) => {
+                if setup(cx).founder() == Some(cx.me.node) {
+                    let members = configuration.members().len();
+                    tracing::info!(node, members, "forming the cluster");
+                }
+                cx.raft.step(Input::Form(configuration));
+                self.observe_core(cx);
+            }
+            Action::Restore(founders) => {
+                let origin = self.restoration.choose_origin(cx, founders)?;
+                self.restoration.install(cx, &machine.snapshots, origin);
+            }
+            Action::Install(origin) => self.restoration.install(cx, &machine.snapshots, origin),
+            Action::RecordCaller(_) if self.known_cluster.is_some() => {}
+            Action::RecordCaller(caller) => {
+                self.known_cluster = Some(caller);
+                cx.files.save(Update::KnownCluster(Some(caller)));
+            }
+        }
+        Ok(())
+    }
+
+    fn log_known_cluster(&self, cx: &Context) {
+        let Some(caller) = self.known_cluster else { return };
+        tracing::warn!(
+            node = cx.config.node,
+            "not forming a second cluster, even after a restart: member {caller} has called from \
+             one with this name; list the current members in the topology file, restart this \
+             member, and readmit it. If that cluster is gone, empty this member's storage, or \
+             start once with --bootstrap (`Start::Bootstrap` without `form_if_new`)"
+        );
+    }
+
+    /// Says once why a restore waits for a peer. The remedy depends on that peer's build.
+    fn log_unstaged_peers(&mut self, cx: &Context) {
+        let node = cx.config.node;
+        let logged = std::mem::take(&mut self.unstaged);
+
+        for (peer, has_announced) in self.lifecycle.awaited_peers(&setup(cx)) {
+            let Some(is_supported) = cx.capabilities.supports(peer, Capability::StagedRestores)
+            else {
+                continue;
+            };
+
+            // A peer with a current build may still be listening. An older one never takes part.
+            if is_supported && !has_announced {
+                continue;
+            }
+
+            self.unstaged.insert(peer, is_supported);
+            if logged.get(&peer) == Some(&is_supported) {
+                continue;
+            }
+
+            if is_supported {
+                let hint = "stage it there, and restart that member";
+                tracing::warn!(node, "member {peer} has not staged the backup; {hint}");
+            } else {
+                tracing::warn!(node, "member {peer} is refused: {}", describe_too_old_to_restore());
+            }
+        }
+    }
+}
+
+fn setup(cx: &Context) -> Setup<'_> {
+    Setup {
+        cluster: &cx.config.cluster,
+        me: cx.me,
+        storage: cx.storage_kind(),
+        topology: &cx.config.topology,
+        allow_memory_majority: cx.config.allow_memory_majority,
+    }
+}

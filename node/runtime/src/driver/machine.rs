@@ -6,3 +6,73 @@ pub(crate) mod export;
 pub(crate) mod identity;
 pub(crate) mod snapshots;
 pub(crate) mod state_monitor;
+
+use crate::config::stop::Stop;
+use crate::driver::context::Context;
+use crate::driver::log::writer::LogWriter;
+use applier::ApplierHandle;
+use clock_entries::ClockEntries;
+use holm_wal::Snapshot;
+use identity::IdentityCheck;
+use snapshots::SnapshotManager;
+use state_monitor::StateMonitor;
+
+pub(crate) struct Machine {
+    pub(crate) applier: ApplierHandle,
+    pub(crate) snapshots: SnapshotManager,
+    pub(crate) identity: IdentityCheck,
+    pub(crate) clock_entries: ClockEntries,
+    monitor: StateMonitor,
+}
+
+impl Machine {
+    pub(crate) fn new(
+        cx: &mut Context,
+        applier: ApplierHandle,
+        snapshots: SnapshotManager,
+        identity: IdentityCheck,
+    ) -> Self {
+        // A lost database is a problem from the start.
+        let mut monitor = StateMonitor::default();
+        monitor.advance(cx, &applier, None);
+        Self { applier, snapshots, identity, clock_entries: ClockEntries::default(), monitor }
+    }
+
+    /// Checks the state machine's identity and health.
+    pub(crate) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
+        self.identity.advance(cx, &self.applier)?;
+
+        // The exporter saves copies of the database for other members.
+        let exporter = self.snapshots.exporter.as_mut();
+        let save_error = exporter.and_then(|exporter| exporter.advance(cx));
+        self.monitor.advance(cx, &self.applier, save_error);
+
+        // A copy of the database for a follower should end at a later index than the previous one.
+        if self.snapshots.needs_entry(&self.applier) {
+            self.clock_entries.request();
+        }
+
+        Ok(())
+    }
+
+    /// If a lost database must be fetched, returns the index that the copy must reach.
+    pub(crate) fn needed_copy(&self, cx: &Context) -> Option<u64> {
+        // A member without entries may be about to get the leader's snapshot.
+        let has_log = cx.raft.status_summary().committed.0 > 0;
+
+        // The copy must reach the local snapshot, behind which the log may be compacted, and the
+        // end of a failed replay.
+        let replay_end = self.applier.uncertain_replay_end().map_or(1, |end| end.0);
+        (self.applier.is_database_lost() && has_log).then(|| self.snapshots.index().max(replay_end))
+    }
+
+    pub(crate) fn snapshot_if_due(&mut self, cx: &Context, log: &LogWriter) -> Result<(), Stop> {
+        self.snapshots.start_if_due(cx, log, &mut self.applier)
+    }
+
+    /// Replaces the state with that of a snapshot from another member or from a backup.
+    pub(crate) fn restore(&mut self, snapshot: Snapshot) {
+        self.identity.before_install(&self.applier);
+        self.applier.restore(snapshot);
+    }
+}

@@ -2,53 +2,58 @@
 //! The task reports the reason for its stop even if the driver panics or the runtime drops the
 //! task.
 
-use super::context::options::DriverOptions;
+use super::Driver;
+use super::context::capability_table::CapabilityTable;
+use super::context::options::{DriverOptions, StartMode, UnknownDatabase};
 use super::context::{Context, ContextParts};
+use super::housekeeping::Housekeeping;
+use super::inbox::{ExternalChannels, Inbox};
 use super::lifecycle::initial_version::InitialVersion;
-use super::lifecycle::listening::ListeningPeriod;
 use super::lifecycle::restoration::Restoration;
+use super::lifecycle::{Startup, StoredProgress};
+use super::log::Log;
 use super::log::rollbacks::RollbackDetector;
 use super::log::writer::LogWriter;
+use super::machine::Machine;
 use super::machine::applier::{ApplierHandle, Hold, StateKind};
-use super::machine::identity::{History, IdentityCheck, UnknownDatabase};
+use super::machine::identity::{History, IdentityCheck};
 use super::machine::snapshots::SnapshotManager;
+use super::peers::Peers;
 use super::peers::access::PeerAccess;
-use super::peers::link_monitor::LinkMonitor;
-use super::peers::negotiation::Negotiation;
+use super::peers::fetch::Fetcher;
 use super::report::status::Reporter;
+use super::requests::Requests;
 use super::requests::pending::DriverRequest;
-use super::{Driver, ExternalChannels, StateMachineParts};
 use crate::cluster::member_info::epoch_of;
-use crate::cluster::members::IncarnationNumber;
 use crate::cluster::report::SharedReport;
 use crate::cluster::status::Status;
 use crate::cluster::topology::Member;
+use crate::config::Config;
 use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
-use crate::config::{Config, Start};
-use crate::state::applier::AnyReplica;
+use crate::state::applier::{AnyReplica, Report};
 use crate::state::replica::ReplicaError;
 use crate::state::system;
 use crate::state::witness::Stateless;
-use crate::storage::identity;
 use crate::storage::island::publish_island_addresses;
 use crate::storage::links::{
     Links, addresses_from_file, configured_peers, peers_from_file, topology_members,
     transport_config,
 };
+use crate::storage::member_files::MemberFiles;
 use crate::storage::open::corruption::open_or_repair;
 use crate::storage::open::{
-    OpenError, OpenedStorage, core_settings, create_raft, durable_state, initial_system_state,
-    is_formed, replica_error,
+    OpenError, OpenedStorage, check_unformed, core_settings, create_raft, durable_state,
+    initial_system_state, is_formed, replica_error,
 };
 use crate::storage::promise::PromiseRecord;
 use crate::storage::tracked::TrackedDisk;
 use crate::storage::witness::{check_kind, check_marker};
 use holm_raft_core::probe::{self, Probe};
 use holm_raft_core::{
-    Boot, Configuration, EntryId, Index, Input, MemberId, Metadata, Raft, SnapshotMeta, Stored,
+    Boot, Configuration, EntryId, Index, Input, MemberId, Output, Raft, SnapshotMeta, Stored,
 };
 use holm_transport::{NonMemberRequest, Transport};
 use std::future::poll_fn;
@@ -73,16 +78,27 @@ pub(crate) struct DriverHandle {
     pub(crate) founder_delay: Option<std::time::Duration>,
 }
 
-/// The condition under which a starting member bootstraps a new cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum BootstrapPolicy {
-    /// As specified by [`Config::start`].
-    #[default]
-    AsConfigured,
-    /// Whenever the member's storage does not belong to a cluster yet.
-    IfNew,
-    /// Like `IfNew`, but a sole founder does not listen for an existing cluster first.
-    IfNewAtOnce,
+impl DriverHandle {
+    fn new(
+        driver: &Driver,
+        requests: mpsc::Sender<DriverRequest>,
+        stopped: watch::Receiver<Option<Stop>>,
+    ) -> Self {
+        let cx = &driver.cx;
+        let (status, leader_changed) = driver.reporter.channels();
+        Self {
+            me: cx.me,
+            stopped,
+            metrics: Arc::clone(&cx.metrics),
+            requests,
+            status: status.subscribe(),
+            report: cx.report.clone(),
+            leader_changed,
+            system: Arc::clone(&cx.system),
+            unknown_peers: cx.transport.accept_non_member_requests(),
+            founder_delay: driver.startup.sole_founder_delay(cx),
+        }
+    }
 }
 
 /// A factory that combines the application's state machine with the system state into a replica.
@@ -93,7 +109,6 @@ pub(crate) type ReplicaFactory =
 pub(crate) async fn start(
     config: Config,
     env: Environment,
-    policy: BootstrapPolicy,
     progress: watch::Sender<Status>,
     options: DriverOptions,
     make_replica: ReplicaFactory,
@@ -103,19 +118,10 @@ pub(crate) async fn start(
     let (stop_sender, stopped) = watch::channel(None);
     let env = Environment { disk: disk.clone(), ..env };
 
-    let listening = ListeningPeriod::open(&*env.disk, config.start, policy)?;
-    match open(config, env, policy, progress, options, make_replica, stopped).await {
-        Ok((mut driver, handle)) => {
-            driver.listening = listening;
-
-            // A member that has lost its disk may have staged the backup again.
-            if options.join_if_formed || driver.restoration.is_staged() {
-                driver.formation.allow_joining();
-            }
-
-            let founder_delay = driver.listening.sole_founder_delay(&driver.cx, &driver.formation);
+    match open(config, env, progress, options, make_replica, stopped).await {
+        Ok((driver, handle)) => {
             spawn(driver, disk, stop_sender);
-            Ok(DriverHandle { founder_delay, ..handle })
+            Ok(handle)
         }
         Err(error) => {
             disk.wait_until_idle().await;
@@ -130,7 +136,6 @@ pub(crate) async fn start(
 pub(super) async fn open(
     mut config: Config,
     env: Environment,
-    policy: BootstrapPolicy,
     progress: watch::Sender<Status>,
     options: DriverOptions,
     make_replica: ReplicaFactory,
@@ -138,125 +143,86 @@ pub(super) async fn open(
 ) -> Result<(Driver, DriverHandle), OpenError> {
     config.check().map_err(OpenError::Config)?;
     let metrics = Arc::<MetricsRecorder>::default();
-    let (mut storage, repair_links) =
-        open_storage(&mut config, &env, policy, &metrics, &progress).await?;
-    let restoration = Restoration::open(&mut config, &env, &storage).await?;
+    let (storage, repair_links) = open_or_repair(&mut config, &env, &metrics, &progress).await?;
+    if options.start_mode(config.start) == StartMode::Bootstrap {
+        check_unformed(&config, &storage)?;
+    }
 
     let me = storage.wal.identity().member;
-    let RestoredCore { boot_id, mut raft, promise, rollbacks } =
-        restore_core(&config, &env, me, &storage)?;
+    let mut files = MemberFiles::load(&*env.disk, me)?;
+    let restoration = Restoration::open(&env, &storage, &files).await?;
+    let (boot_id, mut raft) = restore_core(&config, &env, &storage, &mut files)?;
 
     let system = initial_system_state(&config, &env, raft.configuration());
+    let own = options.capabilities;
     let initial_version =
-        InitialVersion::open(&config, &*env.disk, &storage, &system, options.capabilities)?;
+        InitialVersion::open(&config, &*env.disk, &storage, &files, &system, own)?;
+
     let replica =
         if config.is_witness() { Box::new(Stateless) } else { make_replica(Arc::clone(&system)) };
-    let on_unknown = options.unknown_database;
-    let state_machine =
-        start_applier(replica, on_unknown, &system, &env, &mut storage, &mut raft, &metrics)
-            .await?;
-    restoration.check_machine(&state_machine.identity.own.machine)?;
-    state_machine.identity.claim_storage(&config, &*env.disk, me)?;
+    let policy = options.unknown_database;
+    let replica = open_replica(replica, policy, &system, &env, &storage, &files, &raft).await?;
+    let (applier, reports, identity) = start_applier(replica, &env, &storage, &mut raft, &metrics)?;
+    restoration.check_machine(&identity.own.machine)?;
+    identity.claim_storage(&config, &*env.disk, me)?;
     probe::emit(|| Probe::Started { raft: &raft, is_witness: config.is_witness() });
 
-    let ((transport, inbound), mut access) =
+    let ((transport, inbound), access) =
         start_transport(&mut config, &env, me, &mut raft, repair_links).await?;
-
-    // The log may already hold this member's removal.
-    access.last_membership_index = storage.last_membership_index();
-
     transport.set_fallback_addresses(addresses_from_file(&config));
-    log_start(&config, me, raft.configuration());
-    // Requests from nodes that are not accepted as peers, such as requests to join.
-    let unknown_peers = transport.accept_non_member_requests();
 
-    let committed = raft.status_summary().committed;
-    let log = LogWriter::new(storage.wal, storage.commit_hint, committed, promise);
-    let state_kind = state_machine.applier.state_kind();
-    let snapshots = SnapshotManager::new(storage.snapshots, storage.snapshot, state_kind);
+    let capabilities = CapabilityTable::new(own, identity.own.machine.clone(), &files.capabilities);
+    let context =
+        ContextParts { capabilities, config, env, me, boot_id, raft, transport, system, metrics };
+    let (mut cx, disk_events) = Context::new(context);
+    log_outdated_file(&cx);
 
-    let (requests, inbox) = mpsc::channel(config.inbox_requests_max);
-    let context = ContextParts { config, env, me, boot_id, raft, transport, system, metrics };
-    let channels = ExternalChannels { inbound, requests: inbox };
-    let mut driver =
-        Driver::new(context, log, snapshots, state_machine, access, Reporter::default(), channels);
-    driver.links = LinkMonitor::start(&mut driver.cx, options);
-    driver.initial_version = initial_version;
-    driver.rollbacks = rollbacks;
-    driver.restoration = restoration;
-    driver.fetcher.requests = Some(requests.downgrade());
-    driver.negotiation = Negotiation::open(&mut driver.cx, options.capabilities)?;
+    let is_formed = is_formed(&storage)?;
+    let known_cluster = files.known_cluster;
+    let stored = StoredProgress { is_formed, known_cluster, restoration, initial_version };
+    let rollbacks = RollbackDetector::new(&files);
+    let access = access.with_stored(storage.last_membership_index(), files.endorsements);
+    let committed = cx.raft.status_summary().committed;
+    let writer = LogWriter::new(storage.wal, storage.commit_hint, committed, files.promise);
+    let snapshots = SnapshotManager::new(storage.snapshots, storage.snapshot, applier.state_kind());
+    let (sender, requests) = mpsc::channel(cx.config.inbox_requests_max);
+    let fetcher = Fetcher::new(sender.downgrade());
 
-    driver.state_monitor.advance(&mut driver.cx, &driver.applier, None);
-    driver.publish_status(None);
-    let (status, leader_changed) = driver.status.channels();
-    let handle = DriverHandle {
-        founder_delay: None,
-        me,
-        stopped,
-        metrics: Arc::clone(&driver.cx.metrics),
-        requests,
-        status: status.subscribe(),
-        report: driver.cx.report.clone(),
-        leader_changed,
-        system: Arc::clone(&driver.cx.system),
-        unknown_peers,
+    let mut driver = Driver {
+        inbox: Inbox::new(disk_events, reports, ExternalChannels { inbound, requests }),
+        output: Output::default(),
+        housekeeping: Housekeeping::new(&cx),
+        log: Log { writer, rollbacks },
+        machine: Machine::new(&mut cx, applier, snapshots, identity),
+        requests: Requests::default(),
+        peers: Peers::start(&mut cx, options, access, fetcher, files.capabilities),
+        startup: Startup::new(&cx, options, stored),
+        reporter: Reporter::default(),
+        cx,
     };
+
+    // The handle subscribes first, so that the first status counts as a change.
+    let handle = DriverHandle::new(&driver, sender, stopped);
+    driver.publish_status(None);
     Ok((driver, handle))
-}
-
-/// Opens the storage, repairing a corrupt log if necessary. With `BootstrapPolicy::IfNew`, also
-/// sets `config.start`, so that the member bootstraps a new cluster only if its storage belongs to
-/// none yet. Returns the storage, and the transport (`Links`) if the repair has started one.
-async fn open_storage(
-    config: &mut Config,
-    env: &Environment,
-    policy: BootstrapPolicy,
-    metrics: &MetricsRecorder,
-    progress: &watch::Sender<Status>,
-) -> Result<(OpenedStorage, Option<Links>), OpenError> {
-    if policy == BootstrapPolicy::AsConfigured {
-        return open_or_repair(config, env, metrics, progress).await;
-    }
-
-    // Open with `Join`, because `Bootstrap` would refuse storage that already belongs to a cluster.
-    config.start = Start::Join;
-    let (storage, repair_links) = open_or_repair(config, env, metrics, progress).await?;
-    if !is_formed(&storage)? {
-        config.start = Start::Bootstrap;
-    }
-    Ok((storage, repair_links))
-}
-
-/// A Raft core that has resumed from storage, and the components that keep its files up to date.
-struct RestoredCore {
-    boot_id: Boot,
-    raft: Raft,
-    promise: PromiseRecord,
-    rollbacks: RollbackDetector,
 }
 
 /// Creates the Raft core, and passes it all that the storage has recorded before the restart.
 fn restore_core(
     config: &Config,
     env: &Environment,
-    me: MemberId,
     storage: &OpenedStorage,
-) -> Result<RestoredCore, OpenError> {
-    // Each part of the core's metadata has a file of its own.
-    let mut metadata = Metadata::default();
-    let mut promise = PromiseRecord::open(&*env.disk, &mut metadata)?;
-    let rollbacks = RollbackDetector::open(&*env.disk, me, &mut metadata)?;
-
+    files: &mut MemberFiles,
+) -> Result<(Boot, Raft), OpenError> {
+    let me = storage.wal.identity().member;
     let boot_id = Boot(env.entropy.draw());
-    let mut raft = create_raft(config, me, boot_id, env.entropy.draw(), storage, metadata)?;
-    promise.save(&*env.disk, &mut raft)?;
+    let mut raft = create_raft(config, me, boot_id, env.entropy.draw(), storage, files.metadata())?;
+    files.promise.save(&*env.disk, &mut raft)?;
 
     // A witness's log has no commands, so it must never serve as the log of a data member.
     check_kind(config, me, raft.configuration()).map_err(OpenError::Config)?;
-    check_marker(config, &*env.disk)?;
-
-    Ok(RestoredCore { boot_id, raft, promise, rollbacks })
+    check_marker(config, &*env.disk, files)?;
+    Ok((boot_id, raft))
 }
 
 /// Replaces a Raft core that has never written anything with the one that a restart would create,
@@ -288,31 +254,21 @@ fn report_connections(transport: &Transport, raft: &mut Raft) {
     }
 }
 
-/// Restores the replicated state from the newest snapshot, and starts the applier, the task that
-/// runs the state machine. Also determines how far this member may have applied the log before the
-/// restart, so that reads never return an older state. `policy` applies to a new database with
-/// data that the cluster never had.
-async fn start_applier(
-    replica: Box<dyn AnyReplica>,
-    policy: UnknownDatabase,
-    system: &system::SharedState,
+/// Starts the applier, the task that runs the state machine. Its reads never return an older state
+/// than before the restart.
+fn start_applier(
+    replica: OpenedReplica,
     env: &Environment,
-    storage: &mut OpenedStorage,
+    storage: &OpenedStorage,
     raft: &mut Raft,
     metrics: &Arc<MetricsRecorder>,
-) -> Result<StateMachineParts, OpenError> {
+) -> Result<(ApplierHandle, mpsc::UnboundedReceiver<Report>, IdentityCheck), OpenError> {
     // Entries that were lost to corruption may have been applied before the restart.
     let lost_commit = lost_commit_index(storage, raft);
 
-    // After a power loss the saved commit index may be too low, so any entry that the log has or
-    // has lost may have been applied.
-    let lost_last = storage.lost_entries().map_or(Index(0), |(_, lost)| lost.index);
-    system.set_last_index_at_start(durable_state(storage)?.last.max(lost_commit).max(lost_last));
-
     // `stored` is the last entry in the application's database, if there is a database. With a
     // `hold`, that database must get no entries yet, and has not loaded the snapshot.
-    let OpenedReplica { replica, identity, hold, stored } =
-        open_replica(replica, policy, system, env, storage, raft).await?;
+    let OpenedReplica { replica, identity, hold, stored } = replica;
     let snapshot = storage.snapshot.as_ref().filter(|_| hold.is_none());
     let applied = snapshot.map_or(Index(0), |snapshot| snapshot.meta.last.index);
 
@@ -351,7 +307,7 @@ async fn start_applier(
     {
         applier.expect_missing_receipts(stored.index);
     }
-    Ok(StateMachineParts { applier, reports, identity })
+    Ok((applier, reports, identity))
 }
 
 fn is_only_data_member(me: MemberId, configuration: &Configuration) -> bool {
@@ -388,15 +344,22 @@ async fn open_replica(
     system: &system::SharedState,
     env: &Environment,
     storage: &OpenedStorage,
+    files: &MemberFiles,
     raft: &Raft,
 ) -> Result<OpenedReplica, OpenError> {
+    // After a power loss the saved commit index may be too low, so any entry that the log has or
+    // has lost may have been applied.
+    let lost_commit = lost_commit_index(storage, raft);
+    let lost_last = storage.lost_entries().map_or(Index(0), |(_, lost)| lost.index);
+    system.set_last_index_at_start(durable_state(storage)?.last.max(lost_commit).max(lost_last));
+
     let home = storage.home(system.name(), &env.disk);
     let snapshot = storage.snapshot.clone();
     let me = storage.wal.identity().member;
 
     // The storage records which state machine it belongs to. With an empty log, that record counts
     // only if the member has applied entries before.
-    let recorded = identity::load(&*env.disk, me)?;
+    let recorded = files.identity.clone();
     let history = History::of(raft);
     let recorded = recorded.filter(|record| record.is_established || history != History::Empty);
 
@@ -456,17 +419,11 @@ async fn start_transport(
     Ok((links, access))
 }
 
-/// Logs startup facts that the configuration file does not reveal: that the member waits for a
-/// cluster, or that the file's member list is outdated.
-fn log_start(config: &Config, me: MemberId, configuration: &Configuration) {
+/// Logs if the member list of the topology file is outdated.
+fn log_outdated_file(cx: &Context) {
+    let config = &cx.config;
     let node = config.node;
-    if configuration.is_empty() && config.start == Start::Join {
-        let incarnation = IncarnationNumber(me.incarnation.0);
-        tracing::info!(node, %incarnation, "waiting to be added to the cluster");
-    }
-    if configuration.is_empty() && config.start == Start::Bootstrap {
-        tracing::info!(node, "waiting for all members to start, to form the cluster");
-    }
+    let configuration = cx.raft.configuration();
 
     let differs_from_file = |members: Vec<Member>| members != config.topology.members;
     if !configuration.is_empty() && topology_members(configuration).is_ok_and(differs_from_file) {
@@ -481,7 +438,7 @@ fn log_start(config: &Config, me: MemberId, configuration: &Configuration) {
 /// Runs the driver on a new task. `stopped` receives the stop reason once the disk is closed.
 fn spawn(driver: Driver, disk: Arc<TrackedDisk>, stopped: watch::Sender<Option<Stop>>) {
     // Create the guard outside the task, because the task may be dropped before its first poll.
-    let (status, leader_changed) = driver.status.channels();
+    let (status, leader_changed) = driver.reporter.channels();
     let report = driver.cx.report.clone();
     let guard =
         StopGuard { status, report, leader_changed, stopped, stop: None, is_polling: false };

@@ -2,13 +2,13 @@
 
 use super::Driver;
 use super::context::SecretsUse;
+use super::lifecycle::phases::{Handling, InputKind};
 use super::machine::snapshots;
 use super::peers::negotiation;
 use super::requests::pending::{DriverRequest, Proposal};
 use super::requests::rpc::RpcCaller;
 use crate::cluster::capabilities::Capability;
 use crate::cluster::control::{Call, CallError};
-use crate::cluster::description::ClusterDescription;
 use crate::cluster::error::Error;
 use crate::config::stop::Stop;
 use crate::state::reply::RequestError;
@@ -21,20 +21,26 @@ impl Driver {
     pub(super) fn on_request(&mut self, request: DriverRequest) -> Result<(), Stop> {
         let Some(request) = self.admit(request) else { return Ok(()) };
         if waits_for_commits(&request) {
-            self.links.on_caller(&self.cx);
+            self.peers.links.on_caller(&self.cx);
         }
 
         // Sending a reply fails only if the caller has stopped waiting.
         match request {
             DriverRequest::Propose(proposal) => self.on_proposal(proposal),
             DriverRequest::Read { mode, deadline, serve } => {
-                bug!(ReadAtTheOwnCommit => self.applier.read(serve); return Ok(()));
-                self.pending.start_read(&mut self.cx, mode, deadline, serve);
+                bug!(ReadAtTheOwnCommit => self.machine.applier.read(serve); return Ok(()));
+                self.requests.pending.start_read(&mut self.cx, mode, deadline, serve);
             }
             DriverRequest::ReadLocal { from, deadline, serve } => {
-                self.pending.start_local_read(&mut self.cx, &self.applier, from, deadline, serve);
+                self.requests.pending.start_local_read(
+                    &mut self.cx,
+                    &self.machine.applier,
+                    from,
+                    deadline,
+                    serve,
+                );
             }
-            DriverRequest::Watch(watcher) => self.applier.watch(watcher),
+            DriverRequest::Watch(watcher) => self.machine.applier.watch(watcher),
             // A caller that has timed out can see the result in the status.
             DriverRequest::ChangeSecrets { ring, reply } => {
                 let _ = reply.send(self.change_secrets(ring));
@@ -44,18 +50,26 @@ impl Driver {
                     Some(response) => {
                         let _ = reply.send(response);
                     }
-                    None => self.rpc.call(&self.cx, to, call, deadline, RpcCaller::Member(reply)),
+                    None => self.requests.rpc.call(
+                        &self.cx,
+                        to,
+                        call,
+                        deadline,
+                        RpcCaller::Member(reply),
+                    ),
                 }
             }
             DriverRequest::Survey(reply) => {
                 let _ = reply.send(negotiation::survey(&mut self.cx));
             }
-            DriverRequest::ServeCalls(service, calls) => self.rpc.register_service(service, calls),
+            DriverRequest::ServeCalls(service, calls) => {
+                self.requests.rpc.register_service(service, calls)
+            }
             DriverRequest::RespondToCall(id, response) => {
-                self.rpc.on_service_response(&self.cx, id, response)
+                self.requests.rpc.on_service_response(&self.cx, id, response)
             }
             DriverRequest::Members { reply } => {
-                let _ = reply.send(self.status.members(&self.cx, &self.overviews));
+                let _ = reply.send(self.reporter.members(&self.cx, &self.peers.overviews));
             }
             DriverRequest::RefreshStatus(reply) => {
                 self.refresh_status();
@@ -67,26 +81,33 @@ impl Driver {
             }
             // A node that this member's log may not contain presents proof of its membership.
             DriverRequest::Introduce { from, key, credential, reply } => {
-                let _ = reply.send(self.access.on_introduction(&self.cx, from, key, &credential));
+                let _ =
+                    reply.send(self.peers.access.on_introduction(&self.cx, from, key, &credential));
             }
             DriverRequest::Describe { from, cluster, reply } => {
-                let _ = reply.send(self.on_description(from, *cluster));
+                self.startup.on_description(&mut self.cx, &self.machine, from, &cluster)?;
+                let _ = reply.send(self.peers.split.on_request(&self.cx, from, *cluster));
             }
             DriverRequest::Membership { request, deadline, reply } => {
-                self.membership.request_from_leader(
+                self.requests.membership.request_from_leader(
                     &mut self.cx,
-                    &mut self.rpc,
+                    &mut self.requests.rpc,
                     request,
                     deadline,
                     reply,
                 );
             }
             // A caller wants a copy of the replicated state, for a backup.
-            DriverRequest::Copy { reply } => {
-                self.snapshots.copy_state(&self.cx, &self.log, &self.applier, reply)?
+            DriverRequest::Copy { reply } => self.machine.snapshots.copy_state(
+                &self.cx,
+                &self.log.writer,
+                &self.machine.applier,
+                reply,
+            )?,
+            DriverRequest::Snapshot(reply) => {
+                self.machine.snapshots.request(self.machine.applier.sent(), reply)
             }
-            DriverRequest::Snapshot(reply) => self.snapshots.request(self.applier.sent(), reply),
-            DriverRequest::ReleaseSpace(reply) => self.snapshots.request(Index(0), reply),
+            DriverRequest::ReleaseSpace(reply) => self.machine.snapshots.request(Index(0), reply),
             DriverRequest::MeasureDisk(reply) => snapshots::measure_disk(&self.cx, reply),
             DriverRequest::Shutdown => self.cx.begin_shutdown(Stop::Shutdown),
             #[cfg(all(any(test, feature = "testing"), not(madsim)))]
@@ -97,43 +118,41 @@ impl Driver {
 
     /// Returns the request if it can be handled now, and otherwise fails or defers it.
     fn admit(&mut self, request: DriverRequest) -> Option<DriverRequest> {
-        let queued_callers =
-            self.batcher.len() + self.applier.waiting_callers() + self.deferred.read_count();
-        let is_at_capacity = self.pending.is_at_limit(&mut self.cx, queued_callers);
-        if !is_at_capacity && !self.initial_version.is_pending() {
-            return Some(request);
-        }
+        let kind = match request {
+            DriverRequest::Propose(_) | DriverRequest::Read { .. } => InputKind::QuorumRequest,
+            DriverRequest::ReadLocal { .. } | DriverRequest::Watch(_) => InputKind::LocalRead,
+            _ => return Some(request),
+        };
 
-        // Callers retry after `Refused`, as they do while there is no leader.
-        let error = if is_at_capacity { RequestError::Busy } else { RequestError::Refused };
-        match request {
-            DriverRequest::Propose(proposal) => proposal.reply.fail(error),
-            DriverRequest::Read { serve, .. } => serve.serve(Err(error)),
-            DriverRequest::ReadLocal { serve, .. } if is_at_capacity => serve.serve(Err(error)),
-            DriverRequest::ReadLocal { from, deadline, serve } => {
-                self.deferred.push_read(from, deadline, serve);
-            }
-            DriverRequest::Watch(watcher) if self.initial_version.is_pending() => {
-                self.deferred.push_watcher(watcher);
-            }
-            request => return Some(request),
+        // Watches have their own limit. Callers retry after `Refused`, as they do without a leader.
+        let is_busy = !matches!(request, DriverRequest::Watch(_))
+            && self.requests.is_at_capacity(&mut self.cx, &self.machine.applier);
+        match self.startup.lifecycle.handling(kind) {
+            _ if is_busy => request.fail(RequestError::Busy),
+            Handling::Refuse => request.fail(RequestError::Refused),
+            Handling::Defer => self.requests.deferred.push(request),
+            Handling::Handle => return Some(request),
         }
         None
     }
 
     /// Whether the followers' proposals must wait for the cluster's initial state version.
     pub(super) fn defers_proposals(&self) -> bool {
-        self.initial_version.is_pending() && self.cx.is_leader()
+        !self.startup.lifecycle.handles(InputKind::ForwardedProposal) && self.cx.is_leader()
     }
 
     /// Dispatches the requests that no longer have to wait for the initial state version.
     pub(super) fn release_deferred_requests(&mut self) -> Result<(), Stop> {
-        if !self.initial_version.is_pending() {
-            self.deferred.release_readers(&mut self.cx, &self.applier, &mut self.pending);
+        if self.startup.lifecycle.handles(InputKind::LocalRead) {
+            self.requests.deferred.release_readers(
+                &mut self.cx,
+                &self.machine.applier,
+                &mut self.requests.pending,
+            );
         }
 
         if !self.defers_proposals() {
-            for message in self.deferred.take_proposals() {
+            for message in self.requests.deferred.take_proposals() {
                 self.on_message(message)?;
             }
         }
@@ -146,13 +165,13 @@ impl Driver {
         let has_maintenance = self.cx.capabilities.supports(to, Capability::MaintenanceCalls);
         match call {
             // The request would show the witness application data.
-            Call::Service(_) if self.access.is_witness(&self.cx, to) => {
+            Call::Service(_) if self.peers.access.is_witness(&self.cx, to) => {
                 Some(Err(CallError::Unserved))
             }
             // Only a data member with the same state machine and a recent build can supply a copy
             // of the database.
             Call::Fetch(_)
-                if self.access.is_witness(&self.cx, to)
+                if self.peers.access.is_witness(&self.cx, to)
                     || self.cx.capabilities.other_state_machine(to).is_some()
                     || self.cx.capabilities.supports(to, Capability::FetchCalls) != Some(true) =>
             {
@@ -164,19 +183,9 @@ impl Driver {
         }
     }
 
-    /// Notes the cluster of the node `from`, and returns this member's cluster if it has one.
-    fn on_description(
-        &mut self,
-        from: NodeId,
-        cluster: ClusterDescription,
-    ) -> Option<ClusterDescription> {
-        self.listening.on_description(&self.cx, from, &cluster);
-        self.split.on_request(&self.cx, from, cluster)
-    }
-
     /// Adds a proposal to the next batch, unless this member could not reply to it.
     fn on_proposal(&mut self, proposal: Proposal) {
-        if self.log.is_disk_full() {
+        if self.log.writer.is_disk_full() {
             // An entry that cannot be written to the local log cannot be applied locally either.
             proposal.reply.fail(RequestError::DiskFull);
         } else if self.cx.is_stopping() || self.cx.raft.has_diverged() || self.cx.is_state_blocked()
@@ -185,7 +194,7 @@ impl Driver {
             // committed log contradicts the leader's, would never apply the entry.
             proposal.reply.fail(RequestError::Refused);
         } else {
-            self.batcher.push(proposal);
+            self.requests.batcher.push(proposal);
         }
     }
 

@@ -12,6 +12,7 @@ use crate::config::{secrets, text};
 use crate::handle::join::JoinTicket;
 use crate::storage::endorsements;
 use crate::storage::endorsements::EndorsementRecord;
+use crate::storage::member_files::MemberFiles;
 use bytes::Bytes;
 use holm_raft_core::{MemberId, NodeId};
 use holm_state::codec;
@@ -107,7 +108,7 @@ fn versioned(version: u8, value: &impl Serialize) -> Vec<u8> {
 fn load_endorsements(data: &[u8]) -> bool {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     let me = MemberId::default();
-    let load = |member| EndorsementRecord::load(&*disk, member).expect("the disk is intact");
+    let load = |member| MemberFiles::load(&*disk, member).expect("the disk is intact").endorsements;
 
     if let Ok(file) = disk.create(endorsements::FILE_NAME, data.len() as u64) {
         file.write(0, &[data]).expect("the data fits");
@@ -115,7 +116,7 @@ fn load_endorsements(data: &[u8]) -> bool {
     assert_eq!(load(me), EndorsementRecord::default());
 
     let Ok(record) = codec::decode::<EndorsementRecord>(data) else { return false };
-    record.save_job(Arc::clone(&disk), me)().expect("the disk is intact");
+    record.save(&*disk, me).expect("the disk is intact");
     assert_eq!(load(me), record);
     assert_eq!(load(MemberId { node: NodeId(1), ..me }), EndorsementRecord::default());
     true

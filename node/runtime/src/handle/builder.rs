@@ -6,9 +6,9 @@ use crate::StateMachine;
 use crate::cluster::status::{Role, Status};
 use crate::config::Config;
 use crate::config::environment::Environment;
-use crate::driver::open::{BootstrapPolicy, DriverHandle, ReplicaFactory, start};
+use crate::driver::open::{DriverHandle, ReplicaFactory, start};
 use crate::driver::requests::memory_budget::MemoryBudget;
-use crate::driver::{DriverOptions, UnknownDatabase};
+use crate::driver::{DriverOptions, StartMode, UnknownDatabase};
 use crate::handle::admin::maintenance::spawn_maintenance;
 use crate::handle::admin::requirements::upgrade_in_background;
 use crate::handle::join::server::JoinServer;
@@ -58,7 +58,6 @@ pub(crate) struct StartOptions {
     machine: Machine,
     pub(super) config: Config,
     pub(super) driver_options: DriverOptions,
-    policy: BootstrapPolicy,
     upgrades_automatically: bool,
     state_version: u32,
     watches_max: usize,
@@ -82,7 +81,6 @@ impl<S: StateMachine> Node<S> {
             machine: Machine::of::<S>(),
             config,
             driver_options: DriverOptions::default(),
-            policy: BootstrapPolicy::AsConfigured,
             upgrades_automatically: true,
             state_version: S::STATE_VERSION,
             watches_max: DEFAULT_WATCHES_MAX,
@@ -163,16 +161,14 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// forms a cluster, so that it learns of members that were added before it lost its disk. That
     /// time does not count against the timeout of a request.
     pub fn form_if_new(mut self, form_if_new: bool) -> Self {
-        let policy =
-            if form_if_new { BootstrapPolicy::IfNew } else { BootstrapPolicy::AsConfigured };
-        self.options.policy = policy;
+        self.options.driver_options.start_mode = form_if_new.then_some(StartMode::IfNew);
         self
     }
 
     /// Like `form_if_new(true)`, but a sole founder does not listen first. For `--dev` and tests.
     #[doc(hidden)]
     pub fn form_at_once_if_new(mut self) -> Self {
-        self.options.policy = BootstrapPolicy::IfNewAtOnce;
+        self.options.driver_options.start_mode = Some(StartMode::IfNewAtOnce);
         self
     }
 
@@ -312,7 +308,7 @@ impl StartOptions {
     }
 
     async fn open(mut self, make_replica: ReplicaFactory) -> Result<Handle, OpenError> {
-        let Self { mut config, policy, env, startup_status, store_bytes_max, .. } = self;
+        let Self { mut config, env, startup_status, store_bytes_max, .. } = self;
 
         // Validate first, so that an invalid configuration creates no data directory.
         config.check().and(self.driver_options.check()).map_err(OpenError::Config)?;
@@ -352,7 +348,7 @@ impl StartOptions {
             unknown_peers: non_members,
             founder_delay,
             metrics,
-        } = start(config, env, policy, startup_status, self.driver_options, make_replica).await?;
+        } = start(config, env, startup_status, self.driver_options, make_replica).await?;
 
         // A budget of 1 allows one backup at a time.
         let budget = MemoryBudget::new(Limit::Backups, 1);

@@ -26,9 +26,12 @@ impl Alarm {
 
     /// Returns the alarm whose marker file exists, if any.
     pub(crate) fn load(disk: &dyn Disk) -> io::Result<Option<Self>> {
-        holm_raft_core::bug!(AlarmForgottenOnRestart => return Ok(None));
-        let names = disk.list()?;
-        Ok(Self::ALL.into_iter().find(|alarm| names.iter().any(|name| name == alarm.file_name())))
+        Ok(Self::find(&disk.list()?))
+    }
+
+    pub(super) fn find(names: &[String]) -> Option<Self> {
+        holm_raft_core::bug!(AlarmForgottenOnRestart => return None);
+        Self::ALL.into_iter().find(|alarm| names.iter().any(|name| name == alarm.file_name()))
     }
 
     /// Durably creates the marker file.

@@ -6,11 +6,10 @@
 use super::record_file;
 use crate::cluster::endorsement::{Chain, Key};
 use holm_raft_core::MemberId;
-use holm_wal::{Disk, Job};
+use holm_wal::Disk;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 
 pub(crate) const FILE_NAME: &str = "endorsements";
 
@@ -27,24 +26,22 @@ pub(crate) struct EndorsementRecord {
 }
 
 impl EndorsementRecord {
-    /// Reads the endorsements file. A missing or corrupt file yields an empty record, because the
-    /// other members can issue new endorsements.
-    pub(crate) fn load(disk: &dyn Disk, me: MemberId) -> io::Result<Self> {
-        let body = record_file::load(disk, FILE_NAME, me)?;
-        Ok(body.and_then(|body| postcard::from_bytes(&body).ok()).unwrap_or_default())
+    /// Decodes the file's body. A missing or corrupt file yields an empty record, because the other
+    /// members can issue new endorsements.
+    pub(super) fn decode(body: &[u8]) -> Self {
+        postcard::from_bytes(body).unwrap_or_default()
     }
 
-    /// Returns a disk job that atomically and durably replaces the endorsements file. Only one such
-    /// job may run at a time.
-    pub(crate) fn save_job(&self, disk: Arc<dyn Disk>, me: MemberId) -> Job {
+    pub(crate) fn save(&self, disk: &dyn Disk, me: MemberId) -> io::Result<()> {
         let body = postcard::to_stdvec(self).expect("integers are always serializable");
-        Box::new(move || record_file::save(&*disk, FILE_NAME, me, &body))
+        record_file::save(disk, FILE_NAME, me, &body)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::member_files::MemberFiles;
     use holm_raft_core::{Incarnation, NodeId};
     use holm_wal::SimDisk;
 
@@ -58,15 +55,15 @@ mod tests {
     fn power_cut_leaves_old_or_new_record() {
         for (seed, operations) in (0..10).flat_map(|seed| (0..12).map(move |count| (seed, count))) {
             let disk = SimDisk::new(seed, SimDisk::inline_runner());
-            record(1).save_job(disk.attach(), ME)().expect("saved");
+            record(1).save(&*disk.attach(), ME).expect("saved");
             disk.stop_after(disk.operations() + operations);
-            let is_saved = record(2).save_job(disk.attach(), ME)().is_ok();
+            let is_saved = record(2).save(&*disk.attach(), ME).is_ok();
             assert!(is_saved || operations < 11, "a save has fewer operations");
             disk.power_cut();
             disk.stop_after(u64::MAX);
-            let loaded = EndorsementRecord::load(&*disk.attach(), ME).expect("read");
+            let loaded = MemberFiles::load(&*disk.attach(), ME).expect("read").endorsements;
             assert!(loaded == record(2) || !is_saved && loaded == record(1), "{loaded:?}");
-            record(3).save_job(disk.attach(), ME)().expect("saved after the restart");
+            record(3).save(&*disk.attach(), ME).expect("saved after the restart");
         }
     }
 
@@ -76,10 +73,10 @@ mod tests {
             let disk = SimDisk::new(seed, SimDisk::inline_runner());
             let interrupt_save = |index, operations| {
                 disk.stop_after(disk.operations() + operations);
-                let _ = record(index).save_job(disk.attach(), ME)();
+                let _ = record(index).save(&*disk.attach(), ME);
                 disk.power_cut();
                 disk.stop_after(u64::MAX);
-                EndorsementRecord::load(&*disk.attach(), ME).expect("read").index
+                MemberFiles::load(&*disk.attach(), ME).expect("read").endorsements.index
             };
 
             let first = interrupt_save(1, seed % 12);
@@ -90,8 +87,8 @@ mod tests {
     #[test]
     fn corrupt_or_foreign_file_loads_as_empty() {
         let disk = SimDisk::new(1, SimDisk::inline_runner());
-        record(1).save_job(disk.attach(), ME)().expect("saved");
-        let load = |me| EndorsementRecord::load(&*disk.attach(), me).expect("read");
+        record(1).save(&*disk.attach(), ME).expect("saved");
+        let load = |me| MemberFiles::load(&*disk.attach(), me).expect("read").endorsements;
         assert_eq!(load(MemberId::new(ME.node, Incarnation(8))), EndorsementRecord::default());
         for byte in [0, 1, 18, 40] {
             disk.flip(FILE_NAME, byte, 1);

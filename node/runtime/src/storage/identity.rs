@@ -11,11 +11,9 @@ use std::sync::Arc;
 pub(crate) const FILE: &str = "state-machine";
 const VERSION: u8 = 1;
 
-/// Returns the recorded identity. A file of an unknown version counts as absent.
-pub(crate) fn load(disk: &dyn Disk, me: MemberId) -> Result<Option<Identity>, Error> {
-    let failure = |source| Error::Io { doing: "reading", name: FILE.into(), source };
-    let body = record_file::load(disk, FILE, me).map_err(failure)?.unwrap_or_default();
-    Ok(body.strip_prefix(&[VERSION]).and_then(|rest| postcard::from_bytes(rest).ok()))
+/// Decodes the file's body. One of an unknown version counts as absent.
+pub(super) fn decode(body: &[u8]) -> Option<Identity> {
+    postcard::from_bytes(body.strip_prefix(&[VERSION])?).ok()
 }
 
 pub(crate) fn save(disk: &dyn Disk, me: MemberId, identity: &Identity) -> io::Result<()> {

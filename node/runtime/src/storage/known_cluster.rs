@@ -6,12 +6,12 @@ use holm_raft_core::NodeId;
 use holm_wal::Disk;
 use std::io::{self, ErrorKind};
 
+pub(crate) const FILE: &str = "cluster-exists-ID";
 const PREFIX: &str = "cluster-exists-";
 
-/// Returns the member that is recorded to have a cluster.
-pub(crate) fn load(disk: &dyn Disk) -> io::Result<Option<NodeId>> {
-    let names = disk.list()?;
-    Ok(names.iter().find_map(|name| name.strip_prefix(PREFIX)?.parse().ok()).map(NodeId))
+/// Returns the member that has a cluster, according to the `names` of this member's files.
+pub(super) fn find(names: &[String]) -> Option<NodeId> {
+    names.iter().find_map(|name| name.strip_prefix(PREFIX)?.parse().ok()).map(NodeId)
 }
 
 pub(crate) fn save(disk: &dyn Disk, caller: NodeId) -> io::Result<()> {

@@ -4,8 +4,8 @@
 pub(crate) mod corruption;
 mod repair;
 
-use super::alarm::Alarm;
 use super::is_disk_full;
+use super::member_files::MemberFiles;
 use crate::StateMachine;
 use crate::cluster::fault_tolerance::Layout;
 use crate::cluster::member_info::epoch_of;
@@ -290,15 +290,19 @@ pub(crate) fn open_or_create(
 
     let commit_hint = CommitHint::for_wal(&wal)?;
     let recovered = Some(recovered);
-    let storage = OpenedStorage { wal, commit_hint, snapshots, recovered, snapshot, receiving };
-    if config.start == Start::Bootstrap && is_formed(&storage)? {
-        let message = format!(
-            "this storage holds member {node} of cluster {} already; {JOIN_HINT}",
-            config.cluster
-        );
-        return Err(OpenError::Storage(message));
+    Ok(OpenedStorage { wal, commit_hint, snapshots, recovered, snapshot, receiving })
+}
+
+/// Refuses an explicit bootstrap on storage that belongs to a cluster.
+pub(crate) fn check_unformed(config: &Config, storage: &OpenedStorage) -> Result<(), OpenError> {
+    if !is_formed(storage)? {
+        return Ok(());
     }
-    Ok(storage)
+
+    let Config { node, cluster, .. } = config;
+    Err(OpenError::Storage(format!(
+        "this storage holds member {node} of cluster {cluster} already; {JOIN_HINT}"
+    )))
 }
 
 /// Opens an existing log, even if the disk has no space to rewrite its end.
@@ -438,7 +442,8 @@ pub struct StorageReport {
     pub corrupt_snapshots: Vec<String>,
     /// Describes the storage's state machine if that is another program's, and was not checked.
     pub other_program: Option<String>,
-    /// The losses that the cluster would not survive even with all members up.
+    /// The losses that the cluster would not survive even with all members up, and corrupt files
+    /// without which the member can start.
     pub warnings: Vec<String>,
 }
 
@@ -463,9 +468,15 @@ pub fn check_storage<S: StateMachine>(
         storage => storage?,
     };
 
+    if config.start == Start::Bootstrap {
+        check_unformed(config, &storage)?;
+    }
+
+    let me = storage.wal.identity().member;
+    let files = MemberFiles::load(&*env.disk, me)?;
+
     // An alarm is a file that marks the storage as rolled back or diverged.
-    let alarm = Alarm::load(&*env.disk).map_err(|error| OpenError::Storage(error.to_string()))?;
-    if let Some(alarm) = alarm {
+    if let Some(alarm) = files.alarm {
         return Err(OpenError::Corrupt(alarm.describe(config.node, None)));
     }
 
@@ -473,19 +484,18 @@ pub fn check_storage<S: StateMachine>(
         super::staged_files::load(&*env.disk).map_err(OpenError::Storage)?;
     }
 
-    let me = storage.wal.identity().member;
     // This Raft core never runs, so its boot id and seed are arbitrary.
-    let raft = create_raft(config, me, Boot(1), 1, &storage, Metadata::default())?;
+    let raft = create_raft(config, me, Boot(1), 1, &storage, files.metadata())?;
     let configuration = raft.configuration();
 
     // A witness's log has no commands, so a data member must not use it. For a witness,
     // `check_marker` would only create the file that marks its storage.
     check_kind(config, me, configuration).map_err(OpenError::Config)?;
     if !config.is_witness() {
-        check_marker(config, &*env.disk)?;
+        check_marker(config, &*env.disk, &files)?;
     }
 
-    let other_program = check_state(config, env, &storage, configuration, state)?;
+    let other_program = check_state(config, env, &storage, &files, configuration, state)?;
 
     if configuration.contains(me) {
         // Only validate the members and their keys.
@@ -501,7 +511,10 @@ pub fn check_storage<S: StateMachine>(
 
     let last = Some(durable_state(&storage)?.last).filter(|last| last.0 > 0);
     let corrupt_snapshots = storage.snapshots.corrupt_files().to_vec();
-    let warnings = fault_tolerance_warnings(config, configuration);
+    let mut warnings = fault_tolerance_warnings(config, configuration);
+    for name in files.corrupt {
+        warnings.push(format!("the file `{name}` is corrupt, and is ignored; check the disk"));
+    }
     Ok(StorageReport { last, corrupt_snapshots, other_program, warnings })
 }
 
@@ -511,6 +524,7 @@ fn check_state<S: StateMachine>(
     config: &Config,
     env: &Environment,
     storage: &OpenedStorage,
+    files: &MemberFiles,
     configuration: &Configuration,
     state: S,
 ) -> Result<Option<String>, OpenError> {
@@ -518,8 +532,7 @@ fn check_state<S: StateMachine>(
     let home = storage.home(&config.cluster, &env.disk);
 
     // A file in the storage may record the name of its state machine.
-    let recorded = super::identity::load(&*env.disk, storage.wal.identity().member);
-    if let Ok(Some(identity)) = &recorded
+    if let Some(identity) = &files.identity
         && (identity.machine.is_database || identity.machine.name != STORE_NAME)
     {
         return Ok(Some(identity.machine.to_string()));
@@ -534,7 +547,7 @@ fn check_state<S: StateMachine>(
     let Err(error) = AnyReplica::open(&mut replica, home, storage.snapshot.as_ref()) else {
         return Ok(None);
     };
-    if recorded?.is_some() {
+    if files.identity.is_some() {
         return Err(replica_error(error));
     }
 

@@ -7,7 +7,7 @@
 
 use super::is_disk_full;
 use super::open::OpenError;
-use holm_raft_core::{Input, Metadata, Raft};
+use holm_raft_core::{Input, Raft};
 use holm_wal::Disk;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -26,16 +26,10 @@ pub(crate) struct PromiseRecord {
 }
 
 impl PromiseRecord {
-    /// Loads the longest recorded promise into `metadata`. The Raft core does not vote for that
-    /// long after its start.
-    pub(crate) fn open(disk: &dyn Disk, metadata: &mut Metadata) -> Result<Self, OpenError> {
-        let names = disk.list().map_err(storage_error)?;
-        let files: Vec<u64> =
-            names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok()).collect();
-
-        let record = Self { files };
-        metadata.promise_millis = record.longest_millis();
-        Ok(record)
+    /// Finds the recorded promises among the `names` of a member's files.
+    pub(super) fn new(names: &[String]) -> Self {
+        let files = names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok());
+        Self { files: files.collect() }
     }
 
     /// The longest promise that a restart would honor.
@@ -119,7 +113,8 @@ mod tests {
         let defaults = Config::new(MemberId::new(NodeId(1), Incarnation(1)), Boot(1), 1);
         let config = Config { election_ticks, stalled_write_ticks: 1_000, ..defaults };
         let mut stored = Stored::default();
-        let mut record = PromiseRecord::open(&*disk, &mut stored.metadata).unwrap();
+        let mut record = PromiseRecord::new(&disk.list().unwrap());
+        stored.metadata.promise_millis = record.longest_millis();
         let mut raft = Raft::start(config, stored).unwrap();
         record.save(&*disk, &mut raft).unwrap();
 

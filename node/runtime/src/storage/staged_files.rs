@@ -20,7 +20,7 @@ use std::io::{self, ErrorKind, Write};
 const UNFINISHED: &str = "staged.new";
 const STAGED_PREFIX: &str = "staged-";
 const RESTORED_PREFIX: &str = "restored-";
-const ORIGIN: &str = "origin";
+pub(super) const ORIGIN: &str = "origin";
 const ORIGIN_VERSION: u8 = 1;
 /// The number of bytes between two syncs of the copy, which bounds the buffered data.
 const SYNC_STEP_BYTES: usize = 16 << 20;
@@ -34,19 +34,26 @@ pub(crate) enum Progress {
     Restored(Fingerprint),
 }
 
-pub(crate) fn progress(disk: &dyn Disk) -> io::Result<Progress> {
-    let names = disk.list()?;
-    if names.iter().any(|name| name == UNFINISHED) {
-        bug!(InterruptedStagingIgnored => return Ok(Progress::NotStaged));
-        return Ok(Progress::Interrupted);
-    }
+impl Progress {
+    /// Determines the progress from the `names` of a member's files.
+    pub(super) fn find(names: &[String]) -> Self {
+        if names.iter().any(|name| name == UNFINISHED) {
+            bug!(InterruptedStagingIgnored => return Self::NotStaged);
+            return Self::Interrupted;
+        }
 
-    let find =
-        |prefix: &str| names.iter().find_map(|name| Fingerprint::parse(name.strip_prefix(prefix)?));
-    if let Some(fingerprint) = find(STAGED_PREFIX) {
-        return Ok(Progress::Staged(fingerprint));
+        let find = |prefix: &str| {
+            names.iter().find_map(|name| Fingerprint::parse(name.strip_prefix(prefix)?))
+        };
+        if let Some(fingerprint) = find(STAGED_PREFIX) {
+            return Self::Staged(fingerprint);
+        }
+        find(RESTORED_PREFIX).map_or(Self::NotStaged, Self::Restored)
     }
-    Ok(find(RESTORED_PREFIX).map_or(Progress::NotStaged, Progress::Restored))
+}
+
+pub(crate) fn progress(disk: &dyn Disk) -> io::Result<Progress> {
+    Ok(Progress::find(&disk.list()?))
 }
 
 /// Durably stages the backup whose `length` bytes `write` produces, in place of any other.
@@ -121,13 +128,12 @@ pub(crate) fn save_origin(disk: &dyn Disk, me: MemberId, origin: &Origin) -> io:
     record_file::save(disk, ORIGIN, me, &[&[ORIGIN_VERSION][..], &origin.encode()].concat())
 }
 
-/// Returns the recorded origin. A file of an unknown version counts as absent.
-pub(crate) fn load_origin(disk: &dyn Disk, me: MemberId) -> io::Result<Option<Origin>> {
-    let body = record_file::load(disk, ORIGIN, me)?.unwrap_or_default();
-    Ok(body.strip_prefix(&[ORIGIN_VERSION]).map(Bytes::copy_from_slice).and_then(Origin::decode))
+/// Decodes the body of the file `origin`. One of an unknown version counts as absent.
+pub(super) fn decode_origin(body: &[u8]) -> Option<Origin> {
+    Origin::decode(Bytes::copy_from_slice(body.strip_prefix(&[ORIGIN_VERSION])?))
 }
 
-pub(crate) fn marker_name(fingerprint: Fingerprint) -> String {
+fn marker_name(fingerprint: Fingerprint) -> String {
     format!("{RESTORED_PREFIX}{fingerprint}")
 }
 

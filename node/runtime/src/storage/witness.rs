@@ -5,20 +5,24 @@
 //! reveal that, because the log may end before the witness was added.
 
 use super::marker;
+use super::member_files::MemberFiles;
 use crate::config::Config;
 use crate::storage::open::OpenError;
 use holm_raft_core::{Configuration, MemberId};
 use holm_wal::Disk;
 
-const MARKER: &str = "witness";
+pub(super) const MARKER: &str = "witness";
 
 /// Durably marks the storage of a witness with a file, of which only the name matters. Refuses
 /// marked storage for any other member, because a witness's log has no commands.
-pub(crate) fn check_marker(config: &Config, disk: &dyn Disk) -> Result<(), OpenError> {
+pub(crate) fn check_marker(
+    config: &Config,
+    disk: &dyn Disk,
+    files: &MemberFiles,
+) -> Result<(), OpenError> {
     let failure = |error| OpenError::Storage(format!("marking the witness's storage: {error}"));
-    let is_marked = disk.list().map_err(failure)?.iter().any(|name| name == MARKER);
 
-    match (config.is_witness(), is_marked) {
+    match (config.is_witness(), files.is_witness) {
         (false, false) => return Ok(()),
         (false, true) => {
             return Err(OpenError::Storage(format!(

@@ -56,6 +56,14 @@ impl Connection {
 }
 
 impl CapabilityTable {
+    /// Creates the table of a member with the capabilities `own`, and the `saved` confirmations.
+    pub(crate) fn new(own: Capabilities, machine: MachineName, saved: &[AgedConfirmation]) -> Self {
+        let mut table = Self { own, machine, ..Self::default() };
+        // Saved entries have no age, so the time has no effect.
+        table.merge(saved, 0);
+        table
+    }
+
     /// Returns the capabilities that `node` has confirmed on its current connection.
     pub(crate) fn of_peer(&self, node: NodeId) -> Option<Capabilities> {
         let (_, capabilities) = self.connections.get(&node)?.confirmed?;
@@ -246,7 +254,12 @@ impl CapabilityTable {
             };
             let remembered = self.confirmations.get(&id).map(|known| known.capabilities);
             let capabilities = current.or(remembered).unwrap_or_default();
-            let is_learner = configuration.role(id) == Some(MemberRole::Learner);
+
+            // A joining member that has never been seen can't have caught up, so it has no vote.
+            let is_learner = match configuration.role(id) {
+                Some(MemberRole::Joining) => remembered.is_none(),
+                role => role == Some(MemberRole::Learner),
+            };
             MemberSupport { node: id.node.0, is_learner, presence, capabilities }
         };
 

@@ -1,6 +1,6 @@
-//! Cluster formation (bootstrap).
+//! Cluster formation (bootstrap), without I/O.
 //!
-//! Each member that starts with `Start::Bootstrap` on empty storage announces to the others that it
+//! Each member that is to form a cluster on empty storage announces to the others that it
 //! is ready. Once the member with the lowest id has received all announcements, it writes the first
 //! configuration. Only one member writes that configuration, because two members might write
 //! different ones. The other members repeat their announcement until they receive the configuration
@@ -10,262 +10,269 @@
 //! A member that has a configuration never announces itself. One survivor in the topology therefore
 //! keeps wiped members from forming a second cluster, whether it is reachable or not.
 //! `listening` covers the survivors that the topology lacks.
+//!
+//! With a staged backup, a member announces `Staged` instead of `Ready`, which older builds ignore.
+//! Once the fingerprints match, the lowest id with a backup chooses the `Origin`, and the others
+//! receive that in response. A witness or a member without a disk has no backup, and gets a
+//! snapshot from the first leader.
 
-use super::restoration::Restoration;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::fault_tolerance::Layout;
-use crate::cluster::member_info::{MemberInfo, first_epoch, mark_witness};
-use crate::cluster::members::{IncarnationNumber, StorageKind};
-use crate::config::Start;
+use crate::cluster::member_info::{MemberInfo, epoch_of, first_epoch, mark_witness};
+use crate::cluster::members::StorageKind;
+use crate::cluster::origin::{Fingerprint, Origin};
+use crate::cluster::topology::{self, Topology};
 use crate::config::stop::Stop;
-use crate::driver::context::Context;
-use crate::storage::open::JOIN_HINT;
-use holm_raft_core::{Configuration, Index, Input, Member, MemberId, NodeId};
+use holm_raft_core::{Configuration, Index, Member, MemberId, NodeId, bug, quorum};
 use std::collections::BTreeMap;
 
 /// The number of ticks between two `ControlMessage::Ready` announcements.
-const READY_TICKS: u64 = 5;
+pub(super) const READY_TICKS: u64 = 5;
 /// The number of ticks for which an announcement counts. A member that no longer repeats its
 /// announcement may belong to a cluster by now.
 const READY_VALID_TICKS: u64 = 20 * READY_TICKS;
 /// The number of ticks for which a member keeps announcing itself before it refuses to form.
 const REFUSAL_DELAY_TICKS: u64 = 2 * READY_TICKS;
+/// The number of ticks for which a member keeps announcing itself before it stops for a mismatch,
+/// so that its peers notice the mismatch too.
+const MISMATCH_TICKS: u64 = 300;
 
-#[derive(Debug)]
-pub(crate) struct Announcement {
-    member: MemberId,
-    storage: StorageKind,
-    /// The tick at which the announcement last arrived.
-    received_at: u64,
+/// What a member knows before it has a cluster.
+pub(super) struct Setup<'a> {
+    pub(super) cluster: &'a str,
+    pub(super) me: MemberId,
+    pub(super) storage: StorageKind,
+    pub(super) topology: &'a Topology,
+    pub(super) allow_memory_majority: bool,
 }
 
-/// The progress of a member towards its first configuration.
-#[derive(Debug)]
-pub(crate) enum Formation {
-    /// The member has a configuration.
-    Done,
-    /// The member waits to be added to an existing cluster.
-    Waiting,
-    /// The member is bootstrapping a cluster. `ready` holds the members that have announced
-    /// themselves, and `all_ready_since` is the tick at which the last announcement arrived.
-    Forming {
-        ready: BTreeMap<NodeId, Announcement>,
-        all_ready_since: Option<u64>,
-        /// Whether the member waits to be added, instead of stopping, if the cluster exists.
-        may_join: bool,
-    },
+impl Setup<'_> {
+    /// Returns the id of the member that writes the first configuration.
+    pub(super) fn founder(&self) -> Option<NodeId> {
+        let data_members = self.topology.members.iter().filter(|member| !member.is_witness());
+        data_members.map(|member| NodeId(member.id)).min()
+    }
+
+    /// Whether a member stores the data on a disk, and so must stage the backup.
+    fn needs_backup(&self, announcement: &Announcement) -> bool {
+        let witness = self.topology.witness().map(|witness| NodeId(witness.id));
+        announcement.storage == StorageKind::Disk && witness != Some(announcement.member.node)
+    }
 }
 
-/// Returns the id of the member that writes the first configuration.
-pub(crate) fn founder(cx: &Context) -> Option<u64> {
-    let data_members = cx.config.topology.members.iter().filter(|member| !member.is_witness());
-    data_members.map(|member| member.id).min()
+/// A member's statement that it is ready to form the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Announcement {
+    pub(super) member: MemberId,
+    pub(super) storage: StorageKind,
+    pub(super) backup: Option<Fingerprint>,
+}
+
+impl Announcement {
+    pub(super) fn message(self) -> ControlMessage {
+        self.backup.map_or(ControlMessage::Ready(self.storage), ControlMessage::Staged)
+    }
+
+    /// Whether the member has staged the backup with the fingerprint `other`.
+    fn has(self, other: Fingerprint) -> bool {
+        bug!(BackupsNotCompared => return self.backup.is_some());
+        self.backup == Some(other)
+    }
+
+    /// Fails unless the member has staged the backup that `peer` has.
+    pub(super) fn check_backup(self, peer: NodeId, other: Fingerprint) -> Result<(), Stop> {
+        if self.has(other) {
+            return Ok(());
+        }
+
+        let own = self.backup.map_or_else(|| "none".to_owned(), |own| own.to_string());
+        Err(Stop::Refused(format!(
+            "the members have staged different data: member {peer} has {other}, and this member \
+             has {own}; stage the same file on each (`holm restore --stage`, or the import), and \
+             start them again"
+        )))
+    }
+}
+
+/// The first members of a cluster.
+pub(super) type Founders = Vec<(MemberId, MemberInfo)>;
+
+/// The announcements that a member has received. Times are in ticks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Formation {
+    /// Each peer's last announcement, and the time of its arrival.
+    received: BTreeMap<NodeId, (Announcement, u64)>,
+    /// The time since which a peer has had a backup that this member lacks.
+    mismatch_since: Option<u64>,
+    /// The time since which a majority is known to have no disk.
+    diskless_since: Option<u64>,
 }
 
 impl Formation {
-    /// Returns the initial state for a member whose log has this configuration, possibly empty.
-    pub(crate) fn new(start: Start, configuration: &Configuration) -> Self {
-        match start {
-            _ if !configuration.is_empty() => Self::Done,
-            Start::Join => Self::Waiting,
-            Start::Bootstrap => {
-                Self::Forming { ready: BTreeMap::new(), all_ready_since: None, may_join: false }
+    pub(super) fn record(&mut self, announcement: Announcement, now: u64) {
+        self.received.insert(announcement.member.node, (announcement, now));
+    }
+
+    /// Returns the peers that may need a backup for a restore, but have announced none. Each comes
+    /// with whether it has announced itself at all.
+    pub(super) fn awaited_peers(&self, setup: &Setup<'_>) -> Vec<(NodeId, bool)> {
+        let awaited = |node| match self.received.get(&node) {
+            Some((peer, _)) => {
+                (peer.backup.is_none() && setup.needs_backup(peer)).then_some((node, true))
             }
-        }
-    }
-
-    /// Makes a bootstrapping member wait to be added if the cluster turns out to exist.
-    pub(crate) const fn allow_joining(&mut self) {
-        if let Self::Forming { may_join, .. } = self {
-            *may_join = true;
-        }
-    }
-
-    /// The role that the status reports while the member has no configuration.
-    pub(crate) const fn role_name(&self) -> &'static str {
-        match self {
-            Self::Done | Self::Waiting => "waiting",
-            Self::Forming { .. } => "forming",
-        }
-    }
-
-    /// Whether the member is bootstrapping a new cluster.
-    pub(crate) const fn is_forming(&self) -> bool {
-        matches!(self, Self::Forming { .. })
-    }
-
-    /// Whether the member started with empty storage, and may join an existing cluster.
-    pub(crate) const fn may_join(&self) -> bool {
-        matches!(self, Self::Waiting | Self::Forming { may_join: true, .. })
-    }
-
-    /// Names the tick of the next announcement as a deadline, until the cluster is formed.
-    pub(crate) fn name_deadline(&self, cx: &Context) {
-        if self.is_forming() {
-            cx.schedule.wake_at(cx.ticks().next_multiple_of(READY_TICKS) + 1);
-        }
-    }
-
-    /// Advances the bootstrap of a new cluster.
-    ///
-    /// Announces that this member is ready. Once all members of the topology are ready, the member
-    /// with the lowest id writes the first configuration. Fails if a majority of the voters store
-    /// their log only in memory, unless `allow_memory_majority` is set.
-    pub(crate) fn advance(
-        &mut self,
-        cx: &mut Context,
-        restoration: &mut Restoration,
-    ) -> Result<(), Stop> {
-        let Self::Forming { ready, all_ready_since, .. } = &*self else { return Ok(()) };
-        if !cx.raft.configuration().is_empty() {
-            *self = Self::Done;
-            return Ok(());
-        }
-
-        // A member that already knows its cluster must not help to form another one.
-        if restoration.is_installing() {
-            return Ok(());
-        }
-        restoration.check_peers(cx)?;
-
-        let members = &cx.config.topology.members;
-        let other_nodes =
-            || members.iter().map(|member| NodeId(member.id)).filter(|id| *id != cx.me.node);
-        // Ticks count from 1, so the first tick sends an announcement.
-        if cx.ticks() % READY_TICKS == 1 {
-            for other in other_nodes() {
-                cx.send_control(other, &restoration.announcement(cx));
-            }
-        }
-
-        let is_valid = |announcement: &Announcement| {
-            cx.ticks() <= announcement.received_at + READY_VALID_TICKS
+            None => (node != setup.me.node).then_some((node, false)),
         };
-        if !other_nodes().all(|other| ready.get(&other).is_some_and(is_valid)) {
-            return Ok(());
-        }
-        let ready_since = all_ready_since.unwrap_or(cx.ticks());
-
-        // Only this member is missing from `ready`.
-        let own =
-            Announcement { member: cx.me, storage: cx.storage_kind(), received_at: cx.ticks() };
-        let announcement_of = |node: u64| ready.get(&NodeId(node)).unwrap_or(&own);
-
-        let layout = Layout::of_topology(&cx.config.topology, |node| announcement_of(node).storage);
-        if layout.has_diskless_quorum() && !cx.config.allow_memory_majority {
-            if cx.ticks() < ready_since + REFUSAL_DELAY_TICKS {
-                // Before refusing to form a cluster with an in-memory majority, keep announcing
-                // this member for a few more ticks. A peer needs all announcements to reach the
-                // same refusal, and would otherwise wait forever.
-                if let Self::Forming { all_ready_since, .. } = self {
-                    *all_ready_since = Some(ready_since);
-                }
-                return Ok(());
-            }
-
-            let (diskless, voters) = layout.diskless_voters();
-            let witness = cx.config.topology.witness().map_or("", |_| " (counting the witness)");
-            return Err(Stop::Refused(format!(
-                "{diskless} of {voters} voters keep nothing over a restart{witness}, so all data \
-                 is lost if a majority restarts; give one of them a data directory, or set \
-                 allow_memory_majority"
-            )));
-        }
-
-        if restoration.is_requested() {
-            let founders = members.iter().map(|member| {
-                let Announcement { member: id, storage, .. } = *announcement_of(member.id);
-                (id, MemberInfo { storage, ..MemberInfo::from(member) })
-            });
-            return restoration.on_all_ready(cx, founders.collect());
-        }
-        Self::form_if_founder(cx, announcement_of)
+        let data_members = setup.topology.members.iter().filter(|member| !member.is_witness());
+        data_members.filter_map(|member| awaited(NodeId(member.id))).collect()
     }
 
-    /// Writes the first configuration if this member is the founder: the member with the lowest id
-    /// that is not a witness. Two founders might write different configurations, and a witness is
-    /// not trusted to write one. `announcement_of` returns each member's announcement by its id.
-    fn form_if_founder<'a>(
-        cx: &mut Context,
-        announcement_of: impl Fn(u64) -> &'a Announcement,
+    /// Returns the founders if all are ready, and this member is the one to found the cluster.
+    pub(super) fn decide(
+        &mut self,
+        setup: &Setup<'_>,
+        own: Announcement,
+        now: u64,
+    ) -> Result<Option<Founders>, Stop> {
+        self.check_backups(setup, own, now)?;
+        let Some(ready) = self.all_ready(setup, own, now) else { return Ok(None) };
+
+        // A peer needs this member's announcement to reach the same refusal, so that is delayed.
+        if let Err(refusal) = check_disks(setup, &ready) {
+            let since = *self.diskless_since.get_or_insert(now);
+            return if now < since + REFUSAL_DELAY_TICKS { Ok(None) } else { Err(refusal) };
+        }
+
+        let is_founder = if own.backup.is_some() {
+            founds_restored(setup, own, &ready)?
+        } else {
+            self.founds_empty(setup)?
+        };
+
+        let founder = |entry: &topology::Member| {
+            let Announcement { member, storage, .. } = ready[&entry.id];
+            (member, MemberInfo { storage, ..MemberInfo::from(entry) })
+        };
+        Ok(is_founder.then(|| setup.topology.members.iter().map(founder).collect()))
+    }
+
+    fn peers(&self) -> impl Iterator<Item = &Announcement> {
+        self.received.values().map(|(announcement, _)| announcement)
+    }
+
+    /// Returns the announcement of each member of the topology, if all have a recent one.
+    fn all_ready(
+        &self,
+        setup: &Setup<'_>,
+        own: Announcement,
+        now: u64,
+    ) -> Option<BTreeMap<u64, Announcement>> {
+        let recent = |id: u64| {
+            if id == own.member.node.0 {
+                return Some((id, own));
+            }
+            let (announcement, received_at) = *self.received.get(&NodeId(id))?;
+            (now <= received_at + READY_VALID_TICKS).then_some((id, announcement))
+        };
+        setup.topology.members.iter().map(|member| recent(member.id)).collect()
+    }
+
+    /// Fails if a peer has long had a backup that this member lacks.
+    fn check_backups(
+        &mut self,
+        setup: &Setup<'_>,
+        own: Announcement,
+        now: u64,
     ) -> Result<(), Stop> {
-        let members = &cx.config.topology.members;
-        let Some(founder) = founder(cx) else {
+        let mismatch =
+            self.peers().find_map(|peer| own.check_backup(peer.member.node, peer.backup?).err());
+        let Some(refusal) = mismatch.filter(|_| setup.needs_backup(&own)) else {
+            self.mismatch_since = None;
+            return Ok(());
+        };
+
+        let since = *self.mismatch_since.get_or_insert(now);
+        if now < since + MISMATCH_TICKS { Ok(()) } else { Err(refusal) }
+    }
+
+    /// Whether this member founds an empty cluster. Any peer's backup rules that out.
+    fn founds_empty(&self, setup: &Setup<'_>) -> Result<bool, Stop> {
+        let Some(founder) = setup.founder() else {
             return Err(Stop::Refused(
                 "a witness can't form a cluster alone; list all members".into(),
             ));
         };
-        if founder != cx.me.node.0 {
-            return Ok(());
-        }
 
-        // The epoch, a number that identifies the cluster's history, is derived from the members'
-        // random incarnations.
-        let epoch = first_epoch(members.iter().map(|member| announcement_of(member.id).member)).0;
-        let configuration = Configuration::new(members.iter().map(|member| {
-            let Announcement { member: id, storage, .. } = *announcement_of(member.id);
-            let info = MemberInfo { storage, epoch, ..MemberInfo::from(member) };
-            Member { id, info: info.encode() }
-        }));
+        bug!(EmptyFounderIgnoresBackups => return Ok(founder == setup.me.node));
+        Ok(founder == setup.me.node && self.peers().all(|peer| peer.backup.is_none()))
+    }
+}
 
-        tracing::info!(node = cx.config.node, members = members.len(), "forming the cluster");
-        cx.raft.step(Input::Form(mark_witness(configuration)));
-        Ok(())
+/// Whether this member founds a restored cluster, for which all that need its backup must have it.
+fn founds_restored(
+    setup: &Setup<'_>,
+    own: Announcement,
+    ready: &BTreeMap<u64, Announcement>,
+) -> Result<bool, Stop> {
+    let holders: Vec<_> = ready.values().filter(|member| setup.needs_backup(member)).collect();
+    let all_match = holders.iter().all(|holder| holder.backup.is_some_and(|other| own.has(other)));
+    if holders.first() != Some(&&own) || !all_match {
+        return Ok(false);
     }
 
-    /// Handles the announcement of a member that has empty storage and wants to bootstrap the
-    /// cluster. While this member is bootstrapping too, it records the announcement. Once the
-    /// cluster exists, a sender that is not a voter is refused, and a voter receives the first
-    /// configuration (log index 1) if that is still the newest one.
-    pub(crate) fn on_member_ready(&mut self, cx: &Context, from: MemberId, storage: StorageKind) {
-        if let Self::Forming { ready, .. } = self {
-            ready
-                .insert(from.node, Announcement { member: from, storage, received_at: cx.ticks() });
-            return;
-        }
+    // The others can vote only after a leader has sent them its snapshot.
+    if holders.len() < quorum::majority(ready.len()) {
+        return Err(Stop::Refused(
+            "a restore needs a majority of members that store the data on disk; leave those \
+             without a disk out of the topology, and add them afterwards"
+                .into(),
+        ));
+    }
+    Ok(true)
+}
 
-        // The configuration must be durable on this member before other members rely on it.
-        let status = cx.raft.status();
-        let configuration = cx.raft.configuration();
-        if configuration.is_empty() || status.durable < Index(1) {
-            return;
-        }
-
-        let (configuration_index, _) = cx.newest_configuration();
-        if !configuration.is_voter(from) {
-            cx.send_control(from.node, &ControlMessage::FormedWithoutYou);
-        } else if configuration_index == Index(1) {
-            cx.send_control(from.node, &ControlMessage::Formed(configuration.clone()));
-        }
+/// Fails if a majority of the voters store their log only in memory, unless that is allowed.
+fn check_disks(setup: &Setup<'_>, ready: &BTreeMap<u64, Announcement>) -> Result<(), Stop> {
+    let layout = Layout::of_topology(setup.topology, |id| ready[&id].storage);
+    if !layout.has_diskless_quorum() || setup.allow_memory_majority {
+        return Ok(());
     }
 
-    /// Adopts the first configuration that another member sent, if this member is still
-    /// bootstrapping and is a voter in it.
-    pub(crate) fn on_formed(&self, cx: &mut Context, configuration: Configuration) {
-        if self.is_forming() && configuration.is_voter(cx.me) {
-            cx.raft.step(Input::Form(configuration));
-        }
-    }
+    let (diskless, voters) = layout.diskless_voters();
+    let witness = setup.topology.witness().map_or("", |_| " (counting the witness)");
+    Err(Stop::Refused(format!(
+        "{diskless} of {voters} voters keep nothing over a restart{witness}, so all data is lost \
+         if a majority restarts; give one of them a data directory, or set allow_memory_majority"
+    )))
+}
 
-    /// Handles the report that the cluster was formed without this member. A member that is still
-    /// bootstrapping stops, unless it may join.
-    pub(crate) fn on_formed_without_us(&mut self, cx: &Context, from: NodeId) -> Result<(), Stop> {
-        if !self.is_forming() {
-            return Ok(());
-        }
+/// Returns the first configuration of an empty cluster.
+pub(super) fn first_configuration(founders: Founders) -> Configuration {
+    // The epoch, which identifies the cluster's history, is derived from the random incarnations.
+    let epoch = first_epoch(founders.iter().map(|(id, _)| *id)).0;
+    let member = |(id, info)| Member { id, info: MemberInfo { epoch, ..info }.encode() };
+    mark_witness(Configuration::new(founders.into_iter().map(member)))
+}
 
-        if self.may_join() {
-            let node = cx.config.node;
-            let incarnation = IncarnationNumber(cx.me.incarnation.0);
-            tracing::info!(node, %incarnation, "the cluster exists; waiting to be added to it");
-            *self = Self::Waiting;
-            return Ok(());
-        }
+/// Returns the response to `announcement` of a member that has the `configuration` of log `index`.
+/// `origin` is the beginning of its cluster, if that was restored from a staged backup.
+pub(super) fn respond(
+    announcement: Announcement,
+    index: Index,
+    configuration: &Configuration,
+    origin: Option<&Origin>,
+) -> Option<ControlMessage> {
+    // Only the founders may start from the backup, and only until the next disaster recovery.
+    let applies = |origin: &&Origin| {
+        let founders = &origin.meta.configuration;
+        founders.contains(announcement.member) && epoch_of(founders) == epoch_of(configuration)
+    };
 
-        Err(Stop::Refused(format!(
-            "cluster {} was formed already, according to member {}, and this storage is not \
-             part of it; {JOIN_HINT}, and add this member to the cluster",
-            cx.config.cluster, from
-        )))
+    match (announcement.backup, origin.filter(applies)) {
+        (Some(_), Some(origin)) => Some(ControlMessage::Restored(Box::new(origin.clone()))),
+        // A voter that has missed a later configuration gets the log from a leader.
+        (None, _) if configuration.is_voter(announcement.member) => {
+            (index == Index(1)).then(|| ControlMessage::Formed(configuration.clone()))
+        }
+        _ => Some(ControlMessage::FormedWithoutYou),
     }
 }

@@ -10,18 +10,16 @@
 //! The founders save each other's versions before they form the cluster, so any quorum can proceed.
 
 use crate::cluster::capabilities::{Capabilities, Capability};
-use crate::config::stop::Stop;
-use crate::config::{Config, Start};
+use crate::config::Config;
 use crate::driver::context::Context;
-use crate::driver::context::file_writer::FileWriter;
 use crate::driver::machine::applier::ApplierHandle;
 use crate::driver::peers::negotiation;
 use crate::state::system::{Command, SharedState};
-use crate::storage::initial_version::{self, FILE};
+use crate::storage::initial_version::{self};
+use crate::storage::member_files::{MemberFiles, Update};
 use crate::storage::open::OpenedStorage;
-use holm_raft_core::{Index, Input, MemberId, NodeId, RequestNumber, bug};
+use holm_raft_core::{Input, MemberId, NodeId, RequestNumber, bug};
 use holm_wal::{Disk, Error};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// The wait for a voter whose build nobody has seen, as after a restore, in milliseconds.
@@ -34,12 +32,10 @@ const RETRY_MS: u64 = 500;
 /// A member's wait for the cluster's initial state version.
 #[derive(Default)]
 pub(crate) struct InitialVersion {
-    is_pending: bool,
     /// The version in the file, which limits the one to wait for.
     recorded: u32,
-    writer: FileWriter,
     /// Whether the member started with empty storage, to be added to an existing cluster.
-    is_joining: bool,
+    pub(super) is_joining: bool,
     /// The uptime at which the member first caught up with a leader.
     caught_up_at_ms: Option<u64>,
     /// The earliest uptime for the next proposal.
@@ -60,35 +56,29 @@ impl InitialVersion {
         config: &Config,
         disk: &dyn Disk,
         storage: &OpenedStorage,
+        files: &MemberFiles,
         system: &SharedState,
         own: Capabilities,
-    ) -> Result<Self, Error> {
+    ) -> Result<Option<Self>, Error> {
         if own.automatic_version == 0 || config.is_witness() {
-            return Ok(Self::default());
+            return Ok(None);
         }
-        bug!(InitialVersionNotAwaited => return Ok(Self::default()));
+        bug!(InitialVersionNotAwaited => return Ok(None));
 
-        let recorded = initial_version::open(disk, storage)?;
-        let is_pending = recorded > 0;
-        system.awaits_initial_version.store(is_pending, Ordering::Relaxed);
-
-        let is_empty = storage.snapshot.is_none() && storage.wal.last().index == Index(0);
-        let is_joining = is_empty && config.start == Start::Join;
-        Ok(Self { is_pending, recorded, is_joining, ..Self::default() })
+        let recorded = initial_version::open(disk, storage, files)?;
+        system.awaits_initial_version.store(recorded > 0, Ordering::Relaxed);
+        Ok((recorded > 0).then(|| Self { recorded, ..Self::default() }))
     }
 
-    /// Whether the member must not serve requests yet.
-    pub(crate) const fn is_pending(&self) -> bool {
-        self.is_pending
-    }
-
-    /// Ends the wait if the state is ready, and otherwise proposes the command that ends it.
-    pub(crate) fn advance(&mut self, cx: &mut Context, applier: &ApplierHandle) {
+    /// Returns whether the wait is over, and otherwise proposes the command that ends it.
+    pub(crate) fn advance(&mut self, cx: &mut Context, applier: &ApplierHandle) -> bool {
         let builds = KnownBuilds::collect(cx);
         let target = builds.common.automatic_version.min(self.recorded);
         if cx.system.version() >= target || applier.has_used_state() {
             self.finish(cx, applier);
-        } else if is_caught_up(cx, applier) {
+            return true;
+        }
+        if is_caught_up(cx, applier) {
             self.propose_if_due(cx, &builds, target);
         }
 
@@ -96,20 +86,10 @@ impl InitialVersion {
         if cx.raft.leader().is_some() {
             cx.schedule.wake_for_sample();
         }
-    }
-
-    /// Saves the version at which the member began to serve.
-    pub(crate) fn save_if_due(&mut self, cx: &Context) -> Result<(), Stop> {
-        let version = self.recorded;
-        self.writer.advance(cx, FILE, || {
-            let disk = Arc::clone(&cx.env.disk);
-            let me = cx.me;
-            Box::new(move || initial_version::save(&*disk, me, version))
-        })
+        false
     }
 
     fn finish(&mut self, cx: &mut Context, applier: &ApplierHandle) {
-        self.is_pending = false;
         self.forget_proposal(cx);
 
         cx.system.awaits_initial_version.store(false, Ordering::Relaxed);
@@ -118,8 +98,7 @@ impl InitialVersion {
         // A power loss may revert the state, so the next start waits for this version again.
         let version = cx.system.version();
         if version < self.recorded {
-            self.recorded = version;
-            self.writer.request();
+            cx.files.save(Update::InitialVersion(version));
         }
     }
 

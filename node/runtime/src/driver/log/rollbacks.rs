@@ -11,18 +11,14 @@ use crate::cluster::status::Role;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::driver::context::Context;
-use crate::driver::context::file_writer::FileWriter;
 use crate::storage::alarm::Alarm;
-use crate::storage::record_file;
+use crate::storage::member_files::{MemberFiles, Update};
 use bytes::Bytes;
-use holm_raft_core::{Incarnation, Index, Input, MemberId, Metadata, NodeId, Report, Term, bug};
+use holm_raft_core::{Incarnation, Index, Input, MemberId, NodeId, Report, Term, bug};
 use holm_transport::Epoch;
-use holm_wal::{Disk, Error};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-const HISTORY_FILE: &str = "history";
 /// The bit in a call number that marks a status call as the substitute for a report.
 const SUBSTITUTE: u64 = 1 << 63;
 /// The time for which a rolled-back member still responds, so that its peers can report the cause.
@@ -39,9 +35,7 @@ pub(crate) struct RollbackDetector {
     /// The number of messages from each member that contradict the local log or term.
     invalid_messages: BTreeMap<NodeId, u64>,
     history: Bytes,
-    history_writer: FileWriter,
     alarm: Option<Alarm>,
-    alarm_writer: FileWriter,
     /// The tick at which this member stops if it was rolled back.
     stop_at: u64,
 }
@@ -63,40 +57,20 @@ struct StatusHead {
 }
 
 impl RollbackDetector {
-    /// Loads the record of past leaderships (the history) into `metadata`, and any divergence that
-    /// a marker file (the alarm) has recorded before the restart.
-    pub(crate) fn open(
-        disk: &dyn Disk,
-        me: MemberId,
-        metadata: &mut Metadata,
-    ) -> Result<Self, Error> {
-        let failure = |source| Error::Io { doing: "reading", name: HISTORY_FILE.into(), source };
-        let mut history = record_file::load(disk, HISTORY_FILE, me).map_err(failure)?;
-        bug!(HistoryForgottenOnRestart => history = None);
-        metadata.history = history.unwrap_or_default().into();
-
-        let alarm = Alarm::load(disk).map_err(failure)?;
-        metadata.has_diverged = alarm == Some(Alarm::Diverged);
-        Ok(Self { alarm, history: metadata.history.clone(), ..Self::default() })
+    pub(crate) fn new(files: &MemberFiles) -> Self {
+        Self { alarm: files.alarm, history: files.history.clone(), ..Self::default() }
     }
 
-    /// Has `advance` write the core's record of past leaderships, if it has changed.
-    pub(crate) fn save_history(&mut self, history: Bytes) {
+    /// Saves the core's record of past leaderships, if it has changed.
+    pub(crate) fn save_history(&mut self, cx: &Context, history: Bytes) {
         if history != self.history {
-            self.history = history;
-            self.history_writer.request();
+            self.history = history.clone();
+            cx.files.save(Update::History(history));
         }
     }
 
-    /// Writes the history, and handles detected faults. Fails if this member has to stop.
+    /// Handles detected faults. Fails if this member has to stop.
     pub(crate) fn advance(&mut self, cx: &Context) -> Result<(), Stop> {
-        self.history_writer.advance(cx, HISTORY_FILE, || {
-            let disk = Arc::clone(&cx.env.disk);
-            let me = cx.me;
-            let history = self.history.clone();
-            Box::new(move || record_file::save(&*disk, HISTORY_FILE, me, &history))
-        })?;
-
         self.log_rollbacks(cx);
         self.advance_alarm(cx)
     }
@@ -130,20 +104,16 @@ impl RollbackDetector {
     fn advance_alarm(&mut self, cx: &Context) -> Result<(), Stop> {
         let rollback = self.rolled_back.get(&cx.me);
         if self.alarm.is_none() && (rollback.is_some() || cx.raft.has_diverged()) {
-            self.alarm = Some(rollback.map_or(Alarm::Diverged, |_| Alarm::RolledBack));
-            self.alarm_writer.request();
+            let alarm = rollback.map_or(Alarm::Diverged, |_| Alarm::RolledBack);
+            self.alarm = Some(alarm);
+            cx.files.save(Update::Alarm(alarm));
             self.stop_at = cx.ticks() + cx.exchange_ticks(STOP_DELAY_MS / millis(cx.config.tick));
         }
 
         let Some(alarm) = self.alarm else { return Ok(()) };
-        self.alarm_writer.advance(cx, alarm.file_name(), || {
-            let disk = Arc::clone(&cx.env.disk);
-            Box::new(move || alarm.save(&*disk))
-        })?;
-
         if alarm == Alarm::RolledBack
             && cx.schedule.has_reached(self.stop_at)
-            && self.alarm_writer.is_idle()
+            && cx.files.is_saved(alarm.file_name())
         {
             let stored = || alarm.describe(cx.config.node, None);
             return Err(Stop::Disk(rollback.cloned().unwrap_or_else(stored)));
@@ -312,11 +282,9 @@ mod tests {
         let (config, env) = (cluster.config(1), cluster.env(1));
         let make_replica = |own| Box::new(Replica::new(Counter(0), own)) as Box<dyn AnyReplica>;
         let stopped = tokio::sync::watch::channel(None).1;
-        let policy = crate::driver::open::BootstrapPolicy::IfNew;
         let result = crate::driver::open::open(
             config,
             env,
-            policy,
             <_>::default(),
             <_>::default(),
             Box::new(make_replica),

@@ -10,16 +10,17 @@ use crate::config::metrics::MetricsRecorder;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
 use crate::driver::log::writer::LogWriter;
-use crate::driver::requests::pending::PendingRequests;
 use crate::state::applier::{
     AnyReplica, ApplierShared, Batch, Channels, CommittedCommand, Report, StateCopy, Work,
 };
 use crate::state::envelope::{Body, Dedup, Envelope};
-use crate::state::reply::{ReadAttempt, Watcher};
+use crate::state::reply::{Proposer, ReadAttempt, Watcher};
 use crate::state::system::Command;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};
-use holm_raft_core::{Entry, EntryId, EntryKind, Index, LogTime, SnapshotMeta, Term};
+use holm_raft_core::{
+    Entry, EntryId, EntryKind, Index, LogTime, RequestNumber, SnapshotMeta, Term,
+};
 use holm_wal::Snapshot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -55,6 +56,17 @@ pub(crate) enum Hold {
 pub(crate) struct Progress {
     finished_items: u64,
     current_index: u64,
+}
+
+/// The local callers that wait for their commands to be applied.
+pub(crate) trait PendingProposals {
+    /// Removes a proposal that is about to be applied, and returns its caller's response channel.
+    fn take_proposer(&mut self, number: RequestNumber) -> Option<Proposer>;
+
+    /// Fails the pending proposals of terms before `term`, after an entry of `term` was committed.
+    /// Terms never decrease within a log (Raft paper §5.3), so these proposals can no longer take
+    /// effect.
+    fn fail_before_term(&mut self, term: Term);
 }
 
 /// The driver's handle to the applier task. It tracks how much of the log is committed, sent to the
@@ -336,26 +348,17 @@ impl ApplierHandle {
         self.bytes_since_snapshot += bytes;
     }
 
-    /// Records that all entries up to `to` are committed and durable on this member, and starts
-    /// applying them.
-    pub(crate) fn on_committed(
-        &mut self,
-        cx: &Context,
-        log: &mut LogWriter,
-        pending: &mut PendingRequests,
-        to: Index,
-    ) -> Result<(), Stop> {
+    /// Records that all entries up to `to` are committed and durable on this member.
+    pub(crate) const fn on_committed(&mut self, to: Index) {
         self.committed = to;
-        self.apply_committed(cx, log, pending)
     }
 
-    /// Sends committed entries to the applier until the in-flight limit is reached, then releases
-    /// the reads that waited for these entries.
+    /// Sends committed entries to the applier until the in-flight limit is reached.
     pub(crate) fn apply_committed(
         &mut self,
         cx: &Context,
         log: &mut LogWriter,
-        pending: &mut PendingRequests,
+        pending: &mut impl PendingProposals,
     ) -> Result<(), Stop> {
         let last = self.uncertain_replay_end.map_or(self.committed, |end| end.min(self.committed));
         while self.sent < last
@@ -372,7 +375,6 @@ impl ApplierHandle {
             limit::is_hit(Limit::ApplyBatchBytes, self.sent < last);
         }
 
-        pending.release_reads(self);
         Ok(())
     }
 
@@ -382,7 +384,7 @@ impl ApplierHandle {
     fn apply_batch(
         &mut self,
         cx: &Context,
-        pending: &mut PendingRequests,
+        pending: &mut impl PendingProposals,
         entries: Vec<Entry>,
     ) -> Result<(), Stop> {
         let commands = Vec::with_capacity(entries.len());
@@ -421,7 +423,7 @@ impl ApplierHandle {
     fn decode_command(
         &mut self,
         cx: &Context,
-        pending: &mut PendingRequests,
+        pending: &mut impl PendingProposals,
         entry: Entry,
     ) -> Result<CommittedCommand, Stop> {
         let index = entry.id.index;

@@ -8,11 +8,9 @@ use crate::config::blocking::run_blocking;
 use crate::config::time::millis;
 use crate::driver::context::{Context, DiskEvent};
 use crate::state::applier::StateCopy;
-use crate::state::replica::frozen::Encoded;
 use crate::state::views::JobControl;
-use bytes::Bytes;
-use holm_raft_core::{Chunk, Index, NodeId, SnapshotId, SnapshotMeta, bug};
-use std::io::{self, ErrorKind};
+use crate::storage::export::Export;
+use holm_raft_core::{Index, NodeId, SnapshotMeta, bug};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -30,68 +28,6 @@ const SILENCE_FACTOR: u64 = 2;
 const NEW_INDEX_TIMEOUTS: u64 = 2;
 /// The time for which an interrupted fetch can resume, in milliseconds.
 pub(crate) const FETCH_PAUSE_MS_MAX: u64 = 30_000;
-
-/// A full snapshot in temporary files.
-pub(crate) struct Export {
-    meta: SnapshotMeta,
-    pub(crate) id: SnapshotId,
-    parts: Vec<Bytes>,
-}
-
-impl Export {
-    /// Writes a view of the database to temporary files. This function blocks.
-    fn encode(StateCopy { meta, encode }: StateCopy, control: &JobControl) -> Result<Self, String> {
-        // A database is never buffered in memory, hence the buffer size of 0.
-        let encoded = encode(0, control).map_err(|error| error.to_string())?;
-        let length = encoded.len();
-        let Encoded::Spooled(parts) = encoded else { unreachable!("a database is spooled") };
-        let id = SnapshotId { last: meta.last, length, checksum: checksum(&parts) };
-        Ok(Self { meta, id, parts })
-    }
-
-    /// Returns the chunk of at most `bytes_max` bytes at `offset`.
-    pub(crate) fn chunk(&self, offset: u64, bytes_max: u64) -> Chunk {
-        let SnapshotId { length, checksum, .. } = self.id;
-        let offset = offset.min(length);
-
-        // The chunk may span several of the files (`parts`).
-        let mut skip = usize::try_from(offset).unwrap_or(usize::MAX);
-        let mut missing = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        let mut slices = Vec::new();
-        for part in &self.parts {
-            let start = skip.min(part.len());
-            let count = missing.min(part.len() - start);
-            if count > 0 {
-                slices.push(part.slice(start..start + count));
-            }
-            skip -= start;
-            missing -= count;
-        }
-
-        // A chunk within one file needs no copy.
-        let data = match &slices[..] {
-            [slice] => slice.clone(),
-            slices => slices.concat().into(),
-        };
-        Chunk { meta: self.meta.clone(), length, checksum, offset, data }
-    }
-
-    /// Verifies the checksum again, in case the disk has corrupted a file.
-    pub(crate) fn verify(&self) -> io::Result<()> {
-        if checksum(&self.parts) == self.id.checksum {
-            return Ok(());
-        }
-        Err(io::Error::new(ErrorKind::InvalidData, "the copy of the database is corrupt"))
-    }
-}
-
-pub(crate) fn checksum(parts: &[Bytes]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    for part in parts {
-        hasher.update(part);
-    }
-    hasher.finalize()
-}
 
 /// Produces one export at a time.
 #[derive(Default)]

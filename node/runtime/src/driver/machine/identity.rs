@@ -9,12 +9,12 @@ use crate::cluster::identity::{Comparison, Contents, Identity};
 use crate::config::Config;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
-use crate::driver::context::file_writer::FileWriter;
-use crate::driver::lifecycle::formation::Formation;
+use crate::driver::context::options::UnknownDatabase;
 use crate::state::applier::AnyReplica;
 use crate::state::replica::ReplicaError;
 use crate::state::replica::frozen::uncompressed_bytes;
-use crate::storage::identity::{FILE, claim, save};
+use crate::storage::identity::{FILE, claim};
+use crate::storage::member_files::Update;
 use bytes::Bytes;
 use holm_raft_core::{Index, MemberId, NodeId, Raft};
 use holm_wal::{Disk, Error, Snapshot};
@@ -26,13 +26,6 @@ const FIRST_LEADER_INDEX: Index = Index(2);
 const UNEXPLAINED: &str = "the database has data that the cluster's log does not explain, and is \
     unchanged; to replicate it, import it into a new cluster (`holm::backup::import`), and \
     otherwise move it aside, or use `NodeBuilder::replace_unknown_database`";
-
-/// What happens to a new database with data that the cluster never had.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UnknownDatabase {
-    Refuse,
-    Replace,
-}
 
 /// Decides whether another program may take over the storage of an unestablished member.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,7 +55,8 @@ pub(crate) struct IdentityCheck {
     /// The contents of a new database, until they are compared with the cluster's initial state.
     unchecked: Option<Contents>,
     policy: UnknownDatabase,
-    writer: FileWriter,
+    /// Whether `own` differs from the record on disk.
+    needs_save: bool,
     has_recorded_founder: bool,
     /// Whether the storage had neither a record of this program nor any history at the start.
     is_unclaimed: bool,
@@ -100,12 +94,10 @@ impl IdentityCheck {
         // state, whatever the database contains now.
         let new_database = own.initial;
         let initial = recorded.as_ref().and_then(|recorded| recorded.initial);
-        let mut writer = FileWriter::default();
+        let mut needs_save = false;
         if let Some(Identity { machine, is_established: true, .. }) = recorded {
             // An unnamed state machine can match a named one, so the record may need an update.
-            if machine != own.machine {
-                writer.request();
-            }
+            needs_save = machine != own.machine;
             own.initial = initial;
             own.is_established = true;
         }
@@ -114,7 +106,7 @@ impl IdentityCheck {
             own,
             unchecked: None,
             policy,
-            writer,
+            needs_save,
             has_recorded_founder: false,
             is_unclaimed,
         };
@@ -206,19 +198,17 @@ impl IdentityCheck {
         is_checked && cx.capabilities.other_state_machine(peer.node).is_none()
     }
 
-    /// If this member is forming a cluster with a new database, saves a summary of that database's
+    /// If this forming member has a new database, saves a summary of that database's
     /// contents, and returns `true` until the summary is durable. After a restart, the member may
     /// be elected before it can compare its database with a peer's.
-    pub(crate) fn delays_formation(&mut self, cx: &Context, formation: &Formation) -> bool {
-        let is_founder = self.unchecked.is_some()
-            && formation.is_forming()
-            && cx.raft.configuration().is_empty();
+    pub(crate) fn delays_formation(&mut self, cx: &Context) -> bool {
+        let is_founder = self.unchecked.is_some();
 
         if is_founder && !self.has_recorded_founder {
             self.has_recorded_founder = true;
-            self.writer.request();
+            cx.files.save(Update::Identity(self.own.clone()));
         }
-        is_founder && !self.writer.is_idle()
+        is_founder && !cx.files.is_saved(FILE)
     }
 
     /// Whether `peer` would start a new cluster with the same data as this member. A witness would
@@ -252,7 +242,7 @@ impl IdentityCheck {
     pub(crate) fn check_new_database(
         &mut self,
         cx: &Context,
-        formation: &Formation,
+        is_forming: bool,
         applier: &mut ApplierHandle,
     ) -> Result<bool, Stop> {
         let Some(contents) = self.unchecked else { return Ok(false) };
@@ -267,7 +257,7 @@ impl IdentityCheck {
         let is_first_leader = cx.is_leader() && established.is_none();
         let lacks_data =
             |peer: &Identity| contents.compare(peer.initial) == Comparison::Unexplained;
-        if (formation.is_forming() || is_first_leader) && peers().any(lacks_data) {
+        if (is_forming || is_first_leader) && peers().any(lacks_data) {
             return Err(Stop::Refused(UNEXPLAINED.into()));
         }
 
@@ -325,15 +315,13 @@ impl IdentityCheck {
             let has_applied_log = applier.applied() >= applier.read_floor().max(FIRST_LEADER_INDEX);
             if cx.raft.leader().is_some() && has_applied_log {
                 self.own.is_established = true;
-                self.writer.request();
+                self.needs_save = true;
             }
         }
 
-        self.writer.advance(cx, FILE, || {
-            let disk = Arc::clone(&cx.env.disk);
-            let me = cx.me;
-            let own = self.own.clone();
-            Box::new(move || save(&*disk, me, &own))
-        })
+        if std::mem::take(&mut self.needs_save) {
+            cx.files.save(Update::Identity(self.own.clone()));
+        }
+        Ok(())
     }
 }

@@ -3,14 +3,13 @@
 //! entries. All disk I/O runs in the background.
 
 use super::applier::{ApplierHandle, StateKind};
-use super::export::{Export, Exporter};
+use super::export::Exporter;
 use crate::cluster::control::{CallError, FetchRequest};
 use crate::cluster::error::Error;
 use crate::config::metrics::{CorruptFile, MetricsRecorder};
 use crate::config::stop::Stop;
 use crate::driver::context::{Context, DiskEvent};
 use crate::driver::log::writer::{LogWriter, wal_failure};
-use crate::driver::peers::fetch::encode_chunk;
 use crate::state::applier::StateCopy;
 use crate::state::replica::database::is_checkpoint;
 use crate::state::replica::epoch_start::EpochStart;
@@ -18,6 +17,7 @@ use crate::state::replica::frozen::{EncodeFn, Encoded, uncompressed_bytes};
 use crate::state::views::JobControl;
 use crate::state::witness;
 use crate::storage::epoch_start_job;
+use crate::storage::export::{Export, encode_chunk};
 use bytes::Bytes;
 use holm_raft_core::limit::{self, Limit};
 use holm_raft_core::probe::{self, Probe};

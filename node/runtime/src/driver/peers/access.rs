@@ -20,8 +20,8 @@ use crate::cluster::member_info::{MemberInfo, epoch_of};
 use crate::cluster::placement::Placement;
 use crate::config::stop::Stop;
 use crate::driver::context::Context;
-use crate::driver::lifecycle::formation::Formation;
 use crate::driver::peers::overviews::Overviews;
+use crate::storage::endorsements::EndorsementRecord;
 use crate::storage::island::publish_island_addresses;
 use crate::storage::links::configured_peers;
 use endorsing::Endorsements;
@@ -44,7 +44,7 @@ pub(crate) struct PeerAccess {
     /// The previous committed configuration, with the tick at which its members lose access.
     previous: Option<(u64, Configuration)>,
     /// The index of the last configuration in the local log that includes this member.
-    pub(crate) last_membership_index: Option<Index>,
+    pub(super) last_membership_index: Option<Index>,
     /// A configuration that is newer than the local log and that a peer has vouched for, with its
     /// index.
     vouched: Option<IndexedConfiguration>,
@@ -81,6 +81,15 @@ impl PeerAccess {
     /// Creates the access state for a transport that was started with the members of `newest`.
     pub(crate) fn new(newest: Configuration) -> Self {
         Self { newest, ..Self::default() }
+    }
+
+    /// Adds what the storage has recorded. The log may already hold this member's removal.
+    pub(crate) fn with_stored(
+        self,
+        last_membership_index: Option<Index>,
+        record: EndorsementRecord,
+    ) -> Self {
+        Self { last_membership_index, endorsements: Endorsements::new(record), ..self }
     }
 
     /// Records the newest configuration and the newest committed configuration of the local log.
@@ -198,17 +207,7 @@ impl PeerAccess {
     /// readmit them. When a newer configuration is known to be committed (*confirmed*), sends it to
     /// all peers. Also advances the two mechanisms by which a member proves its membership to a
     /// peer with an older log: introductions and endorsements.
-    pub(crate) fn advance(
-        &mut self,
-        cx: &mut Context,
-        formation: &Formation,
-        overviews: &Overviews,
-    ) -> Result<(), Stop> {
-        // On the first tick, load the stored endorsements and retired keys.
-        if cx.ticks() == 1 {
-            self.endorsements.load(cx)?;
-        }
-
+    pub(crate) fn advance(&mut self, cx: &mut Context, is_forming: bool, overviews: &Overviews) {
         let (committed_index, committed) = cx.committed_configuration();
         let is_new = committed_index > self.committed.index;
         // Several configurations may be committed between two ticks, so collect the public keys of
@@ -247,8 +246,8 @@ impl PeerAccess {
         }
 
         self.retire_file_only_keys(cx);
-        self.advance_introductions(cx, formation);
-        self.endorsements.advance(cx, &self.confirmed, overviews)
+        self.advance_introductions(cx, is_forming);
+        self.endorsements.advance(cx, &self.confirmed, overviews);
     }
 
     /// Updates `confirmed`, the newest configuration that is known to be committed, from the local
@@ -463,13 +462,8 @@ impl PeerAccess {
 
     /// Whether to drop this append or snapshot message. A new member accepts no log entries until
     /// it has stored the endorsements that prove its membership to peers with older logs.
-    pub(crate) fn should_defer_replication(
-        &mut self,
-        cx: &Context,
-        formation: &Formation,
-        message: &Message,
-    ) -> bool {
-        self.endorsements.should_defer_replication(cx, formation, message)
+    pub(crate) fn should_defer_replication(&mut self, cx: &Context, message: &Message) -> bool {
+        self.endorsements.should_defer_replication(cx, message)
     }
 
     /// Handles a request for endorsement chains. Sends the member `from` one chain for each member

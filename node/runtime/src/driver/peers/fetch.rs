@@ -10,11 +10,12 @@ use crate::config::blocking::run_blocking;
 use crate::config::environment::Environment;
 use crate::config::time::millis;
 use crate::driver::context::{Context, DiskEvent};
-use crate::driver::machine::export::{Export, FETCH_PAUSE_MS_MAX, checksum};
+use crate::driver::machine::export::FETCH_PAUSE_MS_MAX;
 use crate::driver::requests::pending::DriverRequest;
 use crate::state::system::SharedState;
+use crate::storage::export::{CHUNK_BYTES_MAX, checksum, decode_chunk};
 use bytes::Bytes;
-use holm_raft_core::{EntryId, Index, NodeId, SnapshotId, Term, bug};
+use holm_raft_core::{NodeId, SnapshotId, bug};
 use holm_state::durable::spool::Spool;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -23,8 +24,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// The size of a chunk, in bytes. It fits every member's limit for control messages.
-const CHUNK_BYTES_MAX: u64 = 32 << 10;
 /// The maximum number of chunks in flight.
 const WINDOW_CHUNKS_MAX: u64 = 64;
 /// Chunks share a queue with log entries, so the window shrinks if it takes longer than this.
@@ -41,30 +40,20 @@ const PAUSE_MIN: Duration = Duration::from_secs(4);
 const DISK_PAUSE: Duration = Duration::from_secs(10);
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
-/// Encodes the response to a `FetchRequest`.
-pub(crate) fn encode_chunk(export: &Export, request: FetchRequest) -> Bytes {
-    let SnapshotId { last, length, checksum } = export.id;
-    let header = postcard::to_stdvec(&(last.term.0, last.index.0, length, checksum));
-    let data = export.chunk(request.offset, request.bytes.min(CHUNK_BYTES_MAX)).data;
-    [&header.expect("integers are always serializable"), &data[..]].concat().into()
-}
-
-fn decode_chunk(response: &[u8]) -> Option<(SnapshotId, &[u8])> {
-    let ((term, index, length, checksum), data) = postcard::take_from_bytes(response).ok()?;
-    Some((SnapshotId { last: EntryId::new(Term(term), Index(index)), length, checksum }, data))
-}
-
 /// Starts and stops the task that fetches the snapshot.
-#[derive(Default)]
 pub(crate) struct Fetcher {
     /// The driver's own inbox, through which the task calls other members.
-    pub(crate) requests: Option<mpsc::WeakSender<DriverRequest>>,
+    requests: Option<mpsc::WeakSender<DriverRequest>>,
     /// Dropping the sender ends the task after its current write.
     running: Option<oneshot::Sender<()>>,
     task: Option<JoinHandle<()>>,
 }
 
 impl Fetcher {
+    pub(crate) const fn new(requests: mpsc::WeakSender<DriverRequest>) -> Self {
+        Self { requests: Some(requests), running: None, task: None }
+    }
+
     /// Starts the task that downloads another member's database, unless it has run before. The copy
     /// must reach the log index `index_min`.
     pub(crate) fn start(&mut self, cx: &Context, index_min: u64) {

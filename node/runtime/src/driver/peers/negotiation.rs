@@ -10,19 +10,13 @@ use crate::cluster::capabilities::{Capabilities, Capability, Survey};
 use crate::cluster::control::{Call, CallNumber, ControlMessage};
 use crate::cluster::error_cause::describe_outdated;
 use crate::compat::releases::{AgedConfirmation, decode_capabilities, decode_identity};
-use crate::config::stop::Stop;
 use crate::driver::context::Context;
-use crate::driver::context::file_writer::FileWriter;
 use crate::driver::requests::rpc::CallId;
-use crate::storage::record_file;
+use crate::storage::capabilities;
+use crate::storage::member_files::Update;
 use holm_raft_core::{NodeId, Outbound, bug};
-use holm_wal::Error;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-/// The record file with the voters' confirmations: `FILE_VERSION`, and the list in postcard.
-const FILE: &str = "capabilities";
-const FILE_VERSION: u8 = 1;
 /// The bit in a call number that marks a query. The lower bits are the time at which it was sent,
 /// so a query needs no timeout, and a response counts however slow the link is.
 const QUERY: u64 = 1 << 62;
@@ -31,36 +25,23 @@ const QUERY: u64 = 1 << 62;
 #[derive(Default)]
 pub(crate) struct Negotiation {
     saved: Vec<AgedConfirmation>,
-    writer: FileWriter,
     /// The members for which the log has a warning, and no all-clear since.
     warned: BTreeSet<NodeId>,
 }
 
 impl Negotiation {
-    /// Loads the voters' last known capabilities (the features of their builds) from disk, and
-    /// records this build's as `own`. A file of an unknown version counts as empty.
-    pub(crate) fn open(cx: &mut Context, own: Capabilities) -> Result<Self, Error> {
-        let failure = |source| Error::Io { doing: "reading", name: FILE.into(), source };
-        let body = record_file::load(&*cx.env.disk, FILE, cx.me).map_err(failure)?;
-        let saved = match postcard::from_bytes(&body.unwrap_or_default()) {
-            Ok((FILE_VERSION, saved)) => saved,
-            _ => Vec::new(),
-        };
-
-        cx.capabilities.own = own;
-        // Saved entries have no age, so the time argument has no effect.
-        cx.capabilities.merge(&saved, 0);
-
+    /// Begins with the confirmations that are `saved` on disk.
+    pub(crate) fn start(cx: &mut Context, saved: Vec<AgedConfirmation>) -> Self {
         // Peers that connected during a repair of the log cause no further connection event.
         for node in cx.connected_nodes() {
             on_connect(cx, node);
         }
-        Ok(Self { saved, ..Self::default() })
+        Self { saved, ..Self::default() }
     }
 
     /// Repeats the queries for the peers' capabilities, accepts refused peers that were upgraded,
     /// and saves the voters' capabilities if they have changed.
-    pub(crate) fn advance(&mut self, cx: &mut Context) -> Result<(), Stop> {
+    pub(crate) fn advance(&mut self, cx: &mut Context) {
         send_queries(cx);
 
         let is_upgraded =
@@ -77,21 +58,9 @@ impl Negotiation {
             cx.capabilities.of_voters(cx.raft.configuration(), None)
         };
         if voters != self.saved {
-            self.saved = voters;
-            self.writer.request();
+            self.saved.clone_from(&voters);
+            cx.files.save(Update::Capabilities(voters));
         }
-        self.writer.advance(cx, FILE, || {
-            let body = postcard::to_stdvec(&(FILE_VERSION, &self.saved));
-            let body = body.expect("integers are always serializable");
-            let disk = Arc::clone(&cx.env.disk);
-            let me = cx.me;
-            Box::new(move || record_file::save(&*disk, FILE, me, &body))
-        })
-    }
-
-    /// Whether the versions of the other founders have yet to become durable.
-    pub(crate) fn delays_formation(&self, cx: &Context) -> bool {
-        needs_founder_versions(cx) && !self.writer.is_idle()
     }
 
     /// Returns whether `outbound` may be sent. A peer whose build lacks a feature that the cluster
@@ -133,6 +102,11 @@ impl Negotiation {
 fn needs_founder_versions(cx: &Context) -> bool {
     let is_versioned = !cx.is_witness && cx.capabilities.own.automatic_version > 0;
     is_versioned && cx.raft.configuration().is_empty()
+}
+
+/// Whether the versions of the other founders have yet to become durable.
+pub(crate) fn delays_formation(cx: &Context) -> bool {
+    needs_founder_versions(cx) && !cx.files.is_saved(capabilities::FILE)
 }
 
 /// Whether this member knows enough about the build of `peer` to form a cluster with it.

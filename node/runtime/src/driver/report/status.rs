@@ -6,23 +6,30 @@ use super::health_log::HealthLog;
 use super::write_monitor::{WriteProblemLog, write_health};
 use crate::cluster::capabilities::Capability;
 use crate::cluster::control::Overview;
+use crate::cluster::error_cause::describe_too_old_to_restore;
 use crate::cluster::error_cause::{ErrorCause, MemberCause, describe_outdated};
 use crate::cluster::member_info::{MemberInfo, epoch_of, public_epoch};
 use crate::cluster::members::{IncarnationNumber, Member, Members, StorageKind};
 use crate::cluster::route::Route;
-use crate::cluster::status::{DiskStatus, LinksStatus, MemberStatus, Role, Status};
+use crate::cluster::status::{LinksStatus, MemberStatus, Role, Status};
 use crate::cluster::topology;
 use crate::compat::releases::{encode_report, encode_status};
 use crate::config::security::Security;
 use crate::config::stop::Stop;
 use crate::config::time::millis;
 use crate::driver::context::Context;
+use crate::driver::lifecycle::Startup;
+use crate::driver::lifecycle::phases::Phase;
+use crate::driver::log::Log;
 use crate::driver::log::rollbacks::RollbackDetector;
+use crate::driver::machine::Machine;
+use crate::driver::peers::Peers;
 use crate::driver::peers::overviews::Overviews;
+use crate::driver::requests::Requests;
 use crate::storage::alarm::Alarm;
 use bytes::Bytes;
 use holm_raft_core as raft;
-use holm_raft_core::{Index, MemberId, MemberRole, NodeId};
+use holm_raft_core::{MemberId, MemberRole, NodeId};
 use holm_transport::PeerStatus;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -88,18 +95,14 @@ pub(crate) struct Reporter {
     member_infos: Vec<MemberInfo>,
 }
 
-/// The values that the driver's other components contribute to the member's status.
+/// The parts of the driver that contribute to the status.
 #[derive(Clone, Copy)]
-pub(crate) struct LocalStatus {
-    /// The role to report while the member has no configuration.
-    pub(crate) unformed_role: &'static str,
-    pub(crate) applied: Index,
-    pub(crate) snapshot_index: u64,
-    pub(crate) log_bytes: u64,
-    pub(crate) disk: DiskStatus,
-    pub(crate) proposals_total: u64,
-    /// The number of the witness's messages that were refused.
-    pub(crate) witness_refusals: u64,
+pub(crate) struct Sources<'a> {
+    pub(crate) log: &'a Log,
+    pub(crate) machine: &'a Machine,
+    pub(crate) requests: &'a Requests,
+    pub(crate) peers: &'a Peers,
+    pub(crate) startup: &'a Startup,
 }
 
 impl Reporter {
@@ -133,23 +136,11 @@ impl Reporter {
 
     /// Publishes the member's current `Status` to the node's handles, and logs changes of leader
     /// and peers. `stop` is the reason for the stop if the member has stopped.
-    pub(crate) fn publish(
-        &mut self,
-        cx: &Context,
-        rollbacks: &RollbackDetector,
-        overviews: &Overviews,
-        local: LocalStatus,
-        stop: Option<&Stop>,
-    ) {
+    pub(crate) fn publish(&mut self, cx: &Context, sources: Sources<'_>, stop: Option<&Stop>) {
+        let Sources { log, machine, requests, peers, startup } = sources;
         let raft_status = cx.raft.status();
         let formed = !cx.raft.configuration().is_empty();
-        let role = match (stop, formed) {
-            (Some(_), _) => "stopped",
-            _ if cx.raft.has_diverged() => Role::Diverged.name(),
-            _ if cx.raft.is_repairing() => Role::Repairing.name(),
-            (None, false) => local.unformed_role,
-            (None, true) => raft_status.role,
-        };
+        let role = role_name(cx, startup, stop);
         if role != self.status.borrow().role && formed {
             log_role(cx, self.status.borrow().role(), role, &raft_status);
         }
@@ -160,14 +151,14 @@ impl Reporter {
             cx.metrics.record_leader_change();
         }
 
-        let view = PeerView::new(cx, overviews, &raft_status);
+        let view = PeerView::new(cx, &peers.overviews, &raft_status);
         self.decode_members(cx);
         let overview = view.overview.as_ref().filter(|_| stop.is_none());
         let situation = self.monitor.observe(cx, &view.peers, overview);
         cx.metrics.record_dropped(raft_status.dropped);
 
         let mut members = self.member_statuses(cx, &view);
-        let causes = explain_refusals(cx, rollbacks, &mut members);
+        let causes = explain_refusals(cx, sources, &mut members);
         let status = Status {
             cluster: cx.config.cluster.clone(),
             node: cx.config.node,
@@ -177,16 +168,16 @@ impl Reporter {
             term: raft_status.term.0,
             leader,
             commit: raft_status.committed.0,
-            applied: local.applied.0,
+            applied: machine.applier.applied().0,
             last,
             members,
             links: link_statuses(cx),
-            refused: refused_connections(cx, rollbacks, local.witness_refusals),
+            refused: refused_connections(cx, &log.rollbacks, peers.witness.refused_total()),
             secrets: secret_ids(cx),
-            snapshot: local.snapshot_index,
-            log_bytes: local.log_bytes,
-            disk: local.disk,
-            proposals: local.proposals_total,
+            snapshot: machine.snapshots.index(),
+            log_bytes: log.writer.wal().bytes(),
+            disk: log.writer.disk_status(),
+            proposals: requests.pending.proposals_total(),
             elections: raft_status.elections,
             messages_dropped: raft_status.dropped.total(),
             // The epoch identifies the cluster's history. Users see 0 until a restore or recovery.
@@ -370,16 +361,28 @@ impl Reporter {
     }
 }
 
+/// Returns the role that the status shows.
+fn role_name(cx: &Context, startup: &Startup, stop: Option<&Stop>) -> &'static str {
+    match startup.lifecycle.phase() {
+        _ if stop.is_some() => Role::Stopped.name(),
+        _ if cx.raft.has_diverged() => Role::Diverged.name(),
+        _ if cx.raft.is_repairing() => Role::Repairing.name(),
+        Phase::Listening | Phase::Forming | Phase::Installing => Role::Forming.name(),
+        Phase::Joining => Role::Waiting.name(),
+        Phase::AwaitingVersion | Phase::Serving => cx.raft.status_summary().role,
+    }
+}
+
 /// Sets the last error of each member that this member refuses, and returns the causes. A refusal
 /// tells an operator more than the connection error that it replaces.
 fn explain_refusals(
     cx: &Context,
-    rollbacks: &RollbackDetector,
+    sources: Sources<'_>,
     members: &mut [MemberStatus],
 ) -> Vec<MemberCause> {
     let mut causes = Vec::new();
     for member in members {
-        if let Some((cause, message)) = find_refusal(cx, rollbacks, NodeId(member.node)) {
+        if let Some((cause, message)) = find_refusal(cx, sources, NodeId(member.node)) {
             member.last_error = Some(message);
             causes.push(MemberCause { node: member.node, cause });
         }
@@ -388,13 +391,9 @@ fn explain_refusals(
 }
 
 /// Returns the most serious reason to refuse `node`, and its description.
-fn find_refusal(
-    cx: &Context,
-    rollbacks: &RollbackDetector,
-    node: NodeId,
-) -> Option<(ErrorCause, String)> {
+fn find_refusal(cx: &Context, sources: Sources<'_>, node: NodeId) -> Option<(ErrorCause, String)> {
     if let Some(member) = cx.raft.configuration().member(node) {
-        if let Some(message) = rollbacks.rollback_of(member.id) {
+        if let Some(message) = sources.log.rollbacks.rollback_of(member.id) {
             return Some((ErrorCause::RolledBack, message.clone()));
         }
         if cx.capabilities.outdated.contains(&node) {
@@ -403,6 +402,9 @@ fn find_refusal(
     }
 
     // These also apply before the cluster is formed.
+    if sources.startup.is_too_old_to_restore(node) {
+        return Some((ErrorCause::Outdated, describe_too_old_to_restore()));
+    }
     if let Some(message) = cx.capabilities.describe_mismatch(node) {
         return Some((ErrorCause::OtherStateMachine, message));
     }

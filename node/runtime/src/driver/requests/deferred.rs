@@ -1,7 +1,7 @@
 //! The requests that wait for a new cluster's initial state version, because their senders would
 //! not retry them.
 
-use super::pending::PendingRequests;
+use super::pending::{DriverRequest, PendingRequests};
 use crate::driver::context::Context;
 use crate::driver::machine::applier::ApplierHandle;
 use crate::state::reply::{ReadAttempt, Watcher};
@@ -28,12 +28,15 @@ struct LocalRead {
 }
 
 impl DeferredRequests {
-    pub(crate) fn push_read(&mut self, from: Index, deadline_ms: u64, serve: ReadAttempt) {
-        self.reads.push(LocalRead { from, deadline_ms, serve });
-    }
-
-    pub(crate) fn push_watcher(&mut self, watcher: Box<dyn Watcher>) {
-        self.watchers.push(watcher);
+    /// Defers a local read or a watch.
+    pub(crate) fn push(&mut self, request: DriverRequest) {
+        match request {
+            DriverRequest::ReadLocal { from, deadline, serve } => {
+                self.reads.push(LocalRead { from, deadline_ms: deadline, serve })
+            }
+            DriverRequest::Watch(watcher) => self.watchers.push(watcher),
+            _ => unreachable!("no other request is deferred"),
+        }
     }
 
     pub(crate) fn push_proposal(&mut self, message: Message, command_bytes: usize) {

@@ -2,7 +2,7 @@
 //! is applied, its read is confirmed, or it fails.
 
 use super::memory_budget::Reservation;
-use super::rpc::{CallId, IncomingCall};
+use super::rpc::{CallId, IncomingCall, Service};
 use crate::cluster::capabilities::Survey;
 use crate::cluster::control::{Call, CallError};
 use crate::cluster::description::ClusterDescription;
@@ -11,7 +11,8 @@ use crate::cluster::error::Error;
 use crate::cluster::members::{LeaderRequest, LeaderResponse, Members};
 use crate::config::time::millis;
 use crate::driver::context::Context;
-use crate::driver::machine::applier::ApplierHandle;
+use crate::driver::machine::applier::{ApplierHandle, PendingProposals};
+use crate::driver::machine::snapshots::SnapshotReply;
 use crate::state::applier::StateCopy;
 use crate::state::envelope::{Body, Dedup, Envelope};
 use crate::state::reply::{Proposer, ReadAttempt, RequestError, Watcher};
@@ -94,9 +95,9 @@ pub(crate) enum DriverRequest {
         reply: oneshot::Sender<Option<StateCopy>>,
     },
     /// Takes a snapshot of the applied state, and removes the files that are no longer needed.
-    Snapshot(crate::driver::machine::snapshots::SnapshotReply),
+    Snapshot(SnapshotReply),
     /// Shrinks the log as far as the existing snapshots allow.
-    ReleaseSpace(crate::driver::machine::snapshots::SnapshotReply),
+    ReleaseSpace(SnapshotReply),
     /// Returns the total size of the member's files, in bytes.
     MeasureDisk(oneshot::Sender<u64>),
     /// Sends a remote procedure call to another member.
@@ -108,13 +109,24 @@ pub(crate) enum DriverRequest {
         reply: oneshot::Sender<Result<Bytes, CallError>>,
     },
     /// Registers the channel that receives calls from other members.
-    ServeCalls(crate::driver::Service, mpsc::Sender<IncomingCall>),
+    ServeCalls(Service, mpsc::Sender<IncomingCall>),
     /// Sends the response to a call from another member.
     RespondToCall(CallId, Bytes),
     Shutdown,
     /// Stops the member at once, as a crash would.
     #[cfg(all(any(test, feature = "testing"), not(madsim)))]
     Kill,
+}
+
+impl DriverRequest {
+    /// Fails a proposal or a read.
+    pub(crate) fn fail(self, error: RequestError) {
+        match self {
+            Self::Propose(proposal) => proposal.reply.fail(error),
+            Self::Read { serve, .. } | Self::ReadLocal { serve, .. } => serve.serve(Err(error)),
+            _ => unreachable!("no other request is refused"),
+        }
+    }
 }
 
 /// A command that a local caller has submitted for replication.
@@ -184,19 +196,24 @@ struct PendingRead {
     serve: ReadAttempt,
 }
 
-impl PendingRequests {
-    fn count(&self) -> usize {
-        self.proposals.len() + self.reads.len() + self.confirmed.len()
-    }
-
-    /// Removes a proposal that is about to be applied, and returns its caller's response channel.
-    pub(crate) fn take_proposer(&mut self, number: RequestNumber) -> Option<Proposer> {
+impl PendingProposals for PendingRequests {
+    fn take_proposer(&mut self, number: RequestNumber) -> Option<Proposer> {
         let pending = self.proposals.remove(&number)?;
         if pending.index.is_none() {
             // The Raft core still waits for the leader's response, and must forget the proposal.
             self.overtaken.push(number);
         }
         Some(pending.reply)
+    }
+
+    fn fail_before_term(&mut self, term: Term) {
+        self.fail_matching(RequestError::Refused, |pending| pending.term < term);
+    }
+}
+
+impl PendingRequests {
+    fn count(&self) -> usize {
+        self.proposals.len() + self.reads.len() + self.confirmed.len()
     }
 
     fn fail(&mut self, number: RequestNumber, failure: RequestError) {
@@ -215,13 +232,6 @@ impl PendingRequests {
 
         // On an idle cluster, no later entry would end the other proposals of earlier terms.
         self.fail_before_term(last.term);
-    }
-
-    /// Fails the pending proposals of terms before `term`, after an entry of `term` was committed.
-    /// Terms never decrease within a log (Raft paper §5.3), so these proposals can no longer take
-    /// effect.
-    pub(crate) fn fail_before_term(&mut self, term: Term) {
-        self.fail_matching(RequestError::Refused, |pending| pending.term < term);
     }
 
     /// Lets the callers retry the deduplicated proposals that the leader has not confirmed, which

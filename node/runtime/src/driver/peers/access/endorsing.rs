@@ -8,16 +8,13 @@ use super::{IndexedConfiguration, witness_node};
 use crate::cluster::control::ControlMessage;
 use crate::cluster::endorsement::{Chain, Party};
 use crate::cluster::member_info::epoch_of;
-use crate::config::stop::Stop;
 use crate::driver::context::Context;
-use crate::driver::context::file_writer::{FileWriter, file_failure};
-use crate::driver::lifecycle::formation::Formation;
 use crate::driver::peers::overviews::Overviews;
 use crate::storage::endorsements::{EndorsementRecord, FILE_NAME};
+use crate::storage::member_files::Update;
 use holm_raft_core::{Body, Configuration, Index, MemberId, Message, NodeId, bug};
 use holm_transport::{PublicKey, Reachability};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// The pause after the first request for endorsement chains, in ticks. The pause doubles with each
 /// request, because members of older versions log a warning for each request.
@@ -35,7 +32,7 @@ const RETIRED_MAX: usize = 1_024;
 #[derive(Debug, Default)]
 pub(super) struct Endorsements {
     pub(super) record: EndorsementRecord,
-    writer: FileWriter,
+    needs_save: bool,
     /// The other members of the confirmed configuration. Empty if this member is not in that
     /// configuration.
     recipients: Vec<Party>,
@@ -62,7 +59,7 @@ impl Endorsements {
     fn store(&mut self, chain: Chain) {
         if self.chain(chain.recipient) != Some(&chain) {
             self.record.chains.insert(chain.recipient.node, chain);
-            self.writer.request();
+            self.needs_save = true;
         }
     }
 
@@ -74,17 +71,14 @@ impl Endorsements {
         for key in keys {
             if !retired.contains(&key.0) {
                 retired.push(key.0);
-                self.writer.request();
+                self.needs_save = true;
             }
         }
         retired.drain(..retired.len().saturating_sub(RETIRED_MAX));
     }
 
-    /// Loads the endorsement chains and the retired keys from the data directory.
-    pub(super) fn load(&mut self, cx: &Context) -> Result<(), Stop> {
-        let record = EndorsementRecord::load(&*cx.env.disk, cx.me);
-        self.record = record.map_err(|error| file_failure("reading", FILE_NAME, &error))?;
-        Ok(())
+    pub(super) fn new(record: EndorsementRecord) -> Self {
+        Self { record, ..Self::default() }
     }
 
     /// Recomputes the *recipients*: the other members, to which this member may have to prove its
@@ -137,16 +131,10 @@ impl Endorsements {
     /// A new member accepts no log entries until its chains are durable, so that it cannot become a
     /// voter without them. The leader retransmits the message. The wait is bounded by
     /// `DEFER_TICKS`.
-    pub(super) fn should_defer_replication(
-        &mut self,
-        cx: &Context,
-        formation: &Formation,
-        message: &Message,
-    ) -> bool {
-        let is_new = formation.may_join() && cx.raft.configuration().is_empty();
+    pub(super) fn should_defer_replication(&mut self, cx: &Context, message: &Message) -> bool {
         let is_replication = matches!(message.body, Body::Append { .. } | Body::Snapshot { .. });
         // Insecure links have no keys to authenticate a chain, and a witness receives none.
-        if !is_new || !is_replication || cx.key_pair().is_none() || cx.is_witness {
+        if !is_replication || cx.key_pair().is_none() || cx.is_witness {
             return false;
         }
 
@@ -155,7 +143,7 @@ impl Endorsements {
         let is_covered =
             |party: &Party| party.node == message.from.node.0 || self.chain(*party).is_some();
         let has_chains = !self.recipients.is_empty() && self.recipients.iter().all(is_covered);
-        let is_ready = has_chains && self.writer.is_idle();
+        let is_ready = has_chains && !self.needs_save && cx.files.is_saved(FILE_NAME);
 
         // The first dropped message starts the bounded wait.
         let deferred_at = *self.deferred_at.get_or_insert(cx.ticks());
@@ -176,13 +164,13 @@ impl Endorsements {
         cx: &Context,
         confirmed: &IndexedConfiguration,
         overviews: &Overviews,
-    ) -> Result<(), Stop> {
+    ) {
         // `recipients` are the other members. Nothing is needed if all their logs contain this one.
         if self.recipients.iter().any(|recipient| !self.is_known_to(NodeId(recipient.node))) {
             self.drop_unneeded_chains(cx, confirmed, overviews);
             self.request_chains(cx, &confirmed.configuration);
         }
-        self.save(cx)
+        self.save(cx);
     }
 
     /// Drops the endorsement chains (proofs of this member's membership) that are no longer needed.
@@ -281,8 +269,10 @@ impl Endorsements {
     }
 
     /// Saves the endorsement record in the background if it has changed.
-    fn save(&mut self, cx: &Context) -> Result<(), Stop> {
-        bug!(EndorsementsNotSaved => return Ok(()));
-        self.writer.advance(cx, FILE_NAME, || self.record.save_job(Arc::clone(&cx.env.disk), cx.me))
+    fn save(&mut self, cx: &Context) {
+        bug!(EndorsementsNotSaved => return);
+        if std::mem::take(&mut self.needs_save) {
+            cx.files.save(Update::Endorsements(self.record.clone()));
+        }
     }
 }

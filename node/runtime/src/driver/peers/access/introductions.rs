@@ -23,7 +23,6 @@ use crate::compat::join_requests::RefusalCause;
 use crate::config::time::millis;
 use crate::driver::context::Context;
 use crate::driver::context::schedule::RateLimit;
-use crate::driver::lifecycle::formation::Formation;
 use crate::driver::peers::removal_check::non_member_identity;
 use crate::storage::links::{addresses_from_file, peer_for_member, peers_from_file};
 use holm_raft_core::{Incarnation, Index, MemberId, NodeId, bug};
@@ -68,13 +67,13 @@ impl PeerAccess {
     /// Advances introductions, in which two members exchange proofs of membership because the log
     /// of one is too old to contain the other. Expires temporary admissions, handles responses, and
     /// starts the next round of requests when it is due.
-    pub(super) fn advance_introductions(&mut self, cx: &Context, formation: &Formation) {
+    pub(super) fn advance_introductions(&mut self, cx: &Context, is_forming: bool) {
         let ticks = cx.ticks();
         let state = &mut self.introductions;
 
         // A member that is bootstrapping a cluster cannot have a leader yet, and so does not count
         // as isolated.
-        if cx.raft.leader().is_some() || formation.is_forming() {
+        if cx.raft.leader().is_some() || is_forming {
             state.leaderless_since = None;
             state.refused_by.clear();
         } else {

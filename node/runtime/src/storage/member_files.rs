@@ -1,0 +1,127 @@
+//! The small files of a data directory, beside the log and the snapshots. A start and a storage
+//! check both read them as [`MemberFiles`], and a running member replaces them with an [`Update`].
+//!
+//! They stay separate files, because releases read them, and markers must work on a full disk.
+
+use super::alarm::Alarm;
+use super::endorsements::{self, EndorsementRecord};
+use super::promise::PromiseRecord;
+use super::staged_files::{self, Progress};
+use super::{capabilities, identity, initial_version, known_cluster, record_file, witness};
+use crate::cluster::identity::Identity;
+use crate::cluster::origin::{Fingerprint, Origin};
+use crate::compat::releases::AgedConfirmation;
+use bytes::Bytes;
+use holm_raft_core::{MemberId, Metadata, NodeId, bug};
+use holm_wal::{Disk, Error};
+use std::io;
+
+const HISTORY: &str = "history";
+
+/// The contents of all small files. A corrupt file counts as absent.
+pub(crate) struct MemberFiles {
+    /// The Raft core's record of past leaderships.
+    pub(crate) history: Bytes,
+    pub(crate) identity: Option<Identity>,
+    pub(crate) capabilities: Vec<AgedConfirmation>,
+    pub(crate) endorsements: EndorsementRecord,
+    pub(crate) initial_version: Option<u32>,
+    pub(crate) origin: Option<Origin>,
+    pub(crate) staging: Progress,
+    pub(crate) promise: PromiseRecord,
+    pub(crate) alarm: Option<Alarm>,
+    /// A member that has called from an existing cluster while this storage was empty.
+    pub(crate) known_cluster: Option<NodeId>,
+    pub(crate) is_witness: bool,
+    /// The names of the corrupt files.
+    pub(crate) corrupt: Vec<&'static str>,
+}
+
+impl MemberFiles {
+    /// Reads the files of the member `me`, and changes nothing. This function blocks.
+    pub(crate) fn load(disk: &dyn Disk, me: MemberId) -> Result<Self, Error> {
+        let failure =
+            |name: &str, source| Error::Io { doing: "reading", name: name.into(), source };
+        let names = disk.list().map_err(|source| failure("the storage", source))?;
+        let exists = |name: &str| names.iter().any(|other| other == name);
+
+        let mut corrupt = Vec::new();
+        let mut read = |name| -> Result<Vec<u8>, Error> {
+            let body = record_file::load(disk, name, me).map_err(|source| failure(name, source))?;
+            if body.is_none() && exists(name) {
+                corrupt.push(name);
+            }
+            Ok(body.unwrap_or_default())
+        };
+
+        Ok(Self {
+            history: read(HISTORY)?.into(),
+            identity: identity::decode(&read(identity::FILE)?),
+            capabilities: capabilities::decode(&read(capabilities::FILE)?),
+            endorsements: EndorsementRecord::decode(&read(endorsements::FILE_NAME)?),
+            initial_version: initial_version::decode(&read(initial_version::FILE)?),
+            origin: staged_files::decode_origin(&read(staged_files::ORIGIN)?),
+            staging: Progress::find(&names),
+            promise: PromiseRecord::new(&names),
+            alarm: Alarm::find(&names),
+            known_cluster: known_cluster::find(&names),
+            is_witness: exists(witness::MARKER),
+            corrupt,
+        })
+    }
+
+    /// Returns the Raft core's metadata, of which each part has a file of its own.
+    pub(crate) fn metadata(&self) -> Metadata {
+        let mut metadata = Metadata::default();
+        metadata.promise_millis = self.promise.longest_millis();
+        metadata.has_diverged = self.alarm == Some(Alarm::Diverged);
+        bug!(HistoryForgottenOnRestart => return metadata);
+        metadata.history = self.history.clone();
+        metadata
+    }
+}
+
+/// The new content of a small file.
+#[derive(Clone)]
+pub(crate) enum Update {
+    History(Bytes),
+    Identity(Identity),
+    Capabilities(Vec<AgedConfirmation>),
+    Endorsements(EndorsementRecord),
+    InitialVersion(u32),
+    Alarm(Alarm),
+    KnownCluster(Option<NodeId>),
+    /// The staged backup with this fingerprint is no longer needed.
+    Restored(Fingerprint),
+}
+
+impl Update {
+    /// Returns the file's name, with a placeholder for any part that varies.
+    pub(crate) const fn file(&self) -> &'static str {
+        match self {
+            Self::History(_) => HISTORY,
+            Self::Identity(_) => identity::FILE,
+            Self::Capabilities(_) => capabilities::FILE,
+            Self::Endorsements(_) => endorsements::FILE_NAME,
+            Self::InitialVersion(_) => initial_version::FILE,
+            Self::Alarm(alarm) => alarm.file_name(),
+            Self::KnownCluster(_) => known_cluster::FILE,
+            Self::Restored(_) => "restored-FINGERPRINT",
+        }
+    }
+
+    /// Makes the update durable. This function blocks, and must not run twice at once for a file.
+    pub(crate) fn write(&self, disk: &dyn Disk, me: MemberId) -> io::Result<()> {
+        match self {
+            Self::History(history) => record_file::save(disk, HISTORY, me, history),
+            Self::Identity(identity) => identity::save(disk, me, identity),
+            Self::Capabilities(voters) => capabilities::save(disk, me, voters),
+            Self::Endorsements(record) => record.save(disk, me),
+            Self::InitialVersion(version) => initial_version::save(disk, me, *version),
+            Self::Alarm(alarm) => alarm.save(disk),
+            Self::KnownCluster(Some(caller)) => known_cluster::save(disk, *caller),
+            Self::KnownCluster(None) => known_cluster::clear(disk),
+            Self::Restored(fingerprint) => staged_files::retire(disk, *fingerprint),
+        }
+    }
+}
