@@ -6,6 +6,7 @@ mod budget;
 mod cluster;
 pub(crate) mod commands;
 mod conditions;
+mod data_routes;
 mod dispatch;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
@@ -22,7 +23,6 @@ pub mod page;
 mod permissions;
 mod quotas;
 pub mod store;
-mod witness;
 
 use crate::routing::ClaimCache;
 pub use crate::web::response::{INDEX_HEADER, RETRY_AFTER_S, REVISION_HEADER};

@@ -7,7 +7,7 @@
 use super::budget::SMALL_BYTES_MAX;
 use super::gate::Operation;
 use super::quotas::check_key_quota;
-use super::{App, Gate, body, route_label, witness};
+use super::{App, Gate, body, data_routes, route_label};
 use crate::http::headers::{CommonHeaders, Header};
 use crate::web::access::{Grant, RequiredAccess, Tokens};
 use crate::web::response::Problem;
@@ -43,7 +43,7 @@ pub(super) async fn guarded<'a, F: Future<Output = Result<Response, Problem>>>(
     let mut token = TokenWatch::start(&app.gate, &headers, operation.access);
     let grant = app.gate.admit(request, &mut headers, operation)?;
     if let Some(route) = route {
-        witness::check_route(app, request.method(), route)?;
+        data_routes::check(app, request.method(), route).await?;
     }
 
     // Reject a write if the cluster's idempotency table has no space for this client's key.
