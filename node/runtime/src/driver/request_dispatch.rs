@@ -3,8 +3,10 @@
 use super::Driver;
 use super::context::SecretsUse;
 use super::lifecycle::phases::{Handling, InputKind};
+use super::machine::Machine;
 use super::machine::snapshots;
 use super::peers::negotiation;
+use super::requests::Requests;
 use super::requests::pending::{DriverRequest, Proposal};
 use super::requests::rpc::RpcCaller;
 use crate::cluster::capabilities::Capability;
@@ -15,6 +17,7 @@ use crate::state::reply::RequestError;
 use bytes::Bytes;
 use holm_raft_core::{Index, NodeId, bug};
 use holm_transport::KeyRing;
+use tokio::sync::oneshot;
 
 impl Driver {
     /// Dispatches a request from a node handle.
@@ -27,37 +30,16 @@ impl Driver {
         // Sending a reply fails only if the caller has stopped waiting.
         match request {
             DriverRequest::Propose(proposal) => self.on_proposal(proposal),
-            DriverRequest::Read { mode, deadline, serve } => {
-                bug!(ReadAtTheOwnCommit => self.machine.applier.read(serve); return Ok(()));
-                self.requests.pending.start_read(&mut self.cx, mode, deadline, serve);
-            }
-            DriverRequest::ReadLocal { from, deadline, serve } => {
-                self.requests.pending.start_local_read(
-                    &mut self.cx,
-                    &self.machine.applier,
-                    from,
-                    deadline,
-                    serve,
-                );
-            }
-            DriverRequest::Watch(watcher) => self.machine.applier.watch(watcher),
+            DriverRequest::Read { .. }
+            | DriverRequest::ReadLocal { .. }
+            | DriverRequest::Watch(_) => self.on_read(request),
+
             // A caller that has timed out can see the result in the status.
             DriverRequest::ChangeSecrets { ring, reply } => {
                 let _ = reply.send(self.change_secrets(ring));
             }
             DriverRequest::Call { to, call, deadline, reply } => {
-                match self.local_response(to, &call) {
-                    Some(response) => {
-                        let _ = reply.send(response);
-                    }
-                    None => self.requests.rpc.call(
-                        &self.cx,
-                        to,
-                        call,
-                        deadline,
-                        RpcCaller::Member(reply),
-                    ),
-                }
+                self.call_peer(to, call, deadline, reply)
             }
             DriverRequest::Survey(reply) => {
                 let _ = reply.send(negotiation::survey(&mut self.cx));
@@ -89,21 +71,14 @@ impl Driver {
                 let _ = reply.send(self.peers.split.on_request(&self.cx, from, *cluster));
             }
             DriverRequest::Membership { request, deadline, reply } => {
-                self.requests.membership.request_from_leader(
-                    &mut self.cx,
-                    &mut self.requests.rpc,
-                    request,
-                    deadline,
-                    reply,
-                );
+                let Requests { membership, rpc, .. } = &mut self.requests;
+                membership.request_from_leader(&mut self.cx, rpc, request, deadline, reply);
             }
             // A caller wants a copy of the replicated state, for a backup.
-            DriverRequest::Copy { reply } => self.machine.snapshots.copy_state(
-                &self.cx,
-                &self.log.writer,
-                &self.machine.applier,
-                reply,
-            )?,
+            DriverRequest::Copy { reply } => {
+                let Machine { snapshots, applier, .. } = &mut self.machine;
+                snapshots.copy_state(&self.cx, &self.log.writer, applier, reply)?;
+            }
             DriverRequest::Snapshot(reply) => {
                 self.machine.snapshots.request(self.machine.applier.sent(), reply)
             }
@@ -114,6 +89,23 @@ impl Driver {
             DriverRequest::Kill => return Err(Stop::Fault("it was killed by the test".into())),
         }
         Ok(())
+    }
+
+    /// Starts a read or a watch.
+    fn on_read(&mut self, request: DriverRequest) {
+        let applier = &self.machine.applier;
+        let pending = &mut self.requests.pending;
+        match request {
+            DriverRequest::Read { mode, deadline, serve } => {
+                bug!(ReadAtTheOwnCommit => applier.read(serve); return);
+                pending.start_read(&mut self.cx, mode, deadline, serve);
+            }
+            DriverRequest::ReadLocal { from, deadline, serve } => {
+                pending.start_local_read(&mut self.cx, applier, from, deadline, serve);
+            }
+            DriverRequest::Watch(watcher) => applier.watch(watcher),
+            _ => unreachable!("only reads are dispatched here"),
+        }
     }
 
     /// Returns the request if it can be handled now, and otherwise fails or defers it.
@@ -157,6 +149,19 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    fn call_peer(
+        &mut self,
+        to: NodeId,
+        call: Call,
+        deadline: u64,
+        reply: oneshot::Sender<Result<Bytes, CallError>>,
+    ) {
+        match self.local_response(to, &call) {
+            Some(response) => _ = reply.send(response),
+            None => self.requests.rpc.call(&self.cx, to, call, deadline, RpcCaller::Member(reply)),
+        }
     }
 
     /// Returns the result of a call that must not or need not be sent to the member `to`. Returns

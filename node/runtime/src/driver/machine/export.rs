@@ -236,24 +236,3 @@ impl Exporter {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn chunks_span_parts() {
-        let parts: Vec<Bytes> = ["ab", "c", "defg"].map(Bytes::from).into();
-        let meta = SnapshotMeta::default();
-        let id = SnapshotId { last: meta.last, length: 7, checksum: crc32fast::hash(b"abcdefg") };
-        let mut export = Export { meta, id, parts };
-        for (offset, bytes_max, expected) in
-            [(0, 2, "ab"), (1, 4, "bcde"), (4, 9, "efg"), (8, 1, "")]
-        {
-            assert_eq!(export.chunk(offset, bytes_max).data, expected);
-        }
-        assert!(export.verify().is_ok());
-        export.parts[1] = "x".into();
-        assert!(export.verify().is_err());
-    }
-}

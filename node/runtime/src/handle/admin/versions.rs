@@ -14,7 +14,6 @@ use crate::handle::read::ReadOptions;
 use crate::handle::{Deadline, Handle, Node};
 use crate::state::system::Command;
 use holm_raft_core::bug;
-use serde::{Deserialize, Serialize};
 
 impl<S: StateMachine> Node<S> {
     /// Returns each member's build, and names the members that hold an upgrade of the state back.

@@ -10,6 +10,7 @@ use crate::cluster::topology::Topology;
 use crate::config::Listen;
 use crate::handle::Node;
 use crate::storage::endorsements::EndorsementRecord;
+use crate::storage::member_files::MemberFiles;
 use crate::testing::{
     Cluster, Counter, TIMEOUT, is_connected, key_pair, key_ring, wait_for_status, wait_until,
 };
@@ -265,7 +266,7 @@ async fn isolated_member_admits_only_proven_peers() {
     first.read_within(TIMEOUT, |_| ()).await.unwrap();
     let removed_at = first.change_members(Change::Remove { node: 4 }, None).await.unwrap();
     let retired =
-        || EndorsementRecord::load(&*cluster.env(1).disk, member(1)).unwrap().retired.len();
+        || MemberFiles::load(&*cluster.env(1).disk, member(1)).unwrap().endorsements.retired.len();
     wait_until(async || retired() == 2).await;
     for node in others.iter().chain([&first]) {
         node.shutdown().await;
@@ -305,7 +306,7 @@ async fn connector_finds_new_hub_at_old_address() {
         index: 2,
         ..EndorsementRecord::default()
     };
-    record.save_job(cluster.env(3).disk, member(3))().unwrap();
+    record.save(&*cluster.env(3).disk, member(3)).unwrap();
     let _hub = open(&cluster, 3, 3, &log).await;
     let connector = open(&cluster, 1, 2, &log[..1]).await;
     connector.read_within(TIMEOUT, |_| ()).await.expect("members 1 and 3 elect a leader");
@@ -325,7 +326,7 @@ async fn stale_member_behind_stale_relay_rejoins() {
         index: 2,
         ..EndorsementRecord::default()
     };
-    record.save_job(cluster.env(3).disk, member(3))().unwrap();
+    record.save(&*cluster.env(3).disk, member(3)).unwrap();
     let _new = open(&cluster, 3, 3, &log).await;
     let _relay = open(&cluster, 1, 2, &log[..1]).await;
     let relayed = open(&cluster, 2, 2, &log[..1]).await;
@@ -346,7 +347,7 @@ async fn new_member_stores_chains_before_log() {
     };
     let stored = async {
         wait_for_status(&joining, |status| status.formed).await;
-        EndorsementRecord::load(&*cluster.env(4).disk, member(4)).unwrap()
+        MemberFiles::load(&*cluster.env(4).disk, member(4)).unwrap().endorsements
     };
     let add = online[0].change_members(Change::Add { new, votes: Promotion::OnceCaughtUp }, None);
     let (stored, added) = tokio::join!(stored, add);
