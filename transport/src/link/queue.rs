@@ -198,7 +198,8 @@ impl Queue {
     /// byte limit.
     fn push(&self, state: &mut QueueState, lane: Lane, item: Item) -> Result<(), DropReason> {
         let items = state.lane(lane);
-        limit::record_usage(Limit::QueueFrames, || items.count);
+        // Both counters are 0 in an empty lane, so their sum shows a leak in either.
+        limit::record_usage(Limit::QueueFrames, || items.count + items.bytes);
         let fits = items.bytes.saturating_add(item.bytes) <= self.limits.queue_bytes_max;
         if items.count >= self.limits.queue_frames_max || !fits {
             return Err(DropReason::QueueFull);

@@ -12,7 +12,6 @@ use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use crate::node_sim::world::older_builds::{is_outdated, oldest_build};
 use holm_runtime::cluster::error_cause::ErrorCause;
-use holm_runtime::handle::NodeInternals;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

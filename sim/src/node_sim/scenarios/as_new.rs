@@ -2,6 +2,7 @@
 //!
 //! Invariants, once the cluster is idle:
 //! - It stays settled: it has no election, and no write unless something is due to expire.
+//! - The diagnosis finds no problem that the faults have caused.
 //! - A member holds no more files, tasks and bounded resources than after a restart.
 //! - A member has the same view of itself and its peers as after a restart.
 
@@ -16,12 +17,13 @@ use crate::node_sim::context::findings::{
     action_count, count_event, ensure, event_count, report, trace_note,
 };
 use crate::node_sim::context::usage::{self, Usage};
-use crate::node_sim::context::{RunState, cluster, wait_until};
+use crate::node_sim::context::{RunState, cluster, limits, wait_until};
 use crate::node_sim::faults::Nemesis;
 use crate::node_sim::workloads::clients::tolerate;
 use crate::node_sim::world::any_node::with_node;
 use crate::node_sim::world::member::{Member, configured};
 use holm_raft_core::limit::Limit;
+use holm_runtime::cluster::diagnosis::{Problem, ProblemCode, Severity};
 use holm_runtime::handle::NodeInternals;
 use holm_runtime::{Node, ReadOptions, StateMachine};
 use inventory::{Inventory, find_leftover};
@@ -77,6 +79,7 @@ pub(crate) async fn check(nemesis: &Nemesis) {
 
     wait_until_idle(nemesis).await;
     check_settled(nemesis).await;
+    check_diagnosis(nemesis).await;
     compare_with_restart(nemesis).await;
     nemesis.heal_links();
 }
@@ -141,6 +144,34 @@ async fn check_settled(nemesis: &Nemesis) {
         (!are_disks_idle, "uses its disks"),
     ] {
         ensure(!has_occurred, SETTLED, || format!("the idle cluster {event} without a cause"));
+    }
+}
+
+/// Checks that the diagnosis of a member reports only what follows from the plan's settings.
+async fn check_diagnosis(nemesis: &Nemesis) {
+    const PLANNED: [ProblemCode; 2] = [ProblemCode::FaultTolerance, ProblemCode::StoreFull];
+
+    let is_unexpected = |problem: &&Problem| {
+        problem.severity != Severity::Warning && !PLANNED.contains(&problem.code)
+    };
+    let deadline = Instant::now() + nemesis.recovery_timeout();
+    while let Some(node) = nemesis.any_node() {
+        let diagnosis = with_node!(node, node => node.diagnose().await);
+        let Some(problem) = diagnosis.problems.iter().find(is_unexpected) else {
+            return count_event("recovered clusters diagnosed");
+        };
+
+        let is_busy =
+            [Limit::InboxRequests, Limit::OutgoingCalls].into_iter().any(limits::was_reached);
+        let lacks_report =
+            diagnosis.problems.iter().any(|problem| problem.code == ProblemCode::Unreachable);
+        if Excuse::LimitReached.applies_if(is_busy && lacks_report) {
+            return;
+        }
+        if Instant::now() > deadline {
+            return report!(AS_NEW, "the diagnosis still says: {}", problem.description);
+        }
+        sleep(quiet_time(nemesis)).await;
     }
 }
 

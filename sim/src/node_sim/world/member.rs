@@ -19,6 +19,7 @@ use crate::node_sim::context::conditions::{
 use crate::node_sim::context::findings::count_event;
 use crate::node_sim::context::{activity, builds, configurations, limits};
 use crate::node_sim::schedule::{Plan, Scenario, Settings, streams};
+use holm_runtime::VerifyLog;
 use holm_runtime::members::{NewMember, StorageKind};
 use holm_runtime::store::Store;
 use holm_runtime::topology::Topology;
@@ -549,6 +550,13 @@ impl MemberState {
                 }
                 self.settings_seed.load(Ordering::Relaxed)
             });
+
+            // A member that verifies only its log's tail finds older corruption later, and stops.
+            let corruptions = ["flip-bit", "corrupt-log", "misdirect-write", "ignore-syncs"];
+            let is_disk_sound = !corruptions.iter().any(|keyword| shared.plan.has_action(keyword));
+            if is_disk_sound && (shared.plan.settings.seed ^ *node).is_multiple_of(3) {
+                config.verify_log = VerifyLog::Tail;
+            }
 
             activity::record_start(&config);
             log_time::record_start(*node, Arc::clone(&env.clock), config.tick);

@@ -446,7 +446,8 @@ impl LogWriter {
         let budget_bytes =
             cx.config.control_message_bytes_max().saturating_sub(RepairOffer::HEADER_BYTES) as u64;
         // An entry's weight exceeds its encoded length, so the entries fit in the message.
-        let mut entries = self.wal.entries(first..=last, budget_bytes).ok()?;
+        let read_bytes_max = limit::value(Limit::LogReadBytes, budget_bytes);
+        let mut entries = self.wal.entries(first..=last, read_bytes_max).ok()?;
         // The log returns the first entry even if it alone exceeds the budget.
         entries.retain(|entry| entry.weight() <= budget_bytes);
 

@@ -197,6 +197,7 @@ impl Reporter {
 
         // One update keeps the status consistent with the causes of its errors.
         let mut report = cx.report.write();
+        debug_assert!(report.status.snapshot <= status.snapshot, "an older snapshot is the newest");
         report.status.clone_from(&status);
         report.error_causes = Some(causes);
         report.writes = Some(writes);

@@ -8,7 +8,6 @@ use crate::node_sim::world::any_node::{AnyNode, with_node};
 use crate::node_sim::world::member::Member;
 use crate::node_sim::world::slow_disk::sync_time;
 use holm_runtime::cluster::write_health::WriteHealth;
-use holm_runtime::handle::NodeInternals;
 use holm_runtime::{DiskState, Loss, Role};
 use std::collections::BTreeMap;
 use std::fmt;
