@@ -2,14 +2,14 @@
 //! The members turn it into a cluster when they meet (`driver/lifecycle/restoration.rs`).
 
 use super::backup::{Backup, BackupFile};
-use super::open::{OpenError, is_unused, open_or_create};
+use super::open::{OpenError, is_storage_empty, is_unused, open_or_create};
 use super::restore::{RestoreError, check_source};
 use super::run_job;
 use super::staged_files::{self, Progress};
 use crate::cluster::origin::Fingerprint;
 use crate::config::Config;
 use crate::config::environment::Environment;
-use holm_wal::{Durability, Wal};
+use holm_wal::Durability;
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 
@@ -87,8 +87,8 @@ pub(super) async fn prepare(
 
     // A repetition does not open the log, which may need a repair that only a start can make.
     let progress = staged_files::progress(&*env.disk).map_err(|error| failure(config, &error))?;
-    let has_log = Wal::has_segments(&*env.disk).map_err(|error| failure(config, &error))?;
-    if progress == Progress::Restored(fingerprint) && has_log {
+    let is_empty = is_storage_empty(config, env).map_err(|error| failure(config, &error))?;
+    if progress == Progress::Restored(fingerprint) && !is_empty {
         return Ok(Some(Staged::AlreadyRestored));
     }
     if progress == Progress::Staged(fingerprint) {
